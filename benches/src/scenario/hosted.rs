@@ -45,8 +45,11 @@ const MEDIA_PER_S: u64 = 50;
 const RECONNECT_EVERY: Duration = Duration::from_millis(50);
 /// Envelopes that a device fetches after it has reconnected.
 const BACKLOG: usize = 50;
+/// The size of the ciphertext in a MEDIA frame.
+const MEDIA_BYTES: usize = 160;
 
-/// Devices in a workspace: a Zipf distribution from 62 down to 2 that repeats every hundred workspaces.
+/// Returns the number of devices in a workspace. The sizes follow a Zipf distribution, so that a few workspaces are
+/// large and most are small: the first has 62 devices and the hundredth has 2. Then the sizes repeat.
 fn size(workspace: usize) -> usize {
     2 + 60 / (1 + workspace % 100)
 }
@@ -170,25 +173,27 @@ pub(super) fn demand(args: &Options) -> Demand {
     Demand::with_shared_sockets(devices_in(*most, size))
 }
 
-/// Measures each number of workspaces on a relay of its own, in alternation.
+/// Starts one relay for each number in `--workspaces`, and measures the relays one after another in each of `--runs`
+/// rounds. After an error, the rows that were already measured are kept.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let args = prepared(args)?;
     if !args.parts.is_empty() {
         return operating::run(&args);
     }
 
-    let tiers: Vec<_> = counts(&args)
+    let relays: Vec<_> = counts(&args)
         .iter()
-        .map(|&count| tier(&args, count))
+        .map(|&count| start_relay(&args, count))
         .collect::<Result<_, _>>()?;
 
-    let measure_tier = |args: &Options, (bench, tenants): &(Bench, Vec<Tenant>), rows: &mut Vec<Row>| {
+    let measure_relay = |args: &Options, (bench, tenants): &(Bench, Vec<Tenant>), rows: &mut Vec<Row>| {
         crate::network::begin_run(args);
-        let mut traffic = Traffic::connect(args, bench, tenants, size)?;
+        let devices_online = size;
+        let mut traffic = Traffic::connect(args, bench, tenants, devices_online)?;
         let what = format!(
             "mixed traffic, {} workspaces, {} connections",
             tenants.len(),
-            traffic.groups.len()
+            traffic.connections()
         );
         let mut row = row("hosted", what, vec![measure(args, bench, tenants, &mut traffic)?]);
         row.settings.insert("workspaces".into(), tenants.len().into());
@@ -198,8 +203,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
     super::keeping(&args, |rows| {
         for round in 0..args.runs {
-            for tier in &tiers {
-                measure_tier(&args.later(round), tier, rows)?;
+            for relay in &relays {
+                let round_args = args.later(round);
+                measure_relay(&round_args, relay, rows)?;
             }
         }
         Ok(())
@@ -207,11 +213,11 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Starts a relay, and sets up `count` workspaces on it.
-fn tier(args: &Options, count: usize) -> Result<(Bench, Vec<Tenant>), Error> {
+fn start_relay(args: &Options, count: usize) -> Result<(Bench, Vec<Tenant>), Error> {
     tell!("founding {count} workspaces; each hashes its invite code twice");
     let bench = Bench::enter(args, 1)?;
     let tenants = in_parallel(count, FOUNDERS, |number| {
-        found(&bench, &name(number), size(number))
+        create_tenant(&bench, &name(number), size(number))
     })?;
     Ok((bench, tenants))
 }
@@ -222,7 +228,7 @@ fn name(workspace: usize) -> String {
 
 /// Sets up a workspace with this many devices, and stores the [`BACKLOG`] envelopes that its devices fetch when they
 /// reconnect.
-fn found(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Error> {
+fn create_tenant(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Error> {
     let (link, code) = bench.spawned()?.mint_by_request(name)?;
     let workspace = Workspace::join(&bench.target, &link, &code, devices)?;
 
@@ -268,6 +274,7 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
             window.sample([window.elapsed(), length], all.len(), &all);
         });
         if outcome.is_err() {
+            // Dropping the senders stops both threads early. Otherwise they end by themselves within `length`.
             drop((stop_reconnects, stop_memory));
         }
         (outcome, super::joined(memory), super::joined(reconnects))
@@ -295,7 +302,10 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
     run.extra
         .extend(kinds.map(|(name, latencies)| (name, latencies.value_at_quantile(0.99) as f64 / 1e6)));
     run.extra.extend(crate::measure::lateness(&arrivals.late));
-    if run.cut_short.is_some() && run.server.is_none() {
+
+    // A relay that has exited leaves no CPU times to read, so a failed run then has no figures of the server.
+    let is_relay_unreadable = run.cut_short.is_some() && run.server.is_none();
+    if is_relay_unreadable {
         return Ok(run);
     }
 
@@ -306,19 +316,18 @@ fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traf
 
     let (first_half, second_half) = memory.split_at(memory.len() / 2);
     let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
+    // Only a complete run reports the memory at its end. NaN stands for a figure that was not measured.
+    let final_mib = if run.cut_short.is_none() {
+        bench.memory_mib()?
+    } else {
+        f64::NAN
+    };
     run.extra.extend([
         ("memory_first_half_mib", mean(first_half)),
         ("memory_second_half_mib", mean(second_half)),
         ("memory_min_mib", memory.iter().copied().fold(f64::NAN, f64::min)),
         ("memory_max_mib", memory.iter().copied().fold(f64::NAN, f64::max)),
-        (
-            "memory_mib",
-            if run.cut_short.is_none() {
-                bench.memory_mib()?
-            } else {
-                f64::NAN
-            },
-        ),
+        ("memory_mib", final_mib),
         ("refused", arrivals.refused as f64),
     ]);
     Ok(run)
@@ -363,14 +372,13 @@ fn reconnect(
     while Instant::now() < end {
         let tenant = &tenants[rng.usize(..tenants.len())];
         let started = Instant::now();
-        let device = rng.usize(..);
-        let mut peer = tenant.connect(bench, device, device, tenant.backlog)?;
+        // One random number picks both the node to connect to and the device, each modulo their count.
+        let pick = rng.usize(..);
+        let group = tenant.backlog;
+        let mut peer = tenant.connect(bench, pick, pick, group)?;
         let connected = Instant::now();
 
-        peer.send(&encoded(&Frame::Sub {
-            group: tenant.backlog,
-            from_seq: 0,
-        }))?;
+        peer.send(&encoded(&Frame::Sub { group, from_seq: 0 }))?;
         // One SUB_ACK comes besides the backlog's PUSHes.
         for _ in 0..=BACKLOG {
             peer.answer(|frame| matches!(frame, Frame::SubAck { .. } | Frame::Push { .. }).then_some(()))?;
@@ -432,6 +440,7 @@ impl Traffic {
             if member.device >= CALLERS_MAX {
                 return None;
             }
+            // Each of the first `CALLS` workspaces has one call, and the others have none.
             calls.get(member.workspace).copied()
         };
 
@@ -448,6 +457,10 @@ impl Traffic {
             groups,
             media_sent: 0,
         })
+    }
+
+    fn connections(&self) -> usize {
+        self.groups.len()
     }
 
     /// Keeps the traffic going for `length`. `each_second` gets the latencies so far, once a second and at the end.
@@ -497,6 +510,7 @@ impl Traffic {
         if pace.message_ns <= now_ns {
             let due_ns = pace.message_ns;
             record(&mut arrivals.late, now_ns - due_ns, 1);
+            // Chat and presence share one schedule, and each of them is sent at `rate`.
             pace.message_ns += stamped::interval_ns(&mut self.rng, 2.0 * self.rate);
             let number = self.rng.usize(..self.groups.len());
             if is_online(number) {
@@ -513,8 +527,9 @@ impl Traffic {
             let frame = Frame::Media {
                 call_id,
                 stream: (number as u32).to_be_bytes(),
+                // The relay ignores the sequence number, so the time will do.
                 seq: now_ns,
-                ct: &stamped::ciphertext(160, due_ns),
+                ct: &stamped::ciphertext(MEDIA_BYTES, due_ns),
             };
             self.net.send(number, &encoded(&frame))?;
         }

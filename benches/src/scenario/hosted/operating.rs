@@ -3,7 +3,10 @@
 //! Each is measured under the mixed traffic of the parent module, in alternation with the case that it is compared
 //! with.
 
-use super::{Arrivals, Tenant, Traffic, devices_in, found, measure, name, one_count, request, size, tier};
+use super::{
+    Arrivals, Tenant, Traffic, create_tenant, devices_in, measure, name, one_count, request, size,
+    start_relay,
+};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::measure::{Row, Run, Window, lateness};
@@ -54,16 +57,16 @@ fn online(workspace: usize) -> usize {
     if workspace % 500 < 100 { size(workspace) } else { 1 }
 }
 
-/// A relay with its workspaces, connected.
-struct Tier {
+/// A relay with its workspaces, whose devices are connected.
+struct ConnectedRelay {
     bench: Bench,
     tenants: Vec<Tenant>,
     traffic: Traffic,
 }
 
-/// Returns the most connections that are open at once. The main relay's devices stay connected throughout. In addition,
-/// `--parts console` connects the devices of the `--against` relay, and later `--parts pages` connects those of a relay
-/// with a tenth of the workspaces.
+/// Returns the most connections that are open at once. The main relay's devices stay connected throughout. Those of at
+/// most one other relay are connected at the same time: the `--against` relay for `--parts console`, or a relay with a
+/// tenth of the workspaces for `--parts pages`.
 pub(super) fn demand(args: &Options) -> Demand {
     let count = args.workspaces.first().copied().unwrap_or(WORKSPACES);
     let beside = if args.against.is_some() && Part::Console.is_selected(args) {
@@ -79,24 +82,25 @@ pub(super) fn demand(args: &Options) -> Demand {
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let count = one_count(args, WORKSPACES)?;
 
-    // All relays are set up before any is connected: creating the workspaces takes long, and a relay would close
-    // connections that are not read meanwhile.
+    // Set up all relays before any devices connect. Creating the workspaces takes long, and a relay would close the
+    // connections that the bench does not read meanwhile.
     let older = match &args.against {
         Some(program) if Part::Console.is_selected(args) => {
             let mut args = args.clone();
             args.spawn_command = Some(program.clone());
-            Some(tier(&args, count)?)
+            Some(start_relay(&args, count)?)
         }
         _ => None,
     };
+    // A smaller relay shows whether the time for a page grows with the number of workspaces.
     let tenth = if Part::Pages.is_selected(args) {
-        Some(tier(args, count.div_ceil(10))?)
+        Some(start_relay(args, count.div_ceil(10))?)
     } else {
         None
     };
-    let mut this = Tier::connect(args, tier(args, count)?)?;
+    let mut this = ConnectedRelay::connect(args, start_relay(args, count)?)?;
 
-    let what = format!("{count} workspaces, {} connections", this.traffic.groups.len());
+    let what = format!("{count} workspaces, {} connections", this.traffic.connections());
     let mut rows = Vec::new();
     let mut add = |name, about: &str, runs: Result<Vec<Run>, Error>| {
         let mut row = row(name, format!("{about}, {what}"), runs?);
@@ -106,7 +110,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     };
 
     if Part::Console.is_selected(args) {
-        let mut older = older.map(|older| Tier::connect(args, older)).transpose()?;
+        let mut older = older
+            .map(|older| ConnectedRelay::connect(args, older))
+            .transpose()?;
         let runs = (0..args.runs).map(|_| this.console(args, older.as_mut()));
         add(
             "hosted-console",
@@ -116,7 +122,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     }
 
     if let Some(tenth) = tenth {
-        let mut tenth = Tier::connect(args, tenth)?;
+        let mut tenth = ConnectedRelay::connect(args, tenth)?;
         let workspaces = |after| format!("/workspaces?limit={PAGE}&after={}", name(after));
         let connections = |_| format!("/connections?sort=in&limit={PAGE}");
         let runs = (0..args.runs).map(|_| this.pages_beside(args, &mut tenth, workspaces));
@@ -147,7 +153,7 @@ fn ratio(value: Option<f64>, base: Option<f64>) -> f64 {
     value.zip(base).map_or(f64::NAN, |(value, base)| value / base)
 }
 
-impl Tier {
+impl ConnectedRelay {
     fn connect(args: &Options, (bench, tenants): (Bench, Vec<Tenant>)) -> Result<Self, Error> {
         let traffic = Traffic::connect(args, &bench, &tenants, online)?;
         Ok(Self {
@@ -161,9 +167,9 @@ impl Tier {
         measure(args, &self.bench, &self.tenants, &mut self.traffic)
     }
 
-    /// Measures the mixed traffic with the operator's console closed and then open, and first on the `older` build if
-    /// there is one. The relay's usage accounting cannot be turned off, so only an earlier build shows the CPU time
-    /// without it.
+    /// Measures the mixed traffic on the `older` build if there is one, then on this relay with the operator's console
+    /// closed, and then with it open. The usage that the console shows is counted even while it is closed, so only an
+    /// earlier build shows the CPU time without that accounting.
     fn console(&mut self, args: &Options, older: Option<&mut Self>) -> Result<Run, Error> {
         let older = older.map(|older| older.mixed(args)).transpose()?;
         let closed = self.mixed(args)?;
@@ -188,7 +194,7 @@ impl Tier {
     }
 
     /// Keeps the traffic going until `work` has ended. The run's latencies are those of chat.
-    fn during<T: Send>(
+    fn measure_chat_during<T: Send>(
         &mut self,
         work: impl FnOnce(&Bench) -> Result<T, Error> + Send,
     ) -> Result<(Run, T), Error> {
@@ -211,17 +217,18 @@ impl Tier {
         Ok((run, result))
     }
 
-    /// Measures like [`Self::during`], and adds the chat's p99 as a multiple of its p99 in a quiet window just before.
-    fn disturbed<T: Send>(
+    /// Measures like [`Self::measure_chat_during`], and adds the chat's p99 as a multiple of its p99 in a quiet
+    /// window just before.
+    fn compare_with_quiet<T: Send>(
         &mut self,
         args: &Options,
         work: impl FnOnce(&Bench) -> Result<T, Error> + Send,
     ) -> Result<(Run, T), Error> {
-        let (quiet, ()) = self.during(|_| {
+        let (quiet, ()) = self.measure_chat_during(|_| {
             thread::sleep(length(args));
             Ok(())
         })?;
-        let (mut run, result) = self.during(work)?;
+        let (mut run, result) = self.measure_chat_during(work)?;
 
         let quiet_ms = quiet.latency_ms(0.99);
         run.extra.extend([
@@ -235,7 +242,7 @@ impl Tier {
     /// builds each request's path from the number of a random workspace.
     fn pages(&mut self, args: &Options, path: fn(usize) -> String) -> Result<Latencies, Error> {
         let count = self.tenants.len();
-        let (_, times) = self.during(|bench| {
+        let (_, times) = self.measure_chat_during(|bench| {
             let mut rng = fastrand::Rng::with_seed(args.seed);
             let mut times = latencies();
             let began = Instant::now();
@@ -274,14 +281,17 @@ impl Tier {
 
     /// Measures the chat while a new workspace with a low limit on ingress sends as fast as it can.
     fn flood(&mut self, args: &Options, name: &str) -> Result<Run, Error> {
-        let workspace = found(&self.bench, name, FLOODERS)?.workspace;
+        let workspace = create_tenant(&self.bench, name, FLOODERS)?.workspace;
         request(&self.bench, "PATCH", &format!("/workspaces/{name}"), FLOOD_LIMIT)?;
         let group = workspace.root();
         let connect = |device| workspace.connect(&self.bench.target, device, group);
         let mut peers: Vec<Peer> = (0..FLOODERS).map(connect).collect::<Result<_, _>>()?;
 
-        let (mut run, refused) = self.disturbed(args, |_| {
-            run_only_when_idle();
+        // The flood's latencies are not measured, so its frames need no real time stamp.
+        let sent_ns = 0;
+        let (mut run, refused) = self.compare_with_quiet(args, |_| {
+            // A real flooder has cores of its own, so this thread must not take one from the relay.
+            run_only_on_idle_cores();
             let began = Instant::now();
             let mut refused = 0_u64;
             while refused == 0 || began.elapsed() < length(args) {
@@ -291,7 +301,7 @@ impl Tier {
 
                 for peer in &mut peers {
                     for _ in 0..FLOOD_WINDOW {
-                        peer.send(&stamped::send(group, SIZE_BYTES, 0))?;
+                        peer.send(&stamped::send(group, SIZE_BYTES, sent_ns))?;
                     }
                 }
 
@@ -317,18 +327,20 @@ impl Tier {
 
     /// Fills a new workspace with this many envelopes, and measures the chat while that workspace is deleted.
     fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<Run, Error> {
-        self.bench.workspace = found(&self.bench, name, LOADERS)?.workspace;
-        self.during(|bench| Ingest::fill(bench, bench.workspace.root(), SIZE_BYTES, envelopes).map(drop))?;
+        self.bench.workspace = create_tenant(&self.bench, name, LOADERS)?.workspace;
+        self.measure_chat_during(|bench| {
+            Ingest::fill(bench, bench.workspace.root(), SIZE_BYTES, envelopes).map(drop)
+        })?;
         // Wait for the store's background work after the filling, so that it does not disturb the quiet period that the
         // deletion is compared with.
-        self.during(await_idle_store)?;
+        self.measure_chat_during(await_idle_store)?;
 
         let path = format!("/workspaces/{name}");
         // The list of workspaces is sorted by name. This page has one row, and starts after `name` with its last
         // character removed. No other name sorts in between, so the page shows this workspace for as long as it exists.
         let page = format!("/workspaces?limit=1&after={}", &name[..name.len() - 1]);
 
-        let (mut run, figures) = self.disturbed(args, |bench| {
+        let (mut run, figures) = self.compare_with_quiet(args, |bench| {
             let began = Instant::now();
             let before_mib = log_mib(bench);
 
@@ -342,7 +354,9 @@ impl Tier {
             let took = began.elapsed();
 
             await_idle_store(bench)?;
+            // The last `STORE_IDLE` of the wait only confirmed that the store had finished.
             let freeing = began.elapsed().saturating_sub(took + STORE_IDLE);
+            // A quick deletion would leave too few chat messages for a p99.
             thread::sleep(DELETION_MIN.saturating_sub(began.elapsed()));
             Ok([
                 ("deleting_s", took.as_secs_f64()),
@@ -358,10 +372,9 @@ impl Tier {
 
 /// Lets the calling thread run only on a core that would otherwise be idle.
 ///
-/// On a real network the flooding client has its own cores, so its thread must not take one from the relay.
-/// With `nice` alone it would keep a core to the end of its time slice.
+/// With `nice` alone the thread would keep a core to the end of its time slice.
 #[allow(unsafe_code)]
-fn run_only_when_idle() {
+fn run_only_on_idle_cores() {
     #[cfg(target_os = "linux")]
     // SAFETY: all zeros are a valid `sched_param`, which the call only reads.
     unsafe {

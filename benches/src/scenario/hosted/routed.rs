@@ -2,7 +2,7 @@
 //! nodes round-robin, or to the node that owns their workspace. They find the owner in the nodes' `/hostnames` lists,
 //! as a load balancer that follows those lists would.
 
-use super::{Bench, FOUNDERS, Tenant, Traffic, WORKSPACES, found, in_parallel, measure, name, size};
+use super::{Bench, FOUNDERS, Tenant, Traffic, WORKSPACES, create_tenant, in_parallel, measure, name, size};
 use crate::error::{Doing as _, Error};
 use crate::link::Target;
 use crate::measure::{Row, merge};
@@ -14,6 +14,7 @@ use crate::spawn::Relay;
 use crate::workspace::Workspace;
 use std::{fs, io};
 
+/// The gauge of the client connections that a node is forwarding to other nodes.
 const FORWARDED: &str = r#"drover_cluster_forwarded_connections{direction="out"}"#;
 
 pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
@@ -40,19 +41,23 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 /// spread over all nodes, and then with each client on the node that owns its workspace.
 fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let cluster = Cluster::new(args)?;
+    let weight = 1;
     let [first, second, third] = [
-        cluster.start_node(1)?,
-        cluster.start_node(1)?,
-        cluster.start_node(1)?,
+        cluster.start_node(weight)?,
+        cluster.start_node(weight)?,
+        cluster.start_node(weight)?,
     ];
-    await_settled(&[&first, &second, &third], SLOTS / 3.0 - 2.0)?;
+    // Nodes of equal weight get a third of the slots each. The margin allows for rounding.
+    let slots_each_min = SLOTS / 3.0 - 2.0;
+    await_settled(&[&first, &second, &third], slots_each_min)?;
 
     let target = |node: &Relay| Ok::<_, Error>(Target::parse(&node.url)?.over(Transport::Wss));
     let targets = [target(&first)?, target(&second)?, target(&third)?];
     let (link, code) = first.mint_by_request("bench")?;
     let all = Process::new(first.pid())?.with(second.pid()).with(third.pid());
+    let devices = 1;
     let bench = Bench {
-        workspace: Workspace::join(&targets[0], &link, &code, 1)?,
+        workspace: Workspace::join(&targets[0], &link, &code, devices)?,
         target: targets[0].clone(),
         server: Some(all.clone()),
         private: None,
@@ -60,12 +65,14 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     };
     let nodes = [bench.spawned()?, &second, &third];
 
-    let count = args.workspaces.first().copied().unwrap_or(WORKSPACES[1]);
+    let [.., largest_default] = WORKSPACES;
+    let count = args.workspaces.first().copied().unwrap_or(largest_default);
     tell!("founding {count} workspaces");
     let hostname = |number| name(number) + ".example";
     let mut tenants = in_parallel(count, FOUNDERS, |number| {
-        found(&bench, &hostname(number), size(number))
+        create_tenant(&bench, &hostname(number), size(number))
     })?;
+    // If a node's list cannot be fetched, the routed run connects that node's workspaces to the first node.
     let lists = nodes.map(|node| {
         node.request("GET", "/hostnames?node=self", "")
             .unwrap_or_default()
@@ -83,6 +90,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
 
         let mut traffic = Traffic::connect(args, &bench, &tenants, size)?;
         let mix = || measure(args, &bench, &tenants, &mut traffic);
+        // One node stands for all three. The share is of the CPU time of all its link threads.
         let (mut run, share) = busiest_thread(&Process::new(second.pid())?, "drover-link", mix)?;
 
         let forwarded = nodes
@@ -91,7 +99,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             .sum::<Result<f64, _>>()?;
         run.extra.push((
             "forwarded_percent",
-            100.0 * forwarded / traffic.groups.len() as f64,
+            100.0 * forwarded / traffic.connections() as f64,
         ));
         if !is_routed {
             run.extra.push(("busiest_thread_share", share));
@@ -100,18 +108,21 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     };
 
     for args in (0..args.runs).map(|round| args.later(round)) {
-        let in_turn = run_once(&args, false)?;
+        let round_robin = run_once(&args, false)?;
         let mut routed = run_once(&args, true)?;
-        let ratio = routed.cpu_ms().zip(in_turn.cpu_ms());
+        let ratio = routed.cpu_ms().zip(round_robin.cpu_ms());
         routed
             .extra
-            .extend(ratio.map(|(routed, in_turn)| ("cpu_ratio", routed / in_turn)));
+            .extend(ratio.map(|(routed, round_robin)| ("cpu_ratio", routed / round_robin)));
 
         let what = |how| format!("mixed traffic of {count} workspaces on three nodes, clients {how}");
-        let in_turn = row("mix-round-robin", what("on any node"), vec![in_turn]);
+        let round_robin = row("mix-round-robin", what("on any node"), vec![round_robin]);
         merge(
             rows,
-            vec![in_turn, row("mix-routed", what("on their owner"), vec![routed])],
+            vec![
+                round_robin,
+                row("mix-routed", what("on their owner"), vec![routed]),
+            ],
         );
     }
     Ok(())

@@ -35,13 +35,13 @@ const LISTINGS: [&str; 5] = [
     "/quic/connections",
 ];
 
-/// The workspaces of one relay, and the file from which it imports them.
+/// One of the two sizes of relay that are compared: its workspaces, and the file from which it imports them.
 struct Tier {
     tenants: Vec<Tenant>,
     dump: PathBuf,
 }
 
-/// The measurements of one relay.
+/// The measured run of each phase that a relay goes through, in their order.
 struct Phases {
     login: Run,
     idle: Run,
@@ -52,7 +52,7 @@ struct Phases {
 
 pub(in crate::scenario) fn demand(args: &Options) -> Demand {
     let workspaces = args.workspaces.first().copied().unwrap_or(WORKSPACES);
-    // For a moment, the devices that reconnect have two connections.
+    // One device of each workspace reconnects, and for a moment it has two connections.
     Demand::with_shared_sockets(workspaces.saturating_mul(DEVICES + 1))
 }
 
@@ -74,10 +74,12 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let tenth = new_tier(count.div_ceil(10), "tenth.sql")?;
     let whole = new_tier(count, "whole.sql")?;
 
+    // After an error, the rows that were already measured are kept.
     keeping(args, |rows| {
         for round in 0..args.runs {
             let args = args.later(round);
             let small = tenth.measure(&args)?;
+            // An error of the large relay is returned only after the small relay's rows have been added.
             let mut large = whole.measure(&args);
             if let Ok(large) = &mut large {
                 large.compare_with(&small);
@@ -127,7 +129,8 @@ impl Phases {
 }
 
 impl Tier {
-    /// Starts a new relay, whose memory holds nothing of an earlier run, and takes it through all phases.
+    /// Starts a new relay, whose memory holds nothing of an earlier run, and takes it through all phases. Each phase
+    /// also reports the longest iterations (turns) of the shards' event loops, because those delay all other clients.
     fn measure(&self, args: &Options) -> Result<Phases, Error> {
         crate::network::begin_run(args);
         let devices = self.tenants.len() * DEVICES;
@@ -136,11 +139,12 @@ impl Tier {
         let empty_mib = bench.memory_mib()?;
 
         tell!("logging in {devices} devices");
-        let turns = Turns::read(bench);
+        let turns_before = Turns::read(bench);
         let window = Window::open(bench.server.as_ref())?;
         let traffic = &mut Traffic::connect(args, bench, &self.tenants, |_| DEVICES)?;
-        let mut login = window.close(devices as u64, latencies())?;
-        login.extra = Turns::read(bench).since(&turns);
+        let no_latencies = latencies();
+        let mut login = window.close(devices as u64, no_latencies)?;
+        login.extra = Turns::read(bench).since(&turns_before);
 
         tell!("measuring them idle, with traffic, and while a tenth reconnect");
         settle(bench, traffic)?;
@@ -192,7 +196,7 @@ impl Tier {
         Ok(run)
     }
 
-    /// One device of each workspace reconnects, while the others carry the traffic.
+    /// Measures the logins when one device of each workspace reconnects, while the other devices carry the traffic.
     fn reconnect(&self, bench: &Bench, traffic: &mut Traffic) -> Result<Run, Error> {
         let members = roster(&self.tenants, |_| DEVICES);
         let describe = |number: usize| members[number].device(bench, number, None);
@@ -282,7 +286,7 @@ fn idle(args: &Options, bench: &Bench, traffic: &mut Traffic, empty_mib: f64) ->
     let mut run = window.close(0, latencies())?;
     let keep_alives_per_s = keep_alives.per_s(traffic);
 
-    let devices = traffic.groups.len() as f64;
+    let devices = traffic.connections() as f64;
     let memory_mib = bench.memory_mib()?;
     let us_per_s = cpu_us_per_s(&run);
     run.extra = vec![

@@ -36,7 +36,8 @@ impl Turns {
         }
     }
 
-    /// The figures of the turns since `earlier`. The longest turn is rounded up to the bound of its bucket.
+    /// Returns the figures of the event loop iterations since the snapshot `earlier`. The longest is rounded up to the
+    /// bound of its histogram bucket.
     pub(super) fn since(&self, earlier: &Self) -> Vec<(&'static str, f64)> {
         let both = self.buckets.iter().zip(&earlier.buckets);
         let added =
@@ -47,8 +48,8 @@ impl Turns {
 
         let holding_all = added.iter().find(|(_, count)| *count == all);
         let bound_ms = holding_all.map_or(f64::INFINITY, |(bound_ms, _)| *bound_ms);
-        // The last bucket's bound is infinite, so cap the estimate at the summed time of all the new turns, which no
-        // single turn can exceed.
+        // The last bucket's bound is infinite, but no turn is longer than all turns since `earlier` together. If none
+        // was recorded, the longest may still have taken up to `RECORDED_FROM_MS`.
         let longest_ms = bound_ms.min(self.sum_ms - earlier.sum_ms).max(RECORDED_FROM_MS);
 
         let short_enough = added.iter().rfind(|(bound_ms, _)| *bound_ms <= TOO_LONG_MS);
