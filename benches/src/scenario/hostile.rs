@@ -76,7 +76,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 /// with it. If the attack stops short of the WebSocket upgrade, the client is measured a third time, while a bare
 /// server (`Sink`) is attacked instead of the relay.
 fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
-    let bench = Bench::enter(args, 2)?;
+    // Device 0 is the well-behaved client, and device 1 is for the attackers that authenticate.
+    let devices = 2;
+    let bench = Bench::enter(args, devices)?;
     let group = bench.workspace.groups(1)[0];
     let mut client = Client::new(
         bench.workspace.connect(&bench.target, 0, group)?,
@@ -93,7 +95,7 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
     client.work(RAMP)?;
     for _ in 0..args.runs {
         if attack.is_before_upgrade() {
-            wait_for_ports(&mut client)?;
+            wait_for_ephemeral_ports(&mut client)?;
         }
         let (idle, _) = window(&bench, &mut client, length)?;
         let Beside {
@@ -118,7 +120,7 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
         ];
 
         if attack.is_before_upgrade() {
-            wait_for_ports(&mut client)?;
+            wait_for_ephemeral_ports(&mut client)?;
             let sink = Sink::begin()?;
             let beside = beside(&bench, &mut client, &scene, &sink.target, length)?;
             sink.end()?;
@@ -136,9 +138,10 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
     Ok(row(attack.row(), attack.what(), runs))
 }
 
-/// Keeps the client working until the previous attack's ports have left TIME_WAIT (a minute on Linux). While most ports
-/// are in that state, a connect can make the kernel search for a free one for over 100 ms with interrupts deferred.
-fn wait_for_ports(client: &mut Client) -> Result<(), Error> {
+/// Waits until the previous attack's ports have left TIME_WAIT (a minute on Linux). While most ports are in that state,
+/// a connect can make the kernel search for a free one for over 100 ms with interrupts deferred, which would count as
+/// latency of the relay. The well-behaved `client` goes on sending, so that its connection does not fall idle.
+fn wait_for_ephemeral_ports(client: &mut Client) -> Result<(), Error> {
     let waiting = || {
         let page = std::fs::read_to_string("/proc/net/sockstat").ok()?;
         let (_, rest) = page.split_once(" tw ")?;
@@ -190,7 +193,8 @@ fn beside(
     })
 }
 
-/// Runs the client for this long, and measures the relay's CPU time.
+/// Measures the well-behaved client for `length`. Returns the run, which includes the relay's CPU time, and the
+/// wall-clock time that it took.
 fn window(bench: &Bench, client: &mut Client, length: Duration) -> Result<(Run, Duration), Error> {
     let window = Window::open(bench.server.as_ref())?;
     let (sent, latencies) = client.work(length)?;
@@ -205,6 +209,9 @@ struct Client {
 }
 
 impl Client {
+    /// The number of the only connection in `net`.
+    const CONNECTION: usize = 0;
+
     fn new(peer: Peer, group: GroupId, size_bytes: usize) -> Result<Self, Error> {
         let mut net = Net::new()?;
         net.add(peer)?;
@@ -212,7 +219,7 @@ impl Client {
             net,
             load: Sends {
                 writer: Writer::new(group, size_bytes),
-                due: 0,
+                due_count: 0,
                 due_ns: 0,
                 acknowledged: 0,
                 latencies: latencies(),
@@ -224,9 +231,9 @@ impl Client {
     fn fill(&mut self, count: usize) -> Result<(), Error> {
         const TOGETHER: usize = 200;
         for _ in 0..count / TOGETHER {
-            self.load.due = TOGETHER;
+            self.load.due_count = TOGETHER;
             self.load.due_ns = self.net.now_ns();
-            self.net.nudge(0, &mut self.load)?;
+            self.net.nudge(Self::CONNECTION, &mut self.load)?;
             self.drain()?;
         }
         Ok(())
@@ -254,9 +261,9 @@ impl Client {
         while pace * sent < length {
             let wait = (started + pace * sent).saturating_duration_since(Instant::now());
             if wait.is_zero() {
-                self.load.due = 1;
+                self.load.due_count = 1;
                 self.load.due_ns = started_ns + (pace * sent).as_nanos() as u64;
-                self.net.nudge(0, &mut self.load)?;
+                self.net.nudge(Self::CONNECTION, &mut self.load)?;
                 sent += 1;
             } else {
                 self.net.turn(Some(wait), &mut self.load)?;
@@ -272,9 +279,9 @@ impl Client {
 /// The load on the [`Client`]'s connection.
 struct Sends {
     writer: Writer,
-    /// The number of SENDs to send now.
-    due: usize,
-    /// The time at which those SENDs were due.
+    /// The number of SENDs that the next call of `settle` writes.
+    due_count: usize,
+    /// The time from which the latency of the next SENDs counts.
     due_ns: u64,
     acknowledged: u64,
     latencies: Latencies,
@@ -288,7 +295,8 @@ impl Load for Sends {
 
     fn settle(&mut self, _: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
         self.acknowledged += self.writer.finish(now_ns, &mut self.latencies)? as u64;
-        self.writer.send(std::mem::take(&mut self.due), self.due_ns, out);
+        self.writer
+            .send(std::mem::take(&mut self.due_count), self.due_ns, out);
         Ok(())
     }
 }

@@ -16,6 +16,22 @@ use drover_wire::weald::recon::{self, Mode, Range};
 use ed25519_dalek::SigningKey;
 use std::sync::Arc;
 
+/// First bytes of WebSocket frames, which hold the FIN bit and the opcode.
+const FIRST_FRAGMENT: u8 = 0x02;
+const CONTINUATION: u8 = 0x00;
+const WHOLE_BINARY: u8 = 0x82;
+const PING: u8 = 0x89;
+/// The relay's default limit on a WebSocket message.
+const MESSAGE_BYTES_MAX: usize = 1_056_768;
+/// The relay's limit on JOINs per connection and minute.
+const JOINS_PER_MINUTE: u8 = 20;
+/// The most ranges with a full list of ids that fit into one RECON frame.
+const ID_LISTS: u64 = 7;
+/// The sequence numbers in each range with a list of ids. Together the ranges divide up the stored log (`LOG`).
+const ID_LIST_SEQS: u64 = 2_500;
+/// The sequence numbers in each range with a fingerprint, so that `RANGES_MAX` ranges divide up the stored log.
+const FINGERPRINT_SEQS: u64 = 18;
+
 /// How far a socket's handshake goes before the attack starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Opening {
@@ -38,12 +54,12 @@ pub(super) struct Scene {
     pub(super) first: Arc<[u8]>,
     /// Bytes sent repeatedly after `first`; may be empty.
     pub(super) then: Arc<[u8]>,
-    /// The most bytes per write.
-    pub(super) pace: usize,
-    /// Whether answers are read.
+    /// The most bytes per write. A socket's turn also ends once it has written this many.
+    pub(super) write_bytes_max: usize,
+    /// Whether the attackers read and discard what the relay sends.
     pub(super) reads: bool,
     /// How many bytes a socket writes before it is closed and replaced by a new one.
-    pub(super) life: usize,
+    pub(super) lifetime_bytes: usize,
     /// The key and the groups with which a socket authenticates for [`Opening::Member`].
     pub(super) member: Arc<(SigningKey, [GroupId; 2])>,
 }
@@ -51,6 +67,8 @@ pub(super) struct Scene {
 impl Scene {
     pub(super) fn new(bench: &Bench, group: GroupId, attack: Attack) -> Result<Self, Error> {
         use Opening::{Bare, Member, Upgraded};
+        // One source address may hold 256 sockets before the upgrade, and 64 unauthenticated connections after it.
+        // Every attack has enough addresses to stay within those limits, except `SourceShare`, which tests them.
         let (sockets, sources, opening) = match attack {
             Attack::SlowUpgrades => (1_000, 4, Bare),
             Attack::EndlessHeaders => (200, 4, Bare),
@@ -61,16 +79,18 @@ impl Scene {
             Attack::Fragments | Attack::Pings | Attack::Malformed | Attack::JoinGuesses => (60, 1, Upgraded),
         };
 
-        let (first, then) = words(bench, group, attack)?;
+        let (first, then) = attack_bytes(bench, group, attack)?;
         Ok(Self {
             sockets,
             sources,
             opening,
-            pace: if attack == Attack::SlowUpgrades {
+            write_bytes_max: if attack == Attack::SlowUpgrades {
                 1
             } else {
                 usize::MAX
             },
+            // These attacks are made of requests that the relay answers. `Pings` and `DeafSubscribers` leave their
+            // answers unread, so that they pile up in the relay.
             reads: matches!(
                 attack,
                 Attack::SourceShare
@@ -79,7 +99,7 @@ impl Scene {
                     | Attack::ReconLists
                     | Attack::JoinGuesses
             ),
-            life: match attack {
+            lifetime_bytes: match attack {
                 // These attacks reconnect after writing their bytes once. For `JoinGuesses` those are 20 JOINs, all
                 // that the relay allows a connection per minute.
                 Attack::JoinGuesses | Attack::DeclaredLengths => first.len() + then.len(),
@@ -87,13 +107,15 @@ impl Scene {
             },
             first: first.into(),
             then: then.into(),
+            // Device 0 is the well-behaved client.
             member: Arc::new((bench.workspace.device(1).clone(), bench.workspace.named(group))),
         })
     }
 }
 
-/// The bytes that an attack sends once, and those that it repeats.
-fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<u8>), Error> {
+/// Returns the bytes that an attack sends once, and those that it repeats. Short patterns are already repeated here, so
+/// that one write carries many of them. The exact number of copies does not matter.
+fn attack_bytes(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<u8>), Error> {
     let request = crate::peer::upgrade_request(&bench.target);
     let message = |frame: &Frame<'_>| {
         let mut out = Vec::new();
@@ -102,6 +124,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
     };
 
     Ok(match attack {
+        // The request lacks its closing CRLF CRLF, so its last header goes on forever.
         Attack::SlowUpgrades => (request[..request.len() - 4].into(), b"x".repeat(64)),
         Attack::EndlessHeaders => (
             b"GET /relay HTTP/1.1\r\n".to_vec(),
@@ -110,13 +133,14 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
         Attack::HalfOpen => (Vec::new(), Vec::new()),
         Attack::SourceShare => (request.into(), Vec::new()),
         Attack::Fragments => (
-            wsframe::masked(0x02, b"x"),
-            wsframe::masked(0x00, b"x").repeat(8_192),
+            wsframe::masked(FIRST_FRAGMENT, b"x"),
+            wsframe::masked(CONTINUATION, b"x").repeat(8_192),
         ),
-        Attack::Pings => (Vec::new(), wsframe::masked(0x89, &[7; 125]).repeat(512)),
+        Attack::Pings => (Vec::new(), wsframe::masked(PING, &[7; 125]).repeat(512)),
+        // The CBOR array has the unknown frame tag 99, and a stray break code in place of the frame's fields.
         Attack::Malformed => (
             Vec::new(),
-            wsframe::masked(0x82, &[0x82, 0x18, 0x63, 0xff]).repeat(4_096),
+            wsframe::masked(WHOLE_BINARY, &[0x82, 0x18, 0x63, 0xff]).repeat(4_096),
         ),
         Attack::DeafSubscribers => (Vec::new(), message(&Frame::Sub { group, from_seq: 1 })),
         Attack::Recon => {
@@ -133,10 +157,14 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
                 mode: mode.clone(),
             };
             let ids = Mode::Ids(ids);
-            let lists: Vec<Range> = (1..=7).map(|n| range(n, 7, 2_500, &ids)).collect();
+            let lists: Vec<Range> = (1..=ID_LISTS)
+                .map(|n| range(n, ID_LISTS, ID_LIST_SEQS, &ids))
+                .collect();
             let wrong = Mode::Fingerprint(Hash([9; 32]));
             let many = recon::RANGES_MAX as u64;
-            let fingerprints: Vec<Range> = (1..=many).map(|n| range(n, many, 18, &wrong)).collect();
+            let fingerprints: Vec<Range> = (1..=many)
+                .map(|n| range(n, many, FINGERPRINT_SEQS, &wrong))
+                .collect();
 
             let mut out = Vec::new();
             for ranges in [lists, fingerprints] {
@@ -151,7 +179,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
         }
         Attack::ReconLists => {
             // Builds `count` ranges of sequence numbers to reconcile. Their fingerprints are made up and never match
-            // the relay's, which makes the relay hash the id of each envelope twice.
+            // the relay's, so the relay hashes each id twice: to compare its range, and again when it splits the range.
             let list = |count: u64, step: u64| -> Vec<Span> {
                 let bound = |n: u64| if n == count { recon::OPEN_END } else { n * step };
                 let span = |n| Span {
@@ -163,7 +191,8 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
             };
 
             let mut out = Vec::new();
-            for spans in [list(1, 0), list(recon::RANGES_MAX as u64, 18)] {
+            let whole_log = list(1, 0);
+            for spans in [whole_log, list(recon::RANGES_MAX as u64, FINGERPRINT_SEQS)] {
                 let mut frame = Vec::new();
                 MapFrame::ReconList { group, spans }.encode(&mut frame);
                 wsframe::put_message(&frame, &mut out);
@@ -176,7 +205,7 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
                 parse_token(&token).ok_or_else(|| Error::Unexpected("a link without token".into()))?;
 
             let mut out = Vec::new();
-            for n in 0..20 {
+            for n in 0..JOINS_PER_MINUTE {
                 let body = Request::Reserve {
                     token: &token.0,
                     code: "AAAA-BBBB-CCCC",
@@ -189,7 +218,9 @@ fn words(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8>, Vec<
             (Vec::new(), out)
         }
         Attack::DeclaredLengths => {
-            let mut frame = wsframe::masked(0x82, &vec![7; 1_056_768]);
+            // Without its last byte, the relay has to buffer the message. No second copy completes it, because the
+            // socket is closed after the first.
+            let mut frame = wsframe::masked(WHOLE_BINARY, &vec![7; MESSAGE_BYTES_MAX]);
             frame.pop();
             (Vec::new(), frame)
         }

@@ -21,8 +21,7 @@ const REFUSED: Duration = Duration::from_millis(20);
 
 struct Member {
     stream: Link,
-    /// Bytes written so far.
-    said: usize,
+    written_bytes: usize,
 }
 
 /// The sockets of one attack.
@@ -63,7 +62,10 @@ impl Crowd {
                     Ok(stream) => {
                         self.opened += 1;
                         progress = true;
-                        self.members[number] = Some(Member { stream, said: 0 });
+                        self.members[number] = Some(Member {
+                            stream,
+                            written_bytes: 0,
+                        });
                     }
                     Err(_) => self.refused_until = Some(Instant::now() + REFUSED),
                 }
@@ -85,7 +87,7 @@ impl Crowd {
 
         // Pause if no socket made progress. An attack that writes one byte at a time is meant to be slow, so it pauses
         // after every pass.
-        if !progress || self.scene.pace == 1 {
+        if !progress || self.scene.write_bytes_max == 1 {
             thread::sleep(REST);
         }
     }
@@ -132,22 +134,26 @@ impl Crowd {
 /// Writes until the socket blocks or the turn's limit is reached, then discards any input if the attack reads. Returns
 /// the bytes written; an error means that the socket must be closed.
 fn turn(member: &mut Member, scene: &Scene) -> io::Result<usize> {
-    let mut said = 0;
-    while said < TURN_BYTES.min(scene.pace) {
-        let words = match scene.first.get(member.said..) {
+    let mut turn_bytes = 0;
+    while turn_bytes < TURN_BYTES.min(scene.write_bytes_max) {
+        let pending = match scene.first.get(member.written_bytes..) {
             Some(rest) if !rest.is_empty() => rest,
             _ if scene.then.is_empty() => break,
-            _ => &scene.then[(member.said - scene.first.len()) % scene.then.len()..],
+            _ => &scene.then[(member.written_bytes - scene.first.len()) % scene.then.len()..],
         };
-        let most = scene.pace.min(scene.life - member.said).min(words.len());
+        let most = scene
+            .write_bytes_max
+            .min(scene.lifetime_bytes - member.written_bytes)
+            .min(pending.len());
         if most == 0 {
+            // The socket has written its `lifetime_bytes`, so the attacker hangs up.
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
 
-        match member.stream.write(&words[..most]) {
+        match member.stream.write(&pending[..most]) {
             Ok(taken) => {
-                member.said += taken;
-                said += taken;
+                member.written_bytes += taken;
+                turn_bytes += taken;
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
             Err(error) => return Err(error),
@@ -166,5 +172,5 @@ fn turn(member: &mut Member, scene: &Scene) -> io::Result<usize> {
             }
         }
     }
-    Ok(said)
+    Ok(turn_bytes)
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// The longest request head. A longer one is refused, as by the relay.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// The most open sockets, equal to the relay's limit on connections before the upgrade. Further ones are closed at once.
+/// The most sockets that the sink holds open, which equals the relay's limit on sockets before the WebSocket upgrade.
+/// Further ones are closed at once.
 const HELD_MAX: usize = 1_024;
 /// The most sockets that are accepted in a row.
 const ACCEPTS_MAX: usize = 32;
