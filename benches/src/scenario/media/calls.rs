@@ -22,6 +22,9 @@ const TICK_NS: u64 = 250_000;
 /// count as lost.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
+/// The connection of the participant that also reads a stored log during its call, if `Calls::replay` is set.
+pub(super) const REPLAYER: usize = 0;
+
 /// One participant.
 struct Seat {
     call: usize,
@@ -33,7 +36,7 @@ struct Seat {
     /// Frames sent over all runs. It selects the stream of the next frame.
     sent: u64,
     /// Frames sent in the measured window.
-    measured: u64,
+    measured_frames: u64,
 }
 
 /// Counts of the frames that were due in the measured window.
@@ -74,8 +77,8 @@ pub(super) struct Calls {
     pub(super) ends_ns: u64,
     /// The time for which the event loop's timer was last set.
     timer_ns: u64,
-    /// The frames that the next call of [`Load::settle`] has to write, given as the time at which they were due and the
-    /// connection of their sender.
+    /// The due time and the connection of the sender that `turn` has just taken from `queue`. [`Load::settle`] then
+    /// writes the frames that this sender's schedule has for that time.
     due: Option<(u64, usize)>,
     /// The labels of the MEDIA frames from the current socket read, which [`Load::settle`] has yet to count.
     arrived: Vec<Label>,
@@ -89,7 +92,7 @@ pub(super) struct Calls {
     /// The one-way or round-trip latencies, as the plan says.
     pub(super) latencies: Latencies,
     /// The latencies at the participant that also reads a stored log during its call, if `replay` is set.
-    pub(super) replayer: Latencies,
+    pub(super) replayer_latencies: Latencies,
     /// How late each frame was sent.
     pub(super) late: Latencies,
     pub(super) replay: Option<Replay>,
@@ -114,7 +117,7 @@ impl Calls {
             fastest_ns: u64::MAX,
             counts: Counts::default(),
             latencies: latencies(),
-            replayer: latencies(),
+            replayer_latencies: latencies(),
             late: latencies(),
             replay: None,
         }
@@ -129,7 +132,7 @@ impl Calls {
             place,
             schedule: None,
             sent: 0,
-            measured: 0,
+            measured_frames: 0,
         });
     }
 
@@ -147,7 +150,7 @@ impl Calls {
 
         self.counts = Counts::default();
         self.fastest_ns = u64::MAX;
-        for histogram in [&mut self.latencies, &mut self.replayer, &mut self.late] {
+        for histogram in [&mut self.latencies, &mut self.replayer_latencies, &mut self.late] {
             histogram.reset();
         }
         self.streams.clear();
@@ -159,12 +162,13 @@ impl Calls {
         self.queue.clear();
         for connection in 0..self.seats.len() {
             let seat = &mut self.seats[connection];
-            seat.measured = 0;
+            seat.measured_frames = 0;
+            // The size is a placeholder until `advance_schedule` reads the first entry.
             seat.schedule = self
                 .plan
                 .schedule(seat.call, seat.place)
                 .map(|schedule| (schedule, 0));
-            self.enqueue(connection);
+            self.advance_schedule(connection);
         }
     }
 
@@ -186,18 +190,22 @@ impl Calls {
 
     /// Ends the run, and returns what each participant heard.
     pub(super) fn close(&mut self, now_ns: u64) -> Vec<Heard> {
+        // If frames are still unsent, the oldest shows how far the generator has fallen behind.
         if let Some((due_ns, _)) = self.next_due() {
             record(&mut self.late, now_ns.saturating_sub(due_ns), 1);
         }
 
+        // Step through the schedules to the end of the measured window, to count the frames that were never sent.
         while let Some((due_ns, connection)) = self.next_due() {
             self.queue.pop();
-            let frames = pieces(self.enqueue(connection)).len() as u64;
+            let due_bytes = self.advance_schedule(connection);
+            let frames = pieces(due_bytes).len() as u64;
             if due_ns >= self.opens_ns {
                 self.counts.unsent += frames;
             }
         }
 
+        // Each listener has one stream for each sender of its call. A call's seats are adjacent, senders first.
         let listeners = self
             .streams
             .chunks(self.plan.senders)
@@ -207,14 +215,16 @@ impl Calls {
             let first_of_call = connection - seat.place;
             let senders = streams.iter().zip(&self.seats[first_of_call..]);
             let others = senders.filter(|(_, sender)| sender.place != seat.place);
-            others.map(|(stream, sender)| stream.close(sender.measured)).sum()
+            others
+                .map(|(stream, sender)| stream.close(sender.measured_frames))
+                .sum()
         });
         heard.collect()
     }
 
     /// Advances a sender's schedule, and adds the time of its next send to `queue`. Returns the size in bytes of the
-    /// previous send, which is the one that is due now.
-    fn enqueue(&mut self, connection: usize) -> usize {
+    /// send that was queued before, and is due now.
+    fn advance_schedule(&mut self, connection: usize) -> usize {
         let Some((schedule, bytes)) = &mut self.seats[connection].schedule else {
             return 0;
         };
@@ -273,7 +283,7 @@ impl Calls {
 
         if due_ns >= self.opens_ns {
             let recipients_here = self.plan.places().len() as u64 - 1;
-            seat.measured += 1;
+            seat.measured_frames += 1;
             self.counts.expected += recipients_here;
             self.counts.missing += recipients_here;
             if label.kind == Kind::Probe {
@@ -284,14 +294,14 @@ impl Calls {
 
     /// Appends the frames of a sender that were due at `due_ns`, and queues its next ones.
     fn send(&mut self, connection: usize, due_ns: u64, now_ns: u64, out: &mut Vec<u8>) {
-        let frames = pieces(self.enqueue(connection));
+        let frames = pieces(self.advance_schedule(connection));
         if due_ns >= self.opens_ns {
             record(&mut self.late, now_ns.saturating_sub(due_ns), frames.len());
             self.counts.sent += frames.len() as u64;
         }
 
         for size_bytes in frames {
-            let number = self.seats[connection].measured;
+            let number = self.seats[connection].measured_frames;
             self.put(connection, due_ns, number, size_bytes, out);
         }
     }
@@ -306,6 +316,7 @@ impl Calls {
         }
 
         let latency_ns = now_ns.saturating_sub(label.due_ns);
+        // Frames from before the measured window also show the shortest possible latency.
         self.fastest_ns = self.fastest_ns.min(latency_ns);
         if label.due_ns < self.opens_ns {
             return;
@@ -315,8 +326,8 @@ impl Calls {
         let counts = &mut self.counts;
         let is_answer = label.kind == Kind::Answer;
         counts.delivered += 1;
-        // `missing` counts only frames that this process has sent. An echo comes from another process unless this one
-        // runs both sides of the call, so only in that case does its arrival reduce `missing`.
+        // `missing` counts only frames that this process has sent. That includes an answer (the echo of a probe) only
+        // if this process runs both sides of the call.
         if !is_answer || self.plan.side == Side::Both {
             counts.missing = counts.missing.saturating_sub(1);
         }
@@ -330,14 +341,18 @@ impl Calls {
         }
 
         record(&mut self.latencies, latency_ns, 1);
-        if connection == 0 && self.replay.is_some() {
-            record(&mut self.replayer, latency_ns, 1);
+        if connection == REPLAYER && self.replay.is_some() {
+            record(&mut self.replayer_latencies, latency_ns, 1);
         }
 
         let from = usize::from(label.place);
         if self.plan.is_one_way() && from < self.plan.senders {
-            let sender = &self.seats[connection - place + from];
-            let number = label.whole_number(sender.measured);
+            // A call's seats are adjacent, in the order of their places.
+            let first_of_call = connection - place;
+            let sender = &self.seats[first_of_call + from];
+            // The label holds only the low bits of the frame's number.
+            let number = label.whole_number(sender.measured_frames);
+            // The playout buffer has to absorb only the delay beyond the shortest latency.
             let is_in_time = latency_ns - self.fastest_ns <= self.plan.playout_ms * 1_000_000;
             self.streams[connection * self.plan.senders + from].arrive(number, latency_ns, is_in_time);
         }
@@ -351,7 +366,7 @@ impl Load for Calls {
             return Ok(());
         }
 
-        if connection == 0
+        if connection == REPLAYER
             && let Some(replay) = &mut self.replay
         {
             return replay.message(message);
@@ -376,12 +391,14 @@ impl Load for Calls {
         }
     }
 
+    /// Counts and echoes the frames that have just arrived, and writes the frames that `turn` has marked as due.
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
         let answers = self.plan.kind(self.seats[connection].place) == Kind::Answer;
         for at in 0..self.arrived.len() {
             let label = self.arrived[at];
             self.arrive(connection, label, now_ns);
             if answers && label.kind == Kind::Probe {
+                // An echo is a single MEDIA frame, even if the plan's size is split over several.
                 let size_bytes = pieces(self.plan.size_bytes).next().unwrap_or(0);
                 self.put(connection, label.due_ns, label.number, size_bytes, out);
             }
@@ -395,7 +412,7 @@ impl Load for Calls {
         // Start reading the log only once the measurement has begun. A replay that began during the ramp-up could be
         // over before anything is measured.
         let is_measuring = (self.opens_ns..self.ends_ns).contains(&now_ns);
-        if connection == 0
+        if connection == REPLAYER
             && is_measuring
             && let Some(replay) = &mut self.replay
         {

@@ -4,7 +4,7 @@
 //! `Crew::measure` starts the measurement, reads the server's CPU time and shows the progress, so that none of this
 //! delays a frame.
 
-use super::calls::{Calls, Counts};
+use super::calls::{Calls, Counts, REPLAYER};
 use super::frames::Masking;
 use super::listener::{self, Heard};
 use super::plan::Plan;
@@ -70,17 +70,19 @@ pub(super) struct Crew {
 }
 
 impl Crew {
-    /// Creates workers without connections.
+    /// Creates workers without connections. The server is assumed to be a relay, unless the caller clears `is_relay`.
     pub(super) fn new(args: &Options, plan: Plan, masking: Masking) -> Result<Self, Error> {
         let cores = thread::available_parallelism().map_or(1, usize::from);
+        // A spawned relay shares this machine, so it is left half of the cores.
         let wanted = args
             .call
             .threads
             .unwrap_or(if args.is_spawned() { cores / 2 } else { cores });
         let most = match args.until_p99 {
-            // Use one worker, because these runs end when a single worker says so: when its replay is over, or when the
-            // other process has stopped sending.
+            // A single worker decides when these runs end: with `--replay-mb` when it has read the log, and with
+            // `--side far` when the `--side near` process has stopped sending.
             _ if plan.side == Side::Far || args.replay_mb.is_some() => 1,
+            // The search for the most calls may go beyond `plan.calls`.
             Some(_) => usize::MAX,
             None => plan.calls,
         };
@@ -134,6 +136,7 @@ impl Crew {
             }
 
             let watched = watch(server, length, signals, &reports);
+            // Release the workers in case `watch` has failed. If it succeeded, they have ended already.
             signals.is_abandoned.store(true, Ordering::Relaxed);
             (watched, Vec::from_iter(threads.into_iter().map(joined)))
         });
@@ -142,14 +145,15 @@ impl Crew {
         let Watched {
             window,
             delivered,
-            taken,
-            at_ns,
+            all_latencies,
+            measured_ns,
         } = watched?;
 
         let error = outcomes.iter_mut().find_map(|outcome| outcome.error.take());
         let busiest_ns = window.busiest_thread_ns();
-        let mut run = window.close_after(args, error.map_or(Ok(()), Err), delivered, taken)?;
-        run.elapsed_ns = at_ns.max(1);
+        let mut run = window.close_after(args, error.map_or(Ok(()), Err), delivered, all_latencies)?;
+        // The window's own time includes the wait for frames in transit, which would lower the rates.
+        run.elapsed_ns = measured_ns.max(1);
 
         let mut run = self.completed(run, &outcomes);
         if let Some(busiest_ns) = busiest_ns
@@ -170,7 +174,7 @@ impl Crew {
         run.is_round_trip = plan.latency == Latency::RoundTrip;
         run.generator_ran_ns = outcomes.iter().map(|outcome| outcome.ran_ns).sum();
         run.generator_waited_ns = outcomes.iter().map(|outcome| outcome.waited_ns).sum();
-        let generator_cpu_ms = run.generator_ran_ns as f64 / run.ops as f64 / 1e3;
+        let generator_ms_per_1000 = run.generator_ran_ns as f64 / run.ops as f64 / 1e3;
 
         let lost = sum(|counts| counts.missing);
         let due = sum(|counts| counts.sent + counts.unsent);
@@ -179,6 +183,7 @@ impl Crew {
         } else {
             1.0
         };
+        // The deliveries that there would have been if every due frame had been sent and none had been lost.
         let offered = (run.ops as f64 + lost) / sent_share.max(1e-9);
         run.extra = vec![
             ("expected", sum(|counts| counts.expected)),
@@ -191,20 +196,21 @@ impl Crew {
             ("offered_per_s", offered * 1e9 / run.elapsed_ns as f64),
             ("sent_share", sent_share),
             ("generator_threads", self.workers.len() as f64),
-            ("generator_cpu_ms_per_1000", generator_cpu_ms),
+            ("generator_cpu_ms_per_1000", generator_ms_per_1000),
         ];
 
         let ratio = run
             .cpu_ms()
-            .map(|server_ms| ("generator_cpu_ratio", generator_cpu_ms / server_ms));
+            .map(|server_ms_per_1000| ("generator_cpu_ratio", generator_ms_per_1000 / server_ms_per_1000));
         run.extra.extend(ratio);
         run.extra
             .extend(lateness(&loads().fold(latencies(), |all, load| all + &load.late)));
         if run.is_round_trip {
             run.extra.push(("unanswered", sum(|counts| counts.unanswered)));
         }
-        for load in loads().filter(|load| !load.replayer.is_empty()) {
-            let p99_ms = load.replayer.value_at_quantile(0.99) as f64 / 1e6;
+        // At most one worker has a participant that reads a stored log during its call.
+        for load in loads().filter(|load| !load.replayer_latencies.is_empty()) {
+            let p99_ms = load.replayer_latencies.value_at_quantile(0.99) as f64 / 1e6;
             run.extra.push(("replayer_p99_ms", p99_ms));
         }
 
@@ -241,8 +247,9 @@ impl Crew {
 struct Watched<'a> {
     window: Window<'a>,
     delivered: u64,
-    taken: Latencies,
-    at_ns: u64,
+    all_latencies: Latencies,
+    /// The measured time that the reports cover.
+    measured_ns: u64,
 }
 
 /// Starts the measurement once the load has run for [`RAMP`], and sums the workers' reports of each second until all
@@ -257,9 +264,10 @@ fn watch<'a>(
     let mut window = Window::open_for(server, length)?;
     signals.is_open.store(true, Ordering::Relaxed);
 
-    let mut taken = latencies();
+    let mut all_latencies = latencies();
     let mut delivered = vec![0; reports.len()];
-    let mut at_ns = 1;
+    // The measured time is never 0, because rates are divided by it.
+    let mut measured_ns = 1;
 
     loop {
         let mut has_news = false;
@@ -267,8 +275,8 @@ fn watch<'a>(
             if let Ok(second) = reports.recv() {
                 has_news = true;
                 *delivered = second.delivered;
-                at_ns = at_ns.max(second.at_ns);
-                taken += &second.latencies;
+                measured_ns = measured_ns.max(second.at_ns);
+                all_latencies += &second.latencies;
             }
         }
 
@@ -277,17 +285,18 @@ fn watch<'a>(
             return Ok(Watched {
                 window,
                 delivered,
-                taken,
-                at_ns,
+                all_latencies,
+                measured_ns,
             });
         }
-        window.sample([Duration::from_nanos(at_ns), length], delivered, &taken);
+        let elapsed_of_total = [Duration::from_nanos(measured_ns), length];
+        window.sample(elapsed_of_total, delivered, &all_latencies);
     }
 }
 
 impl Worker {
-    /// Sends frames during the ramp-up and the measured time, with a report each second, and then waits for the frames
-    /// in transit. An error in one worker makes all of them stop.
+    /// Sends frames during the ramp-up and the measured time, with a report each second. It then sends the frames that
+    /// are overdue, and waits for those in transit. An error in one worker makes all of them stop.
     fn run(
         &mut self,
         calls: usize,
@@ -322,7 +331,8 @@ impl Worker {
 
         let mut work = || {
             if load.replay.is_some() {
-                net.nudge(0, load)?;
+                // Have the participant that reads the log send its first SUB.
+                net.nudge(REPLAYER, load)?;
             }
 
             let mut second_ns = SECOND_NS;
@@ -332,6 +342,7 @@ impl Worker {
                     report(load, second_ns);
                     second_ns += SECOND_NS;
                 } else if now_ns >= load.ends_ns || load.replay.as_ref().is_some_and(Replay::is_over) {
+                    // The end is exclusive, and the frames that are due right now still belong to the window.
                     load.ends_ns = load.ends_ns.min(now_ns + 1);
                     break;
                 } else {
@@ -348,6 +359,7 @@ impl Worker {
             while goes_on() && !load.has_sent_all() && net.now_ns() < given_up_ns {
                 load.turn(net, net.now_ns() + TICK_NS)?;
             }
+            // Unlike a forwarder or coturn, a relay can be probed to learn that no more frames will come.
             drain(net, load, is_relay, |load| {
                 if goes_on() { load.outstanding() } else { 0 }
             })
@@ -361,7 +373,9 @@ impl Worker {
         if !goes_on() {
             load.ends_ns = load.ends_ns.min(net.now_ns() + 1);
         }
-        report(load, load.ends_ns - opened_ns - 1);
+        // The measured window begins one nanosecond after `opened_ns`.
+        let measured_ns = load.ends_ns - opened_ns - 1;
+        report(load, measured_ns);
         Ok(Outcome {
             ran_ns: after.ran_ns.saturating_sub(before.ran_ns),
             waited_ns: after.waited_ns.saturating_sub(before.waited_ns),

@@ -2,8 +2,9 @@
 //!
 //! The codec is G.711 with loss concealment (G.113, appendix I). Everything else has the model's default value.
 
-/// The basic signal-to-noise ratio Ro and the simultaneous impairment Is, at the defaults.
+/// The basic signal-to-noise ratio Ro, when the model's inputs have their defaults.
 const SIGNAL_TO_NOISE: f64 = 94.769;
+/// The simultaneous impairment Is, when the model's inputs have their defaults.
 const SIMULTANEOUS: f64 = 1.414;
 /// The parameter Roe of ITU-T G.107: the signal-to-noise ratio in the formula for talker echo. This is its value when the
 /// model's inputs have their defaults.

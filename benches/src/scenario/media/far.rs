@@ -22,21 +22,25 @@ pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
     let calls = room.crew.plan.calls;
     let group = room.bench.workspace.root();
     let Worker { net, load } = &mut room.crew.workers[0];
-    load.begin(calls, 0);
+    // This side sends by no schedule, so the time at which it begins does not matter.
+    let began_ns = 0;
+    load.begin(calls, began_ns);
     crate::tell!("answering in {calls} calls: start the near side");
 
     let mut joined = Instant::now();
     while load.counts.delivered == 0 {
         net.turn(Some(TICK), load)?;
+        // The relay forgets a call that stays silent.
         if joined.elapsed() > REJOIN {
-            for (number, call_id) in load.call_ids().enumerate() {
-                net.send(number, &join(group, call_id))?;
+            for (connection, call_id) in load.call_ids().enumerate() {
+                net.send(connection, &join(group, call_id))?;
             }
             joined = Instant::now();
         }
     }
 
-    let window = Window::open(None)?;
+    let no_server = None;
+    let window = Window::open(no_server)?;
     let mut seen = load.counts.delivered;
     let mut last = Instant::now();
     while last.elapsed() < QUIET {
@@ -48,7 +52,8 @@ pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
     }
 
     let quiet_ns = last.elapsed().as_nanos() as u64;
-    let mut run = window.close(seen, latencies())?;
+    let no_latencies = latencies();
+    let mut run = window.close(seen, no_latencies)?;
     run.elapsed_ns = run.elapsed_ns.saturating_sub(quiet_ns).max(1);
     Ok(run)
 }

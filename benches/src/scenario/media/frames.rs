@@ -29,7 +29,7 @@ pub(super) enum Masking {
     Removed,
 }
 
-/// How the recipient treats a frame.
+/// A frame's role in measuring round trips: whether it is to be echoed, is an echo, or neither.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Audio or video.

@@ -48,7 +48,7 @@ pub(super) use room::join;
 use saturate::{CONNECTIONS_MAX, Venue as _, saturate};
 use spread::Spread;
 
-/// The p99 that `capacity` allows: the length of one frame of voice.
+/// The default bound on the p99 latency in the `capacity` scenario. It is the length of one frame of voice.
 const CAPACITY_P99_MS: f64 = 20.0;
 
 /// Returns a copy of the options. If the scenario is `capacity`, its defaults are filled in.
@@ -84,7 +84,7 @@ pub(super) fn once(args: &Options, bench: &Bench, plan: Plan) -> Result<Row, Err
     ))
 }
 
-/// Measures every plan, on one relay for each number of workspaces.
+/// Measures every plan with each number of workspaces. Each number gets a new relay if the bench spawns it.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let plans = Plan::all(args)?;
     let devices_each = |workspaces: usize| {
@@ -111,10 +111,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     })
 }
 
-/// The numbers of workspaces to measure with. `None` stands for one on each shard.
+/// The numbers of workspaces to measure with. `None` stands for one workspace on each shard.
 fn workspace_counts(args: &Options) -> Vec<Option<usize>> {
     if !args.is_spawned() {
-        // On a relay that the bench did not start, it has only an invite or a key file, which gives access to one
+        // The bench enters a relay that it did not start with an invite or a key file, which gives access to only one
         // workspace.
         vec![Some(1)]
     } else if !args.workspaces.is_empty() {
@@ -136,8 +136,8 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
         over += &format!(", {driver}");
         variant.insert("driver".into(), driver.as_str().into());
     }
-    // A row that was measured with one workspace omits the setting `workspaces`, so that it still matches the rows of
-    // older reports in a comparison. The setting is included if other numbers of workspaces are measured as well.
+    // If all measurements use a single workspace, the rows omit the setting `workspaces`, so that they still match the
+    // rows of older reports in a comparison.
     if spread.workspaces() > 1 || workspace_counts(args).len() > 1 {
         let shards = bench.shards()?.len();
         let used = shards.min(spread.workspaces());

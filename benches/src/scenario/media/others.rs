@@ -28,6 +28,8 @@ const QUIC: [(&str, &str, Stack); 2] = [
 /// Measures the forwarders that correspond to the selected transports.
 pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
+    // The forwarders are measured only with all participants in this process, at a fixed load, and with frames of
+    // equal size.
     if args.side != Side::Both || args.until_p99.is_some() || !has_equal_frames(args) {
         return Ok(rows);
     }
@@ -44,8 +46,10 @@ pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
             for (name, what, stack) in QUIC {
                 let (forwarder, target) = Forwarder::quic(stack)?;
                 let peers = open_all(plan.connections(), |number| {
-                    quic::join(&target, plan.seat(number).0)
+                    let (call, _) = plan.seat(number);
+                    quic::join(&target, call)
                 })?;
+                // The bench builds its frames with a WebSocket mask, but over QUIC they travel without it.
                 let runs = load_forwarder(args, plan, peers, Masking::Removed, &forwarder.process)?;
                 let mut settings = plan.settings();
                 settings.insert("transport".into(), Transport::QuicDatagrams.name().into());
@@ -80,6 +84,7 @@ pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
                 ..found
             });
         } else {
+            // coturn passes the bench's frames on unchanged, so they arrive with their WebSocket mask.
             let runs = load_forwarder(
                 args,
                 plan,

@@ -85,7 +85,9 @@ impl Plan {
             Traffic::Recorded(recording) if args.frames.is_empty() && args.size.is_empty() => {
                 let (per_s, bytes) = recording.means();
                 Defaults {
+                    // A recording is treated like video, since its frames may be as large.
                     calls: VIDEO.calls,
+                    // The rate appears in the row's description and settings, so it is rounded to one decimal.
                     frames_per_s: ((per_s * 10.0).round() / 10.0).max(0.1),
                     size_bytes: bytes,
                 }
@@ -110,6 +112,7 @@ impl Plan {
                             traffic,
                             size_bytes,
                             frames_per_s,
+                            // `with_streams_and_caps` overwrites these two fields.
                             streams: 1,
                             exceeds_rate_caps: false,
                             playout_ms: args.call.playout_ms.unwrap_or(PLAYOUT_MS),
@@ -118,7 +121,7 @@ impl Plan {
                             seed: args.seed,
                         };
                         plan.check().map_err(Error::Usage)?;
-                        plans.push(plan.with_demand());
+                        plans.push(plan.with_streams_and_caps());
                     }
                 }
             }
@@ -157,7 +160,9 @@ impl Plan {
                 self.traffic.name()
             ));
         }
-        if !(1.0 / SPAN_S_MAX..=FRAMES_PER_S_MAX).contains(&self.frames_per_s) {
+        // Frames may be at most `SPAN_S_MAX` (a day) apart, which the message simplifies to "above 0".
+        let frames_per_s_min = 1.0 / SPAN_S_MAX;
+        if !(frames_per_s_min..=FRAMES_PER_S_MAX).contains(&self.frames_per_s) {
             return Err(format!(
                 "--frames has to be above 0 and at most {FRAMES_PER_S_MAX}"
             ));
@@ -165,9 +170,9 @@ impl Plan {
         Ok(())
     }
 
-    /// Fills in `streams` and `exceeds_rate_caps` from what one sender sends. Voice is treated as steady audio, because
-    /// a speaker may talk for a whole minute.
-    fn with_demand(self) -> Self {
+    /// Fills in `streams` and `exceeds_rate_caps` from what one sender sends. Voice has pauses but is treated as
+    /// steady audio, because the cap on bytes is per minute and a speaker may talk for that long.
+    fn with_streams_and_caps(self) -> Self {
         let traffic = if self.traffic.is_audio() {
             Traffic::Steady
         } else {
@@ -266,6 +271,8 @@ impl Plan {
         settings.insert("frames_per_s".into(), self.frames_per_s.into());
         settings.insert("size_bytes".into(), self.size_bytes.into());
 
+        // Rows match only if their settings are equal. These three are left out at their defaults, so that a row still
+        // matches one from a report that lacks them.
         if self.traffic != Traffic::Steady {
             settings.insert("traffic".into(), self.traffic.name().into());
         }
@@ -273,6 +280,7 @@ impl Plan {
             settings.insert("senders".into(), self.senders.into());
         }
         if self.playout_ms != PLAYOUT_MS {
+            // A setting holds every number as `f64`, and has no conversion from `u64`.
             settings.insert("playout_ms".into(), (self.playout_ms as f64).into());
         }
 

@@ -9,13 +9,13 @@ use crate::wsframe::encoded;
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
 
-/// The size of each envelope in the log that is read repeatedly. The envelopes are large, so that the reader stays within
-/// the relay's limit on SUBs per minute.
+/// The size of each envelope in the log that is read repeatedly. A SUB fetches a limited number of envelopes, so large
+/// ones let the reader fetch many bytes within the relay's limit on SUBs per minute.
 pub(super) const SIZE_BYTES: usize = 28_000;
-/// The most envelopes in that log.
+/// The most envelopes in the log that is read repeatedly, which then holds about 50 MB.
 pub(super) const ENVELOPES: usize = 1_785;
 
-/// A participant's position in the log.
+/// The progress of a participant that reads a group's stored envelopes while it is in a call.
 pub(super) struct Replay {
     group: GroupId,
     bytes_max: u64,

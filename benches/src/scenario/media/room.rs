@@ -46,6 +46,7 @@ impl<'a> Room<'a> {
                 // With `--side`, two bench processes share each call, so they must derive the same call ids.
                 Side::Near | Side::Far => args.seed,
             },
+            // A relay removes the sender's WebSocket mask before it passes a frame on.
             crew: Crew::new(args, plan, Masking::Removed)?,
         };
 
@@ -138,7 +139,7 @@ fn forwarding(plan: Plan, turn: Duration) -> ForwarderArgs {
     }
 }
 
-/// Runs the plan over connections to a server that is not a relay.
+/// Runs the plan over connections to a raw forwarder or to coturn.
 pub(super) fn load_forwarder(
     args: &Options,
     plan: Plan,
@@ -150,7 +151,7 @@ pub(super) fn load_forwarder(
     crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
 }
 
-/// Distributes `peers`, which are connected to a server that is not a relay, over new worker threads.
+/// Distributes `peers`, which are connected to a raw forwarder or to coturn, over new worker threads.
 pub(super) fn forwarded_crew(
     args: &Options,
     plan: Plan,
@@ -166,8 +167,9 @@ pub(super) fn forwarded_crew(
 /// Media counters from the relay's /metrics.
 struct Counters {
     shed: f64,
-    /// Bytes copied and bytes forwarded, which not every relay reports.
+    /// The bytes that the relay has copied, if it reports them.
     copied: Option<f64>,
+    /// The media bytes that the relay has forwarded, if it reports them.
     forwarded: Option<f64>,
 }
 

@@ -1,4 +1,7 @@
 //! Finds the most calls whose p99 stays within a bound: grows the load until it fails, bisects, and confirms the result.
+//!
+//! A load is a number of calls. It passes, or holds, if the bench keeps to its schedule, no frame is lost and the p99
+//! latency is within the bound.
 
 use super::plan::Plan;
 use crate::error::Error;
@@ -14,11 +17,13 @@ pub(super) const CONNECTIONS_MAX: usize = 16_000;
 const GENERATOR: &str = "the generator, which could not send as evenly or as much";
 const BUSY_GENERATOR: &str = "the generator, which had no time to spare for reading";
 const BUSY_MACHINE: &str = "the generator's share of the cores, all of which were busy";
-/// The range of the factor by which the load grows until it first fails.
+/// The smallest factor by which the load grows until it first fails.
+/// The factor is larger if the busiest thread has time to spare.
 const GROWTH_MIN: f64 = 1.5;
+/// The largest factor by which the load grows in one step.
 const GROWTH_MAX: f64 = 4.0;
 
-/// A server on which the search can set up and measure any number of calls.
+/// A server on which `saturate` can set up and measure any number of calls, to find the most that it carries.
 pub(super) trait Venue {
     /// Makes sure that this many calls are set up.
     fn prepare(&mut self, calls: usize) -> Result<(), Error>;
@@ -64,8 +69,8 @@ impl Search {
         }
     }
 
-    /// Records that this number of calls passed. `busy` is the fraction of a core that the busiest thread used, if it
-    /// is known, and sets how much the next load grows.
+    /// Records that a run with this many calls met the bound without loss. `busy` is the fraction of a core that the
+    /// busiest thread used, if it is known, and sets how much the next load grows.
     fn held(&mut self, calls: usize, busy: Option<f64>) {
         self.good = self.good.max(Some(calls));
         // Grow to the load at which the busiest thread would use a whole core. That seldom overshoots, because the CPU
@@ -104,8 +109,9 @@ struct Progress<'a> {
 /// Finds the highest number of calls that passes, starting at `plan.calls`, and measures it `--runs` times. A load
 /// passes if the bench keeps to its schedule, no frame is lost and the p99 is within `bound_ms`.
 ///
-/// `of` describes the server or transport, for the report. The row includes the steps of the search. After an error,
-/// the result is the highest load that had passed.
+/// `of` describes the server or transport, for the report. The row includes the steps of the search. If an error ends
+/// the search after a load has passed, the row reports the highest such load, and the error is added to
+/// `args.shared.failures()`. Otherwise the error is returned.
 pub(super) fn saturate(
     args: &Options,
     bound_ms: f64,
@@ -137,7 +143,8 @@ pub(super) fn saturate(
     saturation.steps = progress.steps;
     let (calls, mut runs) = match (found, progress.best) {
         (Ok((calls, runs)), _) => {
-            if let Some(failed_by) = saturation.limit(calls).and_then(|step| step.failed_by.clone()) {
+            let failed_step_above = saturation.limit(calls);
+            if let Some(failed_by) = failed_step_above.and_then(|step| step.failed_by.clone()) {
                 saturation.stopped_by = failed_by;
             }
             (calls, runs)
@@ -196,7 +203,7 @@ impl Progress<'_> {
         )))
     }
 
-    /// Measures a load up to twice, and returns the first run in which it held.
+    /// Makes at most two attempts at a load, and returns the first run that met the bound without loss.
     fn try_load(&mut self, calls: usize) -> Result<Option<Run>, Error> {
         if let Err(error) = self.venue.prepare(calls) {
             self.steps.push(refused(calls, error)?);
@@ -218,7 +225,8 @@ impl Progress<'_> {
         Ok(None)
     }
 
-    /// Measures a load `--runs` times. Returns the valid runs, or `None` unless the load holds in most runs.
+    /// Measures a load `--runs` times. Returns `None` if it fails in at least half of them. Otherwise it returns the
+    /// runs in which the bench kept to its schedule, including any that missed the bound.
     fn confirm(&mut self, calls: usize) -> Result<Option<Vec<Run>>, Error> {
         self.venue.prepare(calls)?;
         let mut runs = Vec::new();
@@ -238,9 +246,11 @@ impl Progress<'_> {
         Ok(Some(runs))
     }
 
-    /// Measures one load, prints the result at once and adds it to the steps. Returns the run, and whether the load held.
+    /// Measures one load, prints the result at once and adds it to `self.steps`. Returns the run, and whether the bench
+    /// kept to its schedule and the server met the bound without loss.
     fn measure(&mut self, args: &Options, calls: usize) -> Result<(Run, bool), Error> {
         let mut run = self.venue.measure(args, calls)?;
+        // A run that is cut short has always recorded its error. Take that error back, to end the search with it.
         if run.cut_short.is_some()
             && let Some(error) = args.shared.failures().pop()
         {
@@ -263,6 +273,7 @@ impl Progress<'_> {
         let verdict = match failed_by {
             None => "held".to_owned(),
             Some(GENERATOR) => "invalid, the generator fell behind".to_owned(),
+            // A reason may have an explanation after a comma, which is too long for the progress line.
             Some(by) => format!("stopped by {}", by.split(',').next().unwrap_or(by)),
         };
         crate::tell!(
@@ -357,7 +368,7 @@ fn extra(run: &Run, name: &str) -> f64 {
     run.extra(name).unwrap_or(0.0)
 }
 
-/// The p99 latency, halved if round trips were measured.
+/// The one-way p99 latency. If round trips were measured, it is estimated as half of their p99.
 fn p99_ms(run: &Run) -> Option<f64> {
     let ms = run.latency_ms(0.99)?;
     Some(if run.is_round_trip { ms / 2.0 } else { ms })
