@@ -56,8 +56,9 @@ pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.has_transport(|transport| transport.quic().is_some()) {
         return Ok(Vec::new());
     }
-    // Each client of the forwarder has its own socket, whereas the relay's QUIC clients can share sockets. So their
-    // number is capped, to keep this baseline from needing more open files than the measurement of the relay.
+    // Each client of the forwarder has its own socket, whereas the relay's QUIC clients can share sockets. So the
+    // forwarder gets at most `CONNECTIONS` clients in a batch, to keep this baseline from needing more open files than
+    // the measurement of the relay.
     let args = &Options {
         connections: Some(connections(args).min(CONNECTIONS)),
         ..args.clone()
@@ -91,6 +92,7 @@ impl Load for Silence {
 /// Measures the memory per idle connection like [`measure`], with the devices of the bench's workspace. Their
 /// connections are served by the bench's event loop, which answers the relay's pings however long the logins take.
 fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Run, Error> {
+    // The relay finds a connection's workspace by the groups that it names in CONNECT.
     let named = bench.workspace.named(bench.workspace.groups(1)[0]);
     let describe = |number| Device {
         target: &bench.target,
@@ -114,6 +116,7 @@ fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Ru
         rest(&mut net, SETTLE)?;
         server.resident_bytes()
     };
+    // The first batch of connections bears the one-time costs, so only the second is measured.
     let before = grow()?;
     let after = grow()?;
 
@@ -126,7 +129,8 @@ fn window_length(args: &Options) -> Duration {
     Duration::from_secs_f64(args.seconds.min(2.0))
 }
 
-/// Ends a run in which the second batch of connections has added this much memory.
+/// Closes `window`, and adds the memory per connection to the run. `added_bytes` is by how much the server's memory
+/// grew when the measured connections were opened.
 fn close(args: &Options, window: Window<'_>, added_bytes: u64) -> Result<Run, Error> {
     let mut run = window.close(0, latencies())?;
     let each = added_bytes as f64 / connections(args) as f64 / 1024.0;
@@ -151,7 +155,8 @@ pub(super) fn measure(
         Ok::<_, Error>((peers, server.resident_bytes()?))
     };
 
-    // The first batch absorbs one-time allocations and the memory that the set-up has freed.
+    // The first batch of connections causes the one-time allocations and reuses the memory that the set-up has freed,
+    // so the second batch shows the true growth.
     let (_warm, before) = grow()?;
     let (_idle, after) = grow()?;
 

@@ -54,7 +54,9 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         warm_up(&mut net, &mut load)?
     };
     let runs = super::repeat(args, |args| {
-        load.prepare((warm_rate * (args.seconds + ramp().as_secs_f64()) * SPARE) as usize);
+        // Hash the envelopes ahead of the run. Any further ones are hashed as they are sent.
+        let expected_sends = warm_rate * (args.seconds + ramp().as_secs_f64());
+        load.prepare((expected_sends * SPARE) as usize);
         measure(args, bench.server.as_ref(), &mut net, &mut load)
     })?;
 
@@ -85,6 +87,7 @@ pub(super) fn measure(
     net: &mut Net,
     load: &mut Ingest,
 ) -> Result<Run, Error> {
+    // An emulated link is recorded from the start of the ramp-up, so that the run's time series shows slow start.
     let recorded_ramp = network::ramp_begins();
     load.start(net)?;
     let started = Instant::now();
@@ -122,7 +125,7 @@ pub(super) struct Ingest {
     pub(super) left: usize,
     pub(super) acknowledged: u64,
     pub(super) latencies: Latencies,
-    /// If the caller sets this to `Some`, it collects the sequence number and the envelope hash of every SEND_ACK.
+    /// The sequence number and the envelope hash of every SEND_ACK. They are collected only if this is set to `Some`.
     pub(super) kept: Option<Vec<(u64, [u8; 32])>>,
 }
 

@@ -27,8 +27,8 @@ use std::time::{Duration, Instant};
 
 /// The default number of racing connections.
 const RACERS: usize = 64;
-/// How often in a run the connections race for a single-use invite. The relay's limits on JOIN and INVITE frames per
-/// connection and minute allow no more.
+/// The most races for a single-use invite in one run. Each costs every racer a JOIN, and the relay allows a connection
+/// 20 JOINs per minute.
 const RACES: usize = 18;
 /// The number of devices that keep the relay hashing invite codes while SENDs are measured.
 const JOINERS: usize = 8;
@@ -37,7 +37,7 @@ const JOINERS: usize = 8;
 const PER_CONNECTION: usize = 18;
 /// The number of connections that each [`Joiner`] has. It uses them in turn, for [`PER_CONNECTION`] JOINs each.
 const SPARES: usize = 24;
-/// How long a race may take.
+/// How long the relay may be silent while JOINs await their answers.
 const RACE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before retrying after a retryable error.
 const AGAIN: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env.push("WEALD_RELAY_TRUSTED_PROXY_HOPS=1".into());
     let racers = args.connections.unwrap_or(RACERS).max(1);
-    let mut bench = Bench::enter_as(&args, racers.max(steady::WRITERS), |target| {
+    let mut bench = Bench::enter_adjusted(&args, racers.max(steady::WRITERS), |target| {
         target.forwarded_for("192.0.2.1".into())
     })?;
 
@@ -128,10 +128,12 @@ fn reservation(invite: &Invite) -> Vec<u8> {
 /// invite.
 fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> {
     let root = bench.workspace.root();
-    let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
+    let other_groups = [];
+    let mut founder = bench.workspace.connect_founder(&bench.target, &other_groups)?;
+    let seats = 1;
     let mut invites = Vec::new();
     for _ in 0..RACES {
-        invites.push(bench.workspace.authority()?.invite(&mut founder, root, 1)?);
+        invites.push(bench.workspace.authority()?.invite(&mut founder, root, seats)?);
     }
 
     let mut net = Net::new()?;
@@ -179,6 +181,7 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
     }
 
     let races = windows.len() as f64;
+    // The first race always takes place, so this error cannot occur.
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
         ("winners_each", winners_sum as f64 / races),
@@ -234,7 +237,9 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
     };
 
     for joiner in 0..JOINERS {
+        // The joiners' source addresses follow those of the default number of racers.
         let target = source(bench, RACERS + joiner);
+        // The relay limits JOINs per connection and minute, so each joiner needs many connections.
         for _ in 0..SPARES {
             net.add(Peer::authenticated(
                 &target,
@@ -245,7 +250,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
         load.joiners.push(Joiner {
             request: reservation(&invite),
             asked: 0,
-            state: State::Idle(0),
+            state: State::Idle { until_ns: 0 },
         });
     }
 
@@ -288,7 +293,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
     Ok(run)
 }
 
-/// Steady SENDs, and joiners that keep the relay hashing codes.
+/// The load that measures steady SENDs beside JOINs. The relay hashes the invite code of each JOIN to verify it.
 struct Beside {
     steady: Steady,
     joiners: Vec<Joiner>,
@@ -307,7 +312,7 @@ struct Joiner {
 
 enum State {
     /// The joiner waits until this time on the loop's clock before its next JOIN.
-    Idle(u64),
+    Idle { until_ns: u64 },
     /// The relay was busy and has asked the joiner to retry. `Load::settle`, which knows the time, schedules the retry.
     ToldToComeAgain,
     /// The JOIN is due, and the next call of `Load::settle` for the joiner's connection writes it.
@@ -328,7 +333,7 @@ impl Beside {
             let now_ns = net.now_ns();
             for number in 0..self.joiners.len() {
                 let joiner = &mut self.joiners[number];
-                if matches!(joiner.state, State::Idle(from_ns) if from_ns <= now_ns) {
+                if matches!(joiner.state, State::Idle { until_ns } if until_ns <= now_ns) {
                     let spare = joiner.asked / PER_CONNECTION % SPARES;
                     joiner.asked += 1;
                     joiner.state = State::Asking;
@@ -350,7 +355,7 @@ impl Load for Beside {
         self.joiners[number].state = match outcome(message)? {
             Outcome::Reserved => {
                 self.hashed += 1;
-                State::Idle(0)
+                State::Idle { until_ns: 0 }
             }
             Outcome::ComeAgain => {
                 self.again += 1;
@@ -371,8 +376,12 @@ impl Load for Beside {
                 joiner.state = State::Asked;
                 wsframe::put_message(&joiner.request, out);
             }
-            State::ToldToComeAgain => joiner.state = State::Idle(now_ns + AGAIN.as_nanos() as u64),
-            State::Idle(_) | State::Asked => (),
+            State::ToldToComeAgain => {
+                joiner.state = State::Idle {
+                    until_ns: now_ns + AGAIN.as_nanos() as u64,
+                }
+            }
+            State::Idle { .. } | State::Asked => (),
         }
         Ok(())
     }

@@ -18,13 +18,17 @@ use std::time::{Duration, Instant};
 
 /// Packets per second.
 const RATE: f64 = 20_000.0;
-/// The size of an IP packet, and of its IP and UDP headers.
+/// The default size of an IP packet, including its headers.
 const SIZE_BYTES: usize = 200;
+/// The size of the IP and UDP headers together.
 const HEADER_BYTES: usize = 28;
+/// The receiving socket's buffer is large, so that its own drops do not count as losses of the link.
+const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
 /// How often an idle receiver checks whether more packets can arrive.
 const SILENCE: Duration = Duration::from_millis(50);
 
-/// Measures loopback, the link towards the relay and the link towards the client, in alternation.
+/// Measures the latency and loss of UDP packets. Each round sends them over loopback, then over the emulated link
+/// towards the relay, and then towards the client.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let size = args.size_or(SIZE_BYTES);
     let rate = args.rate.unwrap_or(RATE);
@@ -51,8 +55,9 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         names.map(|(name, way)| row(name, format!("{rate} packets/s of {size} B {way}"), Vec::new()));
     let [up, down, loopback] = &mut rows;
 
-    for later in 0..args.runs {
-        network::begin_run(&args.later(later));
+    for round in 0..args.runs {
+        let round_args = args.later(round);
+        network::begin_run(&round_args);
         let plain = send(args, &bind("127.0.0.1")?, &bind("127.0.0.1")?, 0.0)?;
 
         let client = bind(network::CLIENT)?;
@@ -80,25 +85,30 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
     let packets = (rate * args.seconds).ceil() as u64;
     let connect = || {
         from.connect(to.local_addr()?)?;
-        socket2::SockRef::from(to).set_recv_buffer_size(8 << 20)?;
+        socket2::SockRef::from(to).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
         to.set_read_timeout(Some(SILENCE))
     };
     connect().doing("set up a UDP socket")?;
 
-    let window = Window::open(None)?;
+    let no_server = None;
+    let window = Window::open(no_server)?;
     let began = Instant::now();
     let ended = OnceLock::new();
     let now_ns = || began.elapsed().as_nanos() as u64;
-    let mut taken = latencies();
+    let mut transit_times = latencies();
     let mut last_ns = 0;
-    let mut late = latencies();
+    let mut send_delays = latencies();
     thread::scope(|scope| {
         let sender = scope.spawn(|| {
             let mut packet = vec![0; size - HEADER_BYTES];
             let sent = (0..packets).try_for_each(|number| {
                 let due = Duration::from_secs_f64(number as f64 / rate);
                 thread::sleep(due.saturating_sub(began.elapsed()));
-                record(&mut late, now_ns().saturating_sub(due.as_nanos() as u64), 1);
+                record(
+                    &mut send_delays,
+                    now_ns().saturating_sub(due.as_nanos() as u64),
+                    1,
+                );
                 packet[..8].copy_from_slice(&now_ns().to_le_bytes());
                 from.send(&packet).map(drop)
             });
@@ -107,12 +117,17 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
         });
 
         let mut stamp = [0; 8];
-        while taken.len() < packets {
+        while transit_times.len() < packets {
+            // No more can arrive once the sender has ended and all its packets have left the emulated link.
             let is_over = ended.get().is_some_and(|time| network::has_carried(*time));
             match to.recv(&mut stamp) {
                 Ok(_) => {
                     last_ns = now_ns();
-                    record(&mut taken, last_ns.saturating_sub(u64::from_le_bytes(stamp)), 1);
+                    record(
+                        &mut transit_times,
+                        last_ns.saturating_sub(u64::from_le_bytes(stamp)),
+                        1,
+                    );
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && is_over => break,
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
@@ -123,10 +138,10 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
     })
     .doing("send UDP packets")?;
 
-    let received = taken.len();
-    let mut run = window.close(received, taken)?;
-    // Leave out the emulator's own statistics of the link. This row reports only the UDP packets that were just sent.
-    // They cross the emulated link in one direction, or not at all if loopback is being measured.
+    let received = transit_times.len();
+    let mut run = window.close(received, transit_times)?;
+    // Leave the emulator's own statistics out of the report. They cover both directions of the link, whereas this run's
+    // packets used only one, or none if they went over loopback.
     run.link = None;
     // The run lasts until the last arrival, less the link's delay.
     run.elapsed_ns = last_ns
@@ -141,6 +156,6 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
         ),
         ("kbit_per_s", run.rate() * size as f64 * 8.0 / 1e3),
     ]);
-    run.extra.extend(lateness(&late));
+    run.extra.extend(lateness(&send_delays));
     Ok(run)
 }

@@ -51,8 +51,9 @@ const RAMP: Duration = Duration::from_millis(300);
 const WARM_UP: Duration = Duration::from_secs(1);
 /// How long the relay may be silent while answers are outstanding.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The connections that fill a log before it is read, and the SENDs that each has in flight.
+/// The number of connections that fill a log before it is read.
 const LOADERS: usize = 8;
+/// The number of SENDs that each connection keeps in flight while it fills a log.
 const LOADER_WINDOW: usize = 256;
 /// How long the relay may be silent while a log is being filled.
 const FILL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -80,14 +81,18 @@ struct Bench {
 impl Bench {
     /// Starts or finds the relay, and enters a workspace with this many devices.
     fn enter(args: &Options, devices: usize) -> Result<Self, Error> {
-        Self::enter_as(args, devices, |target| target)
+        Self::enter_adjusted(args, devices, |target| target)
     }
 
-    /// Like [`Bench::enter`], but `reached` adjusts the target that clients connect to.
-    fn enter_as(args: &Options, devices: usize, reached: impl Fn(Target) -> Target) -> Result<Self, Error> {
+    /// Like [`Bench::enter`], but `adjust` changes the target that clients connect to.
+    fn enter_adjusted(
+        args: &Options,
+        devices: usize,
+        adjust: impl Fn(Target) -> Target,
+    ) -> Result<Self, Error> {
         if args.is_spawned() {
             let relay = Relay::start(args)?;
-            let target = reached(Target::parse(&relay.url)?.over(args.transport()).tuned(args)?);
+            let target = adjust(Target::parse(&relay.url)?.over(args.transport()).tuned(args)?);
             let workspace = Workspace::join(&target, &relay.invite, &relay.code, devices)?;
             let server = Some(Process::new(relay.pid())?);
             return Ok(Self {
@@ -103,7 +108,7 @@ impl Bench {
             .url
             .as_deref()
             .ok_or_else(|| Error::Usage("--spawn or --url is needed".into()))?;
-        let target = reached(
+        let target = adjust(
             Target::parse(url)?
                 .over(args.transport())
                 .verified(args, crate::peer::handshake)?
@@ -111,10 +116,11 @@ impl Bench {
         );
         let workspace = Workspace::enter(args, &target, devices)?;
 
-        if let Some(private) = &args.metrics {
+        // Add the relay's QUIC settings to the report. For a spawned relay, starting it has done that.
+        if let Some(private_address) = &args.metrics {
             spawn::note_quic_profiles(
                 args,
-                private,
+                private_address,
                 std::env::var("WEALD_RELAY_OPERATOR_TOKEN").ok().as_deref(),
             );
         }

@@ -54,7 +54,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 
 struct Opener<'a> {
     bench: &'a Bench,
-    named: [GroupId; 2],
+    connect_groups: [GroupId; 2],
     poll: Poll,
     attempts: Vec<Attempt>,
     opened: u64,
@@ -75,7 +75,7 @@ impl<'a> Opener<'a> {
     fn new(bench: &'a Bench, group: GroupId) -> Result<Self, Error> {
         Ok(Self {
             bench,
-            named: bench.workspace.named(group),
+            connect_groups: bench.workspace.named(group),
             poll: Poll::new().doing("make an epoll instance")?,
             attempts: Vec::new(),
             opened: 0,
@@ -89,11 +89,11 @@ impl<'a> Opener<'a> {
         let mut link = self.bench.target.connect()?;
         link.register(&self.poll, index)?;
 
-        // A QUIC connection has no WebSocket upgrade.
+        // A QUIC connection needs no WebSocket upgrade, so it counts as upgraded from the start.
         let upgraded = matches!(link, Link::Quic(_));
         let mut out = Vec::new();
         if upgraded {
-            wsframe::put_message(&connect_frame(&self.named), &mut out);
+            wsframe::put_message(&connect_frame(&self.connect_groups), &mut out);
         } else {
             out.extend(upgrade_request(&self.bench.target).into_bytes());
         }
@@ -141,7 +141,7 @@ impl<'a> Opener<'a> {
             for index in indexes {
                 let device = self.bench.workspace.device(index);
                 let attempt = &mut self.attempts[index];
-                attempt.advance(device, &self.named)?;
+                attempt.advance(device, &self.connect_groups)?;
                 if attempt.ready {
                     let latency = attempt.started.elapsed();
                     record(&mut self.latencies, latency.as_nanos() as u64, 1);
@@ -157,7 +157,7 @@ impl<'a> Opener<'a> {
 
 impl Attempt {
     /// Reads the available input, answers it, and writes as much as the socket accepts.
-    fn advance(&mut self, device: &SigningKey, named: &[GroupId]) -> Result<(), Error> {
+    fn advance(&mut self, device: &SigningKey, connect_groups: &[GroupId]) -> Result<(), Error> {
         self.write()?;
 
         let mut buffer = [0; READ_BYTES];
@@ -176,7 +176,7 @@ impl Attempt {
             };
             self.inbound.drain(..end);
             self.upgraded = true;
-            wsframe::put_message(&connect_frame(named), &mut self.out);
+            wsframe::put_message(&connect_frame(connect_groups), &mut self.out);
         }
 
         while let Some((inbound, len)) = wsframe::first(&self.inbound)? {

@@ -32,8 +32,8 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let group = bench.workspace.groups(1)[0];
     let items = stored(&bench, group, size_bytes, args.stored())?;
     let mut client = Client::new(group, items, args.missing);
-    // Warm up with one reconciliation, whose result is discarded. `connection` makes one even with a limit of 0.
-    client.connection(&bench, Duration::ZERO, 0)?;
+    // Warm up with one reconciliation, whose result is discarded.
+    client.reconcile_once(&bench)?;
 
     let runs = super::repeat(args, |args| {
         let deadline = Instant::now() + Duration::from_secs_f64(args.seconds);
@@ -41,12 +41,14 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
         let mut rounds_max = 0;
         while windows.is_empty() || Instant::now() < deadline {
             let left = deadline.saturating_duration_since(Instant::now());
+            // Only the first connection of a run restarts the emulated link's traces and outages.
             client.continues_run = !windows.is_empty();
             let (window, rounds) = client.connection(&bench, left, PER_CONNECTION)?;
             windows.push(window);
             rounds_max = rounds_max.max(rounds);
         }
 
+        // The loop makes at least one window, so this error cannot occur.
         let mut run =
             Run::merged(windows).ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
         run.extra = vec![("rounds_max", rounds_max as f64)];
@@ -98,7 +100,7 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
         let mut windows = Vec::new();
         let mut rounds_max = 0;
         for client in &mut clients {
-            let (window, rounds) = client.connection(&bench, Duration::ZERO, 1)?;
+            let (window, rounds) = client.reconcile_once(&bench)?;
             windows.push(window);
             rounds_max = rounds_max.max(rounds);
         }
@@ -159,6 +161,12 @@ impl Client {
             random: 0x9e37_79b9_7f4a_7c15,
             continues_run: false,
         }
+    }
+
+    /// Measures a single reconciliation on a new connection. Returns the run, and the rounds that it took.
+    fn reconcile_once(&mut self, bench: &Bench) -> Result<(Run, usize), Error> {
+        let limit = 1;
+        self.connection(bench, Duration::ZERO, limit)
     }
 
     /// Reconciles repeatedly over one connection, until `length` has passed or `limit` reconciliations are done. At least
