@@ -10,9 +10,19 @@ use drover_wire::skald::{Code, Device, Frame, Login, NamespaceId, Role, Sealed, 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+// The indexes of the peers. `own` is the index of the peer that acts or receives.
 const AGENT: usize = 0;
 const PHONE: usize = 1;
+/// The phone that is revoked.
 const GUEST: usize = 2;
+
+/// The `ttl` that asks for a pairing window of the relay's default duration.
+const DEFAULT_TTL: u32 = 0;
+
+/// The peer with which `own` exchanges messages: the phone for the agent, and the agent for the phone.
+fn partner_of(own: usize) -> usize {
+    PHONE - own
+}
 
 #[derive(Default)]
 struct Session {
@@ -45,8 +55,8 @@ pub(super) struct Namespaces {
     identities: [Identity; 3],
     sessions: [Session; 3],
     queues: BTreeMap<usize, Queue>,
-    /// The phone that pairs next.
-    pairing: usize,
+    /// The phone that pairs next: `PHONE`, then `GUEST`, and an index beyond that once both have paired.
+    next_to_pair: usize,
     is_set_up: bool,
     is_revoking: bool,
     revoked_ms: Option<u64>,
@@ -60,7 +70,7 @@ impl Namespaces {
             identities: std::array::from_fn(|_| Identity::from_seed(&io.rng.bytes())),
             sessions: Default::default(),
             queues: [AGENT, PHONE].map(|peer| (peer, Queue::default())).into(),
-            pairing: PHONE,
+            next_to_pair: PHONE,
             is_set_up: false,
             is_revoking: false,
             revoked_ms: None,
@@ -85,7 +95,7 @@ impl Namespaces {
         let device = Device::ios("token");
         let role = match own {
             AGENT => Role::Agent,
-            _ if own == self.pairing => Role::Pairing {
+            _ if own == self.next_to_pair => Role::Pairing {
                 device,
                 x25519: [0; 32],
                 token: [own as u8; 32],
@@ -103,8 +113,7 @@ impl Namespaces {
     }
 
     fn send_message(&mut self, own: usize, io: &mut Io) {
-        // The agent and the phone write to each other.
-        let recipient = PHONE - own;
+        let recipient = partner_of(own);
         let peer = self.identities[recipient].public();
         let queue = self.queue(recipient);
         let number = queue.sent.len();
@@ -187,9 +196,10 @@ impl Workload for Namespaces {
     }
 
     fn act(&mut self, own: usize, io: &mut Io) {
+        let is_pairing_unfinished = self.next_to_pair <= GUEST;
         let is_logged_in = self.sessions[own].is_logged_in;
         match own {
-            _ if own != AGENT && own != self.pairing && !self.is_set_up => {}
+            _ if own != AGENT && own != self.next_to_pair && !self.is_set_up => {}
             // A phone is often away, so that messages are stored for it.
             _ if !io.is_connected() && own != AGENT && io.phase == Phase::Faulty && io.rng.chance(0.8) => {}
             _ if !io.is_connected() => {
@@ -200,12 +210,12 @@ impl Workload for Namespaces {
                 io.connect(PROTOCOL, opening(own));
             }
             _ if !is_logged_in || io.phase == Phase::Audit => {}
-            AGENT if self.pairing <= GUEST => {
-                let pairing_token = [self.pairing as u8; 32].into();
+            AGENT if is_pairing_unfinished => {
+                let pairing_token = [self.next_to_pair as u8; 32].into();
                 io.send(
                     Frame::PairingStart(proto::PairingStart {
                         pairing_token,
-                        ttl: 0,
+                        ttl: DEFAULT_TTL,
                     })
                     .to_vec(),
                 );
@@ -218,6 +228,7 @@ impl Workload for Namespaces {
                 self.is_revoking = true;
                 self.authorize(&[PHONE], io);
             }
+            // The guest sends no messages. It only logs in again and again, which tests its revocation.
             _ if own == GUEST || io.rng.chance(0.1) => io.hang_up(),
             _ => self.send_message(own, io),
         }
@@ -230,8 +241,9 @@ impl Workload for Namespaces {
             .expect("the relay writes valid frames")
         {
             Frame::Challenge(challenge) => self.log_in(own, &challenge.nonce, io),
-            Frame::AuthOk(_) if own == self.pairing => {
-                self.pairing += 1;
+            // The phone has paired. It logs in on a new connection once the agent has authorized it.
+            Frame::AuthOk(_) if own == self.next_to_pair => {
+                self.next_to_pair += 1;
                 io.hang_up();
             }
             Frame::AuthOk(_) => {
@@ -242,17 +254,19 @@ impl Workload for Namespaces {
                     "the revoked phone logged in".into()
                 });
             }
+            // Both phones are authorized.
             Frame::AuthorizeOk(ok) if ok.authorized == 2 => self.is_set_up = true,
             Frame::AuthorizeOk(_) if self.is_revoking && self.revoked_ms.is_none() => {
                 io.coverage.add("revocations", 1);
                 self.revoked_ms = Some(io.now_ms);
             }
+            // Skald does not acknowledge messages, so the answer to the presence request after each one confirms it.
             Frame::PresenceList(_) => {
                 let number = self.sessions[own]
                     .unconfirmed
                     .pop_front()
                     .expect("one list for each request");
-                let queue = self.queue(PHONE - own);
+                let queue = self.queue(partner_of(own));
                 queue.confirmed = Some(number);
                 if !queue.delivered.contains(&number) {
                     queue.owed.insert(number);

@@ -35,7 +35,7 @@ pub(super) struct Inboxes {
     unanswered: [VecDeque<usize>; PUSHERS],
     ids: BTreeMap<(usize, BlobId), usize>,
     /// Whether each inbox has taken a push since the faults stopped.
-    is_served: [bool; DEVICES],
+    has_recovered: [bool; DEVICES],
 }
 
 fn send(request: Request<'_>, io: &mut Io) {
@@ -59,7 +59,7 @@ impl Inboxes {
         let push = &mut self.pushes[number];
         push.is_acknowledged = refusal.is_none();
         push.is_refused = refusal.is_some_and(|reason| reason != Reason::INTERNAL);
-        self.is_served[push.device] |= push.is_acknowledged && push.sent_in == Phase::Healed;
+        self.has_recovered[push.device] |= push.is_acknowledged && push.sent_in == Phase::Healed;
 
         io.require(refusal.is_none_or(Reason::is_temporary), REFUSAL, || {
             format!("push {number}: {refusal:?}")
@@ -89,8 +89,8 @@ impl Workload for Inboxes {
             shards: io.plan.shards,
             first_seq: 1,
             ttl_ms: TTL_MS_MAX,
-            // Each sweep for expired blobs lists the inboxes of all nodes, not only its own. With this interval,
-            // several sweeps run while faults strike.
+            // A node's sweep for expired blobs also lists the inboxes that other nodes own. The interval is short,
+            // so that several such sweeps run while faults strike.
             reap_interval_ms: io.rng.between(2_000, 10_000),
             envelope_bytes_max: 1 << 16,
             inbox_blobs_max: 10_000,
@@ -118,14 +118,17 @@ impl Workload for Inboxes {
         let pusher = client.checked_sub(DEVICES);
         let is_audit = io.phase == Phase::Audit;
         let is_away = client == ABSENT && !is_audit;
-        let has_finished_pushing = pusher.is_some() && (is_audit || self.is_served == [true; DEVICES]);
+        // Pushing ends once every inbox has taken a push after the faults, which needs no device to be online.
+        let has_finished_pushing = pusher.is_some() && (is_audit || self.has_recovered == [true; DEVICES]);
         if is_away || has_finished_pushing {
             return;
         }
 
         if !io.is_connected() {
             let mut opening = opening(client);
+            // `Tsp` is version 1 of TrueSeal's transport.
             opening.target = target(Variant::Tsp).into();
+            // Only devices have a key. Pushers connect anonymously.
             opening.identity = self.keys.get(client).copied();
             io.connect(PROTOCOL, opening);
             if let Some(pusher) = pusher {
@@ -167,7 +170,7 @@ impl Workload for Inboxes {
     fn missing(&self, phase: Phase) -> Option<String> {
         match phase {
             Phase::Healed => self
-                .is_served
+                .has_recovered
                 .iter()
                 .position(|it| !it)
                 .map(|device| format!("inbox {device} takes no push")),

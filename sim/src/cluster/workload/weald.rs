@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The number of a workspace's devices. All but the admin, the reader and the guests are writers that are never removed.
+/// The number of a workspace's devices: the admin, the reader, two permanent writers and the two guests, in that order.
+/// `own` is the index among them of the device that acts or receives.
 const DEVICES: usize = 6;
 const ADMIN: usize = 0;
 const READER: usize = 1;
@@ -55,6 +56,7 @@ struct Space {
     group: GroupId,
     devices: [Device; DEVICES],
     is_minted: Arc<AtomicBool>,
+    /// Whether the admin has reserved the seat of the bootstrap invite, which lets it found the workspace.
     is_seated: bool,
     /// The workspace, with the last access set that is known to be in force.
     workspace: Option<Workspace>,
@@ -137,6 +139,7 @@ impl Space {
         match own {
             ADMIN => {
                 device.is_waiting = true;
+                // An empty ACCESS queries the state of the access set.
                 send(&Frame::Access { body: b"" }, io);
             }
             READER => {
@@ -156,7 +159,7 @@ impl Space {
             }
             _ => {
                 // A writer resends only some of its unacknowledged writes. That way, a write that reaches the database
-                // late is not always followed by a second copy.
+                // late is not always followed by a second copy. The audit reads the logs, so it resends nothing.
                 device
                     .unacknowledged
                     .retain(|_, _| io.phase < Phase::Audit && io.rng.chance(0.6));
@@ -173,9 +176,12 @@ impl Space {
         let device = &mut self.devices[own];
         let repeats = io.rng.chance(io.plan.probability(Fault::Resend));
         let (id, write) = match io.rng.pick(&device.acknowledged) {
+            // A repeat keeps the time and phase of the first sending, so `acknowledged` does not take its answer for
+            // the acceptance of a new write.
             Some(old) if repeats => old.clone(),
             _ => {
                 let message = &io.rng.bytes::<16>();
+                // The relay assigns the sequence number, so `seq` is a placeholder.
                 let (log, id, frame) = if io.rng.chance(0.15) {
                     let frame = encode(&Frame::Handshake {
                         group,
@@ -184,7 +190,9 @@ impl Space {
                     });
                     (&mut self.handshakes, Hash::of(&[message]), frame)
                 } else {
-                    let sealed = SealedEnvelope::new(group, 0, message.to_vec()).expect("a valid ciphertext");
+                    let epoch = 0;
+                    let sealed =
+                        SealedEnvelope::new(group, epoch, message.to_vec()).expect("a valid ciphertext");
                     (
                         &mut self.envelopes,
                         sealed.hash(),
@@ -228,20 +236,21 @@ impl Space {
         let proposal = self.proposal.as_ref();
         let is_justified = match own {
             // A refusal of the admin is justified if it has sent the same access set more than once, because an earlier
-            // copy may already have been accepted. It is also justified while a node that has just resumed after a
-            // freeze may be giving outdated answers.
+            // copy may have been accepted, and then the set is no longer the next in the chain. It is also justified
+            // while a node that has just resumed after a freeze may be giving outdated answers.
             ADMIN => device.is_admitted && proposal.is_some_and(|it| it.attempts > 1) || io.may_be_stale(),
             _ => device.removed_ms.is_some() || proposal.is_some_and(|it| it.removes == Some(own)),
         };
 
         if code == Code::WriterNotInAccessSet && is_justified {
+            // A removed device expects this refusal, so it is done with the phase in which it connected.
             if device.removed_ms.is_some() {
                 device.served_in = device.connected_in;
             }
         } else {
             io.coverage.add("temporary refusals", 1);
-            // `RateLimited` counts as temporary in two cases: for a login that a paused node has delayed beyond its
-            // deadline, and for an admin that has sent as many ACCESS frames as one connection may.
+            // `RateLimited` counts as temporary in two cases: the relay sends it when a login misses the handshake
+            // deadline, as it can on a paused node, and when an admin has used up its connection's ACCESS frames.
             let is_temporary = code.class() == Class::Retry
                 || code == Code::RateLimited && (!device.is_admitted || own == ADMIN);
             io.require(is_temporary, REFUSAL, || {
@@ -249,6 +258,8 @@ impl Space {
             });
         }
 
+        // The admin, the reader and a device that is logging in would wait for ever for their answer, so they start
+        // over on a new connection. A writer can carry on.
         if own <= READER || !device.is_admitted || io.rng.chance(0.3) {
             io.hang_up();
         }
@@ -328,6 +339,7 @@ impl Workload for Workspaces {
         let own = client % DEVICES;
 
         match Frame::decode(&message).expect("the relay writes valid frames") {
+            // The admin's reservation has succeeded, since a refusal is an ERROR. It logs in on a new connection.
             Frame::Join { .. } => {
                 space.is_seated = true;
                 io.hang_up();
@@ -363,6 +375,7 @@ impl Workload for Workspaces {
             // subscribes again.
             Frame::SubAck { .. } if space.envelopes.has_head() => io.hang_up(),
             Frame::SubAck { head_seq, .. } => space.envelopes.head_is(head_seq, io),
+            // The reader sends a WAKE query after its SUB, so this answer marks the end of the replay.
             Frame::Wake(_) => space.replayed(io),
             Frame::Error { code, .. } => space.refused(own, code, io),
             _ => {}

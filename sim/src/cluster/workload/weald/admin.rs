@@ -29,6 +29,7 @@ impl Space {
     /// Takes the next step towards founding the workspace. First it asks the running nodes, as an operator would, to
     /// create the workspace. Once that is done, the admin reserves the seat of the bootstrap invite.
     pub(super) fn found(&mut self, io: &mut Io) {
+        let admin_client = self.number * DEVICES + ADMIN;
         let minted = codes::minted(self.number).expect("a workspace");
         if !self.is_minted.load(Relaxed) {
             for process in io.running() {
@@ -42,7 +43,7 @@ impl Space {
                 let (shard, mail) = Mail::operator(codes::realm(self.number), operator, io.plan.shards);
                 io.post((process, shard), Input::Event(Event::Posted(mail)));
             }
-        } else if !io.is_connected() && io.connect(PROTOCOL, opening(self.number * DEVICES)) {
+        } else if !io.is_connected() && io.connect(PROTOCOL, opening(admin_client)) {
             let reserve = join::Request::Reserve {
                 token: &minted.banner.token.0,
                 code: &minted.banner.code,
@@ -61,6 +62,7 @@ impl Space {
     /// Sometimes drafts a new access set, and sends the unconfirmed one if there is any. Call this only when the admin
     /// is admitted and has had the answers to its ACCESS frames, including the initial query of the state.
     pub(super) fn administer(&mut self, io: &mut Io) {
+        // The later phases end only when no proposal is open, so they get no new ones.
         if let Some(workspace) = &self.workspace
             && self.proposal.is_none()
             && io.phase == Phase::Faulty
@@ -96,7 +98,7 @@ impl Space {
     fn propose(&mut self, salt: Salt, draft: &SetDraft, removes: Option<usize>) {
         let admin = &self.devices[ADMIN].identity;
         let mut set = draft.sign(admin).expect("a valid set");
-        // The draft is stamped with the real time, which would differ between runs of a seed.
+        // Replace the real time that `sign` has put in, which would differ between runs of a seed.
         set.issued_at_ms = set.version;
         let set = set.signed(&SigningKey::from_bytes(&admin.seed()));
         self.proposal = Some(Proposal {
@@ -112,6 +114,7 @@ impl Space {
         self.devices[ADMIN].is_waiting = false;
         let state = AccessState::decode(body).ok();
         let head = state.as_ref().and_then(|state| state.head);
+        // If the answer to a publication was lost, the query on the next connection shows the set as the head.
         let is_accepted =
             |it: &mut Proposal| body == it.set.digest().0 || head == Some((it.set.version, it.set.digest()));
 
@@ -120,7 +123,9 @@ impl Space {
         }) = self.proposal.take_if(is_accepted)
         {
             io.coverage.add("access sets", 1);
-            if self.workspace.replace(Workspace::new(salt, set)).is_none() {
+            let is_first_set = self.workspace.replace(Workspace::new(salt, set)).is_none();
+            if is_first_set {
+                // The admin was admitted as a founder. It reconnects to be admitted by the access set.
                 io.hang_up();
             }
             if let Some(guest) = removes {
@@ -141,6 +146,7 @@ impl Space {
             self.propose(state.salt, &genesis, None);
         }
 
+        // With no set left to publish, the admin is done with the phase in which it connected.
         if self.proposal.is_none() {
             self.devices[ADMIN].served_in = self.devices[ADMIN].connected_in;
         }
