@@ -114,8 +114,8 @@ pub(crate) fn error(error: DbError, message: &str) -> ExecutionError {
 pub struct Database {
     /// Each table's partitions, by token and partition key.
     tables: Vec<BTreeMap<(i64, Vec<Value>), Partition>>,
-    /// The timestamp of the last conditional write. Such writes carry no timestamp, so the database counts this one up
-    /// for each that it applies.
+    /// The number of batches of writes applied so far. A conditional write carries no timestamp, and gets this number
+    /// as one.
     ballot: i64,
 }
 
@@ -204,6 +204,8 @@ impl Database {
         let is_applied = batch.iter().all(|bound| partition.satisfies(*bound));
         if is_applied {
             self.ballot += 1;
+            // A ballot is far below the store's timestamps, which are Unix microseconds. In the model a conditional
+            // write therefore never replaces what a plain write has put into a cell.
             for bound in batch {
                 partition.write(*bound, timestamp.unwrap_or(self.ballot));
             }

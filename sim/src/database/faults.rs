@@ -9,7 +9,7 @@ use super::relays::{Relay, Relays};
 use super::site::{COORDINATORS, Place, Shared};
 use crate::harness::{Summary, report};
 use crate::plan::Seed;
-use drover_backends::scylla::{ConnectError, NodeState, simulated};
+use drover_backends::scylla::{ConnectError, NodeState, Options, simulated};
 
 /// This simulation's name on the command line.
 pub const NAME: &str = "database";
@@ -26,6 +26,12 @@ pub const SABOTEURS: &[&str] = &[
 
 const EAST: Place = Place(0, false);
 const PLACES: [Place; 3] = [EAST, Place(1, false), Place(1, true)];
+
+/// The longest that a write may take while a replica is silent. A request or its answer can be stuck there for the
+/// store's whole request timeout of 5 s, and the rest is a margin.
+const SILENT_WRITE_MS_MAX: u64 = 6_500;
+/// The default of `NodeOptions::lease`.
+const DEFAULT_LEASE_MS: u64 = 8_000;
 
 /// Runs one seed.
 pub fn run(seed: &Seed, saboteur: Option<&str>, with_text: bool) -> Summary {
@@ -63,14 +69,19 @@ impl Run {
     }
 
     fn require(&self, holds: bool, rule: &'static str) {
-        let states = Vec::from_iter(self.running.iter().map(|it| (it.way.place, it.node.state())));
+        let states = Vec::from_iter(self.running.iter().map(|it| (it.link.place, it.node.state())));
         self.site
             .lock()
             .require(holds, rule, || format!("the nodes are {states:?}"));
     }
 
+    fn store_options(&self, place: Place) -> Options {
+        let (options, _link) = self.relays.options(place);
+        options
+    }
+
     /// Waits for a random time between `min` and `max` quarters of a lease.
-    async fn quarters(&self, min: u64, max: u64) {
+    async fn pause_lease_quarters(&self, min: u64, max: u64) {
         let quarter_ms = self.relays.lease_ms / 4;
         self.site.pause(min * quarter_ms, max * quarter_ms).await;
     }
@@ -90,6 +101,7 @@ impl Run {
         }
     }
 
+    /// Starts one node for each of `places`, and fails the run unless every realm is then served.
     async fn serve(&mut self, places: &[Place]) {
         self.start(places).await;
         self.relays.await_service().await;
@@ -109,10 +121,10 @@ impl Run {
         self.site.lock().database.run(older, &[version], None);
         self.serve(&[EAST; 3]).await;
 
-        let migrated = simulated::migrate(self.relays.options(EAST).0).await;
+        let migrated = simulated::migrate(self.store_options(EAST)).await;
         self.require(migrated.is_ok(), "a keyspace is migrated under its nodes");
         self.site.lock().happens("migrations");
-        self.quarters(2, 2).await;
+        self.pause_lease_quarters(2, 2).await;
         let have_followed = self.running.iter().all(Relay::has_newest_version);
         self.require(have_followed, "every node learns of a migration");
     }
@@ -127,7 +139,7 @@ impl Run {
     }
 
     async fn audit(&mut self) {
-        let place = self.running.first().map_or(EAST, |relay| relay.way.place);
+        let place = self.running.first().map_or(EAST, |relay| relay.link.place);
         self.stop().await;
         self.serve(&[place]).await;
         if let Some(relay) = self.running.first() {
@@ -139,13 +151,13 @@ impl Run {
     /// may start until the operator has raised the floors, the lower bounds that keep sequence numbers from being given
     /// out twice.
     async fn time_goes_back(&mut self) {
-        let raise_floors = async |run: &Self| simulated::raise_floors(run.relays.options(EAST).0).await;
+        let raise_floors = async |run: &Self| simulated::raise_floors(run.store_options(EAST)).await;
         self.serve(&[EAST; 2]).await;
-        self.quarters(0, 4).await;
+        self.pause_lease_quarters(0, 4).await;
         let taken_ms = self.relays.now_ms();
         let snapshot = self.site.lock().database.clone();
-        // A node that joins now changes the cluster map after the snapshot. Otherwise the map stays as it is, and the
-        // nodes can detect the restore only by their heartbeats having gone back.
+        // In half of the runs another node joins, so that the cluster map is newer than the snapshot. In the other
+        // half, the nodes can detect the restore only by their heartbeats having gone back.
         if self.chance(0.5) {
             self.serve(&[EAST]).await;
         }
@@ -156,7 +168,7 @@ impl Run {
             "the floors rise only without nodes",
         );
 
-        self.quarters(1, 4).await;
+        self.pause_lease_quarters(1, 4).await;
         if self.chance(0.3) {
             self.stop().await;
             self.site.lock().happens("restores under stopped nodes");
@@ -165,8 +177,9 @@ impl Run {
         let restored_ms = self.relays.now_ms();
         self.relays.ledger().lost_ms = Some((taken_ms, restored_ms));
 
-        self.quarters(4, 4).await;
+        self.pause_lease_quarters(4, 4).await;
         let have_ended = self.running.iter().all(|it| it.node.state() == NodeState::Left);
+        // If all nodes were stopped before the restore, a start may succeed, because it raises the floors itself.
         let is_refused = self.running.is_empty() || self.relays.start(EAST).await.is_err();
 
         self.stop().await;
@@ -174,6 +187,7 @@ impl Run {
         self.serve(&[EAST; 2]).await;
         self.audit().await;
 
+        // A run reports only its first broken rule. These checks come last, so they hide none of the audit's.
         self.require(have_ended, "every node ends when time goes back");
         self.require(is_refused, "no node starts before the floors are raised");
     }
@@ -182,19 +196,23 @@ impl Run {
     /// cuts the datacenters apart. Only the nodes of one place, the keyspace's *home*, may be admitted and make
     /// conditional writes. At the end the home is moved to another place.
     async fn two_quorums(&mut self) {
+        // In half of the runs the first nodes race to claim the home while the datacenters are cut apart.
         if self.chance(0.5) {
             self.site.lock().cut();
             self.start(&PLACES).await;
-            self.quarters(1, 2).await;
+            self.pause_lease_quarters(1, 2).await;
             self.site.lock().heal();
         }
 
+        // Two nodes try in each place. Only the home's are admitted, so any running node tells where that is. If none
+        // runs, `serve` has failed the run already.
         self.serve(&[PLACES, PLACES].concat()).await;
-        let home = self.running.first().map_or(EAST, |relay| relay.way.place);
+        let home = self.running.first().map_or(EAST, |relay| relay.link.place);
 
         self.site.lock().cut();
         self.start(&PLACES).await;
-        self.quarters(6, 10).await;
+        // The cut outlasts a lease. Service must go on during it, unless the home needs both datacenters for a quorum.
+        self.pause_lease_quarters(6, 10).await;
         if !home.uses_global_quorum() {
             self.relays.await_service().await;
         }
@@ -203,7 +221,7 @@ impl Run {
 
         let others = Vec::from_iter(PLACES.into_iter().filter(|place| *place != home));
         let other = others[self.site.lock().rng.below(others.len())];
-        let move_home = async |run: &Self| simulated::move_home(run.relays.options(other).0).await;
+        let move_home = async |run: &Self| simulated::move_home(run.store_options(other)).await;
         let refused = move_home(self).await;
         self.require(
             matches!(refused, Err(ConnectError::InUse)),
@@ -215,20 +233,24 @@ impl Run {
         self.site.lock().happens("moved homes");
         self.serve(&PLACES).await;
         self.require(
-            self.running.iter().all(|it| it.way.place == other),
+            self.running.iter().all(|it| it.link.place == other),
             "one place decides",
         );
     }
 
+    /// Silences a random coordinator twice. That may delay writes, but no outcome may be one after which an engine
+    /// would close its connections.
     async fn a_silent_replica(&mut self) {
         self.serve_three().await;
-        self.quarters(4, 4).await;
+        self.pause_lease_quarters(4, 4).await;
+        // Closures from the start of the cluster are not the fault of a silent replica.
         self.relays.ledger().closures = 0;
 
         for _ in 0..2 {
             let silent = self.site.lock().rng.below(COORDINATORS);
             self.site.lock().happens("silent replicas");
             self.site.lock().silent = Some(silent);
+            // The silence may be shorter or longer than the request timeout and the lease.
             self.site.pause(1_000, 12_000).await;
             self.relays.await_service().await;
             self.site.lock().silent = None;
@@ -239,9 +261,7 @@ impl Run {
             let ledger = self.relays.ledger();
             (ledger.closures, ledger.slowest_ms)
         };
-        // A request or its answer can be stuck at the silent replica until the request times out, so the bound on the
-        // slowest write allows for one whole timeout.
-        let holds = closures == 0 && slowest_ms < 6_500;
+        let holds = closures == 0 && slowest_ms < SILENT_WRITE_MS_MAX;
         self.site
             .lock()
             .require(holds, "a silent replica costs only latency", || {
@@ -249,9 +269,11 @@ impl Run {
             });
     }
 
+    /// Erases or corrupts cells of the nodes' membership rows. Every realm must be served again nevertheless.
     async fn damaged_rows(&mut self) {
         self.serve_three().await;
         let ids = Vec::from_iter(self.running.iter().filter_map(|it| Some(it.node.view()?.me)));
+        // Most runs kill all nodes, so that the new node has to remove their rows. The rest damage rows of live nodes.
         if self.chance(0.7) {
             self.running.clear();
         }
@@ -264,6 +286,7 @@ impl Run {
             ] {
                 let value = match site.rng.below(6) {
                     0 | 1 => Value::Null,
+                    // The store checks the range of these two columns, and must treat an absurd value as missing.
                     2 if ["lease_ms", "ceiling"].contains(&column) => Value::Int(i64::MAX),
                     _ => continue,
                 };
@@ -276,8 +299,8 @@ impl Run {
         }
 
         self.start(&[EAST]).await;
-        // A node whose `lease_ms` was erased is taken to have the default lease, so wait for that to run out.
-        self.site.pause(8_000, 8_000).await;
+        // A node whose `lease_ms` was damaged is taken to have the default lease, so wait for that to run out.
+        self.site.pause(DEFAULT_LEASE_MS, DEFAULT_LEASE_MS).await;
         self.relays.await_service().await;
     }
 }

@@ -107,16 +107,18 @@ impl Partition {
             .assignments
             .iter()
             .map(|it| (column(it), write.value(&it.term)));
+        // Any value but null would do for the marker, which keeps an inserted row alive without other cells.
         let marker = (write.0.verb == Verb::Insert).then_some((MARKER, &Value::Int(0)));
 
         for (column, value) in cells.chain(marker) {
             let is_static = write.table().columns.get(column).is_some_and(|it| it.is_static);
-            let is_deleted = self.tombstones.iter().any(|(deleted_at, rows)| {
+            let is_deleted = self.tombstones.iter().any(|(deleted_at, restrictions)| {
                 *deleted_at >= timestamp
                     && if is_static {
-                        rows.is_empty()
+                        // Only a deletion of the whole partition covers static cells.
+                        restrictions.is_empty()
                     } else {
-                        covers(rows, &key)
+                        covers(restrictions, &key)
                     }
             });
             if is_deleted {
@@ -156,6 +158,7 @@ impl Partition {
                     clustering[at - table.partition_len].clone()
                 }),
                 Operand::Column(at) => self.cell(query, row.map(|(_, cells)| cells), at).clone(),
+                // The parser never puts `Limit` among the results.
                 Operand::Token | Operand::Limit => Value::Int(token),
             };
             query.0.results.iter().map(value).collect()

@@ -2,7 +2,7 @@
 //! Instead, each node appends numbered records for the realms that it serves, and a ledger records the acknowledged
 //! writes so that they can be checked.
 
-use super::site::{DATACENTERS, Place, Shared, Way};
+use super::site::{DATACENTERS, DatabaseLink, Place, Shared};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, NodeState, Options, Scylla, simulated};
 use drover_storage::cluster::{Host, NodeId, Owner, Slot, Survey, View};
 use drover_storage::contract::{append_part, realm, sample, stream_of};
@@ -16,6 +16,7 @@ use tokio::sync::{RwLock, oneshot};
 use tokio::task::JoinSet;
 
 const REALMS: u8 = 6;
+const PAYLOAD_BYTES: usize = 8;
 
 fn stream(realm: u8) -> Stream {
     stream_of(Kind::ENVELOPES, realm)
@@ -48,9 +49,9 @@ struct Shards(Arc<RwLock<()>>);
 
 impl Host for Shards {
     fn publish(&self, _: Arc<View>, settled: Box<dyn FnOnce() + Send>) {
-        let writes = self.0.clone();
+        let write_gate = self.0.clone();
         tokio::spawn(async move {
-            drop(writes.write().await);
+            drop(write_gate.write().await);
             settled();
         });
     }
@@ -68,7 +69,7 @@ impl Host for Shards {
 
 /// A running node. Dropping it stands for `kill -9`.
 pub(super) struct Relay {
-    pub(super) way: Arc<Way>,
+    pub(super) link: Arc<DatabaseLink>,
     pub(super) node: Arc<Node>,
     store: Arc<Scylla>,
     _writers: JoinSet<()>,
@@ -83,7 +84,7 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.way.is_dead.store(true, Relaxed);
+        self.link.is_dead.store(true, Relaxed);
     }
 }
 
@@ -115,22 +116,23 @@ impl Relays {
 
     /// Creates the store options of a new process in `place`, and the connection to the simulated database that they
     /// use.
-    pub(super) fn options(&self, place: Place) -> (Options, Arc<Way>) {
-        let way = Arc::new(Way {
+    pub(super) fn options(&self, place: Place) -> (Options, Arc<DatabaseLink>) {
+        let link = Arc::new(DatabaseLink {
             site: self.site.clone(),
             place,
             is_dead: false.into(),
         });
-        let mut options = simulated::options(way.clone());
+        let mut options = simulated::options(link.clone());
         options.datacenter = Some(DATACENTERS[place.datacenter()].into());
         options.global_quorum = place.uses_global_quorum();
         options.bucket_records = 8;
-        (options, way)
+        (options, link)
     }
 
     pub(super) async fn start(&self, place: Place) -> Result<Relay, ConnectError> {
-        let (options, way) = self.options(place);
+        let (options, link) = self.options(place);
         let mut node = NodeOptions::default();
+        // Nothing connects to this address, but a node without one would be a cluster of one.
         node.address = Some((self.site.lock().rng.bytes::<4>(), 7800).into());
         node.lease = Duration::from_millis(self.lease_ms);
 
@@ -145,18 +147,18 @@ impl Relays {
         let (store, node) = opened?;
         let store = Arc::new(store);
         let shards = Shards::default();
-        let writes = shards.0.clone();
+        let write_gate = shards.0.clone();
         node.join(Arc::new(shards)).await?;
 
         let mut writers = JoinSet::new();
         for number in 0..REALMS {
             writers.spawn(
                 self.clone()
-                    .write(number, store.clone(), node.clone(), writes.clone()),
+                    .write(number, store.clone(), node.clone(), write_gate.clone()),
             );
         }
         Ok(Relay {
-            way,
+            link,
             node,
             store,
             _writers: writers,
@@ -164,7 +166,7 @@ impl Relays {
     }
 
     /// Writes to one realm whenever this node serves it, as the engine would.
-    async fn write(self, number: u8, store: Arc<Scylla>, node: Arc<Node>, writes: Arc<RwLock<()>>) {
+    async fn write(self, number: u8, store: Arc<Scylla>, node: Arc<Node>, write_gate: Arc<RwLock<()>>) {
         let name = realm(&number.to_string());
         let stream = stream(number);
         // The realm's next sequence number and its count of stored bytes, with the slot generation under which they
@@ -173,7 +175,8 @@ impl Relays {
 
         loop {
             self.site.pause(50, 400).await;
-            let _writing = writes.read().await;
+            // `Shards::publish` takes the write lock in order to wait for the writes in flight.
+            let _writing = write_gate.read().await;
             let Some(Owner::Here(generation)) = node.view().map(|view| view.owner(Slot::of(&name))) else {
                 continue;
             };
@@ -188,7 +191,7 @@ impl Relays {
             };
 
             let mut part = Part::new(name.clone(), generation);
-            part.appends.push(sample(stream, seq, 8));
+            part.appends.push(sample(stream, seq, PAYLOAD_BYTES));
             let usage_after = usage + u64::from(part.appends[0].budget_bytes);
             part.usage = Some(usage_after);
             let outcome = ask(|done| append_part(&*store, part, done)).await;
@@ -209,8 +212,9 @@ impl Relays {
 
             // The locks must be released here, because `node.state()` reads the site's clock.
             drop((site, ledger));
-            let closes = outcome == Err(StoreError::Unknown) || node.state() == NodeState::Lapsed;
-            if closes {
+            let engine_would_close = outcome == Err(StoreError::Unknown) || node.state() == NodeState::Lapsed;
+            if engine_would_close {
+                // `loaded` stays empty, so the realm is loaded again before the next write.
                 self.ledger().closures += 1;
             } else {
                 let state = if outcome.is_ok() {
@@ -235,8 +239,8 @@ impl Relays {
         let stream = stream(number);
         let usage = ask(|done| store.usage(name.clone(), done)).await?;
         let index = ask(|done| store.index(stream, 0, usize::MAX, done)).await?;
-        // Taking the stream over returns its last sequence number. It also confirms that no other node has written
-        // since the two reads above.
+        // Taking the stream over returns its last sequence number. It fails unless this node still owns the realm
+        // under `generation`, so no other node has written since the two reads above.
         let head = ask(|done| store.take(name, stream, generation, done)).await?;
 
         let held: u64 = index.iter().map(|entry| u64::from(entry.budget_bytes)).sum();

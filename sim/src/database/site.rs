@@ -40,7 +40,7 @@ impl Place {
 pub(super) struct Site {
     pub(super) database: Database,
     /// While the datacenters are cut apart, each one's own copy of the data, and whether that copy has taken a write.
-    halves: Option<[(Database, bool); 2]>,
+    copies_while_cut: Option<[(Database, bool); 2]>,
     pub(super) silent: Option<usize>,
     pub(super) saboteur: Option<String>,
     /// Used only by the saboteur `no-home`. Normally just one `Place` wins the claim to be the keyspace's *home*, where
@@ -62,7 +62,7 @@ impl Shared {
     pub(super) fn new(seed: u64, saboteur: Option<&str>, with_text: bool) -> Self {
         Self(Arc::new(Mutex::new(Site {
             database: Database::default(),
-            halves: None,
+            copies_while_cut: None,
             silent: None,
             saboteur: saboteur.map(str::to_owned),
             claims: BTreeMap::new(),
@@ -78,7 +78,7 @@ impl Shared {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for a random time.
+    /// Waits for a random time within these bounds.
     pub(super) async fn pause(&self, min_ms: u64, max_ms: u64) {
         let ms = self.lock().rng.between(min_ms, max_ms);
         sleep(Duration::from_millis(ms)).await;
@@ -86,7 +86,7 @@ impl Shared {
 
     /// Delays a message to or from a coordinator (the database node that handles a request) by the network's latency.
     /// If that node is currently made unresponsive, the message also waits until it responds again.
-    async fn cross(&self, coordinator: usize) {
+    async fn delay_in_network(&self, coordinator: usize) {
         self.pause(1, 4).await;
         while self.lock().silent == Some(coordinator) {
             self.pause(100, 500).await;
@@ -99,7 +99,8 @@ impl Site {
         self.began.elapsed().as_millis() as u64
     }
 
-    pub(super) fn has(&self, saboteur: &str) -> bool {
+    /// Whether the run was started with this saboteur (deliberate fault).
+    pub(super) fn sabotaged(&self, saboteur: &str) -> bool {
         self.saboteur.as_deref() == Some(saboteur)
     }
 
@@ -138,13 +139,13 @@ impl Site {
 
     pub(super) fn cut(&mut self) {
         self.happens("datacenters cut apart");
-        self.halves = Some([(); 2].map(|()| (self.database.clone(), false)));
+        self.copies_while_cut = Some([(); 2].map(|()| (self.database.clone(), false)));
     }
 
     pub(super) fn heal(&mut self) {
         self.note("the datacenters are joined");
         let changed = self
-            .halves
+            .copies_while_cut
             .take()
             .into_iter()
             .flatten()
@@ -162,7 +163,7 @@ impl Site {
         self.happens("restored snapshots");
         // The saboteur `no-history` hides the restore from the nodes, by keeping the current contents of the tables in
         // which they would notice it.
-        if self.has("no-history") {
+        if self.sabotaged("no-history") {
             snapshot.copy_tables(&self.database, &["meta", "nodes"]);
         }
         snapshot.ballot = self.database.ballot;
@@ -170,12 +171,15 @@ impl Site {
     }
 
     #[allow(clippy::result_large_err, reason = "the driver's error type")]
+    /// Answers a request from a node in `place`, unless the run's saboteur (deliberate fault) falsifies the answer.
     fn answer(&mut self, place: Place, request: Request) -> Result<Response, ExecutionError> {
-        let is_global = request.is_global && !self.has("local-claim");
+        // `local-claim` lets one datacenter alone decide the claim to be the keyspace's home, which needs both.
+        let is_global = request.is_global && !self.sabotaged("local-claim");
         let mut batch = Batch::decode(request);
 
         let outcome = match (self.saboteur.as_deref(), batch.calls[0].name()) {
-            _ if is_global && self.halves.is_some() => {
+            _ if is_global && self.copies_while_cut.is_some() => {
+                // The numbers are those of three replicas in each datacenter.
                 let unavailable = DbError::Unavailable {
                     consistency: Consistency::Quorum,
                     required: 4,
@@ -183,6 +187,7 @@ impl Site {
                 };
                 return Err(error(unavailable, ""));
             }
+            // Each place reads back its own claim, and so believes that it is the home.
             (Some("no-home"), "ClaimHome") => {
                 self.claims.insert(place, batch.calls[0].values[0].clone());
                 Ok(Outcome::of_write(true))
@@ -191,10 +196,12 @@ impl Site {
                 is_applied: true,
                 rows: Vec::from_iter(self.claims.get(&place).map(|claim| vec![claim.clone()])),
             }),
+            // The first value is `first_seq`, so sequence numbers are given out again after a restore.
             (Some("no-floors"), "RaiseFloors") => {
                 batch.calls[0].values[0] = Value::Int(1);
                 self.execute(place, &batch)
             }
+            // This imitates a store that cannot read a row without `id`, `fenced`, `beat`, `lease_ms` or `ceiling`.
             (Some("whole-rows"), "Nodes") => self.execute(place, &batch).and_then(|outcome| {
                 let is_whole = outcome.rows.iter().all(|row| !row[..5].contains(&Value::Null));
                 is_whole.then_some(outcome).ok_or("a damaged row")
@@ -207,10 +214,10 @@ impl Site {
 
     fn execute(&mut self, place: Place, batch: &Batch) -> Result<Outcome, &'static str> {
         self.coverage.add("statements", 1);
-        let Some(halves) = &mut self.halves else {
+        let Some(copies_while_cut) = &mut self.copies_while_cut else {
             return self.database.execute(batch);
         };
-        let (database, has_changed) = &mut halves[place.datacenter()];
+        let (database, has_changed) = &mut copies_while_cut[place.datacenter()];
         let outcome = database.execute(batch)?;
         *has_changed |= outcome.is_applied && !batch.is_read();
         Ok(outcome)
@@ -218,14 +225,14 @@ impl Site {
 }
 
 /// One relay process's connection to the simulated database. It also supplies that process's clocks and randomness.
-pub(super) struct Way {
+pub(super) struct DatabaseLink {
     pub(super) site: Shared,
     pub(super) place: Place,
     /// Set once the process has been killed. It then sends nothing more.
     pub(super) is_dead: AtomicBool,
 }
 
-impl Environment for Way {
+impl Environment for DatabaseLink {
     fn boot_ms(&self) -> u64 {
         self.site.lock().now_ms() + 1
     }
@@ -264,7 +271,8 @@ impl Environment for Way {
 
         let site = self.site.clone();
         let place = self.place;
-        let is_random = site.lock().has("any-coordinator");
+        // This saboteur ignores the store's choice, so that the store cannot avoid a silent coordinator.
+        let is_random = site.lock().sabotaged("any-coordinator");
         let coordinator = if is_random {
             site.lock().rng.below(COORDINATORS)
         } else {
@@ -273,9 +281,9 @@ impl Environment for Way {
 
         // The request gets a task of its own, since it arrives even if its sender has given up.
         let served = tokio::spawn(async move {
-            site.cross(coordinator).await;
+            site.delay_in_network(coordinator).await;
             let response = site.lock().answer(place, request);
-            site.cross(coordinator).await;
+            site.delay_in_network(coordinator).await;
             response
         });
         Box::pin(async { served.await.expect("the model does not panic") })

@@ -163,6 +163,12 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// Parses a term that is not a list.
+    fn scalar_term(&mut self, operand: Operand) -> Term {
+        let is_list = false;
+        self.term(operand, is_list)
+    }
+
     fn relation(&mut self) -> Relation {
         let operand = self.operand();
         let operator = match self.word() {
@@ -183,6 +189,7 @@ impl<'a> Parser<'a> {
     }
 
     fn parse(&mut self) {
+        // In the store's statements, `$` is a placeholder for the name of the keyspace.
         let table = format!("$.{}", self.table.name);
         if self.accept("SELECT") {
             self.statement.is_distinct = self.accept("DISTINCT");
@@ -209,10 +216,10 @@ impl<'a> Parser<'a> {
             self.statement.is_descending = self.accept("DESC");
         }
         if self.accept("PER PARTITION LIMIT") {
-            self.statement.partition_limit = Some(self.term(Operand::Limit, false));
+            self.statement.partition_limit = Some(self.scalar_term(Operand::Limit));
         }
         if self.accept("LIMIT") {
-            self.statement.limit = Some(self.term(Operand::Limit, false));
+            self.statement.limit = Some(self.scalar_term(Operand::Limit));
         }
         self.accept("ALLOW FILTERING");
     }
@@ -223,7 +230,7 @@ impl<'a> Parser<'a> {
         self.require(") VALUES (");
 
         for operand in operands {
-            let term = self.term(operand, false);
+            let term = self.scalar_term(operand);
             let relations = match operand {
                 Operand::Column(at) if at < self.table.key_len => &mut self.statement.filters,
                 _ => &mut self.statement.assignments,
