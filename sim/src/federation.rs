@@ -40,6 +40,8 @@ const AGENT: &str = "agent";
 const CONTENT: &str = "confidential content";
 /// The submit id of a forged envelope.
 const FORGED: &str = "forged";
+/// The most bursts that an edge sends in a run, however many actions the plan allows.
+const ACTIONS_MAX: u32 = 20;
 
 struct Edge {
     identity: Identity,
@@ -71,7 +73,8 @@ impl World {
         let mut identity = |id| Identity::new(id, &host.rng.bytes()).expect("a valid id");
         let hub = identity("main");
         let identities = NAMES.map(identity);
-        let trust = Arc::new(Trust::of(&identities).with_hub("main", hub.public_key(), ""));
+        let unused_url = "";
+        let trust = Arc::new(Trust::of(&identities).with_hub("main", hub.public_key(), unused_url));
 
         let mut config = Config::new(hub);
         config.shards = host.plan.shards;
@@ -79,6 +82,7 @@ impl World {
         config.limits.deliver_window = host.rng.skewed(1, 64);
         config.outbox_count_max = host.rng.skewed(2, 200);
         config.submit_burst = host.rng.skewed(2, 500);
+        // A forgery has the id of its original. If the hub accepts it, the original is dropped as a duplicate.
         config.verify_signatures = !host.sabotaged("poisoned-seen-set");
         // Retention is unlimited so that no clock jump can expire an envelope. The model can then treat every loss as a
         // failure.
@@ -93,7 +97,7 @@ impl World {
             disk: disk.clone(),
             line: None,
             clock_ms: 1,
-            actions_left: host.plan.actions.min(20),
+            actions_left: host.plan.actions.min(ACTIONS_MAX),
         });
 
         for client in 0..edges.len() {
@@ -196,9 +200,11 @@ impl Scenario for World {
     fn act(&mut self, client: usize, host: &mut Host) {
         let edge = &mut self.edges[client];
         let pause_ms = host.rng.skewed(10, 3000);
+        // The edge's clock is both its monotonic and its wall clock. The hub's clock faults do not affect it.
         edge.machine.set_time(edge.clock_ms, edge.clock_ms);
         edge.clock_ms += pause_ms;
-        host.act_in(client, pause_ms * 1000);
+        let pause_us = pause_ms * 1000;
+        host.act_in(client, pause_us);
 
         if edge.line.is_none()
             && let Some(line) = host.connect(
@@ -291,9 +297,8 @@ impl Scenario for World {
 
     fn outbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Vec<Bytes> {
         let message = match Frame::parse(&message) {
-            // The saboteur has turned the hub's signature check off. The hub has therefore accepted the forged
-            // envelope, and remembers its id for detecting duplicates. Replacing the acknowledgement with a refusal
-            // imitates a hub that records the id before it checks the signature.
+            // This imitates a hub that records an id before it checks the signature. With its check turned off, the hub
+            // has accepted the forgery, and will drop the original as a duplicate. The edge is shown a refusal.
             Ok(Frame::SubmitAck { id, .. }) if id == FORGED && host.sabotaged("poisoned-seen-set") => {
                 let code = Code::BadSignature.as_str().into();
                 Frame::SubmitErr {
@@ -306,6 +311,7 @@ impl Scenario for World {
                 .to_string()
                 .into()
             }
+            // The previous delivery is sent instead, which was often meant for another edge.
             Ok(Frame::Deliver { .. }) if host.sabotaged("wrong-edge") => self
                 .last_delivery
                 .replace(message.clone())

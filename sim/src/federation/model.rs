@@ -24,7 +24,7 @@ pub(super) struct Model {
     /// For each envelope, the edge that sent it, and its rank: its position among all envelopes in the order of
     /// sending.
     sent: BTreeMap<Uuid, (usize, usize)>,
-    /// The envelopes that their target edge has yet to apply, which means to store as received.
+    /// The envelopes that their target edge has yet to apply, that is, to record in its stored state.
     owed: BTreeSet<Uuid>,
     /// For each pair of sending and receiving edge, the rank (see `sent`) of the last envelope that was applied.
     applied: BTreeMap<(usize, usize), usize>,
@@ -67,6 +67,7 @@ impl Model {
         let client = self.clients[&line];
         match frame {
             Frame::Welcome { epoch, .. } => {
+                // A restore moves all of `epochs` to `void_epochs`, so a change seen here had no restore.
                 let changed = self
                     .epochs
                     .insert(client, epoch.to_string())
@@ -91,6 +92,7 @@ impl Model {
                 if envelope.target_edge != NAMES[client] {
                     host.fail(ROUTING, format!("{id} went to {}", NAMES[client]));
                 }
+                // Each edge's outbox has its own epoch, so the key need not name the edge.
                 if self
                     .numbers
                     .insert((epoch.into(), seq), id)
