@@ -133,6 +133,7 @@ impl Scenario for World {
     fn start(&mut self, host: &mut Host) -> Vec<Box<dyn Rules>> {
         let config = Arc::new(Config {
             shards: host.plan.shards,
+            // The collector, which deletes expired records and media, makes several passes in a run.
             janitor_interval_ms: 120_000,
             push: Some(Push {
                 register_url: "https://ringer.example/v1/handles".into(),
@@ -141,6 +142,7 @@ impl Scenario for World {
             ..Config::default()
         });
 
+        // This only reads, so any shard's handle to the store will do.
         let directory = Arc::new(Directory::load(&host.store.caller(0)).expect("the directory is readable"));
         directory.attach_blobs(self.bucket.attach());
         let challenges = Arc::new(Challenges::with_secret(host.rng.bytes()));

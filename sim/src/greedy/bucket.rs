@@ -82,6 +82,7 @@ impl Bucket {
                 }
                 return Output::Url("https://bucket.example/".into());
             }
+            // Listings are not simulated, so the collector never finds an object that has no record.
             Job::List(..) => return Output::Objects(Vec::new()),
             Job::Delete(names) => {
                 self.lengths.retain(|name, _| !names.contains(name));
@@ -95,6 +96,7 @@ impl Bucket {
             }
             Job::Assemble(_, parts, name) => _ = self.lengths.insert(name, parts.iter().map(|it| it.1).sum()),
             Job::DeleteParts(id) => self.delete_parts(id),
+            // Nothing is staged here, since an upload goes straight to its final name.
             Job::ExpireStaged => {}
         }
         Output::Done

@@ -24,6 +24,8 @@ const UNSIGNED: Signature = Signature([0; 64]);
 /// The number of different media objects that the founder uploads. They are few, so that it often reserves space for
 /// the same object again with another size.
 const OBJECTS: usize = 12;
+/// The index of the founder's own key in `Founder::keys`.
+const FOUNDER: usize = 0;
 
 /// What the founder does about a frame from the relay.
 pub(super) enum Next {
@@ -33,7 +35,7 @@ pub(super) enum Next {
 }
 
 pub(super) struct Founder {
-    /// The founder's own key, and that of the second authorizer.
+    /// The signing key of `identity`, and that of the second authorizer.
     keys: [SigningKey; 2],
     identity: Identity,
     is_admitted: bool,
@@ -159,12 +161,14 @@ impl Founder {
         })
     }
 
+    /// Reacts to a frame from the relay. After the login, any frame counts as the answer to the last request, and
+    /// releases the next one from the stack `planned`.
     pub(super) fn follow(&mut self, message: &Bytes, host: &mut Host) -> Next {
         match Frame::decode(message) {
             Ok(Frame::ConnectAck { .. }) => return Next::Wait,
             Ok(Frame::AuthChallenge { challenge }) => {
                 let device_key = self.identity.public();
-                let signature = sign(&self.keys[0], challenge);
+                let signature = sign(&self.keys[FOUNDER], challenge);
                 return Next::Send(encoded(&Frame::Auth {
                     device_key,
                     signature,
@@ -202,6 +206,7 @@ impl Founder {
             Ok(blob::Response::Multipart { session, .. }) => {
                 host.coverage.add("multipart uploads", 1);
                 let session = &session[..];
+                // The simulated bucket does not check the tags.
                 let parts = vec![(1, &b"tag"[..]), (2, &b"tag"[..])];
                 // `planned` is a stack, so the two parts that are pushed below are sent before this final frame.
                 let ending = if host.rng.chance(0.7) {
@@ -210,6 +215,7 @@ impl Founder {
                     blob::Request::MultipartComplete { session, parts }
                 };
                 self.planned.push(blob(&ending));
+                // The only object that needs a multipart upload has `PART_BYTES + 1` bytes.
                 for (part_number, part_bytes) in [(1, PART_BYTES), (2, 1)] {
                     self.planned.push(blob(&blob::Request::MultipartPart {
                         session,
@@ -231,10 +237,12 @@ impl Founder {
                         prev: position.control_digest.map(|digest| digest.0.to_vec()),
                         sig: UNSIGNED,
                     };
-                    blob::Request::Control(control.signed(&self.keys[0]))
+                    blob::Request::Control(control.signed(&self.keys[FOUNDER]))
                 } else {
-                    let unknown = host.rng.skewed(1, 2000);
-                    let mut blobs = Vec::from_iter((0..unknown).map(|_| Hash(host.rng.bytes())));
+                    // Hashes of objects that do not exist give the manifest its size. It also retains one of the
+                    // objects that the founder uploads.
+                    let made_up_count = host.rng.skewed(1, 2000);
+                    let mut blobs = Vec::from_iter((0..made_up_count).map(|_| Hash(host.rng.bytes())));
                     blobs.push(object(host));
                     blobs.sort_unstable();
                     let manifest = Manifest {
@@ -245,7 +253,7 @@ impl Founder {
                         blobs,
                         sig: UNSIGNED,
                     };
-                    blob::Request::Manifest(manifest.signed(&self.keys[0]))
+                    blob::Request::Manifest(manifest.signed(&self.keys[FOUNDER]))
                 };
                 self.planned.push(blob(&request));
             }
@@ -271,7 +279,8 @@ impl Founder {
         self.counter += 1;
         let epoch = self.counter;
         let wall_ms = host.now().wall_ms;
-        let known = codes::token(0, host.rng.below(codes::TOKENS));
+        let workspace_number = 0;
+        let redeemable = codes::token(workspace_number, host.rng.below(codes::TOKENS));
         match host.rng.below(20) {
             0..4 => send(host).0,
             4 => encoded(&Frame::Handshake {
@@ -280,6 +289,7 @@ impl Founder {
                 message: &filler(20_000, host),
             }),
             5 | 6 => {
+                // Tags sometimes repeat, so that a wrap replaces an earlier one.
                 let tag = WrapTag([host.rng.below(200) as u8; 32]);
                 let body = Wrap {
                     group: GROUP,
@@ -291,8 +301,8 @@ impl Founder {
                 encoded(&Frame::Wrap { body: &body })
             }
             7 => self.publish_key_packages(host),
-            8 => self.manage_invite(known, epoch, host),
-            9 => self.redeem_invite(known, host),
+            8 => self.manage_invite(redeemable, epoch, host),
+            9 => self.redeem_invite(redeemable, host),
             10 => encoded(&Frame::Wake(Wake::Register {
                 handle: host.rng.bytes(),
                 categories: 1,
@@ -300,9 +310,11 @@ impl Founder {
             })),
             11 | 12 => self.change_access(salt, &set, host),
             13..16 => blob(&blob::Request::Put {
+                // The relay ignores this field.
                 workspace: b"",
                 group: GROUP,
                 hash: object(host),
+                // Tiny, medium, the largest single upload, and the smallest multipart upload.
                 ciphertext_bytes: [1, 20 << 20, PART_BYTES, PART_BYTES + 1][host.rng.below(4)],
             }),
             16 | 17 => blob(&blob::Request::Position { group: GROUP }),
@@ -324,11 +336,11 @@ impl Founder {
         }))
     }
 
-    /// Returns a frame that creates an invite, and plans frames that refresh it and sometimes revoke it. `known` is the
-    /// token of an invite that the founder may later redeem; some of the invites get that token.
-    fn manage_invite(&mut self, known: Token, epoch: u64, host: &mut Host) -> Bytes {
+    /// Returns a frame that creates an invite, and plans frames that refresh it and sometimes revoke it. Some invites
+    /// get the token `redeemable`, which the founder may later redeem.
+    fn manage_invite(&mut self, redeemable: Token, epoch: u64, host: &mut Host) -> Bytes {
         let token = if host.rng.chance(0.3) {
-            known
+            redeemable
         } else {
             Token(host.rng.bytes())
         };
@@ -344,13 +356,13 @@ impl Founder {
             epoch,
             ct,
         }));
-        self.create_invite(token, token == known, host)
+        self.create_invite(token, token == redeemable, host)
     }
 
-    /// Returns a JOIN that reserves a seat of the invite `known` for a new device, and plans the `Park` and `Commit`
-    /// requests for that seat.
-    fn redeem_invite(&mut self, known: Token, host: &mut Host) -> Bytes {
-        let token = &known.0;
+    /// Returns a JOIN that reserves a seat of the invite `redeemable` for a new device, and plans the `Park` and
+    /// `Commit` requests for that seat.
+    fn redeem_invite(&mut self, redeemable: Token, host: &mut Host) -> Bytes {
+        let token = &redeemable.0;
         let nonce = &host.rng.bytes::<16>();
         let device = &host.rng.bytes::<32>();
         self.planned.push(join(&join::Request::Commit {
@@ -388,8 +400,8 @@ impl Founder {
     /// Returns a DROP, which asks the relay to delete the envelopes before a *checkpoint* envelope. That checkpoint has
     /// not been sent yet. Plans its SEND as the next frame, and sometimes a repetition of the DROP after that.
     fn drop_history(&mut self, host: &mut Host) -> Bytes {
-        // The first DROP deletes nothing, because its checkpoint is not stored yet. Only the occasional repetition can.
-        // So most of these actions add an envelope and free no space.
+        // The first DROP deletes nothing, because its checkpoint is not stored yet. Only the same DROP sent again after
+        // the checkpoint can delete, so most of these actions add an envelope and free no space.
         let (send, checkpoint) = send(host);
         let request = drop::Request {
             group: GROUP,
@@ -401,7 +413,7 @@ impl Founder {
             sig: UNSIGNED,
         };
         let drop = encoded(&Frame::Drop {
-            payload: &request.signed(&self.keys[0]).encode(),
+            payload: &request.signed(&self.keys[FOUNDER]).encode(),
         });
         if host.rng.chance(0.15) {
             self.planned.push(drop.clone());
@@ -412,10 +424,10 @@ impl Founder {
 
     fn publish(&self, draft: &SetDraft) -> Bytes {
         let mut set = draft.sign(&self.identity).expect("a valid set");
-        // The draft is stamped with the real time, which would differ between runs of a seed.
+        // Replace the real time that `sign` has put in, which would differ between runs of a seed.
         set.issued_at_ms = set.version;
         encoded(&Frame::Access {
-            body: &set.signed(&self.keys[0]).encode(),
+            body: &set.signed(&self.keys[FOUNDER]).encode(),
         })
     }
 
@@ -438,13 +450,14 @@ impl Founder {
             bundles: vec![(GROUP, 0, filler(30_000, host))],
             sig: UNSIGNED,
         };
-        let record = &record.signed(&self.keys[0]).encode();
+        let record = &record.signed(&self.keys[FOUNDER]).encode();
         invite(&invite_admin::Request::Create { record })
     }
 
     /// Returns a frame with a retention policy that takes effect at once, and plans a destruction record (an order to
-    /// delete one blob) to follow it. Both authorizers sign each.
+    /// delete one blob) as the next frame. Both authorizers sign each.
     fn authorize_deletion(&mut self, set: &AccessSet, host: &mut Host) -> Bytes {
+        // The record only has to take up space, so it names neither a real blob nor a policy.
         let destruction = Destruction {
             group: GROUP,
             kind: Destruction::BLOB.to_vec(),
@@ -460,7 +473,8 @@ impl Founder {
         let policy = Policy {
             group: GROUP,
             version: 1,
-            media_after_days: 30,
+            media_after_days: Policy::MEDIA_DAYS_MIN,
+            // The relay never evaluates this field.
             text_after_days: 0,
             not_before_s: 0,
             authorizers: set.authorizers.clone(),

@@ -29,6 +29,8 @@ pub(super) struct Limits {
     pub(super) media_bytes: u64,
 }
 
+/// Each `_bytes` field is the usage that the engine should report. Each `_held` field is the space really taken, which
+/// the limits must bound.
 #[derive(Default)]
 pub(super) struct Recount {
     log_bytes: u64,
@@ -44,7 +46,7 @@ pub(super) struct Recount {
 
 /// One item of a CBOR value.
 struct Item<'a> {
-    /// The item's value or length.
+    /// The argument of the item's head: the value of an integer, or the length of a string, array or map.
     number: u64,
     /// The content of a byte string. It is empty for other items.
     content: &'a [u8],
@@ -73,8 +75,8 @@ fn items(mut rest: &[u8]) -> Vec<Item<'_>> {
     items
 }
 
-/// The media usage that follows from a workspace's control records: the sizes of its objects, plus the parts of each
-/// multipart upload that was aborted or that no object record refers to.
+/// The media usage that follows from a workspace's control records: the sizes of its objects, plus the sizes of the
+/// parts of some multipart uploads. An upload counts if it was aborted, or if no object record refers to it.
 fn media_bytes(main: &Records) -> u64 {
     // The first three constants are indexes into the `items` of an object record or an upload record. From
     // `UPLOAD_PARTS` on, an upload's items are pairs of a part number and a length.
@@ -104,6 +106,7 @@ fn media_bytes(main: &Records) -> u64 {
 }
 
 impl Recount {
+    /// Counts the usage that the engine should report (`_bytes`), and the space really taken (`_held`).
     pub(super) fn of(partitions: &BTreeSet<Partition>, bucket: &Bucket, host: &Host) -> Self {
         let mut count = Self::default();
         let realm = codes::realm(0);
@@ -122,11 +125,14 @@ impl Recount {
                 count.control_bytes += GROUP_BYTES;
                 for (_, record) in streams_of(group.0).into_iter().flat_map(|it| disk.stream(it)) {
                     count.log_bytes += u64::from(record.budget_bytes);
+                    // The limit is on ciphertext, so the envelope's overhead is left out.
                     count.log_held += (record.bytes.len() as u64).saturating_sub(ENVELOPE_BYTES);
                 }
             }
         });
 
+        // Any shard's handle to the store will do for reading. A failed read only lowers a count that is checked
+        // against an upper bound, so it cannot fail the run.
         let names = DirectoryKind::ALL.map(|kind| host.store.caller(0).directory(kind).unwrap_or_default());
         count.control_held += (names.iter().flatten())
             .map(|it| it.key.name.len() as u64)
@@ -135,8 +141,12 @@ impl Recount {
         count
     }
 
+    /// Fails the run if the space really taken exceeds what the limits allow. Also counts the checks at which the
+    /// usage was beyond its limit.
     pub(super) fn check_bounds(&self, limits: Limits, host: &mut Host) {
+        // The most important writes may exceed a limit by three allowances, each 5 % of it and at least 100 kB.
         let with_allowances = |limit: u64| limit + 3 * (limit / 20).max(100_000);
+        // Control records may take as much as the log limit, and at least 1 MB.
         let control_limit = limits.log_bytes.max(1_000_000);
         for (what, held, limit, bound) in [
             (
@@ -155,6 +165,7 @@ impl Recount {
                 "media",
                 self.media_held,
                 limits.media_bytes,
+                // The parts of an upload can exist beside the finished object.
                 2 * limits.media_bytes,
             ),
         ] {
