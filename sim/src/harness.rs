@@ -82,7 +82,8 @@ pub trait Scenario {
     /// A client learns that its connection has ended. Not called after [`Host::hang_up`].
     fn disconnected(&mut self, client: usize, line: Line, host: &mut Host);
 
-    /// Whether faults may stop. They also stop after a fixed number of events.
+    /// Whether the clients have finished their workload, which ends the phase of faults. That phase also ends after a
+    /// fixed number of events.
     fn workload_done(&mut self, host: &mut Host) -> bool;
 
     /// Polled once faults have stopped; the run ends with the first `Ok`.
@@ -122,12 +123,12 @@ pub trait Scenario {
     /// The engine has admitted a connection.
     fn authenticated(&mut self, line: Line, host: &mut Host) {}
 
-    /// The engine closes a connection. Returns whether that takes effect.
+    /// Called when the engine closes a connection. A saboteur can return `false` to keep the connection open.
     fn closes(&mut self, line: Line, how: CloseHow, code: Option<u16>, host: &mut Host) -> bool {
         true
     }
 
-    /// A connection has ended. Returns whether the engine is told.
+    /// Called when a connection has ended. A saboteur can return `false` to hide that from the engine.
     fn reports_end(&mut self, line: Line) -> bool {
         true
     }
@@ -176,7 +177,8 @@ pub trait Scenario {
     /// A connection's outbox is about to be written.
     fn flushes(&mut self, line: Line, host: &mut Host) {}
 
-    /// The socket takes the first or the last byte of a message.
+    /// Called when the relay has written the first byte of a message to the connection's socket, and again after the
+    /// last byte.
     fn progress(&mut self, line: Line, mono_ms: u64, progress: Progress<'_>) {}
 
     /// The engine asks for absent devices to be woken.

@@ -61,7 +61,8 @@ impl Clock {
         at_us.max(thaw_us).max(self.now_us)
     }
 
-    /// Applies a random clock fault, and describes it.
+    /// Applies a random clock fault, and describes it. Steps back are as likely as the two kinds of forward jumps
+    /// together. The sizes are about log-uniform, so they cover short and long timeouts alike.
     pub(crate) fn fault(&mut self, rng: &mut Rng) -> String {
         match rng.below(5) {
             0 => {

@@ -40,7 +40,7 @@ impl ShardEffects<'_> {
 
     /// Translates this shard's id of a connection into the simulator's number for it. Returns `None` unless the
     /// connection is open.
-    fn open(&self, conn: ConnId) -> Option<Line> {
+    fn line_if_open(&self, conn: ConnId) -> Option<Line> {
         self.host.net.find(self.shard, conn)
     }
 
@@ -56,7 +56,9 @@ impl ShardEffects<'_> {
 
     /// Closes a connection for the engine, unless the scenario prevents it.
     fn end(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
-        let Some(line) = self.open(conn) else { return };
+        let Some(line) = self.line_if_open(conn) else {
+            return;
+        };
         if !self.scenario.closes(line, how, code, self.host) {
             return;
         }
@@ -66,19 +68,23 @@ impl ShardEffects<'_> {
 
         let conn = &mut self.host.net.conns[line];
         if how == CloseHow::Evict {
-            conn.outbox.clear(true);
+            let keep_partial = true;
+            conn.outbox.clear(keep_partial);
         }
         conn.phase = Phase::Closing;
+        // The engine no longer waits for room in this outbox.
         conn.watched = false;
         conn.inbox.clear();
         self.control(line, CLOSE_FRAME);
         self.host.net.closed.push_back(line);
 
+        // If the outbox has not drained after exactly `FLUSH_US`, these resets end the connection on both sides.
         self.host
             .after(FLUSH_US, FLUSH_US, Scheduled::RelaySeesReset(line));
         self.host
             .after(FLUSH_US, FLUSH_US, Scheduled::ClientSeesReset(line));
 
+        // An eviction does not wait for the end of the turn, when other outboxes are written.
         if how == CloseHow::Evict {
             self.flush(line);
         }
@@ -87,7 +93,7 @@ impl ShardEffects<'_> {
 
 impl Effects for ShardEffects<'_> {
     fn room(&mut self, conn: ConnId) -> Room {
-        let Some(line) = self.open(conn) else {
+        let Some(line) = self.line_if_open(conn) else {
             return Room::NONE;
         };
         if !self.host.net.conns[line].outbox.room().is_half() {
@@ -97,7 +103,7 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn send(&mut self, conn: ConnId, out: Outbound) -> bool {
-        let Some(line) = self.open(conn) else {
+        let Some(line) = self.line_if_open(conn) else {
             return false;
         };
         self.scenario.queue(line, out, self.host)
@@ -110,14 +116,14 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn watch_room(&mut self, conn: ConnId) {
-        if let Some(line) = self.open(conn) {
+        if let Some(line) = self.line_if_open(conn) {
             self.host.net.conns[line].watched = true;
             self.host.net.mark_dirty(line);
         }
     }
 
     fn watch_written(&mut self, conn: ConnId) {
-        if let Some(line) = self.open(conn) {
+        if let Some(line) = self.line_if_open(conn) {
             self.host.watched.insert(line);
             self.host.net.mark_dirty(line);
         }
@@ -132,7 +138,9 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn ping(&mut self, conn: ConnId) {
-        let Some(line) = self.open(conn) else { return };
+        let Some(line) = self.line_if_open(conn) else {
+            return;
+        };
         self.scenario.pinged(line, self.host);
         if self.host.net.conns[line].outbox.room().messages > 0 {
             self.control(line, PING_FRAME);
@@ -140,7 +148,7 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn resume(&mut self, conn: ConnId) {
-        if let Some(line) = self.open(conn)
+        if let Some(line) = self.line_if_open(conn)
             && std::mem::take(&mut self.host.net.conns[line].paused)
         {
             self.host.net.resumed.push_back(line);
@@ -154,7 +162,7 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>) {
-        if let Some(line) = self.open(conn) {
+        if let Some(line) = self.line_if_open(conn) {
             self.host.net.conns[line].phase = Phase::Migrating(shard, session);
             self.host.net.migrating.push_back(line);
         }

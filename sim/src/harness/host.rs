@@ -15,6 +15,9 @@ use drover_engine::core::{Answer, Mail, Migration, Now, Opening, Ticket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, mpsc};
 
+/// How many bytes of a message the trace shows by default.
+const TRACED_BYTES: usize = 48;
+
 /// An event that waits for a shard's next turn.
 pub(super) enum Queued {
     Opened(Line, Opening),
@@ -68,7 +71,7 @@ pub struct Host {
     pub(super) actions: BTreeMap<usize, u64>,
     /// The connections for which the engine has called `watch_written`, to be told when their outbox is empty.
     pub(super) watched: BTreeSet<Line>,
-    /// The connections from `watched` whose outbox has emptied. The engine has yet to be told so.
+    /// The connections whose outbox has emptied since the engine called `watch_written`. It has yet to be told so.
     pub(super) written: VecDeque<Line>,
     /// The shards for which a [`Scheduled::Writes`] is scheduled.
     pub(super) syncing: BTreeSet<usize>,
@@ -78,6 +81,8 @@ pub struct Host {
 }
 
 impl Host {
+    /// Creates the host of one run. `saboteur` names the deliberate fault to plant, if any. `with_text` keeps the
+    /// lines of the trace besides its hash.
     pub(super) fn new(plan: Plan, saboteur: Option<&str>, with_text: bool) -> Self {
         Self {
             rng: Rng::new(plan.seed.seed, "scenario"),
@@ -86,7 +91,7 @@ impl Host {
             plan,
             coverage: Coverage::default(),
             store: Arc::default(),
-            describe: |message| hex(message, 48),
+            describe: |message| hex(message, TRACED_BYTES),
             events: 0,
             agenda: EventQueue::default(),
             clock: Clock::new(),
@@ -130,7 +135,7 @@ impl Host {
         self.clock.now()
     }
 
-    /// The simulated time in microseconds, which runs evenly.
+    /// The simulated time in microseconds. Unlike the clocks of `now`, it never jumps or stands still.
     pub fn now_us(&self) -> u64 {
         self.agenda.now_us()
     }
@@ -148,7 +153,7 @@ impl Host {
         self.secrets.insert(text.into());
     }
 
-    /// Schedules the client's next action, unless it has an earlier one.
+    /// Schedules the client's next action, unless one is already scheduled for that time or sooner.
     pub fn act_in(&mut self, client: usize, pause_us: u64) {
         let at_us = self.agenda.now_us() + pause_us;
         if advance(&mut self.actions, client, at_us) {
@@ -191,7 +196,7 @@ impl Host {
         self.queue(shard, Queued::Posted(mail));
     }
 
-    /// Adds a line to the trace.
+    /// Adds a line to the trace: `what`, then `number`, then a description of the message `bytes` unless it is empty.
     pub fn note(&mut self, what: &str, number: usize, bytes: &[u8]) {
         self.trace.hash_bytes(&(number as u64).to_le_bytes());
         self.trace.hash_bytes(bytes);
@@ -250,7 +255,7 @@ impl Host {
     }
 
     /// The connections that clients believe to be open.
-    pub(super) fn held(&self) -> Vec<Line> {
+    pub(super) fn held_by_clients(&self) -> Vec<Line> {
         (0..self.net.conns.len())
             .filter(|line| self.net.conns[*line].held)
             .collect()

@@ -14,6 +14,9 @@ const CLOSE_FIRST_BYTE: u8 = 0x88;
 /// The first byte of an unfragmented WebSocket ping.
 const PING_FIRST_BYTE: u8 = 0x89;
 
+/// How many slices of an outbox are written in one step. The value does not matter, as steps repeat until none fits.
+const SLICES_PER_STEP: usize = 16;
+
 /// How far a message has been written to the socket.
 pub enum Progress<'a> {
     /// The first byte of this framed message has been written.
@@ -72,7 +75,7 @@ pub(crate) struct Conn {
     pub(crate) outbox: Outbox,
     /// Input that the client has sent, and that has not reached the relay yet.
     up: VecDeque<Input>,
-    /// When the newest input arrives. Later input must not overtake it.
+    /// When the client's latest input is due to reach the relay. Later input must not overtake it.
     up_until_us: u64,
     /// Input that has reached the relay, and that the relay has not read yet.
     pub(crate) inbox: VecDeque<Input>,
@@ -93,7 +96,7 @@ pub(crate) struct Conn {
     /// Whether the client's next read is scheduled.
     read_due: bool,
     /// The number of unwritten bytes of the message that the relay is writing.
-    left: usize,
+    message_bytes_left: usize,
 }
 
 /// All connections, and the events about them that the engine has yet to get.
@@ -148,7 +151,8 @@ impl Net {
         }
     }
 
-    /// Opens a connection of this client on this shard.
+    /// Opens a connection of this client on this shard. Returns the simulator's number for it, which never changes,
+    /// and the engine's id, which is valid only on this shard and until it is freed.
     pub(crate) fn open(&mut self, client: usize, shard: usize) -> (Line, ConnId) {
         let line = self.conns.len();
         let id = self.next_id(shard);
@@ -157,12 +161,14 @@ impl Net {
             shard,
             id,
             phase: Phase::Open,
+            // The client believes the connection to be open.
             held: true,
             outbox: Outbox::default(),
             up: VecDeque::new(),
             up_until_us: 0,
             inbox: VecDeque::new(),
             paused: false,
+            // The engine does not wait for room in the outbox yet.
             watched: false,
             dirty: false,
             socket: BytesMut::new(),
@@ -170,7 +176,7 @@ impl Net {
             partial: BytesMut::new(),
             reading: true,
             read_due: false,
-            left: 0,
+            message_bytes_left: 0,
         });
         self.by_id.insert((shard, id), line);
         (line, id)
@@ -283,25 +289,25 @@ impl Net {
         let mut moved = false;
         loop {
             let mut taken = 0;
-            for slice in conn.outbox.pieces().take(16) {
+            for slice in conn.outbox.pieces().take(SLICES_PER_STEP) {
                 let room = conn.socket_max.saturating_sub(conn.socket.len());
                 let part = slice.len().min(room);
                 conn.socket.extend_from_slice(&slice[..part]);
                 taken += part;
                 let mut at = 0;
                 while at < part {
-                    if conn.left == 0 {
-                        // A message never spans two slices of the outbox, so all of it can be taken from this slice.
+                    if conn.message_bytes_left == 0 {
+                        // A message never spans two slices of the outbox, so its head and payload are both here.
                         let Some((head, len)) = message_len(&slice[at..]) else {
                             break;
                         };
-                        conn.left = head + len;
-                        observe(Progress::Started(&slice[at..at + conn.left]));
+                        conn.message_bytes_left = head + len;
+                        observe(Progress::Started(&slice[at..at + conn.message_bytes_left]));
                     }
-                    let step = conn.left.min(part - at);
+                    let step = conn.message_bytes_left.min(part - at);
                     at += step;
-                    conn.left -= step;
-                    if conn.left == 0 {
+                    conn.message_bytes_left -= step;
+                    if conn.message_bytes_left == 0 {
                         observe(Progress::Finished);
                     }
                 }
@@ -316,7 +322,9 @@ impl Net {
             moved = true;
         }
 
-        if conn.watched && (moved || conn.outbox.is_empty()) && conn.outbox.room().is_quarter() {
+        // An engine that waits for room is told once a quarter of the outbox is free, unless the socket is stuck.
+        let is_stuck = !moved && !conn.outbox.is_empty();
+        if conn.watched && !is_stuck && conn.outbox.room().is_quarter() {
             conn.watched = false;
             self.has_room.push_back(line);
         }

@@ -89,7 +89,8 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
                 seed: number,
                 ..like.clone()
             };
-            let summary = run(&seed, false);
+            let with_text = false;
+            let summary = run(&seed, with_text);
 
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
             totals.seeds += 1;
@@ -115,11 +116,13 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
 /// restriction changes the run's random choices, so each is tried with several seeds.
 pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
     let fails = |candidate: &Seed| {
+        // Any seed that breaks the rule will do, so after the current one come the fixed seeds 1, 2 and so on.
         let mut tries = (0..TRIES).map(|n| Seed {
             seed: if n == 0 { candidate.seed } else { n },
             ..candidate.clone()
         });
-        tries.find(|seed| run(seed, false).violation.is_some_and(|v| v.rule == rule))
+        let with_text = false;
+        tries.find(|seed| run(seed, with_text).violation.is_some_and(|v| v.rule == rule))
     };
 
     let mut smallest = seed.clone();
@@ -127,6 +130,7 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
         let before = smallest.clone();
         let plan = Plan::draw(&smallest);
         for fault in Fault::ALL {
+            // Even a fault that this seed lacks is worth excluding, because the other seeds tried may draw it.
             if plan.probability(fault) > 0.0 || !smallest.without.contains(&fault) {
                 let mut candidate = smallest.clone();
                 candidate.without.insert(fault);

@@ -1,5 +1,6 @@
 //! One iteration of a shard's event loop, in the order that the real transport uses: read the mailbox, read the
-//! sockets, fire the timers, submit the writes to the store, then flush each connection's outbox once.
+//! sockets, fire the timers, advance long computations by a step, submit the writes to the store, then flush each
+//! connection's outbox once.
 
 use super::Line;
 use super::effects::ShardEffects;
@@ -15,7 +16,7 @@ impl World {
         self.host.note("turn of shard", shard, &[]);
         self.scenario.turn_began(&mut self.host);
         self.read_mail(shard);
-        self.notify();
+        self.deliver_follow_ups();
 
         self.read_sockets(shard);
 
@@ -26,13 +27,14 @@ impl World {
         {
             self.handle(shard, Event::Tick);
         }
+        // A long computation, such as the answer to a RECON, takes one step in each turn.
         if self.shards[shard].is_answering() {
             self.handle(shard, Event::Answer);
         }
 
         self.on_shard(shard, |shard, now, fx| shard.end_of_turn(now, fx));
         self.scenario.turn_ended(shard, &mut self.host);
-        self.notify();
+        self.deliver_follow_ups();
 
         for line in mem::take(&mut self.host.net.dirty[shard]) {
             let conn = &mut self.host.net.conns[line];
@@ -41,10 +43,13 @@ impl World {
             }
         }
 
-        if self.notify() || self.shards[shard].is_answering() {
+        // Events that follow the flush may make the engine queue more work, which takes another turn.
+        let had_follow_ups = self.deliver_follow_ups();
+        if had_follow_ups || self.shards[shard].is_answering() {
             self.host.wake(shard);
         }
         if let Some(at_ms) = self.shards[shard].next_wake_ms() {
+            // The extra microsecond makes time advance even if the timer is due already.
             self.host.wake_at(shard, self.host.clock.when_mono(at_ms) + 1);
         }
     }
@@ -64,8 +69,8 @@ impl World {
         }
     }
 
-    /// Hands the engine the events that are in the shard's mailbox when its turn begins. If `Fault::Order` strikes, the
-    /// later ones may be put back for another turn.
+    /// Hands the engine the events that are in the shard's mailbox when its turn begins. If `Fault::Order` strikes, a
+    /// random number of the newest events are put back for another turn.
     fn read_mail(&mut self, shard: usize) {
         let mut mail: Vec<Queued> = self.host.mailboxes[shard].receiver.try_iter().collect();
         if mail.len() > 1 && self.host.strikes(Fault::Order) {
@@ -95,11 +100,12 @@ impl World {
                     self.handle(shard, Event::Offloaded { ticket, matches })
                 }
                 Queued::Stored(ticket, mut answer) => {
+                    // The scenario sees the answer first, and may change it.
                     self.scenario.answer((shard, ticket), &mut answer, &mut self.host);
                     self.on_shard(shard, |shard, now, fx| shard.stored(now, ticket, answer, fx));
                 }
             }
-            self.notify();
+            self.deliver_follow_ups();
         }
     }
 
@@ -112,6 +118,7 @@ impl World {
             }
             match conn.inbox.pop_front() {
                 None => return,
+                // Simulated clients send no pings, so all activity is a pong.
                 Some(Input::Activity) => {
                     self.scenario.ponged(line, &mut self.host);
                     self.notify_engine(line, |conn| Event::Activity { conn });
@@ -124,6 +131,7 @@ impl World {
                     let shard = conn.shard;
                     self.host.note("read on connection", line, &message);
                     let Some(message) = self.scenario.inbound(line, message, &mut self.host) else {
+                        // The scenario has dropped the message, so the engine has not run.
                         continue;
                     };
                     let flow =
@@ -132,7 +140,7 @@ impl World {
                     self.scenario.handled(shard, &mut self.host);
                 }
             }
-            self.notify();
+            self.deliver_follow_ups();
         }
 
         if !self.host.net.conns[line].inbox.is_empty() {
@@ -143,23 +151,27 @@ impl World {
 
     /// Delivers the events that follow from the engine's own effects, such as a closed connection or room in an outbox,
     /// until none is left. Returns whether there were any.
-    fn notify(&mut self) -> bool {
+    fn deliver_follow_ups(&mut self) -> bool {
         let mut notified = false;
         loop {
+            // Each pass follows a call of the engine, whose result the model may want to check.
             self.scenario.engine_returned(&mut self.host);
             let net = &mut self.host.net;
             self.host.written.retain(|line| net.conns[*line].is_open());
             net.has_room.retain(|line| net.conns[*line].is_open());
 
+            // The engine has asked to be told when this outbox is empty.
             if let Some(line) = self.host.written.pop_front() {
                 self.on_line(line, |shard, now, conn, fx| shard.written(now, conn, fx));
             } else if let Some(line) = net.closed.pop_front() {
+                // Only a saboteur hides the end of a connection from the engine.
                 if self.scenario.reports_end(line) {
                     self.notify_engine(line, |conn| Event::Closed { conn });
                 }
                 self.host.net.forget(line);
                 self.scenario.forgotten(line, &mut self.host);
             } else if let Some(line) = net.migrating.pop_front() {
+                // The phase is still `Migrating`, since the engine can close only open connections.
                 if let Phase::Migrating(to, session) =
                     mem::replace(&mut net.conns[line].phase, Phase::InTransit)
                 {
@@ -180,7 +192,7 @@ impl World {
 
     fn handle(&mut self, shard: usize, event: Event) {
         self.on_shard(shard, |shard, now, fx| shard.handle(now, event, fx));
-        self.notify();
+        self.deliver_follow_ups();
     }
 
     fn on_shard<R>(

@@ -15,6 +15,15 @@ const FAULTY_EVENTS_MAX: u64 = 100_000;
 const EVENTS_MAX: u64 = 3_000_000;
 /// How often the scenario is asked whether it has settled.
 const POLL_US: u64 = 1_000_000;
+/// The longest that the relay takes to learn of a cut connection. That can be after its idle timeout has closed it.
+const CUT_UNNOTICED_US_MAX: u64 = 400_000_000;
+/// The longest that a deaf client leaves its socket unread.
+const DEAF_US_MAX: u64 = 60_000_000;
+/// The longest that the process stays down after a crash.
+const DOWNTIME_US_MAX: u64 = 5_000_000;
+/// The bounds of the delay after which the reset of a migrating connection is tried again.
+const RESET_RETRY_US_MIN: u64 = 1_000;
+const RESET_RETRY_US_MAX: u64 = 100_000;
 
 pub(super) struct World {
     pub(super) scenario: Box<dyn Scenario>,
@@ -71,6 +80,7 @@ impl World {
             conn.reading = true;
         }
 
+        // After a crash, the scenario can settle only on what the store has made durable.
         self.crash();
         self.start();
 
@@ -98,6 +108,7 @@ impl World {
         let host = &mut self.host;
         if host.strikes(Fault::Clock) {
             let what = host.clock.fault(&mut host.faults);
+            // This line of the trace has no number and no message to show.
             host.note(&what, 0, &[]);
             for shard in 0..self.shards.len() {
                 host.wake(shard);
@@ -105,25 +116,26 @@ impl World {
         }
 
         for fault in [Fault::Cut, Fault::Deaf] {
-            let held = if host.strikes(fault) {
-                host.held()
+            let candidate_lines = if host.strikes(fault) {
+                host.held_by_clients()
             } else {
                 Vec::new()
             };
-            let Some(&line) = host.faults.pick(&held) else {
+            let Some(&line) = host.faults.pick(&candidate_lines) else {
                 continue;
             };
             if fault == Fault::Cut {
                 host.sever(line);
-                host.after(10, 400_000_000, Scheduled::RelaySeesReset(line));
+                host.after(10, CUT_UNNOTICED_US_MAX, Scheduled::RelaySeesReset(line));
             } else {
                 host.net.conns[line].reading = false;
-                host.after(1_000, 60_000_000, Scheduled::ClientResumes(line));
+                host.after(1_000, DEAF_US_MAX, Scheduled::ClientResumes(line));
             }
         }
 
-        if !self.shards.is_empty() && host.strikes(Fault::Crash) {
-            host.after(1_000, 5_000_000, Scheduled::Starts);
+        let is_relay_up = !self.shards.is_empty();
+        if is_relay_up && host.strikes(Fault::Crash) {
+            host.after(1_000, DOWNTIME_US_MAX, Scheduled::Starts);
             self.crash();
         }
     }
@@ -153,7 +165,7 @@ impl World {
         host.syncing.clear();
 
         host.store.crash(|waiting| host.faults.below(waiting + 1));
-        for line in host.held() {
+        for line in host.held_by_clients() {
             host.sever(line);
         }
         host.net.restart();
@@ -192,6 +204,7 @@ impl World {
         match event {
             Scheduled::Turn { shard } if take_due(&mut host.turns, shard) => self.turn(shard),
             Scheduled::Acts(client) if take_due(&mut host.actions, client) => self.scenario.act(client, host),
+            // Each crash raises `host.process`, so the work of a dead process never completes.
             Scheduled::Writes { shard, process } if process == host.process => host.end_writes(shard),
             Scheduled::Hashed {
                 shard,
@@ -207,6 +220,7 @@ impl World {
                     host.wake(shard);
                 }
             }
+            // A client's input reaches the relay on the connection `line`.
             Scheduled::Arrives(line) => {
                 if let Some(shard) = host.net.arrive(line) {
                     host.wake(shard);
@@ -228,13 +242,15 @@ impl World {
             Scheduled::ClientSeesReset(line) => {
                 self.client_reads(line, usize::MAX);
                 let conn = &mut self.host.net.conns[line];
-                if mem::take(&mut conn.held) {
+                // A client that has hung up, or has seen a reset before, is not told.
+                let client_believed_open = mem::take(&mut conn.held);
+                if client_believed_open {
                     self.scenario.disconnected(conn.client, line, &mut self.host);
                 }
             }
             // A connection in transit belongs to no shard, so the reset is put off until it has arrived.
             Scheduled::RelaySeesReset(line) if matches!(host.net.conns[line].phase, Phase::InTransit) => {
-                host.after(1_000, 100_000, event)
+                host.after(RESET_RETRY_US_MIN, RESET_RETRY_US_MAX, event)
             }
             Scheduled::RelaySeesReset(line) => {
                 let phase = mem::replace(&mut host.net.conns[line].phase, Phase::Gone);
