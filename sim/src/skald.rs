@@ -27,7 +27,19 @@ pub const SIMULATION: Simulation = Simulation {
 const PEERS: usize = 4;
 /// The index, among a namespace's peers, of the guest: the phone that is revoked and pairs again.
 const GUEST: usize = 3;
+/// The push token of every phone. No log line may contain it.
 const PUSH_TOKEN: &str = "simulated-push-token";
+/// The actions that each peer gets beyond the plan's, which may be few. Connecting and pairing use up actions too.
+const EXTRA_ACTIONS: u32 = 20;
+/// The most messages that one action sends, however large the plan's bursts are.
+const BURST_MAX: usize = 80;
+/// The longest ciphertext, which is also the longest that a plan can draw.
+const CIPHERTEXT_BYTES_MAX: usize = 20_000;
+
+/// The index of the agent of `peer`'s namespace. Each namespace is a block of `PEERS` peers that begins with its agent.
+fn agent_of(peer: usize) -> usize {
+    peer / PEERS * PEERS
+}
 
 struct Peer {
     identity: Identity,
@@ -35,7 +47,7 @@ struct Peer {
     connection: Option<(Line, Role)>,
     logged_in: bool,
     /// Whether the peer's last login was refused, so that it pairs next.
-    is_unknown: bool,
+    was_refused: bool,
     actions_left: u32,
 }
 
@@ -50,7 +62,7 @@ struct Namespaces {
 impl Namespaces {
     fn new(host: &mut Host) -> Self {
         let mut config = Config::default();
-        // The model does not allow for expiry, so the lifetimes exceed any jump of the clock.
+        // The model would take expiry for a loss, so queues and namespaces outlive any jump of the clock.
         config.queue_ttl_ms = u64::MAX / 2;
         config.namespace_ttl_ms = u64::MAX / 2;
         config.messages_per_minute = u64::MAX;
@@ -60,13 +72,14 @@ impl Namespaces {
 
         let peers: Vec<_> = (0..host.plan.workspaces * PEERS)
             .map(|peer| {
-                host.act_in(peer, 1);
+                let pause_us = 1;
+                host.act_in(peer, pause_us);
                 Peer {
                     identity: Identity::from_seed(&host.rng.bytes()),
                     connection: None,
                     logged_in: false,
-                    is_unknown: false,
-                    actions_left: host.plan.actions + 20,
+                    was_refused: false,
+                    actions_left: host.plan.actions + EXTRA_ACTIONS,
                 }
             })
             .collect();
@@ -85,14 +98,14 @@ impl Namespaces {
         let peer = &mut self.peers[own];
         let device = Device::ios(PUSH_TOKEN);
         let may_pair = own % PEERS == GUEST || !self.model.has_logged_in(own);
-        let token = (std::mem::take(&mut peer.is_unknown) && may_pair).then_some(self.tokens[own / PEERS]);
+        let token = (std::mem::take(&mut peer.was_refused) && may_pair).then_some(self.tokens[own / PEERS]);
         let role = match token {
             Some(token) => Role::Pairing {
                 device,
                 x25519: [0; 32],
                 token,
             },
-            None if own.is_multiple_of(PEERS) => Role::Agent,
+            None if own == agent_of(own) => Role::Agent,
             None => Role::Client(device),
         };
 
@@ -110,17 +123,18 @@ impl Namespaces {
         let to = if host.rng.chance(0.05) {
             host.rng.below(self.peers.len())
         } else {
-            own / PEERS * PEERS + host.rng.below(PEERS)
+            agent_of(own) + host.rng.below(PEERS)
         };
-        // Send nothing to a peer that has never logged in. It may pair again, which would empty its queue and lose the
-        // messages.
+        // Send nothing to a peer that has never logged in. Even if it has paired, it may do so again, which empties its
+        // queue. The guest pairs again too, but the model requires no deliveries to it.
         if !self.model.has_logged_in(to) {
             return;
         }
 
-        for _ in 0..host.rng.skewed(1, host.plan.burst.clamp(1, 80) as u64) {
+        for _ in 0..host.rng.skewed(1, host.plan.burst.clamp(1, BURST_MAX) as u64) {
             let nonce: [u8; 12] = host.rng.bytes();
-            let ciphertext = &vec![nonce[0]; host.rng.below(host.plan.ct_bytes.min(20_000) + 1)];
+            let ciphertext =
+                &vec![nonce[0]; host.rng.below(host.plan.ct_bytes.min(CIPHERTEXT_BYTES_MAX) + 1)];
             let message = Sealed {
                 ciphertext,
                 nonce,
@@ -193,16 +207,19 @@ impl Scenario for Namespaces {
         host.act_in(own, pause_us);
 
         match peer.connection {
+            // An inactive peer still connects to collect the messages that it is owed. None are owed to the guest, or
+            // to a peer that has never logged in.
             None if is_active || own % PEERS != GUEST && self.model.has_logged_in(own) => {
                 self.connect(own, host)
             }
             Some((line, _)) if is_active && peer.logged_in => match host.rng.below(10) {
+                // The old connection stays open, so the relay has to replace it.
                 0 => self.connect(own, host),
                 1 | 2 => {
                     peer.connection = None;
                     host.hang_up(line);
                 }
-                3 | 4 if own.is_multiple_of(PEERS) => self.manage(own, line, host),
+                3 | 4 if own == agent_of(own) => self.manage(own, line, host),
                 _ => self.send_messages(own, line, host),
             },
             _ => {}
@@ -210,7 +227,7 @@ impl Scenario for Namespaces {
     }
 
     fn received(&mut self, own: usize, line: Line, message: Bytes, host: &mut Host) {
-        let namespace = NamespaceId::of(&self.peers[own / PEERS * PEERS].identity.public());
+        let namespace = NamespaceId::of(&self.peers[agent_of(own)].identity.public());
         let peer = &mut self.peers[own];
         let Some((_, role)) = peer.connection.clone().filter(|(newest, _)| *newest == line) else {
             return;
@@ -233,9 +250,11 @@ impl Scenario for Namespaces {
                 self.manage(own, line, host);
             }
             (Frame::AuthOk(_), Role::Client(_)) => peer.logged_in = true,
+            // A pairing has succeeded, or any login has failed. The peer starts over on a new connection, and a phone
+            // whose ordinary login was refused may pair there.
             (Frame::AuthOk(_) | Frame::AuthError(_), role) => {
                 peer.connection = None;
-                peer.is_unknown = matches!(role, Role::Client(_));
+                peer.was_refused = matches!(role, Role::Client(_));
                 host.hang_up(line);
             }
             _ => {}

@@ -5,6 +5,9 @@
 //! Skald does not acknowledge messages. A message counts as *confirmed* once the relay has answered a later presence
 //! request on the same connection without refusing it. A confirmed message that is not `live` must be delivered by the
 //! end of the run, unless its recipient's queue may have been purged.
+//!
+//! Peers are numbered in blocks of `PEERS`, one for each namespace. The first is the agent. The one at offset `GUEST`
+//! is the *guest*, the only phone that the agent ever revokes.
 
 use super::{GUEST, PEERS};
 use crate::harness::{Host, Line, Violation};
@@ -20,13 +23,13 @@ struct Connection {
     /// The messages that the connection has sent since the relay last answered its presence request, as indexes into
     /// `Model::messages`, oldest first.
     unconfirmed: Vec<usize>,
-    /// Whether the connection's last `Authorize` left the guest out.
+    /// Whether the connection's last `Authorize` omitted the guest, the one phone that the agent sometimes revokes.
     revokes: bool,
     has_authorized: bool,
-    /// Set if the connection's last `Authorize` rejects a pairing of the guest that may be waiting for authorization.
+    /// Set if the connection's last `Authorize` omits the guest, and so rejects any pending pairing of that phone.
     /// The value is the guest's `Peer::pairings` at that time. A later change of that count shows that the guest has
     /// tried to pair again.
-    rejects: Option<usize>,
+    rejected_pairing: Option<usize>,
     last_delivered: Option<usize>,
     offline: BTreeSet<usize>,
 }
@@ -141,12 +144,15 @@ impl Model {
             Frame::Authorize(list) => {
                 let guest = connection.peer + GUEST;
                 connection.revokes = !list.clients.contains(&self.keys[guest].0.into());
+                // Listing the guest may lift its revocation at once. Omitting it is certain only with `AuthorizeOk`.
                 self.peers[guest].is_revoked &= connection.revokes;
 
+                // A connection's first list rejects no pending device, because an agent sends it at every login. A
+                // pairing that is still under way may end after this list, and so escape it.
                 let is_later = std::mem::replace(&mut connection.has_authorized, true);
                 let rejects = connection.revokes && is_later && !self.is_pairing(guest);
                 if let Some(connection) = self.connections.get_mut(&line) {
-                    connection.rejects = rejects.then_some(self.peers[guest].pairings);
+                    connection.rejected_pairing = rejects.then_some(self.peers[guest].pairings);
                 }
             }
             _ => {}
@@ -165,6 +171,7 @@ impl Model {
             frame,
             Frame::Challenge(_) | Frame::AuthOk(_) | Frame::AuthError(_)
         );
+        // Handshake frames are the only ones allowed before the login, and are forbidden after it.
         require(connection.logged_in != is_handshake, "nothing precedes AuthOk")?;
 
         match frame {
@@ -185,7 +192,9 @@ impl Model {
                 let guest = &mut self.peers[own + GUEST];
                 guest.is_revoked = true;
                 guest.purged_before = self.messages.len();
-                guest.is_rejected |= connection.rejects == Some(guest.pairings);
+                // Revoking ends an authorization, and rejecting discards a pending pairing. If the guest has tried to
+                // pair since the `Authorize`, its newer pairing is not rejected.
+                guest.is_rejected |= connection.rejected_pairing == Some(guest.pairings);
             }
             Frame::ClientPaired(paired) => require(
                 !self.peers[peer_of(&self.keys, &paired.client_ed25519_pub)].is_rejected,
@@ -238,6 +247,7 @@ impl Model {
                     "revocation purges the queue",
                 )?;
 
+                // Only a queued message may be delivered again. A second copy of a live one fails the check of order.
                 let is_repeat = std::mem::replace(&mut message.delivered, true) && !frame.live;
                 let situation = if is_repeat {
                     "repeated deliveries"
