@@ -117,7 +117,8 @@ fn main() -> ExitCode {
 
 /// Runs one seed, and prints its result.
 fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
-    let summary = run(seed, true);
+    let with_text = true;
+    let summary = run(seed, with_text);
     if trace || summary.violation.is_some() {
         for line in &summary.lines {
             println!("{line}");
@@ -135,9 +136,9 @@ fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
 }
 
 /// Runs many seeds. If one fails, looks for the smallest run that breaks the same rule, and prints that run's trace.
-fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> ExitCode {
+fn many(seeds: Range<u64>, threads: usize, restrictions: &Seed, run: Runner<'_>) -> ExitCode {
     let began = Instant::now();
-    let totals = report::run_all(seeds, threads, like, run);
+    let totals = report::run_all(seeds, threads, restrictions, run);
     let seconds = began.elapsed().as_secs_f64();
     println!(
         "{} seeds in {seconds:.1} s ({:.1} a second): {}",
@@ -151,13 +152,14 @@ fn many(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) -> Exit
     };
     let failed = Seed {
         seed: number,
-        ..like.clone()
+        ..restrictions.clone()
     };
     println!("{failed} broke: {}\n  {}", violation.rule, violation.what);
 
     println!("looking for a smaller world that breaks the same rule");
     let smallest = report::shrink(&failed, violation.rule, run);
-    one(&smallest, run, true);
+    let trace = true;
+    one(&smallest, run, trace);
     println!("first:    {failed}\nsmallest: {smallest}");
     ExitCode::FAILURE
 }

@@ -255,13 +255,16 @@ impl Plan {
 
         // A burst is sometimes larger than an outbox, which holds 256 messages.
         let burst = if rng.chance(0.2) { 400 } else { rng.skewed(4, 40) } as usize;
-        let ct_bytes = if burst < 100 {
+        // Only the bursts of 400 are large. Their envelopes are tiny, which keeps the bytes of a run in bounds.
+        let is_small_burst = burst < 100;
+        let ct_bytes = if is_small_burst {
             rng.skewed(16, 20_000)
         } else {
             rng.skewed(16, 64)
         } as usize;
         // Tiny sockets with large envelopes would only make runs long.
         let socket_bytes = socket_bytes.max(ct_bytes / 8);
+        // A limit of 0 forces the engine to reload indexes from the store.
         let index_bytes = if rng.chance(0.3) { 0 } else { 256 << 20 };
 
         let mut probabilities = [0.0; Fault::ALL.len()];
@@ -275,6 +278,7 @@ impl Plan {
         }
 
         let calls_max = rng.between(1, 8) as usize;
+        // 1,501 is one byte more than `MEDIA_BYTES_MAX`, so that some frames can be too large.
         let audio_bytes = if rng.chance(0.3) { 1_501 } else { 80 };
         let mut features = BTreeSet::new();
         for feature in Feature::ALL {
