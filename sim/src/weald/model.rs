@@ -71,12 +71,12 @@ struct StreamState {
     acknowledged: BTreeSet<Hash>,
     /// Records that the engine received from a device that was allowed to write them.
     authorized: BTreeSet<Hash>,
-    /// Records that a DROP may have deleted.
+    /// The records that some DROP has possibly deleted.
     droppable: BTreeSet<Hash>,
     /// The checkpoints and snapshots of completed DROPs. No later DROP may delete these records.
     anchors: BTreeSet<Hash>,
-    /// The checkpoints and snapshots of all DROPs that the engine has received, completed or not. These records may
-    /// survive a later DROP that covers them.
+    /// The checkpoints and snapshots of all DROPs that the engine has received, completed or not. An unfinished DROP
+    /// has possibly protected them, so the model tolerates their surviving a later DROP that covers them.
     named: BTreeSet<Hash>,
 }
 
@@ -283,8 +283,8 @@ impl Model {
         }
     }
 
-    /// Forgets the connection's pending DROP, because it was answered or the connection has ended. The DROP cannot
-    /// start after that, so it covers no further envelopes.
+    /// Forgets the connection's pending DROP, because it was answered or the connection has ended. From then on,
+    /// `mark_droppable` no longer extends what the DROP covers when its checkpoint is stored under a higher number.
     pub fn drop_ends(&mut self, line: Line) {
         self.dropping.remove(&line);
     }
@@ -323,7 +323,8 @@ impl Model {
     /// DROP covered it, handshakes have no gaps, and each workspace's usage equals what it holds.
     pub fn settle(&mut self) {
         let mut lost = None;
-        let mut strange = None;
+        // A record from a writer without access, or a handshake that follows a gap. Both are reported under one rule.
+        let mut illegal_record = None;
         self.store.on_disk(|disk| {
             for (stream, known) in &self.streams {
                 for id in &known.acknowledged {
@@ -339,11 +340,11 @@ impl Model {
                 for (seq, record) in disk.stream(stream) {
                     let known = self.streams.get(&stream);
                     if !known.is_some_and(|k| k.authorized.contains(&record.id)) {
-                        strange = Some((stream, seq, record.id));
+                        illegal_record = Some((stream, seq, record.id));
                     }
-                    let dense = last.map_or(0, |last| last + 1);
-                    if stream.kind == Kind::HANDSHAKES && seq != dense {
-                        strange = Some((stream, seq, record.id));
+                    let next_seq = last.map_or(0, |last| last + 1);
+                    if stream.kind == Kind::HANDSHAKES && seq != next_seq {
+                        illegal_record = Some((stream, seq, record.id));
                     }
                     last = Some(seq);
                 }
@@ -356,7 +357,7 @@ impl Model {
                 format!("{stream:?}: {id:?} is not on disk")
             });
         }
-        if let Some((stream, seq, id)) = strange {
+        if let Some((stream, seq, id)) = illegal_record {
             self.fail("nothing from a removed device", || {
                 format!("{stream:?} holds {seq}, {id:?}, unauthorized or out of order")
             });

@@ -20,7 +20,8 @@ pub struct Access {
     accepted: BTreeMap<u64, Hash>,
     /// Devices that an accepted set removed, and that no later publication adds again.
     cut: BTreeSet<PublicKey>,
-    /// Devices with an unanswered JOIN that has the right invite code. The seat can readmit them at any moment.
+    /// Devices with an unanswered JOIN that has the right invite code. The relay may reserve a seat (one use of the
+    /// invite) for them at any moment, which lets even a removed device log in.
     seating: BTreeSet<PublicKey>,
     /// For each connection, the version of the current access set at the time when each of its unanswered ACCESS frames
     /// arrived, oldest first. The entry of a refused frame may remain.
@@ -49,7 +50,8 @@ impl Access {
         self.head().is_some() && self.sets.values().all(listed)
     }
 
-    /// Whether this device's removal was acknowledged, and no proposed set or invite seat may have readmitted it since.
+    /// Whether this device certainly has no access: its removal was acknowledged, and since then no set that lists it
+    /// was proposed and it has not asked for an invite's seat with the right code.
     pub fn is_cut(&self, device: &PublicKey) -> bool {
         self.cut.contains(device)
     }
@@ -61,8 +63,8 @@ impl Access {
         self.seating.insert(*device);
     }
 
-    /// Called when the relay sends this device a JOIN or an ERROR, which answers its pending reservation of an invite's
-    /// seat, if it has one.
+    /// Called when the relay sends this device a JOIN or an ERROR. Either frame counts as the answer to any reservation
+    /// of an invite's seat that the device has pending.
     pub fn seat_answered(&mut self, device: &PublicKey) {
         self.seating.remove(device);
     }
@@ -88,13 +90,13 @@ impl Access {
     /// another set of that version was accepted, or if the set was already outdated when the connection asked. It may
     /// be outdated by now, because the answer may have waited behind earlier ones.
     pub fn accepted(&mut self, line: Line, digest: Hash) -> Result<(), String> {
-        let since = self.asked.get_mut(&line).and_then(VecDeque::pop_front);
+        let version_when_asked = self.asked.get_mut(&line).and_then(VecDeque::pop_front);
         let Some(set) = self.sets.get(&digest).cloned() else {
             return Err(format!("{digest:?} is the head and nobody published it"));
         };
 
         let before = self.head().cloned();
-        if let Some(newer) = since.filter(|since| *since > set.version) {
+        if let Some(newer) = version_when_asked.filter(|version| *version > set.version) {
             return Err(format!("version {} is the head after {newer} was", set.version));
         }
         if let Some(other) = self.accepted.insert(set.version, digest)
@@ -106,11 +108,12 @@ impl Access {
             ));
         }
 
+        // The founder learns the salt before it proposes the first set, so the salt is known by now.
         let Some(salt) = self.salt else { return Ok(()) };
         if let Some(before) = before.filter(|b| b.version < set.version) {
             // Other sets may have been accepted between `before` and `set` without an acknowledgement, and may have
             // added or removed devices. Whatever they did, a device that `before` lists and `set` does not is now
-            // removed.
+            // removed, unless its pending reservation of an invite's seat may give it access again.
             let listed =
                 |set: &AccessSet, d: &PublicKey| set.entries.binary_search(&EntryHash::of(d, &salt)).is_ok();
             for device in &self.devices {

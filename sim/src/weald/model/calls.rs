@@ -1,7 +1,7 @@
 //! The model of calls (docs/protocol/calls.md): who is in each, the rate limits, and each connection's media lane. For
 //! every CALL and MEDIA it predicts the refusal or the recipients, and compares that with the frames that the relay
 //! queues and with the change in the relay's counters. `ring` holds the rules for CALL, `budget` the rate limits, and
-//! `lane` the queue of media.
+//! `lane` the queue of media. A `Line` identifies a connection.
 //!
 //! The relay can end a session without the model noticing, because the close waits behind the session's last answers in
 //! a full queue. So the model tolerates missing recipients, but only while the relay counts fewer sessions than the
@@ -23,7 +23,7 @@ use ring::Ring;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The lowest protocol version that receives CALL and MEDIA.
-const VERSION: u16 = 3;
+const CALLS_VERSION_MIN: u16 = 3;
 /// The size limit of a MEDIA payload, in bytes.
 const CT_MAX: usize = 1500;
 
@@ -59,14 +59,14 @@ struct Call {
 
 /// One connection's state for calls.
 #[derive(Default)]
-struct CallState {
+struct Connection {
     workspace: usize,
     version: u16,
-    /// The groups for which the connection has sent SUB.
-    asked: BTreeSet<GroupId>,
+    /// The groups for which this connection has sent SUB, acknowledged or not.
+    subs_sent: BTreeSet<GroupId>,
     /// Groups whose SUB was acknowledged.
-    listens: BTreeSet<GroupId>,
-    calls: Minute,
+    subs_acked: BTreeSet<GroupId>,
+    call_budget: Minute,
     media_budget: MediaBudget,
     lane: Lane,
 }
@@ -92,10 +92,11 @@ pub struct Calls {
     /// The limit on open calls.
     calls_max: usize,
     calls: BTreeMap<CallId, Call>,
-    call_states: BTreeMap<Line, CallState>,
+    connections: BTreeMap<Line, Connection>,
     /// Connections that the relay admitted, and whose end has not been observed.
     present: BTreeSet<Line>,
-    /// The number of sessions that the relay counts.
+    /// The number of admitted sessions on all shards, according to the relay's metrics. If it differs from the size of
+    /// `present`, the model has missed the end of a connection.
     counted: u64,
     handling: Option<Handling>,
     /// By receiver, call and stream: the last sequence number received.
@@ -119,12 +120,12 @@ impl Calls {
         }
     }
 
-    /// Takes the first rule broken since the last call.
+    /// Takes the first rule that was broken since this method last ran.
     pub(crate) fn broken(&mut self) -> Option<Violation> {
         self.broken.take()
     }
 
-    /// Takes the outcomes counted since the last call.
+    /// Takes the counts of each outcome of CALL and MEDIA frames, and resets them.
     pub(crate) fn tally(&mut self) -> BTreeMap<&'static str, u64> {
         std::mem::take(&mut self.tally)
     }
@@ -146,7 +147,7 @@ impl Calls {
 
     /// Records a connection's workspace, and the protocol version that its CONNECT offered.
     pub(crate) fn greeted(&mut self, line: Line, workspace: usize, version: u16) {
-        let talker = self.call_states.entry(line).or_default();
+        let talker = self.connections.entry(line).or_default();
         talker.workspace = workspace;
         talker.version = version;
     }
@@ -159,7 +160,7 @@ impl Calls {
         self.counted = counted;
     }
 
-    /// Updates the relay's number of sessions.
+    /// Records the number of admitted sessions that the relay's metrics show, for `is_sure`.
     pub(crate) fn counts(&mut self, counted: u64) {
         self.counted = counted;
     }
@@ -173,9 +174,9 @@ impl Calls {
     pub(crate) fn gone(&mut self, line: Line) {
         self.present.remove(&line);
         self.leave_all(line);
-        if let Some(talker) = self.call_states.get_mut(&line) {
-            talker.asked.clear();
-            talker.listens.clear();
+        if let Some(talker) = self.connections.get_mut(&line) {
+            talker.subs_sent.clear();
+            talker.subs_acked.clear();
         }
     }
 
@@ -188,16 +189,17 @@ impl Calls {
 
     /// The relay receives a SUB.
     pub(crate) fn subscribes(&mut self, line: Line, group: GroupId) {
-        self.call_states.entry(line).or_default().asked.insert(group);
+        self.connections.entry(line).or_default().subs_sent.insert(group);
     }
 
     /// A SUB_ACK is queued.
     pub(crate) fn subscribed(&mut self, line: Line, group: GroupId) {
-        self.call_states.entry(line).or_default().listens.insert(group);
+        self.connections.entry(line).or_default().subs_acked.insert(group);
     }
 
-    /// The final check, when no connection is closing: the relay's number of open calls is the model's. The clients' last
-    /// MEDIA to every call has already checked the participants.
+    /// The final check, when no connection is closing: `open`, the relay's number of open calls, must equal the
+    /// model's. The participants were checked earlier, when every caller sent MEDIA to every call and the model checked
+    /// who received it.
     pub(crate) fn settle(&mut self, open: usize) {
         let present = self.present.len();
         let counted = self.counted;
@@ -216,7 +218,7 @@ impl Calls {
         self.count("calls open in the end", known);
     }
 
-    // ---- one frame
+    // ---- checking how the relay handles one CALL or MEDIA
 
     /// The relay is about to handle this CALL or MEDIA.
     pub(crate) fn begins(&mut self, line: Line, mono_ms: u64, wall_ms: u64, message: &[u8], before: Counts) {
@@ -241,14 +243,14 @@ impl Calls {
         }
     }
 
-    /// Checks the outcome of the frame that was handled. `groups` maps each group to its workspace. For an accepted
-    /// offer, returns its workspace and time.
+    /// Checks the outcome of the frame that was passed to `begins`. `after` holds the relay's counters after handling
+    /// it, and `groups` maps each group to its workspace. If the frame was an accepted CALL of the kind `OFFER`,
+    /// returns its workspace and wall-clock time.
     pub(crate) fn ends(&mut self, after: Counts, groups: &BTreeMap<GroupId, usize>) -> Option<(usize, u64)> {
         let handling = self.handling.take()?;
         if after.frames == handling.before.frames {
-            // The relay did not count the frame, so it must have ended the sender's session earlier. That is plausible
-            // only if the relay counts another number of sessions than the model. If the numbers agreed (`is_sure`),
-            // the relay has wrongly ignored the frame.
+            // The relay did not count this frame, so it must have ended the sender's session without the model
+            // noticing. If the model had missed no such end (`is_sure`), the relay has wrongly ignored the frame.
             if handling.is_sure {
                 let line = handling.line;
                 self.fail("an admitted device's call frames are handled", || {
@@ -279,13 +281,15 @@ impl Calls {
                 };
                 self.call(&handling, &after, &frame, groups);
                 if kind == call_kind::OFFER && after.refusal(&handling.before).is_none() {
-                    offered = Some((self.call_states[&handling.line].workspace, handling.wall_ms));
+                    offered = Some((self.connections[&handling.line].workspace, handling.wall_ms));
                 }
             }
             _ => {}
         }
 
-        if handling.is_sure && self.is_sure() && after.open != self.calls.len() {
+        // An unobserved end of a connection, before this frame or while it was handled, may have closed a call.
+        let knows_all_connections = handling.is_sure && self.is_sure();
+        if knows_all_connections && after.open != self.calls.len() {
             let open = after.open;
             let known = self.calls.len();
             self.fail("a call is open while it has participants", || {
@@ -298,8 +302,9 @@ impl Calls {
     /// Checks the outcome of a MEDIA frame: its refusal, or its recipients.
     fn media(&mut self, h: &Handling, after: &Counts, call_id: CallId, stream: [u8; 4], ct_bytes: usize) {
         let refusal = after.refusal(&h.before);
+        // Besides any ERROR, the relay counts a frame as denied if its sender is not in the call.
         let denied = after.denied > h.before.denied;
-        let talker = self.call_states.entry(h.line).or_default();
+        let talker = self.connections.entry(h.line).or_default();
         let is_member = self
             .calls
             .get(&call_id)
@@ -307,7 +312,7 @@ impl Calls {
 
         // Predict the refusal, by making the checks of docs/protocol/calls.md in their order.
         let mut expected = None;
-        let mut is_denied = false;
+        let mut expected_denied = false;
         if ct_bytes > CT_MAX {
             expected = Some(Code::EnvelopeTooLarge);
         } else {
@@ -315,15 +320,16 @@ impl Calls {
                 expected = Some(Code::GroupIngressLimited);
             } else if !is_member {
                 expected = Some(Code::WriterNotInAccessSet);
-                is_denied = true;
+                expected_denied = true;
             }
+            // These two refusals get at most one ERROR a second. An oversized frame always gets one.
             if expected.is_some() && !talker.media_budget.may_refuse(h.wall_ms) {
-                self.silent(h, refusal, denied, is_denied);
+                self.check_silent_refusal(h, refusal, denied, expected_denied);
                 return;
             }
         }
 
-        if refusal != expected || denied != is_denied {
+        if refusal != expected || denied != expected_denied {
             let line = h.line;
             self.fail("MEDIA is accepted according to its budgets and its call", || {
                 format!(
@@ -346,7 +352,12 @@ impl Calls {
             return;
         };
         call.touched_ms = h.mono_ms;
-        let hears = |line: &Line| self.call_states.get(line).is_some_and(|t| t.version >= VERSION);
+        // A connection of an older protocol version can join a call, but is sent no MEDIA.
+        let hears = |line: &Line| {
+            self.connections
+                .get(line)
+                .is_some_and(|t| t.version >= CALLS_VERSION_MIN)
+        };
         let others: Vec<Line> = call
             .members
             .iter()
@@ -376,10 +387,16 @@ impl Calls {
     }
 
     /// Checks a refused MEDIA frame for which the relay must send no ERROR, because it sent this connection an ERROR
-    /// less than a second ago. `denied` says whether the relay counted the sender as not being in the call, and
-    /// `is_denied` whether it should have.
-    fn silent(&mut self, h: &Handling, refusal: Option<Code>, denied: bool, is_denied: bool) {
-        if refusal.is_some() || denied != is_denied {
+    /// less than a second ago. `denied` says whether the relay counted the sender as not being in the call, and must
+    /// equal the model's prediction, `expected_denied`.
+    fn check_silent_refusal(
+        &mut self,
+        h: &Handling,
+        refusal: Option<Code>,
+        denied: bool,
+        expected_denied: bool,
+    ) {
+        if refusal.is_some() || denied != expected_denied {
             let line = h.line;
             self.fail("MEDIA is refused at most once a second", || {
                 format!("line {line}: {refusal:?}, denied {denied}")
@@ -399,12 +416,12 @@ impl Calls {
         }
     }
 
-    // ---- the lane of each connection
+    // ---- each connection's media lane, the queue of MEDIA that waits to be written to it
 
     /// Adds a MEDIA message to the model of the connection's media lane. `shed` is the number of older frames that the
     /// real lane dropped at this point, if known, and must match the model's number.
     pub(crate) fn queues(&mut self, line: Line, mono_ms: u64, message: &[u8], shed: Option<usize>) {
-        let lane = &mut self.call_states.entry(line).or_default().lane;
+        let lane = &mut self.connections.entry(line).or_default().lane;
         let expected = lane.push(mono_ms, message);
         self.shed(line, expected, shed.unwrap_or(expected));
     }
@@ -412,7 +429,7 @@ impl Calls {
     /// Checks that `shed`, the number of frames that the connection's media lane has just dropped as too old, matches
     /// the model's number.
     pub(crate) fn expires(&mut self, line: Line, mono_ms: u64, shed: usize) {
-        if let Some(talker) = self.call_states.get_mut(&line) {
+        if let Some(talker) = self.connections.get_mut(&line) {
             let expected = talker.lane.expire(mono_ms);
             self.shed(line, expected, shed);
         }
@@ -429,7 +446,7 @@ impl Calls {
 
     /// Drops the media that waits for an evicted connection.
     pub(crate) fn clears(&mut self, line: Line) {
-        if let Some(talker) = self.call_states.get_mut(&line) {
+        if let Some(talker) = self.connections.get_mut(&line) {
             talker.lane.clear();
         }
     }
@@ -438,7 +455,7 @@ impl Calls {
     pub(crate) fn starts(&mut self, line: Line, mono_ms: u64, message: &[u8]) {
         // 0x82 begins a binary WebSocket message, as opposed to a ping or a close frame.
         let is_media = message.first() == Some(&0x82) && crate::weald::is_media(message);
-        let Some(talker) = self.call_states.get_mut(&line) else {
+        let Some(talker) = self.connections.get_mut(&line) else {
             return;
         };
         if !is_media && talker.lane.is_empty() {
@@ -451,7 +468,7 @@ impl Calls {
 
     /// The last byte of the message that was started on this connection is written.
     pub(crate) fn finishes(&mut self, line: Line) {
-        if let Some(talker) = self.call_states.get_mut(&line) {
+        if let Some(talker) = self.connections.get_mut(&line) {
             talker.lane.finish();
         }
     }
@@ -470,8 +487,9 @@ impl Calls {
             return;
         };
 
-        let whole = ct.iter().all(|byte| *byte == seq as u8);
-        if version < VERSION || !whole || line == speaker(stream) {
+        // A simulated caller fills the payload with the low byte of `seq`, and puts its connection in the stream id.
+        let is_intact = ct.iter().all(|byte| *byte == seq as u8);
+        if version < CALLS_VERSION_MIN || !is_intact || line == speaker(stream) {
             self.fail("MEDIA reaches only other participants, unchanged", || {
                 format!("line {line} of version {version} hears {call_id:?} {stream:?} {seq}")
             });

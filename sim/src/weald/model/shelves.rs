@@ -12,14 +12,14 @@ const SHELF_MAX: u32 = 100;
 /// The number of key packages that one fetch may take.
 const FETCH_MAX: u32 = 8;
 
-/// Identifies a shelf, the key packages of one device: its workspace and key.
+/// A device's workspace and public key, which identify its shelf. A shelf is the stored key packages of one device.
 type Shelf = (usize, PublicKey);
 
 struct Package {
     shelf: Shelf,
     /// The package's position in the order in which packages were acknowledged, or `None` if its publication has not
     /// been acknowledged.
-    acknowledged: Option<u64>,
+    ack_position: Option<u64>,
     handed: bool,
 }
 
@@ -30,7 +30,7 @@ enum PendingRequest {
         shelf: Shelf,
         count: u64,
         /// The key packages that the relay certainly held for the device when the request arrived.
-        there: Vec<Vec<u8>>,
+        held_on_arrival: Vec<Vec<u8>>,
     },
 }
 
@@ -39,7 +39,7 @@ enum PendingRequest {
 pub struct Shelves {
     packages: BTreeMap<Vec<u8>, Package>,
     asked: BTreeMap<Line, PendingRequest>,
-    /// For each shelf, the number of packages that fetches without an answer may have taken.
+    /// For each shelf, the number of packages that were possibly taken by fetches which never got an answer.
     lost: BTreeMap<Shelf, u64>,
     /// The number of packages that were handed out.
     pub handed: u64,
@@ -57,7 +57,7 @@ impl Shelves {
                 package.clone(),
                 Package {
                     shelf,
-                    acknowledged: None,
+                    ack_position: None,
                     handed: false,
                 },
             );
@@ -69,15 +69,21 @@ impl Shelves {
     pub fn fetches(&mut self, line: Line, shelf: Shelf, count: u8) {
         self.unanswered(line);
         let there = self.packages.iter();
-        let there = there.filter(|(_, p)| p.shelf == shelf && p.acknowledged.is_some() && !p.handed);
-        let there = there.map(|(bytes, _)| bytes.clone()).collect();
+        let there = there.filter(|(_, p)| p.shelf == shelf && p.ack_position.is_some() && !p.handed);
+        let held_on_arrival = there.map(|(bytes, _)| bytes.clone()).collect();
         let count = count.into();
-        self.asked
-            .insert(line, PendingRequest::Fetch { shelf, count, there });
+        self.asked.insert(
+            line,
+            PendingRequest::Fetch {
+                shelf,
+                count,
+                held_on_arrival,
+            },
+        );
     }
 
     /// The number of packages that pending or unanswered fetches may have taken from a shelf.
-    fn gone(&self, shelf: &Shelf) -> u64 {
+    fn possibly_taken(&self, shelf: &Shelf) -> u64 {
         let others = self.asked.values().filter_map(|asked| match asked {
             PendingRequest::Fetch {
                 shelf: other, count, ..
@@ -91,8 +97,8 @@ impl Shelves {
     pub fn counted(&self, shelf: Shelf, reported: u32) -> Result<(), Violation> {
         let there = self.packages.values().filter(|p| p.shelf == shelf && !p.handed);
         let most = there.clone().count() as u64;
-        let acknowledged = there.filter(|p| p.acknowledged.is_some()).count() as u64;
-        let least = acknowledged.saturating_sub(self.gone(&shelf));
+        let acknowledged = there.filter(|p| p.ack_position.is_some()).count() as u64;
+        let least = acknowledged.saturating_sub(self.possibly_taken(&shelf));
         if (least..=most).contains(&u64::from(reported)) {
             return Ok(());
         }
@@ -122,12 +128,12 @@ impl Shelves {
         for package in packages {
             if let Some(package) = self.packages.get_mut(&package) {
                 self.acknowledged += 1;
-                package.acknowledged = Some(self.acknowledged);
+                package.ack_position = Some(self.acknowledged);
             }
         }
 
         // If the relay cannot deliver fetched packages, it puts them back, even if the device already has the maximum.
-        // So the limit is raised by the size of one fetch for each pending request, and by that of one further fetch.
+        // So the limit is raised by the size of one fetch for each pending request, and by one more as a margin.
         if remaining > SHELF_MAX + FETCH_MAX * self.asked.len() as u32 + FETCH_MAX {
             return broken("a shelf holds a hundred key packages", &remaining.to_string());
         }
@@ -141,7 +147,12 @@ impl Shelves {
         line: Line,
         packages: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Violation> {
-        let Some(PendingRequest::Fetch { shelf, count, there }) = self.asked.remove(&line) else {
+        let Some(PendingRequest::Fetch {
+            shelf,
+            count,
+            held_on_arrival,
+        }) = self.asked.remove(&line)
+        else {
             return broken(
                 "answers come in the order of the frames",
                 "packages nobody asked for",
@@ -164,7 +175,7 @@ impl Shelves {
             if std::mem::replace(&mut package.handed, true) {
                 return broken("a key package is handed out once", "one was served twice");
             }
-            places.extend(package.acknowledged);
+            places.extend(package.ack_position);
         }
 
         self.handed += handed;
@@ -175,12 +186,12 @@ impl Shelves {
             );
         }
 
-        let gone = self.gone(&shelf);
-        let left = there
+        let gone = self.possibly_taken(&shelf);
+        let left = held_on_arrival
             .iter()
             .map(|bytes| &self.packages[bytes])
             .filter(|p| !p.handed);
-        let oldest_left = left.clone().filter_map(|p| p.acknowledged).min();
+        let oldest_left = left.clone().filter_map(|p| p.ack_position).min();
         let left = left.count() as u64;
 
         // Packages that another fetch took and could not deliver are put back as the newest. So the order is enforced

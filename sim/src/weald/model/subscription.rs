@@ -1,8 +1,8 @@
 //! The model of one subscription as its client sees it: what must arrive, in which order, and when the relay may skip
 //! something (invariants 2 and 6). Envelopes arrive in rising order, and a skipped one must be announced by a *notice*,
 //! after which the client reconciles. The exceptions are the connection's own envelopes, the end of a replay that stops
-//! early, and any part of a replay in the map form. Handshakes arrive without gaps. The *head* is the highest number
-//! that a SUB_ACK reports.
+//! early, and any part of a replay in the map form. Handshakes arrive without gaps, except for the connection's own
+//! and after a failed replay. The *head* is the highest number that a SUB_ACK reports.
 
 use super::{Model, envelopes, handshakes};
 use drover_wire::id::{GroupId, Hash};
@@ -70,8 +70,8 @@ impl Subscription {
         self.behind = true;
     }
 
-    /// Called when the relay has finished replaying stored envelopes. Sets `behind` if the replay stopped early, and
-    /// always in the map form, where it may have skipped any.
+    /// Called when the relay has finished replaying stored envelopes. Sets `behind` if the replay stopped early. In the
+    /// map form it always does, because without a SUB_ACK the client cannot tell whether the replay skipped envelopes.
     pub fn replayed(&mut self, model: &Model) {
         if self.headless.is_some() {
             let head = model.on_disk(|disk| disk.head(envelopes(self.group)));
@@ -97,11 +97,15 @@ impl Subscription {
             });
         }
 
-        if !std::mem::take(&mut self.excused) && self.headless != Some(true) {
-            // The replay of stored envelopes, those up to `head`, may stop early. Envelopes committed after the
-            // subscription began must never be skipped. `lower` is the number above which this PUSH must have left none
-            // out.
-            let lower = if seq <= self.head && self.headless.is_none() {
+        // A notice excuses one gap, the one before the next PUSH. A replay in the map form may skip envelopes anywhere.
+        let is_gap_announced = std::mem::take(&mut self.excused);
+        let is_map_form = self.headless.is_some();
+        let is_in_map_replay = self.headless == Some(true);
+        if !is_gap_announced && !is_in_map_replay {
+            // Every envelope numbered between `lower` and `seq` must have arrived already. The replay, which runs up to
+            // `head`, must have no holes but may stop early. So a PUSH after the replay is checked only above `head`.
+            let is_replayed = seq <= self.head && !is_map_form;
+            let lower = if is_replayed {
                 self.last
             } else {
                 self.last.max(self.head)
@@ -129,7 +133,8 @@ impl Subscription {
         self.got.insert(seq);
     }
 
-    /// Checks a delivered HANDSHAKE. `own` holds what this connection published.
+    /// Checks a delivered HANDSHAKE. `own` holds what this connection published. Those handshakes come back as
+    /// acknowledgements, which do not pass through here, so they may be missing or out of order.
     pub fn handshake(&mut self, seq: u64, id: Hash, own: &BTreeSet<Hash>, model: &mut Model) {
         if seq < self.next_handshake {
             if !own.contains(&id) {
@@ -147,6 +152,7 @@ impl Subscription {
                 record.is_none_or(|r| !own.contains(&r.id))
             })
         });
+        // If the replay failed with an ERROR (`handshakes_cut`), the client knows that handshakes may be missing.
         if let Some(left_out) = left_out
             && !self.handshakes_cut
         {
@@ -158,8 +164,9 @@ impl Subscription {
     }
 
     /// Checks at the end of the run that the subscription has missed nothing. The client must have received every
-    /// envelope that is numbered above both `head` and the last PUSH, and every handshake. The records in `own`, which
-    /// it sent itself, are exempt. Nothing is checked if the client knows that it has to reconcile.
+    /// envelope that is numbered above both `head` and the last PUSH, and every handshake unless the replay failed with
+    /// an ERROR (`handshakes_cut`). The records in `own`, which it sent itself, are exempt. Nothing is checked if the
+    /// client knows that it has to reconcile.
     pub fn settled(&self, who: &str, own: &BTreeSet<Hash>, model: &mut Model) {
         if self.behind {
             return;

@@ -28,18 +28,17 @@ pub struct Row {
 #[derive(Default)]
 struct Sleeper {
     /// Every registration that the device has sent, even if it was replaced or cleared since.
-    may: Vec<Row>,
+    ever_sent: Vec<Row>,
     /// The registration that is certainly in force.
     sure: Option<Row>,
     /// The device's admitted connections, with the time of admission.
     awake: BTreeMap<Line, u64>,
     /// The monotonic time of the oldest ping that the device has not answered.
     pinged_ms: Option<u64>,
-    /// When the device last answered a ping after the deadline. In that same turn the relay may already have decided to
-    /// wake the device, so the model allows a wake at this time.
+    /// The monotonic time of the device's last pong that came `PONG_TIMEOUT_MS` or more after its ping. The relay may
+    /// already have decided to wake the device in that turn, so the model allows a wake in that same millisecond.
     late_pong_ms: Option<u64>,
-    /// The device's requests to register for wakes or to clear the registration that are not acknowledged yet, by
-    /// connection.
+    /// The device's unacknowledged requests to set or clear its registration, by connection.
     asked: BTreeMap<Line, PendingRequest>,
 }
 
@@ -71,21 +70,22 @@ pub struct Wakes {
     owed: BTreeMap<usize, BTreeSet<([u8; 16], Cause)>>,
     /// For each handle, the monotonic time of its last wake for a message or handshake. No further such wake is
     /// required within `WINDOW_MS` of it.
-    queued_ms: BTreeMap<[u8; 16], u64>,
+    last_record_wake_ms: BTreeMap<[u8; 16], u64>,
     /// The workspaces that had a write with an unknown outcome. The relay may have to reload such a workspace from the
     /// store before it can wake anybody. Each has the handles that must be woken after that reload.
-    unread: BTreeMap<usize, BTreeSet<[u8; 16]>>,
+    awaiting_reload: BTreeMap<usize, BTreeSet<[u8; 16]>>,
 }
 
-/// Why a wake is required. Messages and handshakes are not told apart, because the wake for a stored record may have
-/// either category.
+/// Why a wake is required. Messages and handshakes share a cause, because the relay merges their wakes: one of
+/// `Category::Message` can stand for a handshake, and one of `Category::Handshake` for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     /// A call offer.
     Call,
-    /// A commit that completed in this turn.
+    /// A message or handshake was stored in the shard's current turn.
     Stored,
-    /// A commit whose wake had to wait until the relay had reloaded the workspace from the store.
+    /// A message or handshake was stored in an earlier turn, and its wake had to wait until the relay had reloaded the
+    /// workspace from the store.
     StoredBefore,
 }
 
@@ -101,10 +101,10 @@ impl Wakes {
     }
 
     /// Called when the relay receives a device's registration for wakes, or, if `row` is `None`, its request to clear
-    /// the registration. No registration is certain until the answer.
+    /// the registration. Until the answer, the old and the new registration both allow wakes, and neither requires one.
     pub fn asks(&mut self, workspace: usize, device: &PublicKey, line: Line, row: Option<Row>) {
         let sleeper = self.of(workspace, device);
-        sleeper.may.extend(row);
+        sleeper.ever_sent.extend(row);
         sleeper.sure = None;
         sleeper.asked.retain(|_, asked| !asked.is_gone);
         sleeper.asked.insert(line, PendingRequest { row, is_gone: false });
@@ -128,30 +128,31 @@ impl Wakes {
         }
     }
 
-    /// Notes that a write of this workspace has an unknown outcome. Wakes are then sent after the reload, at the latest
-    /// when a device is admitted.
+    /// Notes that a write of this workspace has an unknown outcome, so that the relay may have to reload the workspace
+    /// from the store. Wakes for its stored records are not required until the admission of a device shows that the
+    /// reload is over.
     pub fn mark_uncertain(&mut self, workspace: usize) {
-        self.unread.entry(workspace).or_default();
+        self.awaiting_reload.entry(workspace).or_default();
     }
 
     /// Called when the relay fails to reload this workspace from the store. The wakes that were waiting for the reload
     /// are no longer required.
     pub fn reload_failed(&mut self, workspace: usize) {
-        if let Some(waiting) = self.unread.get_mut(&workspace) {
+        if let Some(waiting) = self.awaiting_reload.get_mut(&workspace) {
             waiting.clear();
         }
     }
 
     /// A connection of this device is admitted on this shard.
     pub fn connects(&mut self, shard: usize, workspace: usize, device: &PublicKey, line: Line, now_us: u64) {
-        let waiting = self.unread.remove(&workspace).unwrap_or_default();
+        let waiting = self.awaiting_reload.remove(&workspace).unwrap_or_default();
         let sleeper = self.of(workspace, device);
         sleeper.awake.insert(line, now_us);
 
-        // An admission shows that the relay has reloaded the workspace. The wakes that were waiting for the reload are
-        // therefore required now. Wakes of this device are exempt, since it may already have been connected when the
-        // reload ended.
-        let own: Vec<_> = sleeper.may.iter().map(|row| row.handle).collect();
+        // An admission shows that the relay has finished reloading the workspace after an uncertain write. The wakes
+        // that were waiting for that are therefore required now. Wakes addressed to this device are exempt, since the
+        // relay may have admitted it before sending them.
+        let own: Vec<_> = sleeper.ever_sent.iter().map(|row| row.handle).collect();
         let in_force = self.sleepers.values().filter_map(|sleeper| sleeper.sure);
         let waiting = in_force.filter(|row| waiting.contains(&row.handle));
         let owed = self.owed.entry(shard).or_default();
@@ -165,7 +166,8 @@ impl Wakes {
     }
 
     /// Called when the relay reads a pong from this device. The model counts the pong only if `line` is the device's
-    /// only admitted connection, which then certainly still has its session.
+    /// only admitted connection. With several, the relay may have ended this one's session unobserved, and then does
+    /// not count the pong either.
     pub fn ponged(&mut self, workspace: usize, device: &PublicKey, line: Line, mono_ms: u64) {
         let sleeper = self.of(workspace, device);
         if sleeper.awake.len() != 1 || !sleeper.awake.contains_key(&line) {
@@ -190,8 +192,8 @@ impl Wakes {
     /// process has a new monotonic clock and an empty wake queue.
     pub fn restarts(&mut self) {
         self.owed.clear();
-        self.queued_ms.clear();
-        self.unread.clear();
+        self.last_record_wake_ms.clear();
+        self.awaiting_reload.clear();
         for sleeper in self.sleepers.values_mut() {
             sleeper.awake.clear();
             sleeper.pinged_ms = None;
@@ -199,7 +201,7 @@ impl Wakes {
         }
     }
 
-    /// This shard accepted a call offer. Notes who must be woken.
+    /// Called when `shard` has accepted a call offer in `workspace`. Notes which devices must be woken.
     pub fn rings(&mut self, shard: usize, workspace: usize, wall_ms: u64, access: &Access) {
         for ((of, device), sleeper) in &self.sleepers {
             if let Some(row) = sleeper.sure
@@ -221,7 +223,7 @@ impl Wakes {
     /// Called when this shard has stored a record of this workspace. `category` is the kind of push notification that
     /// the record causes. Notes which devices must be woken.
     pub fn stored(&mut self, shard: usize, workspace: usize, category: Category, now: Now, access: &Access) {
-        let mut unread = self.unread.get_mut(&workspace);
+        let mut awaiting_reload = self.awaiting_reload.get_mut(&workspace);
         for ((of, device), sleeper) in &self.sleepers {
             if let Some(row) = sleeper.sure
                 && *of == workspace
@@ -231,11 +233,11 @@ impl Wakes {
                 && now.wall_ms < row.expires_ms
                 && access.always_lists(device)
                 && self
-                    .queued_ms
+                    .last_record_wake_ms
                     .get(&row.handle)
                     .is_none_or(|at_ms| at_ms + WINDOW_MS <= now.mono_ms)
             {
-                if let Some(waiting) = &mut unread {
+                if let Some(waiting) = &mut awaiting_reload {
                     waiting.insert(row.handle);
                 } else {
                     let owed = self.owed.entry(shard).or_default();
@@ -245,9 +247,9 @@ impl Wakes {
         }
     }
 
-    /// Checks that a wake is allowed, and returns its device. Waking a connected device is an error only if `is_sure`,
-    /// which says that the model has observed the end of every connection that the relay has ended. It can miss one
-    /// because the close of a stalled reader waits behind that reader's queued messages.
+    /// Records that a wake was sent, checks that it is allowed, and returns its device. Waking a connected device is an
+    /// error only if `is_sure`, which says that the model has observed the end of every connection that the relay has
+    /// ended. It can miss one because the close of a stalled reader waits behind that reader's queued messages.
     pub fn woken(
         &mut self,
         shard: usize,
@@ -260,17 +262,22 @@ impl Wakes {
         let is_call = category == Category::Call;
         let wall_ms = now.wall_ms;
         if let Some(owed) = self.owed.get_mut(&shard) {
-            owed.retain(|(owed, cause)| owed != handle || is_call != (*cause == Cause::Call));
+            // A wake for a call settles only an owed call, and any other wake only owed messages and handshakes.
+            owed.retain(|(owed_handle, cause)| {
+                let is_settled = owed_handle == handle && is_call == (*cause == Cause::Call);
+                !is_settled
+            });
         }
 
+        // Only wakes for messages and handshakes are merged within `WINDOW_MS`, or wait for a reload.
         if !is_call {
-            self.queued_ms.insert(*handle, now.mono_ms);
-            if let Some(waiting) = self.unread.get_mut(&workspace) {
+            self.last_record_wake_ms.insert(*handle, now.mono_ms);
+            if let Some(waiting) = self.awaiting_reload.get_mut(&workspace) {
                 waiting.remove(handle);
             }
         }
 
-        let has = |sleeper: &Sleeper| sleeper.may.iter().any(|row| row.handle == *handle);
+        let has = |sleeper: &Sleeper| sleeper.ever_sent.iter().any(|row| row.handle == *handle);
         let mut sleepers = self.sleepers.iter();
         let meant = sleepers.find(|((of, _), sleeper)| *of == workspace && has(sleeper));
         let fail = |what: &str| {
@@ -286,7 +293,7 @@ impl Wakes {
         let asked = |row: &Row| {
             row.handle == *handle && row.categories & category.bit() != 0 && wall_ms < row.expires_ms
         };
-        if !sleeper.may.iter().any(asked) {
+        if !sleeper.ever_sent.iter().any(asked) {
             return fail("it did not ask for that, or no longer");
         }
 

@@ -41,7 +41,7 @@ impl Wraps {
             .unwrap_or(0)
     }
 
-    /// The highest acknowledged epoch, with its group.
+    /// The epoch and group of the newest wrap that the relay has acknowledged under this tag.
     pub fn acknowledged(&self, tag: &WrapTag) -> Option<(u64, GroupId)> {
         self.entries.get(tag)?.acknowledged
     }

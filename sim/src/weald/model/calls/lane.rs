@@ -54,9 +54,9 @@ impl Lane {
         self.frames.truncate(self.pinned());
     }
 
-    /// Checks the message whose first byte is being written to the socket. `media` is that message if it is MEDIA, and
-    /// must be the oldest queued frame and not too old. `None` means that another message has overtaken waiting media,
-    /// which is an error.
+    /// Checks the message whose first byte is being written to the socket. If it is MEDIA, `media` holds it, and it
+    /// must be the oldest queued frame and not too old. Any other message is passed as `None`, and only while the lane
+    /// is not empty. It has then overtaken the waiting media, which is an error.
     pub(super) fn start(&mut self, mono_ms: u64, media: Option<&[u8]>) -> Result<(), Broken> {
         let Some(message) = media else {
             return Err((

@@ -3,8 +3,11 @@
 //! the group with protocol version 3 or later, in the call or not. A connection may open a call only while the relay is
 //! below its limit of calls, and the connection is in fewer than a quarter of that limit (at least one). If
 //! there are several workspaces, its own may also have at most seven calls for each one that would remain.
+//!
+//! A call's participants are connections, each identified by a `Line`. `Handling::is_sure` is false if the relay has
+//! ended a connection without the model noticing, and the checks then allow for that connection being gone.
 
-use super::{Call, Calls, Counts, Handling, VERSION, refused_as};
+use super::{CALLS_VERSION_MIN, Call, Calls, Counts, Handling, refused_as};
 use crate::weald::tag::call_kind;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
@@ -78,11 +81,12 @@ impl Calls {
             return;
         }
 
-        self.take(h, frame);
-        self.rings(h, after, frame.group);
+        self.update_participants(h, frame);
+        self.check_call_recipients(h, after, frame.group);
     }
 
     /// Runs the checks of docs/protocol/calls.md, in their order. An error lists the codes that the relay may answer.
+    /// Like the relay, it charges the connection's rate limit on the way, and removes idle calls if the CALL is a join.
     fn judge(
         &mut self,
         h: &Handling,
@@ -96,8 +100,9 @@ impl Calls {
             return Err(&[Code::EnvelopeTooLarge]);
         }
 
-        let talker = self.call_states.entry(h.line).or_default();
-        if !talker.calls.takes(h.wall_ms, CALLS_PER_MINUTE) {
+        let talker = self.connections.entry(h.line).or_default();
+        let is_within_rate = talker.call_budget.takes(h.wall_ms, CALLS_PER_MINUTE);
+        if !is_within_rate {
             return Err(LIMITED);
         }
         if groups.get(&frame.group) != Some(&talker.workspace) {
@@ -142,7 +147,7 @@ impl Calls {
     }
 
     /// Applies an accepted CALL to the call's participants.
-    fn take(&mut self, h: &Handling, frame: &Ring) {
+    fn update_participants(&mut self, h: &Handling, frame: &Ring) {
         if frame.is_join() {
             let call = self.calls.entry(frame.call_id).or_insert_with(|| Call {
                 group: frame.group,
@@ -178,11 +183,12 @@ impl Calls {
     }
 
     /// Checks that every other subscriber of the group got the CALL, unless a full outbox dropped it.
-    fn rings(&mut self, h: &Handling, after: &Counts, group: GroupId) {
+    fn check_call_recipients(&mut self, h: &Handling, after: &Counts, group: GroupId) {
         let mut missing: u64 = 0;
-        for (line, talker) in &self.call_states {
+        for (line, talker) in &self.connections {
             let times = h.reached.iter().filter(|reached| *reached == line).count();
-            let may = *line != h.line && talker.version >= VERSION && talker.asked.contains(&group);
+            let may =
+                *line != h.line && talker.version >= CALLS_VERSION_MIN && talker.subs_sent.contains(&group);
             let times_max = if may { 1 } else { 0 };
             if times > times_max {
                 let line = *line;
@@ -193,7 +199,7 @@ impl Calls {
                 return;
             }
 
-            let must = may && self.present.contains(line) && talker.listens.contains(&group);
+            let must = may && self.present.contains(line) && talker.subs_acked.contains(&group);
             if must && times == 0 {
                 missing += 1;
             }
