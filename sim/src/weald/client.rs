@@ -56,7 +56,8 @@ pub enum Ask {
     Revoke(Token),
     /// Reserving a seat of an invite.
     Reserve(Token),
-    /// Committing a reserved seat of this invite for one of the invite's groups.
+    /// A JOIN commit, by which a device confirms its reserved seat (one use of the invite) for one of the invite's
+    /// groups.
     Scope(Token, GroupId),
     /// Publishing the group's first retention control record, which names the key that signs DROPs.
     Begin(GroupId),
@@ -91,10 +92,11 @@ pub trait Kind {
     /// Performs one action. The session is authenticated and may send, unless [`Kind::acts_before_admission`] is true.
     fn act(&mut self, me: &mut Session, out: &mut Environment);
 
-    /// Handles a notice of the session.
+    /// Handles an event that the session reports: its admission, or the outcome of a request of any behaviour.
     fn on_notice(&mut self, _notice: &Notice, _me: &mut Session, _out: &mut Environment) {}
 
-    /// Whether the behaviour acts without an admitted session, and before any other.
+    /// Whether the behaviour acts even though the session is not admitted. While this is true, the client's other
+    /// behaviours do not act.
     fn acts_before_admission(&self) -> bool {
         false
     }
@@ -108,7 +110,7 @@ pub trait Kind {
     /// request took effect, it should now find out.
     fn heal(&mut self) {}
 
-    /// Called when every client has reconciled. The behaviour may now leave its calls.
+    /// Called when every client has reconciled. A `Kind` that has joined calls may now leave them.
     fn part(&mut self) {}
 
     /// Called when calls no longer change. The behaviour should send media to every possible call, so that the model can
@@ -127,7 +129,8 @@ pub struct Client {
     pub(crate) acts_due: bool,
     /// Whether the client had nothing to do and awaited nothing at its last action.
     pub(crate) was_idle: bool,
-    /// Whether the client must reconcile every group once more.
+    /// Set for the rest of the run when the final reconciliation begins. The client then reconciles each group until
+    /// its `Held::whole` is set.
     pub(crate) needs_reconciliation: bool,
 }
 
@@ -155,30 +158,32 @@ impl Client {
         self.session.identity.public()
     }
 
-    /// Lets the session reconnect, resend and catch up as needed, and then lets one behaviour act. Returns whether the
-    /// client is idle.
+    /// Lets the session reconnect, resend and catch up as needed, and then lets one behaviour act. A behaviour that
+    /// acts before admission goes ahead of both. Returns whether the client is idle.
     pub(crate) fn act(&mut self, out: &mut Environment) -> bool {
         let first = self.kinds.iter().position(|kind| kind.acts_before_admission());
         if let Some(at) = first {
             self.kinds[at].act(&mut self.session, out);
-            self.tell(out);
+            self.deliver_notices(out);
         }
+        // That action may have ended the behaviour's work before admission. If it has not, the others keep waiting.
         if self.kinds.iter().any(|kind| kind.acts_before_admission()) {
             self.session.catch_up(out);
-            self.tell(out);
+            self.deliver_notices(out);
             return false;
         }
 
         let mut was_idle = self.session.catch_up(out);
         if self.needs_reconciliation {
             for group in self.session.groups.clone() {
-                if self.session.held.get(&group).is_some_and(|held| !held.whole) {
+                let is_unreconciled = self.session.held.get(&group).is_some_and(|held| !held.whole);
+                if is_unreconciled {
                     self.session.reconcile(group, out);
                     was_idle = false;
                 }
             }
         }
-        self.tell(out);
+        self.deliver_notices(out);
 
         if self.session.can_send() {
             if out.host.strikes(Fault::Resend) {
@@ -193,7 +198,7 @@ impl Client {
                 if let Some(kind) = self.kinds.get_mut(at) {
                     kind.act(&mut self.session, out);
                 }
-                self.tell(out);
+                self.deliver_notices(out);
                 return false;
             }
         }
@@ -211,17 +216,17 @@ impl Client {
     /// Handles a message from the relay.
     pub(crate) fn receive(&mut self, message: &Bytes, out: &mut Environment) {
         self.session.receive(message, out);
-        self.tell(out);
+        self.deliver_notices(out);
     }
 
     /// Handles the end of the client's connection.
     pub(crate) fn lost(&mut self, out: &mut Environment) {
         self.session.lost(out);
-        self.tell(out);
+        self.deliver_notices(out);
     }
 
     /// Passes the session's new notices to every behaviour.
-    fn tell(&mut self, out: &mut Environment) {
+    fn deliver_notices(&mut self, out: &mut Environment) {
         for notice in std::mem::take(&mut self.session.notices) {
             for kind in &mut self.kinds {
                 kind.on_notice(&notice, &mut self.session, out);

@@ -20,16 +20,16 @@ const INVITE_MS: u64 = 7 * 86_400_000;
 #[derive(Default)]
 pub struct Admin {
     /// Whether a request awaits its answer.
-    asked: bool,
+    awaits_answer: bool,
     /// Whether the admin must query the access state first: its last publication was refused or not answered, or faults
     /// have just stopped.
-    unsure: bool,
+    must_query_state: bool,
 }
 
 impl Admin {
     fn publish(&mut self, set: &AccessSet, me: &mut Session, out: &mut Environment) {
         out.model.access[me.workspace].proposed(set);
-        self.asked = true;
+        self.awaits_answer = true;
         let body = set.encode();
         me.ask(&Frame::Access { body: &body }, Ask::Publish(set.digest()), out);
     }
@@ -46,7 +46,9 @@ impl Admin {
 
         let (inside, outside): (Vec<PublicKey>, Vec<PublicKey>) =
             all.iter().copied().partition(|device| workspace.admits(device));
-        let may_go: Vec<PublicKey> = inside
+        // The founder and the recovery keys are left as they are, because a new set must keep an earlier authorizer
+        // and an earlier recovery key.
+        let changeable: Vec<PublicKey> = inside
             .into_iter()
             .filter(|d| Some(*d) != founder && !recovery.contains(d))
             .collect();
@@ -56,9 +58,9 @@ impl Admin {
         // retention policy that applies at once, need at least two.
         let alone = admins.len() < 2 && out.host.rng.chance(0.5);
         match if alone { 3 } else { out.host.rng.below(5) } {
-            0 => draft.remove(out.host.rng.pick(&may_go)?),
+            0 => draft.remove(out.host.rng.pick(&changeable)?),
             1 | 2 => draft.add(out.host.rng.pick(&outside)?),
-            3 => draft.add_authorizer(out.host.rng.pick(&may_go).filter(|d| !admins.contains(d))?),
+            3 => draft.add_authorizer(out.host.rng.pick(&changeable).filter(|d| !admins.contains(d))?),
             _ => {
                 let others: Vec<_> = admins
                     .into_iter()
@@ -77,6 +79,7 @@ impl Admin {
 
     fn create(&mut self, me: &mut Session, out: &mut Environment) {
         let token = codes::token(me.workspace, out.host.rng.below(codes::TOKENS));
+        // Hashing fails only for a malformed code or invalid Argon2 parameters, and both are constants.
         let Some(code_hash) = codes::hash(&token) else {
             return;
         };
@@ -84,8 +87,11 @@ impl Admin {
         let mut scopes = me.groups.clone();
         scopes.sort_unstable();
         let wall_ms = out.host.now().wall_ms;
+        // The relay does not open the bundles or use `update_pub`, so they hold filler.
+        let bundle_epoch = 1;
         let record = Record {
             token,
+            // On the wire, a workspace is named by the id of its root group.
             workspace: me.groups[0].0,
             issuer: me.identity.public(),
             issued_at_ms: wall_ms,
@@ -94,7 +100,7 @@ impl Admin {
             code_hash: Hash(code_hash),
             bundles: scopes
                 .iter()
-                .map(|g: &GroupId| (*g, 1, b"sealed".to_vec()))
+                .map(|g: &GroupId| (*g, bundle_epoch, b"sealed".to_vec()))
                 .collect(),
             scopes,
             caps: vec![b"chat.read".to_vec(), b"chat.write".to_vec()],
@@ -107,24 +113,26 @@ impl Admin {
             record: &record.encode(),
         }
         .encode();
-        self.asked = true;
+        self.awaits_answer = true;
         me.ask(&Frame::Invite { body: &body }, Ask::Create(token), out);
     }
 
     fn revoke(&mut self, token: &Token, me: &mut Session, out: &mut Environment) {
         let body = Request::Revoke { token: &token.0 }.encode();
-        self.asked = true;
+        self.awaits_answer = true;
         me.ask(&Frame::Invite { body: &body }, Ask::Revoke(*token), out);
     }
 }
 
 impl Kind for Admin {
     fn act(&mut self, me: &mut Session, out: &mut Environment) {
-        if self.asked {
+        if self.awaits_answer {
             return;
         }
-        if self.unsure {
-            self.asked = true;
+        // An empty ACCESS asks for the current access set. The model sees the answer and updates its head, on which
+        // the admin builds the next set.
+        if self.must_query_state {
+            self.awaits_answer = true;
             me.ask(&Frame::Access { body: b"" }, Ask::State, out);
             return;
         }
@@ -154,34 +162,34 @@ impl Kind for Admin {
     fn on_notice(&mut self, notice: &Notice, me: &mut Session, out: &mut Environment) {
         match notice {
             Notice::Answered(Ask::State, frame) => {
-                self.asked = false;
-                self.unsure = state_of(frame).is_none();
+                self.awaits_answer = false;
+                self.must_query_state = state_of(frame).is_none();
             }
-            Notice::Answered(Ask::Publish(_), _) => self.asked = false,
+            Notice::Answered(Ask::Publish(_), _) => self.awaits_answer = false,
             Notice::Answered(Ask::Create(token), _) => {
-                self.asked = false;
+                self.awaits_answer = false;
                 if !out.state.invites[me.workspace].contains(token) {
                     out.state.invites[me.workspace].push(*token);
                 }
             }
             Notice::Answered(Ask::Revoke(token), _) => {
-                self.asked = false;
+                self.awaits_answer = false;
                 out.state.invites[me.workspace].retain(|t| t != token);
             }
             Notice::Refused(Ask::Publish(_), _) | Notice::Lost(Ask::Publish(_)) => {
-                self.asked = false;
-                self.unsure = true;
+                self.awaits_answer = false;
+                self.must_query_state = true;
             }
-            Notice::Refused(..) | Notice::Lost(_) => self.asked = false,
+            Notice::Refused(..) | Notice::Lost(_) => self.awaits_answer = false,
             Notice::Answered(..) | Notice::Admitted => {}
         }
     }
 
     fn heal(&mut self) {
-        self.unsure = true;
+        self.must_query_state = true;
     }
 
     fn is_busy(&self) -> bool {
-        self.asked || self.unsure
+        self.awaits_answer || self.must_query_state
     }
 }

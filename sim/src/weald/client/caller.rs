@@ -14,6 +14,8 @@ use drover_wire::weald::frame::Frame;
 const IDS: u8 = 4;
 /// A size of a CALL's body that is one byte over the relay's limit.
 const OVERSIZED_BODY_BYTES: usize = 4_097;
+/// Kinds of CALL that the protocol does not define. Any value outside `OFFER..=BYE` would do.
+const UNKNOWN_KINDS: [u8; 5] = [0, 5, 6, 240, 255];
 /// The size of the bodies and payloads that are sent after faults have stopped.
 const SHORT_BYTES: usize = 8;
 
@@ -67,6 +69,8 @@ impl Caller {
         if out.host.rng.chance(0.05) {
             let all: Vec<GroupId> = out.state.groups.keys().copied().collect();
             group = *out.host.rng.pick(&all)?;
+            // The model expects the relay to refuse a foreign group and to accept the client's own. The latter is
+            // certain only once a SEND or SUB in the group was acknowledged on this connection, which `proved` records.
             if me.groups.contains(&group) && !proved.contains(&group) {
                 return None;
             }
@@ -76,7 +80,7 @@ impl Caller {
         let kind = match rng.below(40) {
             0..33 => rng.between(call_kind::OFFER.into(), call_kind::ANSWER.into()) as u8,
             33..39 => rng.between(call_kind::DECLINE.into(), call_kind::BYE.into()) as u8,
-            _ => *rng.pick(&[0, 5, 6, 240, 255])?,
+            _ => *rng.pick(&UNKNOWN_KINDS)?,
         };
         let body_bytes = if rng.chance(0.02) {
             OVERSIZED_BODY_BYTES
@@ -104,6 +108,7 @@ impl Caller {
         } else {
             out.host.rng.skewed(1, 16)
         };
+        // With a new stream for each frame, a long burst exceeds the relay's limit on a connection's streams.
         let many_streams = out.host.rng.chance(0.02);
 
         let mut planned = Vec::new();
@@ -153,7 +158,7 @@ impl Caller {
         planned
     }
 
-    /// Stays in the client's calls, disconnects without a bye, or sends a bye to each.
+    /// Chooses at random whether the client stays in its calls, disconnects without a bye, or sends a bye to each call.
     fn part(&mut self, line: Line, me: &mut Session, out: &mut Environment) -> Vec<PlannedFrame> {
         let mine = out.model.calls.of(line);
         match out.host.rng.below(3) {

@@ -110,6 +110,7 @@ impl Kind for Founder {
             me.refused = None;
         }
 
+        // The session may connect and log in by itself only with a seat. Until then, `reserve` opens the connection.
         me.dials = self.seated;
         match me.state {
             State::Down if !self.seated && out.host.now_us() >= me.retry_at_us => self.reserve(me, out),
@@ -120,6 +121,7 @@ impl Kind for Founder {
                         let body = set.encode();
                         me.ask(&Frame::Access { body: &body }, Ask::Publish(set.digest()), out);
                     }
+                    // An empty ACCESS asks for the salt, which the genesis set needs.
                     None => me.ask(&Frame::Access { body: b"" }, Ask::State, out),
                 }
             }
@@ -134,6 +136,7 @@ impl Kind for Founder {
 
         match notice {
             Notice::Answered(Ask::Reserve(_), _) => {
+                // The seat lets the founder log in, which the session does on a new connection.
                 self.seated = true;
                 self.asked = false;
                 me.hang_up(out);
@@ -179,6 +182,7 @@ impl Kind for Founder {
             _ => {}
         }
 
+        // Until it has a seat or is done, the founder connects only through `reserve`, not automatically.
         me.dials = self.seated || self.done;
     }
 }
@@ -191,8 +195,8 @@ pub(super) fn state_of(frame: &Bytes) -> Option<AccessState> {
     }
 }
 
-/// Replaces the real time with which an access set was stamped by the simulated time, and signs the set again. The real
-/// time would differ between runs of a seed.
+/// Stamps an access set with the simulated time, and signs it again. The client library stamps it with the real time,
+/// which would differ between runs of a seed.
 pub(super) fn with_simulated_time(mut set: AccessSet, signer: &Identity, out: &Environment) -> AccessSet {
     set.issued_at_ms = out.host.now_us() / 1_000;
     set.signed(&SigningKey::from_bytes(&signer.seed()))

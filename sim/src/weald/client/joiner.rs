@@ -13,7 +13,8 @@ use drover_wire::weald::join;
 pub struct Joiner {
     nonce: [u8; 16],
     seat: Option<Token>,
-    asked: bool,
+    /// Whether a reservation awaits its answer.
+    is_reserving: bool,
     /// Whether the joiner has stopped trying to join.
     over: bool,
 }
@@ -23,7 +24,7 @@ impl Joiner {
         Self {
             nonce,
             seat: None,
-            asked: false,
+            is_reserving: false,
             over: false,
         }
     }
@@ -37,10 +38,11 @@ impl Joiner {
 
         me.open(out);
         if me.state != State::Fresh {
+            // The relay is down, so no connection was opened.
             return;
         }
 
-        self.asked = true;
+        self.is_reserving = true;
         let code = if out.host.rng.chance(0.2) {
             codes::WRONG
         } else {
@@ -67,13 +69,17 @@ impl Kind for Joiner {
             // An authorizer added the device to the access set, so it needs no seat.
             self.over = true;
         }
-        if out.host.is_healed() && !self.asked {
+        if out.host.is_healed() && !self.is_reserving {
             self.over = true;
         }
+        // While the joiner seeks a seat, `reserve` opens its connections. After that the session connects and logs in
+        // by itself like any other, even if the relay will refuse it.
         me.dials = self.seat.is_some() || self.over;
 
         match (self.seat, me.state) {
-            (None, State::Down) if !self.over && !self.asked && out.host.now_us() >= me.retry_at_us => {
+            (None, State::Down)
+                if !self.over && !self.is_reserving && out.host.now_us() >= me.retry_at_us =>
+            {
                 self.reserve(me, out);
             }
             (Some(token), State::Ready) => {
@@ -96,17 +102,17 @@ impl Kind for Joiner {
         match notice {
             Notice::Answered(Ask::Reserve(token), _) => {
                 self.seat = Some(*token);
-                self.asked = false;
+                self.is_reserving = false;
                 me.hang_up(out);
                 me.retry_at_us = out.host.now_us();
                 me.dials = true;
             }
             Notice::Refused(Ask::Reserve(_), _) => {
-                self.asked = false;
+                self.is_reserving = false;
                 me.hang_up(out);
                 me.retry_at_us = out.host.now_us() + out.host.rng.skewed(1_000_000, 1_000_000_000);
             }
-            Notice::Lost(Ask::Reserve(_)) => self.asked = false,
+            Notice::Lost(Ask::Reserve(_)) => self.is_reserving = false,
             _ => {}
         }
     }

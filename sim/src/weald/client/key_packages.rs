@@ -14,9 +14,9 @@ const LAST_FETCHES: u32 = 25;
 pub struct KeyPackageUser {
     made: u64,
     waits: bool,
-    /// How many more times the client may fetch its own key packages after faults have stopped. It is 0 before that,
-    /// and once none is left.
-    last: u32,
+    /// How many more times the client may fetch its own key packages in the final check. It is 0 until faults have
+    /// stopped, and is reset to 0 when the relay has no package left.
+    final_fetches_left: u32,
 }
 
 impl KeyPackageUser {
@@ -24,15 +24,15 @@ impl KeyPackageUser {
     /// its own instead.
     fn fetch(&mut self, me: &mut Session, out: &mut Environment) {
         let all = &out.model.access[me.workspace].devices;
-        let device = match self.last {
+        let device = match self.final_fetches_left {
             0 => out.host.rng.pick(all).copied(),
             _ => Some(me.identity.public()),
         };
         let device = device.unwrap_or(me.identity.public());
-        self.last = self.last.saturating_sub(1);
+        self.final_fetches_left = self.final_fetches_left.saturating_sub(1);
 
         // Nine packages are one more than a fetch may ask for.
-        let count = if self.last == 0 && out.host.rng.chance(0.05) {
+        let count = if self.final_fetches_left == 0 && out.host.rng.chance(0.05) {
             9
         } else {
             out.host.rng.between(1, 8) as u8
@@ -66,7 +66,7 @@ impl Kind for KeyPackageUser {
         }
 
         self.waits = true;
-        if self.last > 0 || out.host.rng.chance(0.5) {
+        if self.final_fetches_left > 0 || out.host.rng.chance(0.5) {
             self.fetch(me, out);
         } else {
             self.publish(me, out);
@@ -78,7 +78,7 @@ impl Kind for KeyPackageUser {
             Notice::Answered(Ask::Keys, frame) => {
                 self.waits = false;
                 if let Ok(Frame::Keys(Keys::None)) = Frame::decode(frame) {
-                    self.last = 0;
+                    self.final_fetches_left = 0;
                 }
             }
             Notice::Refused(Ask::Keys, _) | Notice::Lost(Ask::Keys) => self.waits = false,
@@ -87,10 +87,10 @@ impl Kind for KeyPackageUser {
     }
 
     fn is_busy(&self) -> bool {
-        self.waits || self.last > 0
+        self.waits || self.final_fetches_left > 0
     }
 
     fn heal(&mut self) {
-        self.last = LAST_FETCHES;
+        self.final_fetches_left = LAST_FETCHES;
     }
 }

@@ -48,7 +48,9 @@ impl Kind for Recovery {
             return;
         };
         let workspace = Workspace::new(salt, head);
-        let set = workspace.recovery_rotation(&me.identity, &self.replacement, &self.successor, []);
+        let lost_devices = [];
+        // Building the set fails once the key has been used, which leaves nothing to do.
+        let set = workspace.recovery_rotation(&me.identity, &self.replacement, &self.successor, lost_devices);
         if let Ok(set) = set {
             let set = with_simulated_time(set, &me.identity, out);
             out.model.access[me.workspace].proposed(&set);

@@ -14,20 +14,24 @@ use ed25519_dalek::SigningKey;
 use std::collections::{BTreeMap, BTreeSet};
 
 const UNSIGNED: Signature = Signature([0; 64]);
+/// The epoch of the only control record that the client publishes for a group.
+const CONTROL_EPOCH: u64 = 0;
+/// The version of the only policy that the client publishes for a group.
+const POLICY_VERSION: u64 = 1;
 
 /// How far the client has come in publishing one group's retention records: first the control record, then the policy.
 #[derive(Default)]
-struct Chain {
+struct GroupProgress {
     begun: bool,
     has_policy: bool,
     /// The DROP that the client sent last, which the model checks once the relay has carried it out.
-    asked: Option<Request>,
+    last_drop: Option<Request>,
 }
 
 /// Publishes retention records and sends DROP.
 #[derive(Default)]
 pub struct RetentionAdmin {
-    chains: BTreeMap<GroupId, Chain>,
+    progress: BTreeMap<GroupId, GroupProgress>,
     waits: bool,
 }
 
@@ -36,7 +40,7 @@ impl RetentionAdmin {
     fn begin(me: &mut Session, group: GroupId, key: &SigningKey, out: &mut Environment) {
         let control = Control {
             group,
-            epoch: 0,
+            epoch: CONTROL_EPOCH,
             verifier: me.identity.public(),
             prev: None,
             sig: UNSIGNED,
@@ -56,7 +60,7 @@ impl RetentionAdmin {
 
         let mut policy = Policy {
             group,
-            version: 1,
+            version: POLICY_VERSION,
             media_after_days: 30,
             text_after_days: 0,
             not_before_s: 0,
@@ -104,8 +108,9 @@ impl RetentionAdmin {
             group,
             checkpoint,
             snapshots: snapshots.into_iter().collect(),
-            epoch: 0,
-            policy_version: Some(1),
+            epoch: CONTROL_EPOCH,
+            policy_version: Some(POLICY_VERSION),
+            // The policy authorizes the DROP, so it needs no destruction record.
             destruction_digest: None,
             sig: UNSIGNED,
         }
@@ -126,15 +131,15 @@ impl Kind for RetentionAdmin {
         }
 
         let key = SigningKey::from_bytes(&me.identity.seed());
-        let chain = self.chains.entry(group).or_default();
+        let progress = self.progress.entry(group).or_default();
         self.waits = true;
-        if !chain.begun {
+        if !progress.begun {
             Self::begin(me, group, &key, out);
-        } else if !chain.has_policy {
+        } else if !progress.has_policy {
             self.waits = Self::policy(me, group, out);
         } else {
-            chain.asked = Self::drop_envelopes(me, group, &key, out);
-            self.waits = chain.asked.is_some();
+            progress.last_drop = Self::drop_envelopes(me, group, &key, out);
+            self.waits = progress.last_drop.is_some();
         }
     }
 
@@ -148,20 +153,22 @@ impl Kind for RetentionAdmin {
         };
 
         self.waits = false;
-        let chain = self.chains.entry(group).or_default();
+        let progress = self.progress.entry(group).or_default();
+        // A refused or lost DROP needs no report. The model saw it reach the relay, and already allows for what it may
+        // have deleted.
         let Notice::Answered(_, frame) = notice else {
             return;
         };
 
         match ask {
-            Ask::Begin(_) => chain.begun = true,
-            Ask::Policy(_) => chain.has_policy = true,
+            Ask::Begin(_) => progress.begun = true,
+            Ask::Policy(_) => progress.has_policy = true,
             _ => {
                 let Ok(Frame::Drop { payload }) = Frame::decode(frame) else {
                     return;
                 };
                 if let (Ok(Response::Ran { deleted, .. }), Some(request)) =
-                    (Response::decode(payload), chain.asked.take())
+                    (Response::decode(payload), progress.last_drop.take())
                 {
                     out.host.coverage.add("DROPs", 1);
                     out.host.coverage.add("envelopes dropped", deleted);

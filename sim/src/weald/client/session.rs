@@ -20,7 +20,7 @@ use drover_client::{Identity, SealedEnvelope};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::Code;
-use drover_wire::weald::frame::{Frame, List32Buf, Wake};
+use drover_wire::weald::frame::{Frame, List32Buf, PROTOCOL_VERSION, Wake};
 use drover_wire::weald::map::{MapFrame, Span};
 use drover_wire::weald::recon::{self, OPEN_END};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -60,7 +60,8 @@ enum Due {
         group: GroupId,
         from: u64,
     },
-    /// The WAKE query after a SUB, whose answer marks the end of the replay.
+    /// The answer to the WAKE query that is sent after a SUB, only as a marker. It comes after the SUB's replay, and so
+    /// shows that the replay has ended.
     Replayed(GroupId),
     Recon(GroupId),
     Ask(Ask),
@@ -104,6 +105,7 @@ pub struct Session {
     /// For each group, the envelopes that the client has received, and the state of its subscription and
     /// reconciliation.
     pub held: BTreeMap<GroupId, Held>,
+    /// The answers that the session still expects, oldest first.
     due: VecDeque<Due>,
     waits_since_us: u64,
     unacked: BTreeMap<Hash, Unacked>,
@@ -127,6 +129,7 @@ pub struct Session {
 }
 
 impl Session {
+    /// Creates a disconnected session that expects no answers, has sent nothing, and has had no group acknowledged.
     pub(crate) fn new(
         client: usize,
         name: String,
@@ -138,6 +141,7 @@ impl Session {
         let held = groups.iter().map(|group| (*group, Held::default())).collect();
         Self {
             client,
+            // Each client has its own IP address. The host numbers start at 1.
             source: format!("{SOURCES}{}", client + 1),
             name,
             workspace,
@@ -155,7 +159,7 @@ impl Session {
             window,
             notices: Vec::new(),
             map: false,
-            version: 4,
+            version: PROTOCOL_VERSION,
             proved: BTreeSet::new(),
             refused: None,
         }
@@ -355,8 +359,8 @@ impl Session {
             return;
         }
 
-        // The relay announces a gap in an active subscription with a SUB_ACK whose head is 0. Subscribing from at least
-        // 1 makes the head in this SUB's answer at least 1, so the two cannot be confused.
+        // The relay announces a gap in an active subscription with a SUB_ACK whose head is 0. The head in the answer to
+        // a SUB is never below `from`, even for an empty group. So subscribing from at least 1 keeps the two apart.
         let from = if active { from.max(1) } else { from };
         self.send_frame(
             &Frame::Sub {
@@ -412,9 +416,9 @@ impl Session {
         self.ask_by_payload(group, owed, out);
     }
 
-    /// Sends the first round of a reconciliation with ordinary RECON payloads, as opposed to the map form's lists.
-    /// `owed` holds the envelopes that were on disk when the reconciliation began, which the client must have at its
-    /// end.
+    /// Sends the first round of a reconciliation with ordinary RECON payloads, rather than with `Reconciling::Lists`.
+    /// `owed` holds the envelopes that were on disk when the reconciliation began. The client must hold them all when
+    /// the reconciliation ends.
     fn ask_by_payload(&mut self, group: GroupId, owed: BTreeSet<Hash>, out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -433,7 +437,7 @@ impl Session {
         self.send_bytes(bytes.into(), Some(Due::Recon(group)), out);
     }
 
-    /// Sends a LIVE frame.
+    /// Sends a LIVE frame, which the simulator calls a beat, and records its payload as one that may be delivered.
     pub fn beat(&mut self, group: GroupId, ct: &[u8], out: &mut Environment) {
         out.model.beats.insert((group, ct.to_vec()));
         self.send_frame(&Frame::Live { group, epoch: 0, ct }, None, out);
@@ -448,10 +452,15 @@ impl Session {
     /// Connects, resends, resubscribes and catches up as needed. Returns whether nothing of that is left.
     pub fn catch_up(&mut self, out: &mut Environment) -> bool {
         let now = out.host.now_us();
-        if self.line.is_some() && !self.due.is_empty() && now > self.waits_since_us + TIMEOUT_US {
+        let is_connected = self.line.is_some();
+        let awaits_answer = !self.due.is_empty();
+        if is_connected && awaits_answer && now > self.waits_since_us + TIMEOUT_US {
             self.hang_up(out);
         }
 
+        // Nothing may be sent while refusals of CALL and MEDIA can still arrive, since an ERROR would be ambiguous. In
+        // the map form only one frame may be in flight, since an acknowledgement looks like a delivery.
+        let must_wait = self.talks() || (self.map && !self.due.is_empty());
         match self.state {
             State::Down if self.dials && now >= self.retry_at_us => {
                 self.open(out);
@@ -460,7 +469,7 @@ impl Session {
                 }
                 return false;
             }
-            State::Ready if !(self.talks() || (self.map && !self.due.is_empty())) => {}
+            State::Ready if !must_wait => {}
             _ => return false,
         }
 
@@ -482,12 +491,16 @@ impl Session {
             let Some(held) = self.held.get_mut(&group) else {
                 continue;
             };
+            // If a replay failed, only a new SUB brings the missing handshakes. A session in the map form does not
+            // subscribe twice on one connection.
             let resubscribe = held
                 .subscription
                 .as_ref()
                 .is_none_or(|s| s.handshakes_cut && !self.map);
+            // `held.behind` records gaps from earlier subscriptions and refusals, and `s.behind` from the current one.
             let behind = held.behind || held.subscription.as_ref().is_some_and(|s| s.behind);
-            if held.wants && resubscribe {
+            let wants_subscription = held.wants;
+            if wants_subscription && resubscribe {
                 done = false;
                 let from = held.items.last().map_or(0, |item| recon::item_seq(item) + 1);
                 self.subscribe(group, from, out);

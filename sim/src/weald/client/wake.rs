@@ -6,10 +6,17 @@ use crate::weald::Environment;
 use drover_wire::id::Hash;
 use drover_wire::weald::frame::{Frame, Wake};
 
+/// The mask with all three categories of wake: message, call and handshake.
+const ALL_CATEGORIES: u64 = 0b111;
+/// The longest lifetime of a registration, about 29 days. The relay accepts up to 30.
+const LIFETIME_MS_MAX: u64 = 2_500_000_000;
+/// The run fails if a log line contains this many leading bytes of a handle.
+const SECRET_PREFIX_BYTES: usize = 6;
+
 /// Goes offline and waits for a wake.
 #[derive(Default)]
 pub struct Sleeper {
-    registered: u8,
+    registrations_sent: u8,
     waits: bool,
     is_registered: bool,
 }
@@ -35,16 +42,18 @@ impl Kind for Sleeper {
             return;
         }
 
-        self.registered += 1;
-        let name = Hash::of(&[b"handle", &me.identity.public().0, &[self.registered / 2]]);
+        self.registrations_sent += 1;
+        // Every other registration keeps the previous handle, so that both renewing and replacing one are tested.
+        let handle_number = self.registrations_sent / 2;
+        let name = Hash::of(&[b"handle", &me.identity.public().0, &[handle_number]]);
         let mut handle = [0; 16];
         handle.copy_from_slice(&name.0[..16]);
-        out.hide(&handle, 6);
+        out.hide(&handle, SECRET_PREFIX_BYTES);
 
         let wake = Wake::Register {
             handle,
-            categories: out.host.rng.between(1, 7) as u8,
-            expires_at_ms: out.host.now().wall_ms + out.host.rng.skewed(10_000, 2_500_000_000),
+            categories: out.host.rng.between(1, ALL_CATEGORIES) as u8,
+            expires_at_ms: out.host.now().wall_ms + out.host.rng.skewed(10_000, LIFETIME_MS_MAX),
         };
         me.ask(&Frame::Wake(wake), Ask::Wake, out);
     }

@@ -17,12 +17,13 @@ const TAGS: u8 = 2;
 /// Stores recovery wraps.
 #[derive(Default)]
 pub struct WrapPublisher {
-    waits: bool,
-    /// The acknowledged wraps that are left to send again after faults have stopped, to check that the relay still has
-    /// them. Each is a tag, a group and an epoch. It is `None` until that check begins.
-    last: Option<Vec<(WrapTag, GroupId, u64)>>,
-    /// Whether faults have stopped and the acknowledged wraps are still to be repeated.
-    ends: bool,
+    awaits_answer: bool,
+    /// The acknowledged wraps that the final check has yet to repeat, each as a tag, a group and an epoch. It is `None`
+    /// until that check begins.
+    to_repeat: Option<Vec<(WrapTag, GroupId, u64)>>,
+    /// Whether the final check is under way. It repeats each acknowledged wrap, which the relay refuses as not newer
+    /// unless it has lost the wrap.
+    is_in_final_check: bool,
 }
 
 fn tag(group: &GroupId, number: u8) -> WrapTag {
@@ -31,7 +32,7 @@ fn tag(group: &GroupId, number: u8) -> WrapTag {
 
 impl WrapPublisher {
     fn store(&mut self, tag: WrapTag, group: GroupId, epoch: u64, me: &mut Session, out: &mut Environment) {
-        self.waits = true;
+        self.awaits_answer = true;
         let ct = epoch.to_be_bytes();
         let body = Wrap {
             group,
@@ -46,19 +47,20 @@ impl WrapPublisher {
 
 impl Kind for WrapPublisher {
     fn act(&mut self, me: &mut Session, out: &mut Environment) {
-        if self.waits {
+        if self.awaits_answer {
             return;
         }
 
-        if self.ends {
+        if self.is_in_final_check {
             let all = || me.groups.iter().flat_map(|g| (0..TAGS).map(move |n| tag(g, n)));
-            let last = self.last.get_or_insert_with(|| {
+            let to_repeat = self.to_repeat.get_or_insert_with(|| {
                 let known = |t: WrapTag| out.model.wraps.acknowledged(&t).map(|(epoch, g)| (t, g, epoch));
                 all().filter_map(known).collect()
             });
-            match last.pop() {
+            match to_repeat.pop() {
                 Some((tag, group, epoch)) => self.store(tag, group, epoch, me, out),
-                None => self.ends = false,
+                // No random wraps follow, because after faults have stopped only a busy behaviour gets to act.
+                None => self.is_in_final_check = false,
             }
             return;
         }
@@ -82,15 +84,15 @@ impl Kind for WrapPublisher {
         if let Notice::Answered(Ask::Wrap, _) | Notice::Refused(Ask::Wrap, _) | Notice::Lost(Ask::Wrap) =
             notice
         {
-            self.waits = false;
+            self.awaits_answer = false;
         }
     }
 
     fn is_busy(&self) -> bool {
-        self.waits || self.ends
+        self.awaits_answer || self.is_in_final_check
     }
 
     fn heal(&mut self) {
-        self.ends = true;
+        self.is_in_final_check = true;
     }
 }

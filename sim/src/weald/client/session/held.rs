@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Reconciling {
     /// With ordinary RECON payloads, which both frame encodings (the array form and the map form) can carry.
     Payload(Reconciler),
-    /// With lists of ranges and their fingerprints, which only the map form has. Holds the number of rounds so far.
+    /// By exchanging lists of ranges and their fingerprints. Only the map form, the encoding of frames as CBOR maps,
+    /// has such lists. Holds the number of rounds so far.
     Lists(u32),
 }
 

@@ -1,4 +1,9 @@
 //! A client's input. Every frame is checked against the expected answer and reported to the model.
+//!
+//! `Session::due` lists the expected answers in order. A replay and a burst of CALL and MEDIA have no closing answer,
+//! so the session follows them with a WAKE query, whose answer marks their end (`Due::Replayed` and `Due::Said`). An
+//! acknowledged SEND or SUB *proves* that the connection may use the group. The *map form* is the alternative encoding
+//! of frames as CBOR maps (docs/reference/map-form.md).
 
 use super::held::Reconciling;
 use super::{Due, LISTS_MAX, Notice, Session, State};
@@ -13,8 +18,14 @@ use drover_wire::weald::frame::{Frame, Wake};
 use drover_wire::weald::map::{self, MapFrame, Span};
 use drover_wire::weald::recon;
 
+/// The lowest protocol version that receives CALL and MEDIA.
+const CALLS_VERSION_MIN: u16 = 3;
+/// The pause before a write that was refused for a quota is sent again. If it is too short, the write is merely refused
+/// once more.
+const QUOTA_PAUSE_US: u64 = 20_000_000;
+
 impl Session {
-    /// Handles one message.
+    /// Handles one message from the current connection, `self.line`.
     pub fn receive(&mut self, message: &Bytes, out: &mut Environment) {
         self.waits_since_us = out.host.now_us();
         if map::is_map(message) {
@@ -81,7 +92,8 @@ impl Session {
             (Frame::Call { group, .. }, _) => {
                 let asked = |due: &Due| matches!(due, Due::Sub { group: g, .. } if *g == group);
                 let listens = self.held.get(&group).is_some_and(|h| h.subscription.is_some());
-                let may_get_calls = self.version >= 3 && (listens || self.due.iter().any(asked));
+                let may_get_calls =
+                    self.version >= CALLS_VERSION_MIN && (listens || self.due.iter().any(asked));
                 if !may_get_calls {
                     out.model.fail("only what was asked for is delivered", || {
                         format!("{}: CALL in {group:?}", self.name)
@@ -139,13 +151,15 @@ impl Session {
         };
 
         match (frame, self.due.front()) {
+            // CONNECT is answered by a CONNECT and then an AUTH, whose `key` field holds the challenge. A second AUTH
+            // acknowledges the client's proof.
             (MapFrame::Connect { .. }, Some(Due::Connect)) => {}
-            (MapFrame::Auth { key, .. }, Some(Due::Connect)) => {
+            (MapFrame::Auth { key: challenge, .. }, Some(Due::Connect)) => {
                 self.due.pop_front();
                 self.state = State::Authenticating;
                 let auth = Frame::Auth {
                     device_key: self.identity.public(),
-                    signature: self.identity.sign(key),
+                    signature: self.identity.sign(challenge),
                 };
                 self.send_frame(&auth, Some(Due::Auth), out);
             }
@@ -162,6 +176,7 @@ impl Session {
                 self.due.pop_front();
                 let earlier = self.unacked.remove(&id).is_some_and(|write| write.earlier);
                 self.proved.insert(group);
+                // The acknowledgement carries the whole envelope, which must equal the stored one.
                 out.model.same(&envelope);
                 out.model.acknowledged(envelopes(group), envelope.seq, id);
 
@@ -170,9 +185,9 @@ impl Session {
                 };
                 held.insert(envelope.seq, id);
                 if earlier && held.subscription.is_some() {
-                    // The envelope was also sent on an earlier connection, so this may be a delivery to the
-                    // subscription, with the acknowledgement still to come. The two look the same in the map form, so
-                    // reconnect.
+                    // The envelope was also sent on an earlier connection, so this PUSH may be a delivery to the
+                    // subscription, with the acknowledgement still to come. The client cannot tell whether a second
+                    // PUSH will follow, so it starts afresh on a new connection.
                     self.hang_up(out);
                 }
             }
@@ -195,7 +210,8 @@ impl Session {
         }
     }
 
-    /// Checks a pushed envelope, and keeps it.
+    /// Checks that a pushed envelope equals the stored one, matches its hash, keeps its sequence number and was asked
+    /// for. Then adds it to what the client holds.
     fn pushed(&mut self, envelope: &Envelope<'_>, out: &mut Environment) {
         out.model.same(envelope);
         let group = envelope.group;
@@ -206,7 +222,8 @@ impl Session {
                 format!("{}: {group:?} {seq}", self.name)
             });
         }
-        out.model.number(envelopes(group), seq, id);
+        let stream = envelopes(group);
+        out.model.number(stream, seq, id);
 
         let reconciling = self
             .due
@@ -220,7 +237,8 @@ impl Session {
 
         match &mut held.subscription {
             // The order of a PUSH is not checked in two cases. During a reconciliation, it may be part of the relay's
-            // answer. In the map form, a PUSH of an envelope that this connection sent is a late acknowledgement.
+            // answer. In the map form, which acknowledges a SEND with a PUSH, it may acknowledge a SEND of this
+            // connection that an earlier PUSH was already taken to answer.
             Some(subscription) if reconciling || (self.map && self.sent_here.contains(&id)) => {
                 subscription.pushed_meanwhile(seq);
             }
@@ -253,7 +271,8 @@ impl Session {
         }
     }
 
-    /// Handles a SUB_ACK. With head 0 on an active subscription it announces a gap; otherwise it answers a SUB.
+    /// Handles a SUB_ACK. If its head is 0 and the group has a subscription, the frame announces that the relay has
+    /// skipped envelopes. Otherwise it answers a SUB.
     fn sub_acked(&mut self, group: GroupId, head: u64, out: &mut Environment) {
         let Some(held) = self.held.get_mut(&group) else {
             return;
@@ -285,6 +304,8 @@ impl Session {
         let Some(held) = self.held.get_mut(&group) else {
             return;
         };
+        // The relay answers in the form in which it was asked, so no other kind of reconciliation is expected here.
+        // `owed` holds the envelopes that the client must have when the reconciliation ends.
         let Some((Reconciling::Payload(mut reconciler), owed)) = held.recon.take() else {
             return;
         };
@@ -344,8 +365,8 @@ impl Session {
             held.recon = Some((Reconciling::Lists(round + 1), owed));
             self.ask_by_list(group, mine, out);
         } else {
-            // The remaining differences may be envelopes that a DROP deleted and the client still holds. Comparing
-            // lists of ranges does not identify single envelopes. So switch to ordinary RECON payloads, which do.
+            // The remaining differences may be envelopes that a DROP deleted and the client still holds. The lists of
+            // ranges used so far (`Reconciling::Lists`) cannot name single envelopes, so switch to RECON payloads.
             self.ask_by_payload(group, owed, out);
         }
     }
@@ -358,7 +379,8 @@ impl Session {
             return;
         }
 
-        // This error refuses a CALL or MEDIA. The model checks those at the relay, so the client ignores it.
+        // This error refuses a CALL or MEDIA, which the model checks at the relay. The answer to the WAKE query after
+        // the burst is still due.
         if let Some(Due::Said) = self.due.front() {
             return;
         }
@@ -366,12 +388,15 @@ impl Session {
         // The store failed during a replay. The subscription continues.
         if let Some(Due::Replayed(group)) = self.due.front() {
             if self.map {
-                // In the map form the SUB itself may have failed instead, so start again.
+                // The map form has no SUB_ACK, so the error may also mean that the SUB was refused. The client cannot
+                // tell whether it is subscribed, so it reconnects.
                 self.hang_up(out);
                 return;
             }
             if let Some(subscription) = self.held.get_mut(group).and_then(|h| h.subscription.as_mut()) {
                 out.host.coverage.add("replays cut short", 1);
+                // The rest of the replay is missing. Reconciling recovers its envelopes, but its handshakes take
+                // another SUB.
                 subscription.notice();
                 subscription.handshakes_cut = true;
             }
@@ -379,7 +404,7 @@ impl Session {
         }
 
         let pause = match code.class() {
-            Class::Quota | Class::Limit => 20_000_000,
+            Class::Quota | Class::Limit => QUOTA_PAUSE_US,
             _ => out.host.rng.skewed(10_000, 2_000_000),
         };
         let not_before_us = out.host.now_us() + pause;
@@ -397,8 +422,8 @@ impl Session {
             }
             Some(Due::Connect | Due::Auth) => self.refused = Some(code),
             Some(Due::Sub { group, .. }) => {
-                // The refused SUB started no subscription, so the client must reconcile. The frames sent after it are
-                // still answered, so the rest of `due` stays.
+                // The refused SUB started no subscription, so the client must reconcile. The WAKE query that followed
+                // the SUB is still answered, so its `Due::Replayed` stays in the queue.
                 if let Some(held) = self.held.get_mut(&group) {
                     held.behind = true;
                 }
