@@ -103,8 +103,9 @@ impl SimStore {
         answer();
     }
 
-    /// Simulates the death of the process. `kept` is given the number of a caller's waiting writes, and returns how many
-    /// of the oldest had reached the disk. The others are lost, and no request is answered.
+    /// Simulates the death of the process. `kept` is called for each `Caller`'s queue of waiting writes with the
+    /// queue's length, and returns how many of the oldest had reached the disk. The others are lost, and no request is
+    /// answered.
     pub fn crash(&self, mut kept: impl FnMut(usize) -> usize) {
         let mut inner = self.inner();
         for (_, queue) in std::mem::take(&mut inner.writes) {

@@ -33,7 +33,8 @@ pub const SIMULATION: Simulation = Simulation {
 };
 
 const PUSHERS: usize = 3;
-const SOURCE: &str = "192.0.2.7";
+/// The address of every client. The run fails if it appears in a log line.
+const CLIENT_ADDRESS: &str = "192.0.2.7";
 
 #[derive(Default)]
 struct Client {
@@ -84,12 +85,14 @@ impl World {
                 TTL_MS_MAX
             },
             reap_interval_ms: rng.skewed(1_000, 60_000),
+            // A push with the largest payload is one byte too large, which tests the limit.
             envelope_bytes_max: largest - 1,
             inbox_blobs_max: rng.skewed(4, 2_000),
             inbox_bytes_max: rng.skewed(4, 2_000) * largest as u64,
             store_limit: None,
             push_rate: rng.skewed(20, 2_000),
             push_burst: rng.skewed(10, 2_000),
+            // The limits on sessions are the relay's defaults.
             receive_sessions_max: 4,
             push_deadline_ms: 30_000,
             receive_idle_ms: 75_000,
@@ -111,7 +114,7 @@ impl World {
         for client in 0..clients.len() {
             host.act_in(client, 0);
         }
-        host.secret(SOURCE);
+        host.secret(CLIENT_ADDRESS);
         Self {
             model: Model::new(config.clone(), host),
             config,
@@ -133,6 +136,8 @@ impl Scenario for World {
             return;
         }
 
+        // A receiver's actions are its signs of life, so its pauses stay well below `receive_idle_ms`. A pusher's are
+        // shorter, so that several bursts fit into one session.
         let pause_us_max = if client.device.is_some() {
             20_000_000
         } else {
@@ -144,12 +149,14 @@ impl Scenario for World {
         match (client.line, client.device) {
             (None, device) => {
                 let mut opening = Opening::from(Peer {
-                    source: SOURCE.into(),
+                    source: CLIENT_ADDRESS.into(),
                 });
-                opening.target = target(variant(number)).into();
+                let protocol_variant = variant(number);
+                opening.target = target(protocol_variant).into();
                 opening.identity = device.map(|device| self.model.key(device).0);
                 client.line = host.connect(number, opening);
             }
+            // While faults are injected, a client sometimes hangs up, but a pusher first waits for its replies.
             (Some(line), _) if !host.is_healed() && client.unanswered.is_empty() && host.rng.chance(0.15) => {
                 host.hang_up(line);
                 self.disconnected(number, line, host);
@@ -177,11 +184,9 @@ impl Scenario for World {
 
     fn received(&mut self, client: usize, line: Line, message: Bytes, host: &mut Host) {
         let client = &mut self.clients[client];
-        match (
-            Response::decode(&message),
-            client.device,
-            client.unanswered.pop_front(),
-        ) {
+        // Every frame to a pusher answers its oldest push. A receiver never pushes, so for it this is `None`.
+        let answered_push = client.unanswered.pop_front();
+        match (Response::decode(&message), client.device, answered_push) {
             (Some(Response::Ack), _, Some(push)) => self.model.stored(push, host),
             (Some(Response::Error(Some(reason))), _, Some(push)) => self.model.refused(push, reason, host),
             (Some(Response::Heartbeat), Some(_), _) => {}
@@ -193,7 +198,8 @@ impl Scenario for World {
                     );
                 }
                 client.delivered.insert(id);
-                if self.model.delivered(device, id, envelope, host) {
+                let should_acknowledge = self.model.delivered(device, id, envelope, host);
+                if should_acknowledge {
                     client.acknowledged.push(id);
                     host.send(line, encoded(Request::DeliverAck(id)));
                 }

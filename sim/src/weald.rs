@@ -61,7 +61,7 @@ struct Weald {
     state: State,
     stage: Stage,
     /// Whether the message that the engine is handling is a CALL or MEDIA.
-    is_in_call: bool,
+    is_handling_call_frame: bool,
 }
 
 impl Weald {
@@ -70,7 +70,9 @@ impl Weald {
         let config = Arc::new(Config {
             shards: plan.shards,
             index_bytes_max: plan.index_bytes,
+            // Far below the default, so that even a short log takes several steps to reconcile.
             recon_piece_items: 16,
+            // High enough that the clients do not reach it.
             live_frames_per_minute: 100_000,
             max_concurrent_calls: Some(plan.calls_max),
             push: plan.has(Feature::Wakes).then(|| Push {
@@ -87,14 +89,15 @@ impl Weald {
             model: Model::new(host.store.clone(), plan.workspaces, plan.calls_max),
             state: State::new(host, saboteur.map(|(_, new)| new())),
             stage: Stage::Faulty,
-            is_in_call: false,
+            is_handling_call_frame: false,
         };
 
         host.describe = describe::describe;
+        // The run fails if the invite code or a client's address appears in a log line.
         host.secret(codes::CODE);
         host.secret(client::SOURCES);
 
-        weald.clients = population::draw(&mut weald.outside(host));
+        weald.clients = population::draw(&mut weald.environment(host));
         for workspace in 0..host.plan.workspaces {
             host.act_in(weald.clients.len() + workspace, 0);
         }
@@ -116,7 +119,7 @@ impl Weald {
     }
 
     /// Borrows the host, the model and the clients' shared state as an `Environment`.
-    fn outside<'a>(&'a mut self, host: &'a mut Host) -> Environment<'a> {
+    fn environment<'a>(&'a mut self, host: &'a mut Host) -> Environment<'a> {
         let (_, environment) = self.split(host);
         environment
     }
@@ -158,7 +161,9 @@ impl Scenario for Weald {
         let Some(client) = clients.get_mut(actor) else {
             // This actor is an operator, not a client. It repeats its request to create the workspace until the
             // workspace exists.
-            if !out.mint(actor - clients.len()) {
+            let workspace = actor - clients.len();
+            let workspace_exists = out.mint(workspace);
+            if !workspace_exists {
                 host.act_in(actor, 2_000_000);
             }
             return;
@@ -166,7 +171,8 @@ impl Scenario for Weald {
 
         client.acts_due = false;
         if out.host.is_healed() && !out.model.access[client.session.workspace].lists(&client.device()) {
-            // The client was removed, so its writes can never succeed.
+            // The access set does not list the client. Once faults have stopped, admins start no new changes, so the
+            // client stops retrying writes that the relay would refuse.
             client.session.give_up_writes();
             client.was_idle = true;
         } else {
@@ -214,7 +220,7 @@ impl Scenario for Weald {
     }
 
     fn crashed(&mut self, host: &mut Host) {
-        self.outside(host).collect_metrics();
+        self.environment(host).collect_metrics();
         self.model.restarts();
         self.state.directory = None;
         self.state.appends.clear();
@@ -238,7 +244,7 @@ impl Scenario for Weald {
     }
 
     fn engine_returned(&mut self, host: &mut Host) {
-        self.outside(host).count_sessions();
+        self.environment(host).count_sessions();
     }
 
     fn event_ended(&mut self, host: &mut Host) {
@@ -246,19 +252,19 @@ impl Scenario for Weald {
     }
 
     fn pinged(&mut self, line: Line, host: &mut Host) {
-        let (workspace, device) = self.outside(host).device_on(line);
+        let (workspace, device) = self.environment(host).device_on(line);
         self.model.wakes.pinged(workspace, &device, host.now().mono_ms);
     }
 
     fn ponged(&mut self, line: Line, host: &mut Host) {
-        let (workspace, device) = self.outside(host).device_on(line);
+        let (workspace, device) = self.environment(host).device_on(line);
         self.model
             .wakes
             .ponged(workspace, &device, line, host.now().mono_ms);
     }
 
     fn authenticated(&mut self, line: Line, host: &mut Host) {
-        let out = self.outside(host);
+        let out = self.environment(host);
         let (workspace, device) = out.device_on(line);
         let sessions = out.sessions();
 
@@ -270,7 +276,7 @@ impl Scenario for Weald {
     }
 
     fn closes(&mut self, line: Line, how: CloseHow, _: Option<u16>, host: &mut Host) -> bool {
-        let mut out = self.outside(host);
+        let mut out = self.environment(host);
         out.ended(line);
         out.count_sessions();
 
@@ -293,15 +299,15 @@ impl Scenario for Weald {
     }
 
     fn forgotten(&mut self, line: Line, host: &mut Host) {
-        self.outside(host).ended(line);
+        self.environment(host).ended(line);
     }
 
     fn inbound(&mut self, line: Line, message: Bytes, host: &mut Host) -> Option<Bytes> {
         let shard = host.net.conns[line].shard;
         let now = host.now();
-        let mut out = self.outside(host);
+        let mut out = self.environment(host);
         out.taken(line, &message);
-        self.is_in_call = out.call_begins(shard, line, now, &message);
+        self.is_handling_call_frame = out.call_begins(shard, line, now, &message);
         Some(match &mut self.state.saboteur {
             Some(saboteur) => saboteur.rewrites(line, message),
             None => message,
@@ -309,21 +315,21 @@ impl Scenario for Weald {
     }
 
     fn handled(&mut self, shard: usize, host: &mut Host) {
-        if self.is_in_call {
-            self.outside(host).call_ends(shard);
+        if self.is_handling_call_frame {
+            self.environment(host).call_ends(shard);
         }
     }
 
     fn queue(&mut self, line: Line, out: Outbound, host: &mut Host) -> bool {
-        self.outside(host).send(line, out)
+        self.environment(host).send(line, out)
     }
 
     fn queue_media(&mut self, line: Line, message: &Bytes, host: &mut Host) {
-        self.outside(host).send_media(line, message);
+        self.environment(host).send_media(line, message);
     }
 
     fn flushes(&mut self, line: Line, host: &mut Host) {
-        self.outside(host).expire_media(line);
+        self.environment(host).expire_media(line);
     }
 
     fn progress(&mut self, line: Line, mono_ms: u64, progress: Progress<'_>) {
@@ -334,7 +340,7 @@ impl Scenario for Weald {
     }
 
     fn wakes(&mut self, shard: usize, wakes: Vec<Wake>, host: &mut Host) {
-        self.outside(host).wake(shard, wakes);
+        self.environment(host).wake(shard, wakes);
     }
 
     fn code_matches(&mut self, check: &CodeCheck) -> bool {
@@ -342,11 +348,11 @@ impl Scenario for Weald {
     }
 
     fn request(&mut self, call: Call, request: &mut Request, host: &mut Host) -> Option<Answer> {
-        self.outside(host).asked(call, request);
+        self.environment(host).asked(call, request);
         self.state.saboteur.as_mut()?.requests(request)
     }
 
     fn answer(&mut self, call: Call, answer: &mut Answer, host: &mut Host) {
-        self.outside(host).answered(call, answer);
+        self.environment(host).answered(call, answer);
     }
 }

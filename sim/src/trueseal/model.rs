@@ -18,6 +18,10 @@ pub(super) const QUOTA: &str = "quotas are exact";
 /// An inbox's usage: its number of blobs, and their bytes.
 type Usage = [i64; 2];
 
+const EMPTY: Usage = [0, 0];
+/// The size of the push number with which every payload starts.
+const PUSH_NUMBER_BYTES: u64 = 8;
+
 fn add([blobs, total]: Usage, bytes: usize) -> Usage {
     [blobs + 1, total + bytes as i64]
 }
@@ -32,12 +36,11 @@ struct Push {
     is_misaddressed: bool,
     seq: u64,
     expires_ms: u64,
-    /// Used to check a refusal of this push for a full inbox. It is the inbox's usage on disk when the push was sent,
-    /// minus `Inbox::answered` at that time.
+    /// The inbox's usage on disk when the push was sent, minus the running total `Inbox::answered` at that time.
     ///
-    /// Adding the current `Inbox::sent` to it gives the most that the inbox can hold with this push: what was on disk,
-    /// plus every push that was unanswered then or has been sent since.
-    base: Usage,
+    /// Adding the current `Inbox::sent` gives the most that the inbox can hold with this push: what was on disk, plus
+    /// every push that was unanswered then or has been sent since. If that fits, `INBOX_FULL` is a wrong answer.
+    disk_minus_answered: Usage,
     is_refused: bool,
     is_handled: bool,
 }
@@ -45,7 +48,9 @@ struct Push {
 #[derive(Default)]
 struct Inbox {
     key: [u8; 32],
+    /// The running total of all pushes sent to this inbox.
     sent: Usage,
+    /// The running total of the pushes to this inbox that the relay has acknowledged or refused.
     answered: Usage,
     /// The pushes that the relay has acknowledged to the pusher, and that the device has not acknowledged yet. They
     /// must stay on disk until they expire.
@@ -75,8 +80,8 @@ fn leading_number(bytes: &[u8]) -> usize {
     u64::from_be_bytes(bytes.as_chunks().0[0]) as usize
 }
 
-/// Whether the device leaves this push unacknowledged for good.
-fn is_deferred(push: usize) -> bool {
+/// Whether the device never acknowledges this push, however often it is delivered.
+fn is_never_acknowledged(push: usize) -> bool {
     push.is_multiple_of(7)
 }
 
@@ -117,7 +122,8 @@ impl Model {
     pub(super) fn push(&mut self, variant: Variant, host: &mut Host) -> (usize, Key, Vec<u8>) {
         let push = self.pushes.len();
         let device = host.rng.below(self.inboxes.len());
-        let payload_bytes = host.rng.between(8, host.plan.ct_bytes as u64) as usize;
+        let payload_bytes = host.rng.between(PUSH_NUMBER_BYTES, host.plan.ct_bytes as u64) as usize;
+        // Only the protocol variant `Tsp` requires an envelope to name its recipient, and refuses one that does not.
         let is_misaddressed = variant == Variant::Tsp && host.rng.chance(0.02);
         let named = if is_misaddressed {
             Key([0; 32])
@@ -127,11 +133,12 @@ impl Model {
         let envelope = envelope(named, push, payload_bytes);
         let bytes = envelope.len();
 
-        let unanswered = self.inboxes[device].answered.map(|amount| -amount);
-        let base = host.store.on_disk(|disk| {
+        // `refused` needs this to work out the most that the inbox can have held.
+        let minus_answered = self.inboxes[device].answered.map(|amount| -amount);
+        let disk_minus_answered = host.store.on_disk(|disk| {
             disk.stream(self.stream(device))
                 .map(|(_, record)| record.bytes.len())
-                .fold(unanswered, add)
+                .fold(minus_answered, add)
         });
 
         self.inboxes[device].sent = add(self.inboxes[device].sent, bytes);
@@ -140,7 +147,7 @@ impl Model {
             bytes,
             payload_bytes,
             is_misaddressed,
-            base,
+            disk_minus_answered,
             ..Push::default()
         });
         (push, self.key(device), envelope)
@@ -204,16 +211,20 @@ impl Model {
             );
         }
 
+        // A push that was acknowledged without ever being written has no expiry to go by. It is looked up all the
+        // same, so that the check reports it as missing.
         let was_written = seq != 0;
-        if !was_written || (!is_handled && expires_ms > self.wall_max_ms) {
+        let may_have_expired = expires_ms <= self.wall_max_ms;
+        if !was_written || (!is_handled && !may_have_expired) {
             self.inboxes[device].owed.insert(push);
             self.check_on_disk(push, host);
         }
 
+        // The inbox holds at least the owed pushes, so their number and their bytes must be within its quota.
         let least = self
             .owed(device)
             .map(|push| self.pushes[push].bytes)
-            .fold([0; 2], add);
+            .fold(EMPTY, add);
         if !self.fits(least) {
             host.fail(
                 QUOTA,
@@ -229,16 +240,21 @@ impl Model {
             .add("rate limited", (reason == Reason::RATE_LIMITED).into());
 
         self.answered(push);
+        // After `INTERNAL` the blob may have been stored all the same, and may then be delivered.
         self.pushes[push].is_refused = reason != Reason::INTERNAL;
         let Push {
             device,
             bytes,
-            base,
+            disk_minus_answered,
             is_misaddressed,
             ..
         } = self.pushes[push];
 
-        let most = [0, 1].map(|at| base[at] + self.inboxes[device].sent[at]);
+        // The inbox has held at most what was on disk when the push was sent, plus every push that was unanswered then
+        // or has been sent since.
+        let [blobs_offset, bytes_offset] = disk_minus_answered;
+        let [sent_blobs, sent_bytes] = self.inboxes[device].sent;
+        let most = [blobs_offset + sent_blobs, bytes_offset + sent_bytes];
         if reason == Reason::INBOX_FULL && self.fits(most) {
             host.fail(
                 QUOTA,
@@ -252,6 +268,8 @@ impl Model {
         } else {
             is_misaddressed.then_some(Reason::MALFORMED)
         };
+        // Replies do not name their push. A permanent reason follows from the push alone, so a mismatch suggests that
+        // the reply belongs to another push.
         if Some(reason).filter(|reason| !reason.is_temporary()) != permanent {
             host.fail(
                 "replies come in the order of the pushes",
@@ -289,7 +307,7 @@ impl Model {
             host.fail("a blob id is never reused", format!("{id:?} of inbox {device}"));
         }
 
-        push.is_handled = !is_deferred(number);
+        push.is_handled = !is_never_acknowledged(number);
         if push.is_handled {
             inbox.owed.remove(&number);
         }

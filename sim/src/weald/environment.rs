@@ -32,7 +32,8 @@ pub struct Environment<'a> {
 /// What the simulated clients know of each other, such as keys and invites, and what the code that reports to the model
 /// must remember between events.
 pub struct State {
-    /// The token and code of each workspace's bootstrap invite, or `None` until the operator has created the workspace.
+    /// The banner that the relay prints for each new workspace, with the token and code of its bootstrap invite. It is
+    /// `None` until the operator has created the workspace.
     pub banners: Vec<Option<Banner>>,
     /// Each workspace's open invites.
     pub invites: Vec<Vec<Token>>,

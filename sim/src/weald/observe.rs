@@ -18,7 +18,7 @@ use drover_storage::stream::Kind;
 use drover_wire::id::{GroupId, Hash, PublicKey};
 use drover_wire::weald::access::AccessState;
 use drover_wire::weald::envelope::Envelope;
-use drover_wire::weald::frame::{Frame, Keys, Wake};
+use drover_wire::weald::frame::{Frame, Keys, PROTOCOL_VERSION, Wake};
 use drover_wire::weald::map::{self, MapFrame};
 use drover_wire::weald::wrap::Wrap;
 
@@ -53,7 +53,10 @@ impl Environment<'_> {
             }
             Ok(Frame::Access { .. }) => self.model.access[workspace].asks(line),
             Ok(Frame::Join { body }) => self.model.joins(workspace, &device, body),
-            Ok(Frame::Connect { version, .. }) => self.model.calls.greeted(line, workspace, version.min(4)),
+            Ok(Frame::Connect { version, .. }) => {
+                let negotiated = version.min(PROTOCOL_VERSION);
+                self.model.calls.greeted(line, workspace, negotiated);
+            }
             Ok(Frame::Sub { group, .. }) => self.model.calls.subscribes(line, group),
             Ok(Frame::Keys(Keys::Publish { packages })) => {
                 let shelf = (workspace, device);
@@ -91,7 +94,8 @@ impl Environment<'_> {
                 self.model.taken(workspace, device, stream, envelope.hash);
             }
             Ok(MapFrame::Connect { version, .. }) => {
-                self.model.calls.greeted(line, workspace, version.min(4));
+                let negotiated = version.min(PROTOCOL_VERSION);
+                self.model.calls.greeted(line, workspace, negotiated);
             }
             Ok(MapFrame::Sub { groups, .. }) => {
                 for group in groups.iter() {
@@ -123,7 +127,8 @@ impl Environment<'_> {
         self.model.judge(judged);
     }
 
-    /// Notes which workspaces a store request concerns, for when it is answered.
+    /// Notes which workspaces a store request concerns and, for an append, which categories of wake (push notification)
+    /// it causes in each. `answered` uses both.
     pub(super) fn asked(&mut self, (shard, ticket): Call, request: &Request) {
         let realms = match request {
             Request::Append(parts) => {
@@ -134,6 +139,7 @@ impl Environment<'_> {
                 let appended = streams.filter_map(|stream| {
                     let category = match stream.kind {
                         Kind::ENVELOPES => Category::Message,
+                        // A group's only other stream holds its handshakes.
                         _ => Category::Handshake,
                     };
                     Some((*self.state.groups.get(&GroupId(stream.key))?, category))
@@ -182,9 +188,12 @@ impl Environment<'_> {
             }
         }
 
+        // `appended` does not say which part of the append wrote what. So unless every part succeeded, the model
+        // requires no push notification.
         if !matches!(answer, Answer::Append(outcomes) if outcomes.iter().all(Result::is_ok)) {
             return;
         }
+        // The append may have stored a pending DROP's checkpoint under a higher number, so that the DROP covers more.
         self.model.mark_droppable();
 
         if !self.host.plan.has(Feature::Wakes) {
