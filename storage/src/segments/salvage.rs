@@ -7,7 +7,7 @@
 use super::disk::Disk;
 use super::format::{ALIGN, Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::import::{Origin, Records};
-use super::manifest::{self, State, Usage};
+use super::manifest::{self, Manifest, State, Usage};
 use super::ranges::Ranges;
 use super::recover::{io_error, read_all, segment_paths};
 use super::view::Files;
@@ -63,8 +63,13 @@ impl Salvage {
         unlisted: UnlistedRewrites,
     ) -> Result<Self, OpenError> {
         let files = Arc::new(Files::new(disk, folder));
-        // If the manifest cannot be read, every segment counts as unlisted. `verify` reports that damage.
-        let list = manifest::load(control).unwrap_or_default();
+
+        // If the manifest cannot be read, every segment counts as unlisted, and so none may be skipped for that reason.
+        // `verify` reports the damage.
+        let (list, unlisted) = match manifest::load(control) {
+            Ok(list) => (list, unlisted),
+            Err(_) => (Manifest::default(), UnlistedRewrites::Search),
+        };
         let listed: BTreeMap<u64, State> = list.segments.into_iter().collect();
         let mut salvage = Self {
             files: files.clone(),

@@ -4,13 +4,14 @@ use super::sim::Sim;
 use super::{FOLDER, STORE, open};
 use crate::StoreError;
 use crate::contract::{realm, sample, wait};
+use crate::control::{ControlBatch, Write};
 use crate::report::{Findings, OpenError};
 use crate::segments::Batch;
-use crate::segments::import::Origin;
+use crate::segments::import::{Origin, import};
 use crate::segments::salvage::{Salvage, UnlistedRewrites};
 use crate::segments::tests::stream;
 use crate::segments::verify;
-use crate::segments::{Options, SegmentLog};
+use crate::segments::{ManifestStore as _, Options, PARTITION, SegmentLog};
 use crate::stream::{Append, Delete, Kind, Stream};
 use bytes::Bytes;
 use drover_test_features::wait::Wait;
@@ -219,6 +220,40 @@ fn intact_records_of_a_damaged_log_are_salvaged() {
             }
         }
     }
+}
+
+/// Compactions and imports write segments that count only once the manifest lists them.
+#[test]
+fn rewritten_segments_are_salvaged_although_the_manifest_is_damaged() {
+    let folder = Path::new(FOLDER);
+    let salvage = |sim: &Sim| {
+        Salvage::find(Arc::new(sim.clone()), folder, sim, &STORE, UnlistedRewrites::Skip).expect("finds")
+    };
+    let original = salvage(&filled().0);
+    let imported = Sim::new(2);
+    SegmentLog::create(&imported, folder, &STORE).expect("creates");
+    import(
+        Arc::new(imported.clone()),
+        folder,
+        STORE,
+        &imported,
+        2_500,
+        &original,
+        |_| {},
+    )
+    .expect("imports");
+
+    let damage = ControlBatch {
+        writes: vec![Write {
+            key: b"no key of a manifest".to_vec(),
+            value: Some(Bytes::new()),
+        }],
+        ..ControlBatch::default()
+    };
+    wait(|done| imported.commit(realm(PARTITION), damage, done)).expect("commits");
+
+    assert!(original.records > 0);
+    assert_eq!(salvage(&imported).records, original.records);
 }
 
 fn record_of(append: &Append, length: usize) -> Bytes {
