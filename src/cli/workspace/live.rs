@@ -238,10 +238,10 @@ pub(crate) struct Change {
     /// read_only refuses writes; suspended closes and refuses its clients
     #[arg(long, group = "change", value_parser = ["active", "read_only", "suspended"])]
     state: Option<String>,
-    /// The most stored messages
+    /// The most bytes of stored messages
     #[arg(long, group = "change", value_name = "SIZE", value_parser = size_limit)]
     log_bytes: Option<Value>,
-    /// The most stored media
+    /// The most bytes of stored media
     #[arg(long, group = "change", value_name = "SIZE", value_parser = size_limit)]
     media_bytes: Option<Value>,
     /// The most connections at once
@@ -250,7 +250,7 @@ pub(crate) struct Change {
     /// The most calls at once
     #[arg(long, group = "change", value_name = "N", value_parser = count_limit)]
     calls: Option<Value>,
-    /// The most messages accepted in a minute
+    /// The most bytes of messages accepted in a minute
     #[arg(long, group = "change", value_name = "SIZE", value_parser = size_limit)]
     ingress_bytes_per_minute: Option<Value>,
 }
