@@ -189,9 +189,8 @@ impl Directory {
         let path = self.root.join(&key);
         let suspended = suspended_key(name, total);
 
-        // This lock is held until the function returns. `assemble`, which joins the parts of a multipart upload, takes
-        // the same lock. So it cannot turn the upload's `.data` file into the finished object while this call opens
-        // that file for writing.
+        // `assemble` takes this lock too, and discards the listed uploads of its parts before it renames `.data`.
+        // Holding the lock until this upload is listed keeps it from being missed. Other processes use the file lock.
         let mut active = lock(&self.active);
         if from > 0 {
             if self.length(&suspended)?.unwrap_or(0) < from {
@@ -296,7 +295,8 @@ impl Directory {
             // A part is the exception: it may be sent again, and the last copy counts.
             fs::rename(&staged, &path)?;
         } else if self.length(name.as_str())?.is_none() {
-            // The check above is needed on file systems where this falls back to a plain rename.
+            // On file systems where this falls back to a plain rename, only the check and the lock above keep it from
+            // replacing an object. They do not exclude other processes.
             move_unless_taken(&staged, &path)?;
         }
         drop(publishing);
@@ -373,7 +373,7 @@ impl Directory {
             return self.publish(target.as_str(), target);
         }
 
-        // While this guard is held, no upload in this process can open `.data`, which may soon become the object.
+        // While this guard is held, no upload at all can start in this process, so none can open `.data`.
         let uploads_blocked = self.close_parts(upload);
         let mut data = self.open_data(upload)?;
         let is_alone = data.try_lock().is_ok();
@@ -393,7 +393,7 @@ impl Directory {
             return self.publish(&data_key(upload), target);
         }
 
-        // A copy takes long and must not block all uploads. Later writes to `.data` cannot alter the finished copy.
+        // A copy takes long and must not block all uploads. If `is_alone`, the file lock still keeps writers out.
         drop(uploads_blocked);
 
         let (key, _reservation) = self.reserve_staging(total)?;
@@ -460,6 +460,7 @@ impl Upload<'_> {
             return Err(ErrorKind::InvalidInput.into());
         }
 
+        // A part is written at its offset in the shared `.data` file, and a whole object to its own file.
         let (file, base) = staged
             .data
             .as_ref()

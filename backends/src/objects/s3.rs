@@ -102,6 +102,7 @@ impl Settings {
             match name.to_ascii_lowercase().parse() {
                 Ok(Key::Client(key)) => options = options.with_config(key, value),
                 Ok(key) => builder = builder.with_config(key, value),
+                // Without a valid expiry, the credentials are treated as permanent.
                 Err(_) if name == "AWS_CREDENTIAL_EXPIRATION" => credentials_end = value.parse().ok(),
                 Err(_) if name == "AWS_CA_BUNDLE" => {
                     match std::fs::read(value).and_then(|pem| Ok(Certificate::from_pem_bundle(&pem)?)) {

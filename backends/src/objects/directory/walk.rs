@@ -86,7 +86,8 @@ impl Iterator for Walk {
             };
 
             let is_ours = is_ours(&key);
-            match none_if_missing(self.visit(key)).map(Option::flatten) {
+            let object_if_any = none_if_missing(self.visit(key)).map(Option::flatten);
+            match object_if_any {
                 Ok(Some(object)) => return Some(Ok(object)),
                 Err(error) if is_ours => return Some(Err(error)),
                 // The entry is no object (`visit` has queued it if it is a directory to walk), has just been deleted,

@@ -217,7 +217,8 @@ impl Bucket {
     }
 
     /// Copies an uploaded file from its temporary key to the object's own key, unless the object is stored already. Then
-    /// deletes the temporary key, unless a download still needs it.
+    /// deletes the temporary key, unless a download still needs it. Returns the object's length, or `None` if neither
+    /// key exists.
     async fn move_upload(
         &self,
         name: &ObjectName,
@@ -238,6 +239,7 @@ impl Bucket {
 
         // An empty object is not placed: a service without `CopyObject` may leave one in answer to the copy request.
         if !is_placed(stored) {
+            // Streaming, below, makes up for a failed copy, except in a full bucket.
             if let Err(error) = self.copy(&source, key).await
                 && Fault::of(&error).is_full
             {
@@ -256,6 +258,7 @@ impl Bucket {
         // `stream` writes the real content, so after it even an empty object counts.
         let bytes =
             stored.ok_or_else(|| Fault::new("the bucket does not show an object that it has stored"))?;
+        // Count the move before the upload is deleted, so that a `find` that misses both keys knows to look again.
         self.moves.placed.fetch_add(1, SeqCst);
         progress.send_replace(Progress::Placed(bytes));
 
