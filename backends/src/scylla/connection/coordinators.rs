@@ -125,6 +125,8 @@ impl Coordinators {
             if let Ok(result) = timeout(silence, &mut first).await {
                 return result;
             }
+            // There is no choice if the driver has not used this route, or found no connected node through it. There is
+            // then no known node to avoid.
             let Some(&Choice {
                 node,
                 has_alternatives: true,

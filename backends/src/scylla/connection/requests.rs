@@ -164,6 +164,7 @@ impl Cql {
         if let Some(simulated) = &self.options.simulated {
             let attempt =
                 |route| simulation::execute(&**simulated, route, statements, timestamp, &self.options);
+            // Of two copies that a silent node has caused, only one that was applied counts as a success.
             let response = self.send(query, access, attempt, |it| it.is_applied).await?;
             return Ok(response.is_applied);
         }
@@ -239,8 +240,9 @@ impl Cql {
         let mut outcome = StoreError::NotCommitted;
         let mut last = None;
         for number in 0..attempts {
-            // A node that has not joined the cluster yet may read but not write.
-            if !is_membership && !self.admits(access == Access::Read) {
+            // The store must be healthy, except that a node that has not joined the cluster yet may read.
+            let is_read = access == Access::Read;
+            if !is_membership && !self.admits(is_read) {
                 break;
             }
             if number > 0 {
@@ -296,6 +298,7 @@ impl Cql {
             if may_have_happened {
                 outcome = StoreError::Unknown;
             }
+            // An immediate retry would fail in the same way. `NotSent` means that no node has a connection.
             if matches!(fault, Fault::NotSent | Fault::Rejected | Fault::Tombstones) {
                 break;
             }

@@ -87,6 +87,7 @@ impl<'a> Schema<'a> {
         if is_new && mode == Mode::Read {
             return refuse("holds no store yet: no relay ever ran on it".into());
         }
+        // For a reader the keyspace exists by now, so this only checks it.
         self.ensure_keyspace().await?;
 
         let mut version = if is_new {
@@ -102,7 +103,7 @@ impl<'a> Schema<'a> {
         }
 
         // `VERSION` is the last version that changed the tables; later ones only add kinds of records. An older
-        // keyspace is expected to lack tables and columns, which its upgrade adds.
+        // keyspace is expected to lack tables and columns, which `upgrade::run` adds when a node starts.
         let is_old = |version: Option<i32>| version.is_some_and(|version| version < VERSION);
         match missing(&columns)?.first() {
             Some(_) if is_new || mode == Mode::Migrate => self.add_missing().await?,

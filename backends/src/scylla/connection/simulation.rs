@@ -66,6 +66,7 @@ pub(super) async fn execute(
     let first = values
         .iter()
         .fold(*statement_index, |sum, byte| sum + usize::from(*byte));
+    // The indexes stand in for host ids. The route takes the first that it is not avoiding after a failure.
     let nodes = Vec::from_iter((first..first + count).map(|node| (node % count) as u128));
     let coordinator = nodes[route.choose(&nodes).ok_or(ExecutionError::EmptyPlan)?] as usize;
 
