@@ -317,6 +317,7 @@ impl Node {
                 let _ = timeout(SETTLE_TIMEOUT, settled).await;
             }
             self.end_lease();
+            // Even a fenced node may still be in the map. If it cannot remove itself in time, other nodes will.
             let _ = timeout(WITHDRAW_TIMEOUT, steering.withdraw()).await;
 
             match forced_stop? {
@@ -457,6 +458,7 @@ impl Task {
             // anything else. `close_history` supplies the error for that.
             () = node.cql.history.until_went_back() => None,
             refusal = node.serve() => refusal,
+            // The remaining futures never end.
             () = witness::keep_witness(&node.cql) => None,
             () = maintenance::maintain(&node.cql) => None,
             () = limit_drain => None,

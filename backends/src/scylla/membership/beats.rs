@@ -100,7 +100,7 @@ impl<'a> Beats<'a> {
             };
             match renewed {
                 Ok(true) => {}
-                // The row is fenced, or has lost a beat that had succeeded.
+                // The row is fenced, or was restored from a snapshot, which may have undone a fence.
                 Ok(false) => return,
                 Err(_) => lease.note_down(),
             }
@@ -130,6 +130,7 @@ impl<'a> Beats<'a> {
             ceiling,
             survey.connections as i64,
             is_drained,
+            // This column includes the report on the node's links and policy, which changes.
             self.node.settings(self.id),
             // The row's key.
             self.id.0 as i64,

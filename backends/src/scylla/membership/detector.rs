@@ -30,6 +30,7 @@ struct Seen {
     /// The time from which the node counts as silent. It moves forward when the node's beat changes, and also when this
     /// node may itself have been unable to reach the database.
     since_ms: u64,
+    /// Whether the node was ever seen to beat, which tells it from one that had crashed before.
     has_changed: bool,
 }
 
@@ -67,6 +68,7 @@ impl Detector {
             seen.since_ms = if seen.beat != row.beat || is_blind {
                 now_ms
             } else {
+                // This node's own series of beats may have broken and begun again between two reads.
                 seen.since_ms.max(own.since_ms)
             };
             seen.beat = row.beat;

@@ -157,7 +157,8 @@ impl StoredMap {
         let [FORMAT, is_balancing] = bytes.try_get_u16().ok()?.to_be_bytes() else {
             return None;
         };
-        let mut stored = Self::initial(bytes.try_get_i64().ok()?);
+        let timestamp_floor = bytes.try_get_i64().ok()?;
+        let mut stored = Self::initial(timestamp_floor);
         stored.is_balancing = is_balancing != 0;
         let map = Arc::make_mut(&mut stored.map);
         map.version = version;

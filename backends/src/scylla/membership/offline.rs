@@ -62,19 +62,19 @@ async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
 /// the keyspace can have used before it was restored from a snapshot. `witness` is what this node had seen before it
 /// stopped. If it is given, and another process has raised `first_seq` above the value in it, nothing is done.
 pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(), ConnectError> {
-    // The witness file is read even if `witness` is `None`. It only adds lower bounds to those from the stored values
-    // and the clock, so it may be missing.
+    // When an operator asks for this, `witness` is `None`, so the witness file is read here. It only adds lower bounds
+    // to those from the stored values and the clock, so it may be missing.
     let known = witness::read_witness(cql).unwrap_or_default();
     loop {
         // `vacate` fails if a member is running. That is not an error if another process has already raised the floors,
         // so the result is examined only after the check for that below.
-        let next = vacate(cql).await;
+        let unwritten_successor = vacate(cql).await;
         let (origin, _) = origin::stored_origin(cql).await?;
         if witness.is_some_and(|seen| origin.first_seq > seen.first_seq) {
             return Ok(());
         }
 
-        let mut next = next?;
+        let mut next = unwritten_successor?;
         let now_us = cql.time.wall_us();
         let stored_version = next.version() - 1;
         // The map changes far less often than once per millisecond, so the Unix time in milliseconds exceeds every
@@ -150,6 +150,7 @@ pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
 
     tracing::warn!("the database has gone back in time since this node stopped: raising all floors");
     match raise_floors(cql, Some(seen)).await {
+        // A member is running on the restored data, and the floors can be raised only while all are stopped.
         Err(ConnectError::InUse) => refusal(),
         raised => raised,
     }

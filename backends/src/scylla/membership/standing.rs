@@ -87,7 +87,7 @@ impl Standing {
         self.reach = Reach::of(&peers, owned_slots);
 
         // A read-only node gives up its slots only if a writable member can take them. If there is a core (a set of
-        // members that all have links to each other), the writable member must be in it.
+        // members that all have links to each other), the writable member must be in it (`is_reached`).
         let is_usable = |id| !self.reach.has_core || self.is_reached(id);
         let has_writer = members.iter().any(|it| is_writer(it) && is_usable(it.member.id));
 
@@ -124,6 +124,7 @@ impl Standing {
         };
         next.set_weight(me, weight);
         let weights = Vec::from_iter(next.map.members.iter().map(|it| (it.id, next.weight(it))));
+        // New weights change the members' shares, so busy slots wait for `STEADY_MS` again before they move unasked.
         if weights != self.weights {
             self.weights = weights;
             self.steady_since_ms = now_ms;

@@ -142,10 +142,11 @@ impl<'a> Steering<'a> {
             return Err(Stop::Fenced);
         }
 
-        let streak = self.beats.streak();
+        // Another node's silence counts only while this node's own beats succeed.
+        let own_beats = self.beats.streak();
         let interval_ms = self.interval().as_millis() as u64;
         let read_ms = self.now_ms();
-        self.detector.observe(&self.rows, streak, read_ms, interval_ms);
+        self.detector.observe(&self.rows, own_beats, read_ms, interval_ms);
         self.follow(map).await?;
         let are_rows_outdated = self.fence(read_ms).await?;
         if are_rows_outdated {
@@ -232,7 +233,7 @@ impl<'a> Steering<'a> {
         // former owners.
         self.beats.rise_above(map.floor).await?;
         let old = std::mem::replace(&mut self.map, map);
-        // A slot that was stopped for a handover has completed it once the slot has a new generation.
+        // A slot's handover is complete once its tenure (its owner and generation) has changed.
         self.stopped
             .retain(|slot| self.map.tenure(*slot) == old.tenure(*slot));
         self.node.metrics.count_moves(&old, &self.map, self.me);
@@ -342,6 +343,7 @@ impl<'a> Steering<'a> {
             return Ok(false);
         }
 
+        // The keyspace may have been moved, upgraded or imported into since this process opened it.
         self.check_keyspace_unchanged().await?;
         // The node cannot join until the program has supplied the `Host`, the interface to the shards, through
         // `Node::join`. Only then does `fence` deal with the earlier process that used this node's data folder. If the
@@ -511,7 +513,8 @@ impl<'a> Steering<'a> {
         placement::hand_over(next, self.me, &self.stopped, |id| receivers.contains(&id));
         // The new owners' write timestamps must be higher than all that this node has used.
         next.floor = next.floor.max(self.node.cql.timestamps.last());
-        // The stopped slots all have owners by now, but the handover may have completed a balance, which this ends.
+        // The stopped slots all have owners by now, but this call also clears `is_balancing`, an operator's request for
+        // even shares, if the handover has fulfilled it.
         self.assign_free_slots(next);
         Ok(true)
     }

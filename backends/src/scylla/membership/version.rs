@@ -40,8 +40,8 @@ pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
     loop {
         match raise_version(cql, newest).await {
             Ok(Some(obstacle)) => {
-                // An outdated member is an obstacle only while it runs. The check waits out the member's lease, so the
-                // next attempt needs no pause. If the check fails, the member is still the cause to report.
+                // An outdated member that has stopped can be fenced. That waits out its lease, so the next attempt
+                // needs no pause. If fencing fails, the member is still the cause to report.
                 let have_all_stopped = matches!(fence_outdated_members(cql, newest).await, Ok(true));
                 if !have_all_stopped {
                     return Err(ConnectError::Unavailable(obstacle));
@@ -125,11 +125,12 @@ async fn raise_version(cql: &Cql, version: i32) -> Result<Option<String>> {
         }
 
         let next = map.successor();
+        let expected_map_version = map.stored_version();
         let values = (
             version,
             next.version() as i64,
             next.encode(),
-            map.stored_version(),
+            expected_map_version,
         );
         if !cql.conditional(&[Query::RaiseSchema.with(values)]).await? {
             return Ok(None);
