@@ -137,6 +137,7 @@ impl Control {
         batch: ControlBatch,
     ) -> Result<Outcome> {
         let name = &partition.name();
+        // A `Stamp` names the realm's slot and its `tenure`, the generation under which this node owns that slot.
         let stamp = self.ownership.writing(&partition.realm, Some(generation))?;
         let needed_format = self.cql.options.formats.needed(&name.0, &batch);
         version::require_version(&self.cql, needed_format as i32).await?;
@@ -172,6 +173,8 @@ impl Control {
         // finds no header and calls `stamp`, which gives the partition a new random version. The failed commit then
         // cannot apply late, and no two attempts are conditional on the same version.
         *cached = None;
+        // A partition without a version does not exist yet. A former owner can have created it since the checks, but
+        // only empty, so they still hold.
         if old.version.is_none() {
             old = Box::pin(self.stamp(name, stamp, IfMissing::Create)).await?;
         }

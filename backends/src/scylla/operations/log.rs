@@ -113,7 +113,8 @@ impl Log {
                 outcomes[at] = stamp.and_then(|stamp| match saved {
                     // This part only sets the realm's byte count, so it fails with the error of saving that count.
                     Err(error) if part.appends.is_empty() && part.deletes.is_empty() => Err(error),
-                    // This part's records are written, but the separate write of the realm's byte count failed.
+                    // This part's records are written, but the byte count that it sets (`usage`) was not saved. A part
+                    // that sets none is unaffected.
                     Err(_) if part.usage.is_some() => Err(StoreError::Unknown),
                     _ => self.ownership.confirm_with(unfenced_id, stamp),
                 });

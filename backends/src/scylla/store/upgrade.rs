@@ -52,6 +52,7 @@ pub(super) async fn run(cql: Arc<Cql>, directory: &Directory) -> Result<(), Conn
         let connection = cql.connection();
         Schema::new(&connection.session, &cql.options).extend().await?;
         cql.prepare_all().await?;
+        // Index the directory's names, and settle those that the old release's interrupted commits left pending.
         directory.recover().await?;
         let raise = Query::RaiseVersion.with((VERSION, holder));
         let is_raised = cql.conditional(&[raise]).await?;
@@ -74,7 +75,9 @@ pub(super) async fn run(cql: Arc<Cql>, directory: &Directory) -> Result<(), Conn
         // while, so that it exits.
         tokio::spawn(async move { timeout(AFTERWARDS, lease.keep(&cql)).await });
     } else {
-        let _ = timeout(RENEW_EVERY, lease.pass_to(&cql, None)).await;
+        // If releasing the lease fails, it runs out by itself.
+        let no_holder = None;
+        let _ = timeout(RENEW_EVERY, lease.pass_to(&cql, no_holder)).await;
     }
     upgraded
 }
@@ -112,6 +115,7 @@ impl OldLease {
                 let lease = Self {
                     // The upper half identifies an upgrade, and the random lower half this process.
                     holder: (UPGRADING << 32) | (cql.unique()? & 0xffff_ffff),
+                    // The upgrade stores the highest timestamp that it may use, so that later writers start above it.
                     beat: cql.timestamps.next_ceiling(cql.time.wall_us().max(floor), LEASE),
                     is_upgrading: true,
                 };

@@ -101,7 +101,7 @@ pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
         window.skip_to(last);
         last < i64::MAX
     } else {
-        // Here only a failed query keeps the window narrow. The database's warnings of tombstones are ignored.
+        // Unlike `each_row`, this ignores warnings of tombstones, so only a failed query keeps the window narrow.
         let was_crowded = false;
         window.advance(was_crowded)
     };

@@ -150,8 +150,8 @@ impl Directory {
                         return Ok(Some(other));
                     }
                 }
-                // The entry was written under a later generation of the writer's slot, so this node has lost the slot.
-                // Another partition's entry may belong to another slot, whose generations say nothing about that.
+                // The entry is the writer's own, or is free and has no `tenure`. A higher tenure is a later generation
+                // of the writer's slot, so this node has lost the slot.
                 _ if old.tenure > Some(writer.stamp.tenure) => return Err(self.ownership.superseded()),
                 _ => new.resolve(key, writer.header),
             }

@@ -39,7 +39,8 @@ pub(crate) async fn erase(streams: &Streams) -> Result<()> {
     // A process without a view of the cluster is read-only or has not joined yet, so it may remove nothing.
     streams.cql.view().ok_or(StoreError::NotCommitted)?;
 
-    let mut window = Some(Window::wide(i64::MIN));
+    let whole_token_ring = Window::wide(i64::MIN);
+    let mut window = Some(whole_token_ring);
     let mut result = Ok(());
     while let Some(rows) = listing::page(
         &streams.cql,
@@ -51,7 +52,8 @@ pub(crate) async fn erase(streams: &Streams) -> Result<()> {
     {
         for (_, name, slot) in rows {
             let stream = bucket::stream(&name).ok_or(StoreError::Damaged)?;
-            // Only the slot of the stored stamp is needed here. A null slot counts as the first one.
+            // The slot is null in a stream last written under schema 1 or 2, and then counts as the first one. If its
+            // real owner takes the stream over meanwhile, the conditional removal fails.
             if let Some(floor) = stream.kind.floor()
                 && let Some(stamp) = streams.ownership.serving(Stamp::stored(slot, None).slot)
             {
@@ -79,15 +81,16 @@ async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp
     let mut cached = state.layout.lock().await;
     let mut layout = layout::stored_layout(&streams.cql, Query::Layout, bucket::name(stream)).await?;
 
-    // Unlike `take_layout`, this does not put our own stamp on the stream. A store without a cluster `Host` (one from
-    // `Scylla::open`) stamps all streams with the first slot, so the stream's realm may really belong to another slot.
-    // Our tenure could then be higher than the real owner's, and lock that owner out.
+    // The stored stamp (a slot and its generation, the tenure) is kept. A process without a cluster `Host` stamps
+    // all streams with the first slot, so our tenure could exceed the real owner's and lock that owner out.
+    // That owner stores its own stamp before it writes, which makes the conditional writes below fail.
     //
     // A stored tenure above ours means that the slot has a new owner, of which this node has not heard yet.
     let is_ours =
         streams.ownership.serving(layout.stamp.slot) == Some(stamp) && layout.stamp.tenure <= stamp.tenure;
     let is_already_removed = layout.version.is_none();
-    // Only a store without a `Host` raises a stream's generation. It needs the row to refuse writes with earlier ones.
+    // Only a store without a `Host` raises a stream's own generation. Such a stream is never removed, because its
+    // stored generation is what refuses writes with earlier ones.
     let refuses_old_writes = layout.generation > Generation::FIRST;
     if !is_ours || is_already_removed || refuses_old_writes {
         return Ok(());

@@ -204,8 +204,8 @@ impl Streams {
             ))
             .await?;
             let found = std::mem::replace(&mut layout.stamp, stamp);
-            // A higher tenure is that of a later owner. The stored slot is not compared, since a store without a
-            // cluster `Host` stamps every stream with the first slot.
+            // A tenure is the map's version at which an owner got its slot, so a higher one is later in any slot. Slots
+            // are not compared, since a store without a cluster `Host` stamps every stream with the first one.
             if found.tenure > stamp.tenure {
                 return Err(self.ownership.superseded());
             }
@@ -289,8 +289,8 @@ impl Streams {
             .or(Err(StoreError::NotCommitted))?;
         Arc::make_mut(&mut layout.sealed).retain(|other| other.id != bucket.id);
 
-        // Delete the bucket's row with a range tombstone that extends to the next remaining bucket on either side. That
-        // tombstone replaces those of neighbouring buckets that were dropped earlier.
+        // Delete the bucket's row in `streams` with a range tombstone that extends to the next remaining bucket on
+        // either side. It replaces those of neighbours dropped earlier, so reads of the layout meet few tombstones.
         let ids = || layout.buckets().map(|other| other.id);
         let from = ids()
             .filter(|id| *id < bucket.id)
@@ -308,7 +308,8 @@ impl Streams {
     /// the caller must discard `layout`, whose version has been replaced.
     ///
     /// A failed request may have been applied. It still counts as not committed, because it holds none of the records
-    /// that the caller is writing. [`StoreError::Unknown`] means that somebody else has changed the stream.
+    /// that the caller is writing. If somebody else has changed the stream, the error is [`StoreError::Unknown`], which
+    /// makes the engine drop the realm's outdated state.
     pub(crate) async fn save_layout(
         &self,
         layout: &mut Layout,
@@ -322,6 +323,7 @@ impl Streams {
             layout.stamp.slot_cell(),
             layout.stamp.tenure,
             head,
+            // The row's key, and the version that the write is conditional on.
             layout.name,
             old_version,
         )));

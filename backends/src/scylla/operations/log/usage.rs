@@ -62,7 +62,7 @@ struct Count {
     /// When the count was last loaded or appended to, on `CLOCK_BOOTTIME`. Once the realm is idle, its stored byte
     /// count is brought up to date. `None` if that is not needed, because it lists no streams whose records must be
     /// added.
-    marked_ms: Option<u64>,
+    last_active_ms: Option<u64>,
     /// Whether the table `usage` has a row for the realm.
     is_listed: bool,
     /// Whether the database may hold a checkpoint for the realm, or a delayed write may still store one.
@@ -79,7 +79,7 @@ impl Count {
             bytes,
             marks: Vec::new(),
             records: 0,
-            marked_ms: None,
+            last_active_ms: None,
             is_listed: false,
             may_have_checkpoint: true,
         }
@@ -220,7 +220,7 @@ impl Usage {
         }
         Ok(Count {
             is_listed: bytes.is_some(),
-            marked_ms: has_marks.then(|| self.cql.time.boot_ms()),
+            last_active_ms: has_marks.then(|| self.cql.time.boot_ms()),
             ..Count::new(stamp, bytes.unwrap_or(0))
         })
     }
@@ -276,7 +276,8 @@ impl Usage {
         } else {
             // Renew the checkpoint, so that readers have few records to add to it. The old and the new one both list
             // the part's streams, so readers add the part's records to either. The renewal can therefore run beside the
-            // write, and may fail. A stream whose mark is dropped here is listed again before its next append.
+            // write, and may fail. Streams without an append since the last renewal lose their marks here, and are
+            // listed again before their next append.
             count.marks.retain_mut(|mark| std::mem::take(&mut mark.is_used));
             let renewed = self.put_checkpoint(&part.realm, &mut count);
             let (written, _) = Box::pin(join(write_part(&self.streams, part, stamp), renewed)).await;
@@ -291,8 +292,8 @@ impl Usage {
                 }
             }
             count.bytes = usage;
-            // Each append postpones the rewrite by `unmark_idle_realms`.
-            count.marked_ms = Some(self.cql.time.boot_ms());
+            // `unmark_idle_realms` rewrites the checkpoint once this time is older than `IDLE`.
+            count.last_active_ms = Some(self.cql.time.boot_ms());
             count.records += part.appends.len();
             *cached = Some(count);
         }
@@ -327,7 +328,7 @@ impl Usage {
         let mut count = known.unwrap_or_else(|| Count::new(stamp, bytes));
         count.bytes = bytes;
         count.marks = Vec::new();
-        count.marked_ms = None;
+        count.last_active_ms = None;
 
         if bytes > 0 && self.cql.is_known_to_have(PLAIN_COUNTS) {
             self.put_checkpoint(realm, &mut count).await?;
@@ -387,12 +388,12 @@ impl Usage {
 
                 let since_ms = self.cql.time.boot_ms().saturating_sub(IDLE.as_millis() as u64);
                 let is_idle = |count: &mut Count| {
-                    count.marked_ms.is_some_and(|at_ms| at_ms < since_ms)
+                    count.last_active_ms.is_some_and(|at_ms| at_ms < since_ms)
                         && self.ownership.serving(count.stamp.slot) == Some(count.stamp)
                 };
                 if let Some(mut count) = cached.take_if(is_idle) {
                     count.marks = Vec::new();
-                    count.marked_ms = None;
+                    count.last_active_ms = None;
                     let written = self.put_checkpoint(&realm, &mut count).await;
                     if written.is_ok() {
                         *cached = Some(count);

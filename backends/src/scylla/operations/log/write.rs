@@ -146,12 +146,14 @@ async fn write_batch(
         Box::pin(streams.rotate(layout, Some(records[0].seq))).await?;
         // Opening the bucket (the partition for the next records) may have created the stream. A new owner that has
         // already found the stream missing expects no records in it, and has not closed the bucket against late writes.
-        // So this node confirms that it is still the owner before it writes any.
+        // So this node confirms that it is still the owner before it writes any. As none is written yet, a failure is
+        // `NotCommitted`.
         Box::pin(streams.ownership.confirm(layout.stamp))
             .await
             .or(Err(StoreError::NotCommitted))?;
     }
 
+    // A bucket is always open by now.
     let (bucket, fill) = layout.open.as_mut().ok_or(StoreError::NotCommitted)?;
     let near = records.partition_point(|record| is_near(bucket.first, record));
     let candidates = &records[..near.min(records_max - fill.records)];
@@ -200,6 +202,7 @@ async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive
     for bucket in layout.clone().buckets() {
         let positions: Vec<_> = ranges.iter().filter_map(|range| bucket.clip(range)).collect();
         for chunk in positions.chunks(dialect::BATCH_ROWS) {
+            // Stored packs that repeat a deleted record go too. They are rows of the bucket, at negative positions.
             let mut packs: Vec<_> = chunk
                 .iter()
                 .filter_map(|range| pack_rows(bucket, *range))
@@ -217,7 +220,8 @@ async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive
             streams.cql.write(&statements).await?;
         }
 
-        if !positions.is_empty() && layout.open.is_none_or(|(open, _)| open.id != bucket.id) {
+        let is_sealed = layout.open.is_none_or(|(open, _fill)| open.id != bucket.id);
+        if !positions.is_empty() && is_sealed {
             streams.drop_if_empty(layout, bucket).await?;
         }
     }
