@@ -178,6 +178,7 @@ pub(crate) fn serve(forwarding: &ForwarderArgs, listener: &TcpListener) -> Resul
         for number in dirty.drain(..) {
             sockets[number].flush()?;
         }
+        // A longer turn lets messages gather, so that each write carries more of them.
         thread::sleep(turn.saturating_sub(began.elapsed()));
     }
 }

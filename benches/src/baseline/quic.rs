@@ -272,6 +272,7 @@ async fn forward(incoming: quinn::Incoming, calls: Arc<Calls>) -> io::Result<()>
         let datagram = connection.read_datagram().await?;
         for other in &calls.read().await[&greeting] {
             if other.stable_id() != connection.stable_id() {
+                // A datagram that is too large, or whose recipient has closed, is simply lost.
                 let _ = other.send_datagram(datagram.clone());
             }
         }
