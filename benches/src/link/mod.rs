@@ -42,7 +42,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Parses `ws://HOST[:PORT][/PATH]`, `wss://…` or `quic://…`. The path defaults to `/relay`.
+    /// Parses `ws://HOST[:PORT][/PATH]`, `wss://…` or `quic://…`. The path defaults to `/relay`. The target accepts any
+    /// certificate until `verified` is called.
     pub(crate) fn parse(url: &str) -> Result<Self, Error> {
         let (Some(transport), Some((_, rest))) = (Transport::of_url(url), url.split_once("://")) else {
             return Err(Error::Usage(format!(
@@ -134,6 +135,7 @@ impl Target {
             "cannot verify the certificate of {} (use --ca FILE)",
             self.authority
         );
+        // The report always gets the warning. It is also printed, once, if a secret is about to go to that relay.
         let is_new = args
             .shared
             .conditions()

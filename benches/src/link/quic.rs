@@ -137,6 +137,7 @@ impl Quic {
         };
         let udp = match seat {
             Some(Seat { udp, number }) => {
+                // The shared socket finds a packet's connection by the number in its connection id.
                 endpoint_config.cid_generator(move || Box::new(NumberedIds(number)));
                 udp
             }
@@ -180,11 +181,13 @@ impl Quic {
             udp,
             is_shared,
             sending,
+            // Reads block during set-up. `Target::connect_sharing` clears this at once.
             is_blocking: true,
             endpoint,
             handle,
             connection,
             qlog_handler,
+            // The emulated link, if there is one, samples this connection's window and losses for the report.
             published_congestion: network::watch_quic_client(),
             features,
             streams: Vec::new(),
