@@ -214,8 +214,8 @@ pub(crate) fn through<T: Send>(
     let result = link.client.within(work);
     set(None);
 
-    let late = link.carrier.stop().doing("carry packets over the link")?;
-    if late.value_at_quantile(0.99) > LATE_P99_MS_MAX * 1_000_000 {
+    let lateness_ns = link.carrier.stop().doing("carry packets over the link")?;
+    if lateness_ns.value_at_quantile(0.99) > LATE_P99_MS_MAX * 1_000_000 {
         let warning = format!(
             "in at least one run, 1% of the packets arrived over {LATE_P99_MS_MAX} ms late: the link lacked CPU time"
         );

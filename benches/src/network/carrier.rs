@@ -151,7 +151,8 @@ struct InTransit {
 fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
     // Both calls only improve punctuality. On Linux they apply to this thread, and the priority needs root.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
-    let _ = rustix::process::setpriority_process(None, -15);
+    let high_priority = -15;
+    let _ = rustix::process::setpriority_process(None, high_priority);
 
     let mut held = BinaryHeap::<Reverse<InTransit>>::new();
     let mut held_bytes = 0;
@@ -188,7 +189,9 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                 };
 
                 let mut models = shared.models();
+                // Loss is off while clients connect.
                 models[from].is_lossy = shared.is_lossy.load(Relaxed);
+                // The capture shows what the client would see: its own packets before loss, and the relay's after it.
                 if from == CLIENT {
                     capture::packet(packet);
                 }
@@ -197,6 +200,7 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                     bytes: packet.len() as u64,
                     is_ecn_capable: packet[ECN_AT] & ECN_BITS != 0,
                 };
+                // Only a sender without congestion control reaches the limit, which bounds memory.
                 if let Some(passage) = models[from].send(shared.now_ns(), sent)
                     && held_bytes < HELD_BYTES_MAX
                 {

@@ -227,8 +227,8 @@ impl Model {
 
     /// Sends a packet into the link, and returns when it arrives; `None` if it is lost. `now_ns` must not decrease.
     pub(super) fn send(&mut self, now_ns: u64, packet: Packet) -> Option<Passage> {
-        let is_measured = packet.competitor().is_none();
-        if is_measured {
+        let is_counted = packet.competitor().is_none();
+        if is_counted {
             self.counts.packets += 1;
         }
 
@@ -260,10 +260,11 @@ impl Model {
             };
         }
 
+        // Each period ends with an outage. Without outages `outage_ms` is 0, and the period is still above 0.
         let phase_ms = (now_ns.saturating_sub(self.origin_ns) as f64 / 1e6) % shape.period_ms;
         let is_in_outage = phase_ms >= shape.period_ms - shape.outage_ms;
         if loss * 100.0 < loss_percent || is_in_outage {
-            if is_measured {
+            if is_counted {
                 self.counts.lost += 1;
             }
             return None;
@@ -286,9 +287,9 @@ impl Model {
         }
 
         self.release(now_ns);
-        let is_measured = packet.competitor().is_none();
+        let is_counted = packet.competitor().is_none();
         if (self.queued_bytes + packet.bytes) as f64 > self.shape.queue_kib * 1024.0 {
-            if is_measured {
+            if is_counted {
                 self.counts.dropped += 1;
             }
             return None;
@@ -312,13 +313,13 @@ impl Model {
         });
         self.queued_bytes += packet.bytes;
         if is_dropped {
-            if is_measured {
+            if is_counted {
                 self.counts.dropped += 1;
             }
             return None;
         }
 
-        if is_measured {
+        if is_counted {
             // At a fixed rate, a packet's wait ends when it reaches the head of the queue, since its own transmission
             // is not queueing. A bandwidth trace sends in an instant at each opportunity, so there the packet waits
             // until it leaves.

@@ -278,6 +278,7 @@ impl Recorder {
                 // The last interval may be short, and its rates would be noise. Below half the usual length it counts
                 // towards the totals, but gives no sample.
                 if at - before >= interval / 2 {
+                    // `recording.seconds` is the sum of the intervals so far, and so the end of this one.
                     let figures = recording
                         .figures_of(&ways, seconds)
                         .into_iter()

@@ -222,6 +222,7 @@ impl Shapes {
         }
 
         let mut shapes = Self { up, down, tcp };
+        // A bare `compete` or `aqm` sets both directions, so it is refused only if neither can use it.
         let checked = shapes
             .remove_competitors_and_codel_without_bottleneck()
             .and(shapes.up.check())
