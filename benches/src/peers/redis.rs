@@ -78,7 +78,7 @@ struct Client {
     buffer: Vec<u8>,
     epoch: Instant,
     /// Whether finished operations are followed by new ones. It is cleared to drain the connections after a run.
-    open: bool,
+    is_sending: bool,
     done: u64,
     latencies: Latencies,
     /// The latencies of Redis's answers to the PUBLISH commands. They are not reported: only those of the subscribers
@@ -146,7 +146,7 @@ pub(super) fn measure(
         window: args.window.max(1),
         buffer: vec![0; READ_BYTES],
         epoch: Instant::now(),
-        open: false,
+        is_sending: false,
         done: 0,
         latencies: latencies(),
         publishes: latencies(),
@@ -161,7 +161,7 @@ pub(super) fn measure(
 
 impl Client {
     fn run(&mut self, process: &Process, length: Duration) -> Result<Run, Error> {
-        self.open = true;
+        self.is_sending = true;
         if let Some(pacer) = &mut self.pacer {
             pacer.restart();
         }
@@ -191,7 +191,7 @@ impl Client {
         }
 
         // Operations that finish after the measured time has ended still count towards the run's latencies.
-        self.open = false;
+        self.is_sending = false;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.connections.iter().any(|c| c.in_flight.count() > 0) {
             if Instant::now() > deadline {
@@ -205,7 +205,7 @@ impl Client {
 
     fn turn(&mut self, events: &mut Events) -> Result<(), Error> {
         let polled = match &self.pacer {
-            Some(pacer) if self.open => pacer.poll(&mut self.poll, events),
+            Some(pacer) if self.is_sending => pacer.poll(&mut self.poll, events),
             _ => self.poll.poll(events, Some(TICK)),
         };
         match polled {
@@ -241,6 +241,7 @@ impl Client {
             }
 
             let finished = if is_subscriber {
+                // All messages have the same length, framing included. The socket remembers the bytes of a partial one.
                 connection.socket.messages(count, self.message_bytes)
             } else {
                 // An integer reply takes one line. A stream's new id takes two: its length and the id.
@@ -257,8 +258,8 @@ impl Client {
             } else {
                 &mut self.latencies
             };
-            let were_all_in_flight = connection.in_flight.finished(finished, now_ns, histogram);
-            if !were_all_in_flight {
+            let were_all_requested = connection.in_flight.finished(finished, now_ns, histogram);
+            if !were_all_requested {
                 return Err(Error::Unexpected(
                     "a redis-server that answers what it likes".into(),
                 ));
@@ -276,12 +277,12 @@ impl Client {
 
     /// Sends as many commands on connection `number` as the limit on operations in flight, or the pacer, allows now.
     fn send(&mut self, number: usize) -> Result<(), Error> {
-        if !self.open {
+        if !self.is_sending {
             return Ok(());
         }
 
         let now_ns = self.epoch.elapsed().as_nanos() as u64;
-        let waits_for = match self.work {
+        let in_flight = match self.work {
             Work::Streams { .. } => self.connections[number].in_flight.count(),
             Work::PubSub if number != PUBLISHER => return Ok(()),
             Work::PubSub => {
@@ -291,7 +292,7 @@ impl Client {
             }
         };
         let (count, since_ns) = match &mut self.pacer {
-            None => (self.window.saturating_sub(waits_for), now_ns),
+            None => (self.window.saturating_sub(in_flight), now_ns),
             Some(pacer) => {
                 let Some(due_ns) = pacer.take(self.epoch, Instant::now()) else {
                     return Ok(());
