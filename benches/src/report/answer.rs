@@ -111,6 +111,7 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
         return own_figures.first();
     }
 
+    // Voice quality is the main result only if it fell somewhere. Otherwise it would tell no rows apart.
     let has_suffered = |row: &&RowDocument| row.valid && row.median("mos").is_some_and(|mos| mos < CLEAN_MOS);
     let is_voice = first.setting("traffic").is_some_and(|traffic| traffic == "voice");
     // A paced load runs at the rate that was asked for, so its latency is the result, not its rate. Only paced loads
@@ -146,6 +147,7 @@ pub(super) fn sentence(document: &Document) -> String {
         .filter(|row| row.name == first.name)
         .collect();
     let has_other_kinds = alike.len() < results.len();
+    // Each label names all the settings in which its row differs from the others.
     let no_omitted_setting = "";
     let labelled = alike
         .iter()
@@ -168,7 +170,7 @@ pub(super) fn sentence(document: &Document) -> String {
                     found
                 })
             });
-            let peers = document
+            let baselines_and_other_servers = document
                 .rows
                 .iter()
                 .filter(|row| document.is_yardstick(row))
@@ -176,7 +178,7 @@ pub(super) fn sentence(document: &Document) -> String {
                     let found = capacity(row, row.saturation.as_ref()?)?;
                     Some(format!("{}: {found}", row.name.trim_end_matches("-saturated")))
                 });
-            Vec::from_iter(each.chain(peers)).join(" ")
+            Vec::from_iter(each.chain(baselines_and_other_servers)).join(" ")
         }
         ([_, _, ..], Some(figure)) => {
             let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
@@ -193,7 +195,7 @@ pub(super) fn sentence(document: &Document) -> String {
 
     answer.extend(share_of_link_sentence(document, &valid));
     answer.extend(queue_drops_sentence(document, &valid));
-    // The count of targets covers all rows, including those that the summary has said nothing about.
+    // The summary has said nothing about the rows of other kinds, so the count of targets stands in for them.
     if has_other_kinds && !document.must_reach.is_empty() {
         let met = document.must_reach.iter().filter(|judged| judged.met).count();
         answer += &format!(" {met} of {} targets are reached.", document.must_reach.len());
@@ -265,8 +267,8 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
 }
 
 /// Says how `figure` changes from the lowest to the highest value of the swept setting, for each combination of the
-/// other settings. Returns `None` if there are more than [`LISTED_MAX`] combinations, or if they cover different ranges
-/// of the setting.
+/// other settings. Returns `None` if there are more than [`LISTED_MAX`] combinations, if they cover different ranges
+/// of the setting, or if one has fewer than two valid values.
 fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
     // Lines whose rows have another name, such as baselines, measure something else and are left out.
     let name = &sweep.lines[0].first_row().name;
@@ -292,7 +294,8 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
         } else {
             String::new()
         };
-        let doubt = if first.differs(last, figure.name) {
+        let exceeds_spread_of_runs = first.differs(last, figure.name);
+        let doubt = if exceeds_spread_of_runs {
             String::new()
         } else {
             format!(" ({})", why_insignificant([first, last]))

@@ -232,7 +232,7 @@ const TARGETS: [Target; 33] = [
 
 /// The target for the load generator itself: it must not use more CPU per frame than the relay. Otherwise it could not
 /// drive the relay to its limit with the same number of cores.
-const GENERATOR: Target = target(
+const GENERATOR_CPU_TARGET: Target = target(
     "media",
     "generator_cpu_ratio",
     Bound::AtMost(1.0),
@@ -240,7 +240,7 @@ const GENERATOR: Target = target(
 );
 
 /// The largest factor by which an attack may raise the p99 latency of another client's SENDs.
-const HOSTILE: Bound = Bound::AtMost(3.0);
+const P99_FACTOR_UNDER_ATTACK: Bound = Bound::AtMost(3.0);
 
 /// Checks `rows` against the performance targets, and returns a verdict for each figure that has a target.
 pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
@@ -248,13 +248,13 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
         target(
             attack.row(),
             "times_idle",
-            HOSTILE,
+            P99_FACTOR_UNDER_ATTACK,
             "p99 of a SEND beside an attack, times idle",
         )
     });
 
     let mut judged = Vec::new();
-    for target in TARGETS.into_iter().chain([GENERATOR]).chain(hostile) {
+    for target in TARGETS.into_iter().chain([GENERATOR_CPU_TARGET]).chain(hostile) {
         for row in rows.iter().filter(|row| target.is_for(row)) {
             let Some(value) = row.median(target.figure) else {
                 continue;

@@ -7,6 +7,7 @@ use super::labels::traits;
 /// is empty for a figure of a whole run. `run` is empty for the latency quantiles, which cover all runs together.
 pub(super) fn table(document: &Document) -> String {
     let mut settings: Vec<String> = Vec::new();
+    // `traits` gives the settings that labels show, with a `--vary` combination split into one for each name.
     for setting in document.rows.iter().flat_map(traits) {
         if !settings.contains(&setting.name) {
             settings.push(setting.name);

@@ -82,7 +82,7 @@ fn body(xml: &mut Xml, document: &Document) {
     }
 
     let mut all: Vec<_> = columns(&document.rows).collect();
-    // Some kinds of row have figures of their own, which get columns beside the general ones.
+    // `question` returns the figures that are specific to a kind of row. They get columns beside the general ones.
     let specific_columns = Vec::from_iter(
         document
             .rows
@@ -211,6 +211,7 @@ impl Shown<'_> {
                         .collect(),
                     ..Series::new(line.label.clone(), tone, points(true))
                 };
+                // A single point makes no line. Its row is still in the table.
                 (series.points.len() + series.failed.len() > 1).then_some(series)
             });
         let series: Vec<Series> = swept.collect();
@@ -252,6 +253,7 @@ impl Shown<'_> {
             let all = self.document.rows.iter().map(|row| column.cell(row));
             Vec::from_iter(all.filter(|cell| !cell.is_empty()))
         };
+        // Only the rows that have a figure are compared. If just one has it, the table must show which.
         let (same, differing): (Vec<_>, Vec<_>) = columns.into_iter().partition(|column| {
             let cells = cells(column);
             !HEADLINE_FIGURES.contains(&column.figure)

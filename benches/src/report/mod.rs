@@ -259,9 +259,10 @@ pub(crate) mod tests {
     /// A report that uses every feature. Each media row is given by its driver, transport, number of calls, and CPU
     /// time in each run.
     pub(crate) fn document() -> Document {
-        let mut found = media("epoll", "ws", 80, &[3.0]);
-        found.name = "media-saturated";
-        found.runs[0].extra.push(("calls", 100.0));
+        // This search for the highest load began with 80 calls, and found 100.
+        let mut search = media("epoll", "ws", 80, &[3.0]);
+        search.name = "media-saturated";
+        search.runs[0].extra.push(("calls", 100.0));
         let step = |calls, failed_by: Option<&str>| Step {
             calls,
             offered_per_s: calls as f64 * 1000.0,
@@ -272,7 +273,7 @@ pub(crate) mod tests {
             busiest_thread_cores: None,
             failed_by: failed_by.map(str::to_owned),
         };
-        found.saturation = Some(Saturation {
+        search.saturation = Some(Saturation {
             until_p99_ms: 10.0,
             stopped_by: "p99".into(),
             steps: vec![step(80, None), step(120, Some("p99")), step(100, None)],
@@ -289,12 +290,13 @@ pub(crate) mod tests {
         report.add([
             media("epoll", "ws", 80, &[3.0, 3.25, 3.5]),
             media("uring", "wss", 20, &[4.0]),
-            found,
+            search,
             baseline,
             Row::new("ingest", "SEND".into(), vec![run(70_000, 700, 8.0)]),
         ]);
         report.skipped.push(Skipped {
             what: "driver tokio-uring".into(),
+            // The angle brackets test the page's escaping.
             why: "Operation not permitted <os error 1>".into(),
         });
         report.into_document(&crate::options::tests::parse("media --spawn").expect("arguments"))

@@ -145,8 +145,8 @@ pub(super) fn plain(document: &Document) -> String {
     let mut out = String::new();
     let rows = &document.rows[..];
 
-    // Each kind of row is described once, and the rows that show the same list of figures share a table. The lists
-    // are defined once in `figures`, and are told apart by their addresses.
+    // Each kind of row is described once. It shows its own list of figures (its `question`), or else the general one.
+    // Rows with the same list share a table. The lists are defined once, and are told apart by their addresses.
     let mut figure_lists: Vec<&[Figure]> = Vec::new();
     let figures_of = |row: &RowDocument| figures::question(row).unwrap_or(&figures::LOAD);
     for (at, row) in rows.iter().enumerate() {
@@ -186,6 +186,7 @@ pub(super) fn plain(document: &Document) -> String {
     table("what listeners feel", &has("jitter_ms"), all.iter().collect());
     table("the worst participant", &has("jitter_ms"), worst.iter().collect());
 
+    // Milliseconds per 1000 frames equal µs per frame. Each column's title names the frames that it is divided by.
     let decimals = 2;
     let generator = column("generator_cpu_ms_per_1000", "generator, received", decimals);
     let server = column("cpu_ms_per_1000", "server, forwarded", decimals);
