@@ -45,22 +45,22 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
 
     let started = Instant::now();
     let mut windows = Vec::new();
-    let mut open_max = 0;
+    let mut still_connected_max = 0;
     let mut eviction_delay_max = Duration::ZERO;
     while windows.is_empty()
         || (windows.len() < PUBLICATIONS_PER_CONNECTION_MAX && started.elapsed().as_secs_f64() < args.seconds)
     {
         let first_device = windows.len() * dropped;
         let one = publication(bench, &mut publisher, first_device, dropped)?;
-        open_max = open_max.max(one.open_at_answer);
+        still_connected_max = still_connected_max.max(one.open_at_answer);
         eviction_delay_max = eviction_delay_max.max(one.eviction_delay);
         windows.push(one.run);
     }
 
-    // The loop has made at least one window, so the merge cannot fail.
+    // The loop has made at least one window, so the merge cannot fail and this error is never shown.
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
-        ("open_at_answer_max", open_max as f64),
+        ("open_at_answer_max", still_connected_max as f64),
         ("last_eviction_ms_max", eviction_delay_max.as_secs_f64() * 1e3),
     ];
     if let Some(server) = run.server {
@@ -101,6 +101,7 @@ fn publication(
     let set = bench.workspace.authority()?.replacing(&old, &new);
     let frame = encoded(&Frame::Access { body: &set.encode() });
     let digest = set.digest();
+    // Let the relay's CPU counter catch up with the logins, so that they are not measured.
     thread::sleep(SETTLE);
 
     let mut latencies: Latencies = latencies();
@@ -111,7 +112,8 @@ fn publication(
         _ => None,
     })?;
     let answered = Instant::now();
-    record(&mut latencies, window.elapsed().as_nanos() as u64, 1);
+    let publications = 1;
+    record(&mut latencies, window.elapsed().as_nanos() as u64, publications);
 
     let open_at_answer = still_open(&mut connections)?;
     let pause_ms = 0;

@@ -25,7 +25,8 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// Fills a workspace with `--envelopes` envelopes. Each run then exports the whole relay, adds 1 % more envelopes to
 /// every group, makes an incremental export, and imports an archive of the workspace into another relay.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let mut source = Bench::enter(args, 1)?;
+    let devices = 1;
+    let mut source = Bench::enter(args, devices)?;
     // The workspace that is filled is a new one with a known name, which `export --workspace` needs.
     let (invite, code) = source.spawned()?.mint(TENANT)?;
     source.workspace = Workspace::join(&source.target, &invite, &code, LOADERS)?;

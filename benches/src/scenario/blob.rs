@@ -179,10 +179,13 @@ fn download(url: &[u8]) -> Result<Run, Error> {
     Ok(run)
 }
 
+/// Measures the upload and the download beside `dd` and, if it is installed, nginx. `sends` measures the SENDs.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let bench = Bench::enter(args, 1)?;
+    let devices = 1;
+    let bench = Bench::enter(args, devices)?;
     let scratch = bench.spawned()?.data_dir();
-    let mut device = Device::connect(&bench, 0)?;
+    let device_number = 0;
+    let mut device = Device::connect(&bench, device_number)?;
 
     let (up, url) = timed(OBJECT_MIB, || device.upload(OBJECT_MIB))?;
     let file = object_path(&bench, &url)?;

@@ -97,6 +97,7 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
         ])
     })?;
 
+    // `LOADERS` devices fill the log that is replayed. A backfill is the most that the relay sends for one SUB.
     on_new_keyspace(LOADERS, &|bench| {
         let mut relay = replay::run_on(args, &bench)?;
         relay.name = "replay-cql";
@@ -140,6 +141,8 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
             let mut written = 0;
             while Instant::now() < end {
                 let bucket = (written / BUCKET_ROWS) as i64;
+                // The data's first 32 bytes stand in for the envelope's id, and its size for the bytes charged to the
+                // workspace (`budget`).
                 let values: Vec<_> = data
                     .chunks(size)
                     .zip(written as i32..)

@@ -44,8 +44,8 @@ pub(super) fn send(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(args, |rows| add_sends(args, rows))
 }
 
-/// Appends the rows of `send`. This build runs as a cluster node and the other does not, so the ratio of their rates
-/// includes the cost of being one.
+/// Appends the rows of `send`. This build runs as a cluster node and that of `--against` does not, so the ratio of
+/// their rates includes the cost of being one. Without `--against` there is no ratio.
 fn add_sends(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let cluster = Cluster::new(args)?;
     let weight = 1;

@@ -33,6 +33,8 @@ pub(super) const TRIAL_WORKSPACES: usize = 100;
 const NODE_WEIGHT: u8 = 1;
 /// The minimum of slots for `await_settled` if it does not matter how they are spread over the nodes.
 const ANY_SLOT_COUNT: f64 = 0.0;
+/// The value of `Clients::restarting` while no node is restarting.
+const NO_NODE: usize = usize::MAX;
 /// The metrics that together count every request to the database.
 const REQUESTS: [&str; 3] = [
     "weald_relay_scylla_read_seconds_count",
@@ -69,6 +71,7 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
         creating += began.elapsed();
 
         if Part::Idle.is_selected(args) {
+            // A trial only shows that the scenario works, and waits less. `all` decides, so both counts wait alike.
             let is_trial = all < TRIAL_WORKSPACES;
             let mut run = idle(&cluster, &owner, &workspaces, is_trial)?;
             let ratio = rows.first().map(|few| run.rate() / few.runs[0].rate());
@@ -100,12 +103,13 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
         let measures_load = true;
         let (load, mut recovery) = kill_owner(args, &cluster, &mut owner, &workspaces, measures_load)?;
         let after_lease_s = recovery.elapsed_ns as f64 / 1e9 - cluster.lease.as_secs_f64();
-        // `times_creating` gives the recovery as a multiple of the time that creating the workspaces took. Both depend
-        // on their number and on the speed of the database.
+        // `times_creating` gives the recovery, without the fixed wait for the lease, as a multiple of the time that
+        // creating the workspaces took. Both depend on their number and on the speed of the database.
         recovery.extra.extend([
             ("creating_s", creating.as_secs_f64()),
             ("times_creating", after_lease_s / creating.as_secs_f64()),
         ]);
+        // With one SEND in flight in each workspace, the relay has nothing to batch.
         let what = format!("durable SEND, one in flight in each of {all} workspaces");
         rows.push(row("cluster-unbatched", what, Vec::from_iter(load)));
         let what = format!("kill -9 of the owner of {all} busy workspaces, until each acknowledges a SEND");
@@ -157,6 +161,7 @@ fn kill_owner(
     } else {
         None
     };
+    // This writes a SEND in each workspace at once. Their answers are never read.
     load.start(&mut net)?;
 
     let process = Process::new(successor.pid())?;
@@ -202,11 +207,12 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
     let targets = nodes.iter().map(|node| Target::parse(&node.url));
     let clients = &Clients {
         targets: targets.collect::<Result<_, _>>()?,
-        restarting: AtomicUsize::new(usize::MAX),
+        restarting: AtomicUsize::new(NO_NODE),
         are_stopped: AtomicBool::new(false),
     };
 
-    let window = Window::open(None)?;
+    let no_server_cpu = None;
+    let window = Window::open(no_server_cpu)?;
     let mut waits = latencies();
     thread::scope(|scope| {
         let numbered = workspaces.iter().enumerate();
@@ -216,7 +222,7 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
             thread::sleep(WARM_UP);
             clients.restarting.store(at, Relaxed);
             nodes[at].restart_gracefully()?;
-            clients.restarting.store(usize::MAX, Relaxed);
+            clients.restarting.store(NO_NODE, Relaxed);
             await_settled(&nodes.each_ref(), ANY_SLOT_COUNT)
         });
 
@@ -246,7 +252,7 @@ pub(super) fn rolling_restart(args: &Options) -> Result<Vec<Row>, Error> {
 /// What the clients of a rolling restart share.
 struct Clients {
     targets: Vec<Target>,
-    /// The index in `targets` of the node that is restarting, or `usize::MAX` if none is. Clients open no new
+    /// The index in `targets` of the node that is restarting, or `NO_NODE` if none is. Clients open no new
     /// connections to that node, as if they were behind a load balancer that checks readiness.
     restarting: AtomicUsize,
     are_stopped: AtomicBool,

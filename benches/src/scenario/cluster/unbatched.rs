@@ -94,7 +94,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     sides.push(Side::start(args, "this", count)?);
 
     // The first save of a workspace's usage totals also creates their record. Wait until it is over, so that it is not
-    // measured. A trial only shows that the scenario works, so it skips this wait and the one below.
+    // measured. A run with few workspaces is taken for a trial of the scenario, and skips this wait and the one below.
     let is_trial = count < TRIAL_WORKSPACES;
     thread::sleep(if is_trial { Duration::ZERO } else { TOTALS_SAVED });
 
