@@ -161,6 +161,7 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
     let named = places(&header, &columns);
     let width = if named.is_some() { header.len() } else { N };
     let places = named.unwrap_or(std::array::from_fn(|at| at));
+    // Even unrecognised titles are kept, because a caller may read a column's unit from its title.
     if named.is_some() || header.len() == N {
         table.titles = places.map(|at| header[at].to_lowercase());
     }

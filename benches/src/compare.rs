@@ -164,7 +164,7 @@ impl Comparison {
             pairs: Vec::new(),
             unmatched: Vec::new(),
         };
-        // A changed figure may then come from the different machine or build as well as from what is being compared.
+        // The note's "both" means the change under test and the different machine or build, since either moves figures.
         if before.machine != after.machine {
             this.notes
                 .push("The machines or builds differ: CPU and latencies tell of both.".into());

@@ -118,6 +118,7 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
         // The default transports depend on the scenario, so their text is built here unless the scenario has its own.
         None if field == "transports" => {
             let names = Vec::from_iter(scenario.default_transports.iter().map(|it| it.name()));
+            // `Options::transport` falls back to plain WebSocket.
             let defaults = if names.is_empty() {
                 "ws".to_owned()
             } else {
@@ -125,7 +126,7 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
             };
             format!("Transports to compare; a list [default: {defaults}, or that of --url]")
         }
-        // The scenario takes the flag through its heading, or lists it without a text. The flag's own help applies.
+        // The scenario takes the flag as one of a whole group, or lists it without a text. The flag's own help applies.
         None | Some("") => flag.get_help().map(ToString::to_string).unwrap_or_default(),
         Some(meaning) => meaning.to_owned(),
     };

@@ -56,7 +56,7 @@ const MEANS: [(&str, Weight); 6] = [
 ];
 /// If the generators ended further apart than this fraction of their measuring time, the report warns that they did not
 /// load the relay together.
-const APART_MAX: f64 = 0.2;
+const APART_FRACTION_MAX: f64 = 0.2;
 
 /// Prints the joined report to `out`, and writes its files.
 ///
@@ -81,7 +81,8 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
     for (number, (file, report)) in reports.iter().enumerate() {
         // Leave out the rows that serve only for comparison: raw baselines, and other servers.
         for row in report.rows.iter().filter(|row| !report.is_yardstick(row)) {
-            if row.saturation.is_some() {
+            let is_search_for_most_calls = row.saturation.is_some();
+            if is_search_for_most_calls {
                 return Err(format!(
                     "{file}: a search cannot be merged; give each generator a number of --calls"
                 ));
@@ -119,7 +120,7 @@ fn merge(reports: &[(String, Document)]) -> Result<Document, String> {
     let first_ms = ends().min().unwrap_or(0);
     let last_ms = ends().max().unwrap_or(0);
     let apart_s = (last_ms - first_ms) as f64 / 1e3;
-    if apart_s > APART_MAX * first_report.seconds * runs as f64 {
+    if apart_s > APART_FRACTION_MAX * first_report.seconds * runs as f64 {
         let warning =
             format!("the generators ended {apart_s:.1} s apart, so their loads did not fully add up");
         conditions.insert("Warning".into(), warning);
@@ -186,7 +187,8 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         let sums = weighted
             .map(|(value, weight)| (value * weight, weight))
             .reduce(|(sum, total_weight), (product, weight)| (sum + product, total_weight + weight));
-        // Without any weight, as when there were no bursts, the mean is 0. NaN would remove the figure from the report.
+        // Without any weight, as for `burst_mean` when every frame was played, the mean is 0. NaN would remove the
+        // figure from the report.
         figures.extend(sums.map(|(sum, weight)| (name.to_owned(), sum / weight.max(f64::MIN_POSITIVE))));
     }
 

@@ -238,7 +238,7 @@ impl Net {
         for event in self.events.iter().filter(|event| event.token() != TIMER) {
             let Token(token) = event.token();
             match token.checked_sub(FIRST_SHARED) {
-                Some(index) => read_shared(&self.shared[index], &mut self.conns, &mut self.ready)?,
+                Some(udp_socket) => read_shared(&self.shared[udp_socket], &mut self.conns, &mut self.ready)?,
                 None => self.ready.push(Ready {
                     number: token,
                     is_readable: event.is_readable() || event.is_read_closed(),
@@ -251,7 +251,8 @@ impl Net {
         {
             self.deadlines.pop();
             let conn = &mut self.conns[number];
-            if conn.deadline == Some(at) {
+            let is_current_entry = conn.deadline == Some(at);
+            if is_current_entry {
                 conn.deadline = None;
                 // Reading a link also runs its due timers. If the link has postponed its timer since this entry was
                 // queued, a flush is enough, which queues the new time.
@@ -376,9 +377,9 @@ impl Conn {
     fn receive(&mut self, number: usize, buffer: &mut [u8], load: &mut impl Load) -> Result<u64, Error> {
         let mut messages = 0;
         loop {
-            let held = self.carry.len();
-            buffer[..held].copy_from_slice(&self.carry);
-            let read = match self.link.read(&mut buffer[held..held + READ_BYTES]) {
+            let carried = self.carry.len();
+            buffer[..carried].copy_from_slice(&self.carry);
+            let read = match self.link.read(&mut buffer[carried..carried + READ_BYTES]) {
                 Ok(0) => return Err(Error::Unexpected("the relay ended a connection".into())),
                 Ok(read) => read,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(messages),
@@ -386,8 +387,9 @@ impl Conn {
                 Err(error) => return Err(error).doing("receive"),
             };
 
-            let bytes = &buffer[..held + read];
+            let bytes = &buffer[..carried + read];
             let mut at = 0;
+            // Once the relay has accepted the WebSocket upgrade, the messages that were held back can be sent.
             if self.held_until_upgrade.is_some()
                 && let Some(end) = upgraded(bytes)?
             {

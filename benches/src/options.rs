@@ -423,6 +423,7 @@ impl Options {
         {
             return usage(&format!("--parts names a part of {}", part.scenario()));
         }
+        // The part `fanout` sends as fast as it can. Its counterpart at a fixed rate is the part `fanout-paced`.
         if self.rate.is_some() && self.parts.contains(&Part::Fanout) {
             return usage("--parts fanout is saturated; --rate is for fanout-paced");
         }
@@ -554,7 +555,7 @@ pub(crate) mod tests {
             // These flags exclude each other.
             "media --spawn --url ws://h",
             "media --until-p99 2 --replay-mb 5",
-            // `--side` excludes `--spawn`, and `clock` is no value of `--latency`.
+            // Either fault is enough: `--side` excludes `--spawn`, and `clock` is no value of `--latency`.
             "media --side both --spawn --latency clock",
             "nothing",
         ] {

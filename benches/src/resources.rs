@@ -109,8 +109,8 @@ impl Limits {
             "ask for fewer clients"
         };
 
-        // A spawned relay inherits the limit on open files, and over TCP it needs one for each client. It keeps back
-        // half of a low limit, which is as many files again as there are sockets.
+        // A spawned relay inherits the limit on open files, and over TCP it needs one for each client. It reserves
+        // half of the limit for other uses, up to `RELAY_RESERVED_FILES`, so up to there it needs twice the sockets.
         let relay_needs_file_per_client = spawns_relay && transport.quic().is_none();
         let spare_files = if relay_needs_file_per_client {
             sockets.clamp(OWN_FILES, RELAY_RESERVED_FILES)

@@ -148,8 +148,8 @@ fn rounds(
     let mut variants = variants(args, scenario, report)?;
 
     // Each run normally gets a round of its own, so that it has a fresh relay and the variants take turns. A scenario
-    // that `alternates` between its own measurements needs that only for several variants. One that `interleaves` the
-    // transports itself makes all runs in one call, and so does a search for the highest load.
+    // that `alternates` between its own measurements keeps its setup for all runs, unless there are several variants.
+    // One that `interleaves` the transports always makes all runs in one call, as does a search for the highest load.
     let needs_rounds = (args.is_spawned() && !scenario.alternates) || variants.len() > 1;
     let is_search = args.until_p99.is_some();
     let has_round_per_run = needs_rounds && !scenario.interleaves && !is_search;
@@ -191,6 +191,7 @@ fn rounds(
 
         let ended = variant.measure(measure, round, runs, &mut rows).err();
         let ended = ended.map(|error| interruption::check().err().unwrap_or(error));
+        // A scenario that fails after it has measured something returns its rows, and leaves the error here.
         let mut failures = std::mem::take(&mut *args.shared.failures());
         failures.extend(ended);
         failures.dedup_by_key(|error| error.to_string());
@@ -255,6 +256,7 @@ impl Variant {
             network::through(&args, || competitor::beside(&args, || measure(&args)))
         });
 
+        // The traces of a failed run are renamed too. `rounds` reports an error in renaming as this variant's failure.
         if let Some((dir, earlier)) = traces {
             let name = format!("{} {}", self.args.scenario.name, self.label());
             let name = format!("{} run{}", name.trim(), round.index + 1);
