@@ -127,8 +127,8 @@ fn with_limits_lifted(args: &Options) -> Options {
     args
 }
 
-/// The options with which this scenario spawns its relays.
-fn prepared(args: &Options) -> Result<Options, Error> {
+/// Checks that the relays are to be spawned, and returns the options for that.
+fn spawning_with_limits_lifted(args: &Options) -> Result<Options, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
             "hosted creates workspaces: --spawn is needed".into(),
@@ -176,7 +176,7 @@ pub(super) fn demand(args: &Options) -> Demand {
 /// Starts one relay for each number in `--workspaces`, and measures the relays one after another in each of `--runs`
 /// rounds. After an error, the rows that were already measured are kept.
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let args = prepared(args)?;
+    let args = spawning_with_limits_lifted(args)?;
     if !args.parts.is_empty() {
         return operating::run(&args);
     }
@@ -188,8 +188,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
     let measure_relay = |args: &Options, (bench, tenants): &(Bench, Vec<Tenant>), rows: &mut Vec<Row>| {
         crate::network::begin_run(args);
-        let devices_online = size;
-        let mut traffic = Traffic::connect(args, bench, tenants, devices_online)?;
+        let all_devices_of_workspace = size;
+        let mut traffic = Traffic::connect(args, bench, tenants, all_devices_of_workspace)?;
         let what = format!(
             "mixed traffic, {} workspaces, {} connections",
             tenants.len(),
@@ -204,6 +204,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     super::keeping(&args, |rows| {
         for round in 0..args.runs {
             for relay in &relays {
+                // The round selects the seed, and the point at which an emulated link's bandwidth traces begin.
                 let round_args = args.later(round);
                 measure_relay(&round_args, relay, rows)?;
             }
@@ -507,12 +508,13 @@ impl Traffic {
         is_online: impl Fn(usize) -> bool,
     ) -> Result<(), Error> {
         let now_ns = self.net.now_ns();
+        let samples = 1;
         if pace.message_ns <= now_ns {
             let due_ns = pace.message_ns;
-            record(&mut arrivals.late, now_ns - due_ns, 1);
+            record(&mut arrivals.late, now_ns - due_ns, samples);
             // Chat and presence share one schedule, and each of them is sent at `rate`.
             pace.message_ns += stamped::interval_ns(&mut self.rng, 2.0 * self.rate);
-            let number = self.rng.usize(..self.groups.len());
+            let number = self.rng.usize(..self.connections());
             if is_online(number) {
                 self.send_message(number, due_ns, arrivals)?;
             }
@@ -520,7 +522,7 @@ impl Traffic {
 
         if pace.media_ns <= now_ns {
             let due_ns = pace.media_ns;
-            record(&mut arrivals.late, now_ns - due_ns, 1);
+            record(&mut arrivals.late, now_ns - due_ns, samples);
             pace.media_ns += 1_000_000_000 / (MEDIA_PER_S * self.callers.len() as u64);
             let (number, call_id) = self.callers[self.media_sent % self.callers.len()];
             self.media_sent += 1;

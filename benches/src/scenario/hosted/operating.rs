@@ -85,6 +85,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     // Set up all relays before any devices connect. Creating the workspaces takes long, and a relay would close the
     // connections that the bench does not read meanwhile.
     let older = match &args.against {
+        // `--against` names an earlier build, whose CPU time is the baseline without the console's usage accounting.
         Some(program) if Part::Console.is_selected(args) => {
             let mut args = args.clone();
             args.spawn_command = Some(program.clone());
@@ -294,6 +295,7 @@ impl ConnectedRelay {
             run_only_on_idle_cores();
             let began = Instant::now();
             let mut refused = 0_u64;
+            // The flood goes on at least until it has used up the ingress limit and a SEND is refused.
             while refused == 0 || began.elapsed() < length(args) {
                 if began.elapsed() > length(args) + FILL_TIMEOUT {
                     return Err(Error::Unexpected("the flood met no limit".into()));
@@ -328,6 +330,7 @@ impl ConnectedRelay {
     /// Fills a new workspace with this many envelopes, and measures the chat while that workspace is deleted.
     fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<Run, Error> {
         self.bench.workspace = create_tenant(&self.bench, name, LOADERS)?.workspace;
+        // The traffic goes on unreported during the set-up, because the relay closes connections that are not read.
         self.measure_chat_during(|bench| {
             Ingest::fill(bench, bench.workspace.root(), SIZE_BYTES, envelopes).map(drop)
         })?;

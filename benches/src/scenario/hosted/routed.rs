@@ -15,7 +15,7 @@ use crate::workspace::Workspace;
 use std::{fs, io};
 
 /// The gauge of the client connections that a node is forwarding to other nodes.
-const FORWARDED: &str = r#"drover_cluster_forwarded_connections{direction="out"}"#;
+const FORWARDED_GAUGE: &str = r#"drover_cluster_forwarded_connections{direction="out"}"#;
 
 pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = super::with_limits_lifted(args);
@@ -72,7 +72,8 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let mut tenants = in_parallel(count, FOUNDERS, |number| {
         create_tenant(&bench, &hostname(number), size(number))
     })?;
-    // If a node's list cannot be fetched, the routed run connects that node's workspaces to the first node.
+    // If a node's list cannot be fetched, its workspaces get no `entries` in the routed run. They then connect to
+    // `bench.target`, which is the first node.
     let lists = nodes.map(|node| {
         node.request("GET", "/hostnames?node=self", "")
             .unwrap_or_default()
@@ -90,12 +91,13 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
 
         let mut traffic = Traffic::connect(args, &bench, &tenants, size)?;
         let mix = || measure(args, &bench, &tenants, &mut traffic);
-        // One node stands for all three. The share is of the CPU time of all its link threads.
+        // The link threads carry the traffic between nodes, of which routed clients cause little. `share` is the
+        // busiest one's fraction of their CPU time, on one node that stands for all three.
         let (mut run, share) = busiest_thread(&Process::new(second.pid())?, "drover-link", mix)?;
 
         let forwarded = nodes
             .iter()
-            .map(|node| metrics(node, &[FORWARDED]))
+            .map(|node| metrics(node, &[FORWARDED_GAUGE]))
             .sum::<Result<f64, _>>()?;
         run.extra.push((
             "forwarded_percent",

@@ -2,7 +2,7 @@
 //! their devices log in, stay idle, carry the mixed traffic, are listed by the operator, and a tenth of them reconnect at once.
 
 use super::turns::Turns;
-use super::{Arrivals, Pace, Tenant, Traffic, dump, measure, prepared, roster};
+use super::{Arrivals, Pace, Tenant, Traffic, dump, measure, roster, spawning_with_limits_lifted};
 use crate::children::CleanUp;
 use crate::error::Error;
 use crate::inflight::latencies;
@@ -57,7 +57,7 @@ pub(in crate::scenario) fn demand(args: &Options) -> Demand {
 }
 
 pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
-    let args = &prepared(args)?;
+    let args = &spawning_with_limits_lifted(args)?;
     let count = super::one_count(args, WORKSPACES)?;
 
     // The dumps are large, so they are removed after a signal too.
@@ -77,6 +77,7 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     // After an error, the rows that were already measured are kept.
     keeping(args, |rows| {
         for round in 0..args.runs {
+            // Each round has a seed of its own.
             let args = args.later(round);
             let small = tenth.measure(&args)?;
             // An error of the large relay is returned only after the small relay's rows have been added.
