@@ -246,14 +246,13 @@ impl Client {
     }
 
     /// Runs an open loop: each SEND is sent when it is due, however many are in flight, and its latency
-    /// counts from that time. At the end it waits for the outstanding answers.
+    /// counts from that time. Waits for all answers, and returns the number of SENDs and their latencies.
     fn work(&mut self, length: Duration) -> Result<(u64, Latencies), Error> {
         let started = Instant::now();
         let pace = Duration::from_secs_f64(1.0 / RATE);
         let started_ns = self.net.now_ns();
-        self.load
-            .writer
-            .prepare((length.as_secs_f64() * RATE) as usize + 1);
+        let envelopes_to_hash_ahead = (length.as_secs_f64() * RATE) as usize + 1;
+        self.load.writer.prepare(envelopes_to_hash_ahead);
         self.load.latencies.reset();
         self.load.acknowledged = 0;
 

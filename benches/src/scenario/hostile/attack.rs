@@ -68,7 +68,7 @@ impl Scene {
     pub(super) fn new(bench: &Bench, group: GroupId, attack: Attack) -> Result<Self, Error> {
         use Opening::{Bare, Member, Upgraded};
         // One source address may hold 256 sockets before the upgrade, and 64 unauthenticated connections after it.
-        // Every attack has enough addresses to stay within those limits, except `SourceShare`, which tests them.
+        // Every attack has enough addresses to stay within those limits, except `SourceShare`, which tests the second.
         let (sockets, sources, opening) = match attack {
             Attack::SlowUpgrades => (1_000, 4, Bare),
             Attack::EndlessHeaders => (200, 4, Bare),
@@ -131,6 +131,7 @@ fn attack_bytes(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8
             b"X-Header: abcdefghijklmnopqrstuvwxyz\r\n".repeat(40),
         ),
         Attack::HalfOpen => (Vec::new(), Vec::new()),
+        // The request is valid, but one address sends it on more sockets than it may hold after the upgrade.
         Attack::SourceShare => (request.into(), Vec::new()),
         Attack::Fragments => (
             wsframe::masked(FIRST_FRAGMENT, b"x"),
@@ -143,6 +144,8 @@ fn attack_bytes(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8
             wsframe::masked(WHOLE_BINARY, &[0x82, 0x18, 0x63, 0xff]).repeat(4_096),
         ),
         Attack::DeafSubscribers => (Vec::new(), message(&Frame::Sub { group, from_seq: 1 })),
+        // The two frames cause the two kinds of work in a RECON. The relay looks up each of its ids in the made-up
+        // lists, and it has to describe each range whose fingerprint is wrong.
         Attack::Recon => {
             let ids: Vec<Hash> = (0..recon::IDS_MAX as u64)
                 .map(|n| {
@@ -218,8 +221,8 @@ fn attack_bytes(bench: &Bench, group: GroupId, attack: Attack) -> Result<(Vec<u8
             (Vec::new(), out)
         }
         Attack::DeclaredLengths => {
-            // Without its last byte, the relay has to buffer the message. No second copy completes it, because the
-            // socket is closed after the first.
+            // Without its last byte, the relay has to buffer the message. The attacker reconnects where it would
+            // begin a second copy (see `lifetime_bytes`), so the frame is repeated only on new sockets.
             let mut frame = wsframe::masked(WHOLE_BINARY, &vec![7; MESSAGE_BYTES_MAX]);
             frame.pop();
             (Vec::new(), frame)

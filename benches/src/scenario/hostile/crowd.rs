@@ -135,7 +135,9 @@ impl Crowd {
 /// the bytes written; an error means that the socket must be closed.
 fn turn(member: &mut Member, scene: &Scene) -> io::Result<usize> {
     let mut turn_bytes = 0;
+    // `write_bytes_max` also ends the turn, so that a slow attack writes only once in each pass.
     while turn_bytes < TURN_BYTES.min(scene.write_bytes_max) {
+        // `first` is sent once, and `then` repeats after it.
         let pending = match scene.first.get(member.written_bytes..) {
             Some(rest) if !rest.is_empty() => rest,
             _ if scene.then.is_empty() => break,

@@ -20,6 +20,8 @@ const HELD_MAX: usize = 1_024;
 const ACCEPTS_MAX: usize = 32;
 /// How often the sink checks whether it should stop.
 const LOOK: Duration = Duration::from_millis(20);
+/// The bytes that end a request head.
+const HEAD_END: [u8; 4] = *b"\r\n\r\n";
 const LISTENER: Token = Token(usize::MAX);
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
 
@@ -128,7 +130,7 @@ impl Drain {
                 self.held[at] = Some(Held {
                     stream,
                     read: 0,
-                    tail: [0; 4],
+                    tail: [0; HEAD_END.len()],
                 });
             }
         }
@@ -143,11 +145,12 @@ impl Drain {
                 Ok(0) => break true,
                 Ok(count) => {
                     held.read += count;
-                    for &byte in &self.buffer[count.saturating_sub(4)..count] {
+                    // `tail` keeps the last bytes across reads. A head that more bytes follow at once is not detected.
+                    for &byte in &self.buffer[count.saturating_sub(HEAD_END.len())..count] {
                         held.tail.rotate_left(1);
                         held.tail[3] = byte;
                     }
-                    if held.read >= HEAD_BYTES_MAX || held.tail == *b"\r\n\r\n" {
+                    if held.read >= HEAD_BYTES_MAX || held.tail == HEAD_END {
                         // Best effort: it does not matter whether the attacker receives the refusal.
                         let _ = held.stream.write(REFUSAL);
                         break true;
