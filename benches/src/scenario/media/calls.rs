@@ -1,4 +1,7 @@
 //! The call participants of one thread: their schedules, echoes and received frames.
+//!
+//! A participant's place is its index within its call. To measure round trips, the first participant sends probes and
+//! the last one echoes them as answers. With `--replay-mb`, one participant, the replayer, also fetches a stored log.
 
 use super::frames::{Kind, Label, Masking, Template};
 use super::listener::{Heard, Stream};
@@ -154,6 +157,7 @@ impl Calls {
             histogram.reset();
         }
         self.streams.clear();
+        // Each listener's loss and jitter are tracked only when latencies are one-way instead of round trips.
         if self.plan.is_one_way() {
             self.streams
                 .resize(self.seats.len() * self.plan.senders, Stream::default());
@@ -163,11 +167,12 @@ impl Calls {
         for connection in 0..self.seats.len() {
             let seat = &mut self.seats[connection];
             seat.measured_frames = 0;
-            // The size is a placeholder until `advance_schedule` reads the first entry.
+            // `advance_schedule` replaces this with the size of the first entry.
+            let next_bytes = 0;
             seat.schedule = self
                 .plan
                 .schedule(seat.call, seat.place)
-                .map(|schedule| (schedule, 0));
+                .map(|schedule| (schedule, next_bytes));
             self.advance_schedule(connection);
         }
     }
@@ -199,6 +204,7 @@ impl Calls {
         while let Some((due_ns, connection)) = self.next_due() {
             self.queue.pop();
             let due_bytes = self.advance_schedule(connection);
+            // A large picture is split over several MEDIA frames. Frames of the ramp-up are not counted.
             let frames = pieces(due_bytes).len() as u64;
             if due_ns >= self.opens_ns {
                 self.counts.unsent += frames;
@@ -345,6 +351,8 @@ impl Calls {
             record(&mut self.replayer_latencies, latency_ns, 1);
         }
 
+        // `is_one_way` also requires that this process runs the senders. `from` was read from the network, so it is
+        // checked before it is used as an index.
         let from = usize::from(label.place);
         if self.plan.is_one_way() && from < self.plan.senders {
             // A call's seats are adjacent, in the order of their places.
@@ -410,7 +418,7 @@ impl Load for Calls {
         }
 
         // Start reading the log only once the measurement has begun. A replay that began during the ramp-up could be
-        // over before anything is measured.
+        // over before anything is measured. `ask` writes a SUB only when one is due.
         let is_measuring = (self.opens_ns..self.ends_ns).contains(&now_ns);
         if connection == REPLAYER
             && is_measuring

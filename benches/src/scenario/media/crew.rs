@@ -38,7 +38,7 @@ pub(super) struct Worker {
 /// Flags that control the workers.
 #[derive(Default)]
 struct Signals {
-    is_open: AtomicBool,
+    is_measuring: AtomicBool,
     is_abandoned: AtomicBool,
 }
 
@@ -174,6 +174,7 @@ impl Crew {
         run.is_round_trip = plan.latency == Latency::RoundTrip;
         run.generator_ran_ns = outcomes.iter().map(|outcome| outcome.ran_ns).sum();
         run.generator_waited_ns = outcomes.iter().map(|outcome| outcome.waited_ns).sum();
+        // Like `Run::cpu_ms`, this is in ms per 1000 operations, which equals µs per operation.
         let generator_ms_per_1000 = run.generator_ran_ns as f64 / run.ops as f64 / 1e3;
 
         let lost = sum(|counts| counts.missing);
@@ -232,7 +233,7 @@ impl Crew {
             .min()
             .filter(|ns| *ns < u64::MAX);
         // The delay from mouth to ear: the time to record one frame, the shortest latency, and the wait in the playout
-        // buffer.
+        // buffer, which counts from that latency. Only one-way runs have anything in `heard` to rate with it.
         let delay_ms =
             1e3 / plan.frames_per_s + fastest_ns.unwrap_or(0) as f64 / 1e6 + plan.playout_ms as f64;
         run.extra.extend(listener::figures(
@@ -262,7 +263,7 @@ fn watch<'a>(
 ) -> Result<Watched<'a>, Error> {
     thread::sleep(RAMP);
     let mut window = Window::open_for(server, length)?;
-    signals.is_open.store(true, Ordering::Relaxed);
+    signals.is_measuring.store(true, Ordering::Relaxed);
 
     let mut all_latencies = latencies();
     let mut delivered = vec![0; reports.len()];
@@ -318,7 +319,7 @@ impl Worker {
         };
 
         load.begin(calls, net.now_ns());
-        while goes_on() && !signals.is_open.load(Ordering::Relaxed) {
+        while goes_on() && !signals.is_measuring.load(Ordering::Relaxed) {
             if let Err(error) = load.turn(net, net.now_ns() + TICK_NS) {
                 abandon();
                 return Err(error);
@@ -331,7 +332,7 @@ impl Worker {
 
         let mut work = || {
             if load.replay.is_some() {
-                // Have the participant that reads the log send its first SUB.
+                // With `--replay-mb`, the calls are measured while one participant fetches a stored log. Start that.
                 net.nudge(REPLAYER, load)?;
             }
 
@@ -373,7 +374,8 @@ impl Worker {
         if !goes_on() {
             load.ends_ns = load.ends_ns.min(net.now_ns() + 1);
         }
-        // The measured window begins one nanosecond after `opened_ns`.
+        // The window begins one nanosecond after `opened_ns`, because frames due at that time may already have been
+        // sent, uncounted, in the ramp-up.
         let measured_ns = load.ends_ns - opened_ns - 1;
         report(load, measured_ns);
         Ok(Outcome {

@@ -21,6 +21,7 @@ const REJOIN: Duration = Duration::from_secs(60);
 pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
     let calls = room.crew.plan.calls;
     let group = room.bench.workspace.root();
+    // `Crew::new` gives the far side exactly one worker.
     let Worker { net, load } = &mut room.crew.workers[0];
     // This side sends by no schedule, so the time at which it begins does not matter.
     let began_ns = 0;

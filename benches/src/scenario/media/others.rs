@@ -29,7 +29,7 @@ const QUIC: [(&str, &str, Stack); 2] = [
 pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     // The forwarders are measured only with all participants in this process, at a fixed load, and with frames of
-    // equal size.
+    // equal size, since they parse nothing. Other measurements have no baseline.
     if args.side != Side::Both || args.until_p99.is_some() || !has_equal_frames(args) {
         return Ok(rows);
     }
@@ -60,7 +60,8 @@ pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Measures coturn, if it is installed. With `--until-p99`, it searches for the most calls, as it does on the relay.
+/// Measures coturn, if it is installed and the traffic is audio, whose frames all have one size. With `--until-p99`, it
+/// searches for the most calls, as it does on the relay.
 pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     if !has_equal_frames(args) {

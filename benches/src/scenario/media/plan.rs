@@ -99,6 +99,7 @@ impl Plan {
             }
         };
 
+        // A relay with `DROVER_LAB=on` allows calls beyond the cap. Their load grows with the square of their size.
         let is_large = args.participants.iter().any(|count| *count > PARTICIPANTS_CAP);
         let mut plans = Vec::new();
         for &calls in &list(&args.calls, if is_large { 1 } else { defaults.calls }) {
@@ -134,6 +135,7 @@ impl Plan {
     }
 
     fn check(&self) -> Result<(), String> {
+        // For video the size is that of a whole picture, which is split over several MEDIA frames.
         let size_max = if self.traffic.is_audio() {
             FRAME_BYTES_MAX
         } else {

@@ -42,6 +42,7 @@ impl<'a> Room<'a> {
             bench,
             workspaces: std::iter::once(&bench.workspace).chain(others).collect(),
             session: match plan.side {
+                // Random call ids cannot collide with calls that the relay still holds from an earlier run.
                 Side::Both => u64::from_le_bytes(crate::keys::random()),
                 // With `--side`, two bench processes share each call, so they must derive the same call ids.
                 Side::Near | Side::Far => args.seed,
