@@ -96,6 +96,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
     for _ in 0..args.runs {
         // This group is not dropped. It shares segment files with the one that is, so they must be rewritten.
         let kept = bench.workspace.groups(1)[0];
+        // `fill` only prepares the DROP and its policy, which both authorizers sign. `compact_beside_sends` sends it.
         let log = Log::fill(
             &mut bench,
             &second_authorizer,
@@ -184,6 +185,7 @@ impl Log {
         store_retention_record(&mut peer, blob::Request::Control(control.signed(&key)))?;
 
         // A DROP needs a policy, but the periods do not affect it. They are the shortest that the relay accepts.
+        // Only a policy that two authorizers have signed may take effect at once.
         let policy = Policy {
             group,
             version: 1,
@@ -256,7 +258,7 @@ impl Log {
         load.drop_to_send = Some(drop_frame);
         net.nudge(dropper, &mut load)?;
         let started = Instant::now();
-        // A DROP that times out is not reported here. The wait for the compaction then begins without its answer.
+        // If the DROP times out, no error is raised, and the measured window includes the rest of the DROP.
         while load.deleted.is_none() && started.elapsed() < DROP_TIMEOUT {
             steady::turn(&mut net, &mut load)?;
         }

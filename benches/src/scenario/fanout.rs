@@ -100,11 +100,9 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
 
     if pace.period_ns.is_some() {
         // The next SEND may be overdue already. Record its lateness too, although it is never sent.
-        record(
-            &mut pace.late,
-            net.now_ns().saturating_sub(pace.next_ns as u64),
-            1,
-        );
+        let late_ns = net.now_ns().saturating_sub(pace.next_ns as u64);
+        let samples = 1;
+        record(&mut pace.late, late_ns, samples);
         run.extra.extend(lateness(&pace.late));
     }
 
@@ -168,7 +166,8 @@ fn turn(net: &mut Net, load: &mut Fanout, pace: &mut Schedule) -> Result<(), Err
         let group = pace.sent % load.groups.len();
         load.groups[group].due_ns = Some(due_ns);
         net.nudge(group, load)?;
-        record(&mut pace.late, now_ns - due_ns, 1);
+        let samples = 1;
+        record(&mut pace.late, now_ns - due_ns, samples);
         pace.sent += 1;
         pace.next_ns += period_ns;
     }

@@ -53,8 +53,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let mut first = reconcile(&mut client.clone(), &bench)?;
 
         // Before each reconciliation, the client forgets some pseudo-random envelopes. `first` ran on a clone, so in
-        // `repeat` the client forgets the same ones. In `other` it forgets different ones, which shifts the bounds of
-        // every range that is compared.
+        // `repeat` the client forgets the same ones, and the relay can use its cached fingerprints. In `other` it
+        // forgets different ones, which shifts the bounds of every range and so misses that cache.
         let repeat = reconcile(&mut client, &bench)?;
         let other = reconcile(&mut client, &bench)?;
 

@@ -92,8 +92,9 @@ impl Load for Silence {
 /// Measures the memory per idle connection like [`measure`], with the devices of the bench's workspace. Their
 /// connections are served by the bench's event loop, which answers the relay's pings however long the logins take.
 fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Run, Error> {
-    // The relay finds a connection's workspace by the groups that it names in CONNECT.
-    let named = bench.workspace.named(bench.workspace.groups(1)[0]);
+    // The relay finds a connection's workspace by the groups that it names in CONNECT, so `named` adds a known one.
+    let group_count = 1;
+    let named = bench.workspace.named(bench.workspace.groups(group_count)[0]);
     let describe = |number| Device {
         target: &bench.target,
         key: bench.workspace.device(number),
@@ -122,7 +123,7 @@ fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Ru
 
     let window = Window::open(Some(server))?;
     rest(&mut net, window_length(args))?;
-    close(args, window, after.saturating_sub(before))
+    close_with_memory_per_connection(args, window, after.saturating_sub(before))
 }
 
 fn window_length(args: &Options) -> Duration {
@@ -131,7 +132,11 @@ fn window_length(args: &Options) -> Duration {
 
 /// Closes `window`, and adds the memory per connection to the run. `added_bytes` is by how much the server's memory
 /// grew when the measured connections were opened.
-fn close(args: &Options, window: Window<'_>, added_bytes: u64) -> Result<Run, Error> {
+fn close_with_memory_per_connection(
+    args: &Options,
+    window: Window<'_>,
+    added_bytes: u64,
+) -> Result<Run, Error> {
     let mut run = window.close(0, latencies())?;
     let each = added_bytes as f64 / connections(args) as f64 / 1024.0;
     run.extra = vec![("kib_per_connection", each)];
@@ -162,5 +167,5 @@ pub(super) fn measure(
 
     let window = Window::open(Some(server))?;
     thread::sleep(window_length(args));
-    close(args, window, after.saturating_sub(before))
+    close_with_memory_per_connection(args, window, after.saturating_sub(before))
 }

@@ -46,8 +46,8 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         load.add_writer(group(net.add(peer)?), size_bytes);
     }
 
-    // Skip the warm-up on the emulated network link. It would take the connections through slow start before the
-    // recording of the link's traffic begins.
+    // Skip the warm-up on the emulated network link, whose recording is meant to show the connections' slow start.
+    // Without a known rate, next to no envelopes are hashed ahead.
     let warm_rate = if network::is_emulated() {
         0.0
     } else {

@@ -47,9 +47,10 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env.push("WEALD_RELAY_TRUSTED_PROXY_HOPS=1".into());
     let racers = args.connections.unwrap_or(RACERS).max(1);
-    let mut bench = Bench::enter_adjusted(&args, racers.max(steady::WRITERS), |target| {
-        target.forwarded_for("192.0.2.1".into())
-    })?;
+    let devices = racers.max(steady::WRITERS);
+    // The founder and the writers share this address. Racers and joiners get their own from `source`.
+    let with_proxy_header = |target: Target| target.forwarded_for("192.0.2.1".into());
+    let mut bench = Bench::enter_adjusted(&args, devices, with_proxy_header)?;
 
     let mut races = Vec::new();
     let mut hashing = Vec::new();
@@ -86,7 +87,7 @@ enum Outcome {
     Reserved,
     Refused,
     /// The relay was busy hashing too many invite codes, and asked the client to retry.
-    ComeAgain,
+    HasherBusy,
 }
 
 fn outcome(message: &[u8]) -> Result<Outcome, Error> {
@@ -101,7 +102,7 @@ fn outcome(message: &[u8]) -> Result<Outcome, Error> {
         Ok(Frame::Error {
             code: Code::Backpressure,
             ..
-        }) => Ok(Outcome::ComeAgain),
+        }) => Ok(Outcome::HasherBusy),
         _ => Err(Error::Unexpected("no answer to a JOIN".into())),
     }
 }
@@ -177,11 +178,11 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
             return Err(Error::Unexpected(format!("{winners} winners of one seat")));
         }
         winners_sum += winners;
-        again += count(Outcome::ComeAgain);
+        again += count(Outcome::HasherBusy);
     }
 
     let races = windows.len() as f64;
-    // The first race always takes place, so this error cannot occur.
+    // `merged` fails only without any window, which cannot happen because the first race always takes place.
     let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
         ("winners_each", winners_sum as f64 / races),
@@ -233,11 +234,11 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
         steady: Steady::new(groups.into_iter()),
         joiners: Vec::new(),
         hashed: 0,
-        again: 0,
+        busy_answers: 0,
     };
 
     for joiner in 0..JOINERS {
-        // The joiners' source addresses follow those of the default number of racers.
+        // Each joiner needs its own source address. It may be a racer's, since attempts are also counted by token.
         let target = source(bench, RACERS + joiner);
         // The relay limits JOINs per connection and minute, so each joiner needs many connections.
         for _ in 0..SPARES {
@@ -264,14 +265,14 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
     load.hash_until(&mut net, deadline)?;
     load.steady.latencies.reset();
     load.hashed = 0;
-    load.again = 0;
+    load.busy_answers = 0;
     let window = Window::open(bench.server.as_ref())?;
     load.hash_until(&mut net, Instant::now() + half)?;
 
     let busy = load.steady.take_latencies();
     let sent = busy.len();
     let hashed = load.hashed;
-    let again = load.again;
+    let busy_answers = load.busy_answers;
     let p99_ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
     let idle_ms = p99_ms(&idle);
     let busy_ms = p99_ms(&busy);
@@ -280,7 +281,7 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
         ("p99_ms_idle", idle_ms),
         ("p99_ratio", busy_ms / idle_ms),
         ("hashes_per_s", hashed as f64 / half.as_secs_f64()),
-        ("told_to_come_again", again as f64),
+        ("told_to_come_again", busy_answers as f64),
     ];
 
     turn_until(&mut net, &mut load, RACE_TIMEOUT, "answer to a JOIN", |load| {
@@ -298,7 +299,7 @@ struct Beside {
     steady: Steady,
     joiners: Vec<Joiner>,
     hashed: u64,
-    again: u64,
+    busy_answers: u64,
 }
 
 /// A device that repeats the same JOIN to reserve an invite. The repetitions do not use the invite up, but the relay
@@ -357,8 +358,8 @@ impl Load for Beside {
                 self.hashed += 1;
                 State::Idle { until_ns: 0 }
             }
-            Outcome::ComeAgain => {
-                self.again += 1;
+            Outcome::HasherBusy => {
+                self.busy_answers += 1;
                 State::ToldToComeAgain
             }
             Outcome::Refused => return Err(Error::Unexpected("a joiner with a seat was refused".into())),

@@ -21,7 +21,7 @@ const RATE: f64 = 20_000.0;
 /// The default size of an IP packet, including its headers.
 const SIZE_BYTES: usize = 200;
 /// The size of the IP and UDP headers together.
-const HEADER_BYTES: usize = 28;
+const IP_UDP_HEADER_BYTES: usize = 28;
 /// The receiving socket's buffer is large, so that its own drops do not count as losses of the link.
 const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
 /// How often an idle receiver checks whether more packets can arrive.
@@ -33,7 +33,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let size = args.size_or(SIZE_BYTES);
     let rate = args.rate.unwrap_or(RATE);
     // The payload must hold a time stamp of eight bytes.
-    if !(HEADER_BYTES + 8..=1500).contains(&size) {
+    if !(IP_UDP_HEADER_BYTES + 8..=1500).contains(&size) {
         return Err(Error::Usage(
             "--size is that of an IP packet here: 36 to 1500".into(),
         ));
@@ -56,9 +56,11 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let [up, down, loopback] = &mut rows;
 
     for round in 0..args.runs {
+        // The round only selects where the link's bandwidth traces begin, so `send` does not need it.
         let round_args = args.later(round);
         network::begin_run(&round_args);
-        let plain = send(args, &bind("127.0.0.1")?, &bind("127.0.0.1")?, 0.0)?;
+        let no_delay_ms = 0.0;
+        let plain = send(args, &bind("127.0.0.1")?, &bind("127.0.0.1")?, no_delay_ms)?;
 
         let client = bind(network::CLIENT)?;
         let relay = network::at_relay(|| bind(&network::relay_host()))?;
@@ -78,7 +80,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Sends evenly spaced packets from one socket to the other, and measures their latencies. `delay_ms` is the stated
-/// delay of the link between them.
+/// delay of the link between them, which is left out of the run's duration so that it does not lower the rate.
 fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Result<Run, Error> {
     let size = args.size_or(SIZE_BYTES);
     let rate = args.rate.unwrap_or(RATE);
@@ -100,15 +102,13 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
     let mut send_delays = latencies();
     thread::scope(|scope| {
         let sender = scope.spawn(|| {
-            let mut packet = vec![0; size - HEADER_BYTES];
+            let mut packet = vec![0; size - IP_UDP_HEADER_BYTES];
             let sent = (0..packets).try_for_each(|number| {
                 let due = Duration::from_secs_f64(number as f64 / rate);
                 thread::sleep(due.saturating_sub(began.elapsed()));
-                record(
-                    &mut send_delays,
-                    now_ns().saturating_sub(due.as_nanos() as u64),
-                    1,
-                );
+                let late_ns = now_ns().saturating_sub(due.as_nanos() as u64);
+                let samples = 1;
+                record(&mut send_delays, late_ns, samples);
                 packet[..8].copy_from_slice(&now_ns().to_le_bytes());
                 from.send(&packet).map(drop)
             });
@@ -143,7 +143,7 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
     // Leave the emulator's own statistics out of the report. They cover both directions of the link, whereas this run's
     // packets used only one, or none if they went over loopback.
     run.link = None;
-    // The run lasts until the last arrival, less the link's delay.
+    // The run lasts until the last arrival, less the link's delay, but at least as long as the sending.
     run.elapsed_ns = last_ns
         .saturating_sub((delay_ms * 1e6) as u64)
         .max((args.seconds * 1e9) as u64);

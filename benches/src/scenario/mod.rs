@@ -108,12 +108,14 @@ impl Bench {
             .url
             .as_deref()
             .ok_or_else(|| Error::Usage("--spawn or --url is needed".into()))?;
+        // Unlike a spawned relay's self-signed certificate, this one is verified, if need be by a trial handshake.
         let target = adjust(
             Target::parse(url)?
                 .over(args.transport())
                 .verified(args, crate::peer::handshake)?
                 .tuned(args)?,
         );
+        // `join` always redeems an invite, whereas `enter` can also reuse devices that were admitted before.
         let workspace = Workspace::enter(args, &target, devices)?;
 
         // Add the relay's QUIC settings to the report. For a spawned relay, starting it has done that.

@@ -134,6 +134,7 @@ impl<'a> Opener<'a> {
             }
 
             let now = Instant::now();
+            // A QUIC link also needs a turn without a socket event, when a timer fires or frames wait to be read.
             let due = (0..self.attempts.len())
                 .filter(|index| self.attempts[*index].link.deadline().is_some_and(|at| at <= now));
             let indexes: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();

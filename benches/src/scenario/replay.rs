@@ -56,9 +56,9 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass over the log warms the relay up. It also finds out how many envelopes the relay really sends for
     // one SUB, which depends on how much queue space the relay reserves.
-    let starts_run = true;
-    let warm_up = pass(args, bench, group, batch_max, starts_run)?;
-    // A single short backfill is not yet taken for the relay's limit.
+    let restarts_link_traces = true;
+    let warm_up = pass(args, bench, group, batch_max, restarts_link_traces)?;
+    // A lower limit would cut backfills short repeatedly, so a single short one is not taken for it.
     if warm_up.stalls > 1 {
         batch_max = warm_up.longest_short_backfill;
     }
@@ -68,8 +68,8 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
             let started = Instant::now();
-            let starts_run = passes.is_empty();
-            passes.push(pass(args, bench, group, batch_max, starts_run)?);
+            let restarts_link_traces = passes.is_empty();
+            passes.push(pass(args, bench, group, batch_max, restarts_link_traces)?);
             left = left.saturating_sub(started.elapsed());
         }
 

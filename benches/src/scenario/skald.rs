@@ -116,11 +116,11 @@ pub(super) fn idle_demand(args: &Options) -> Demand {
 /// Measures the resident memory per idle connection. An agent and its phone share a namespace, so the figure includes
 /// half of a namespace's memory.
 pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
-    let count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
+    let pair_count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
     let measure = |_| {
         let mut site = Site::enter(args)?;
-        let warm = site.pair(count.div_ceil(2))?;
-        let pairs = site.pair(count)?;
+        let warm = site.pair(pair_count.div_ceil(2))?;
+        let pairs = site.pair(pair_count)?;
 
         // Restart the relay, so that no namespace is in memory. The memory that the store needs for the pairings is
         // then already part of the first reading, and is not charged to the connections.
@@ -150,7 +150,7 @@ pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
     let runs = (0..args.runs).map(measure).collect::<Result<_, Error>>()?;
     Ok(vec![row(
         "skald-idle",
-        format!("{} idle connections in {count} namespaces", 2 * count),
+        format!("{} idle connections in {pair_count} namespaces", 2 * pair_count),
         runs,
     )])
 }
@@ -208,7 +208,8 @@ impl Site {
         let path = if url.contains(PATH) { "" } else { PATH };
         let target = Target::parse(&format!("{url}{path}"))?;
 
-        // A spawned relay's certificate is self-signed, so only that of another relay is verified.
+        // A spawned relay's certificate is self-signed, so only that of another relay is verified. `handshake` tries
+        // the system's roots with a connection that ends after the upgrade, so it suits any protocol.
         let target = if relay.is_some() {
             target
         } else {
