@@ -411,6 +411,7 @@ fn private_request(
     body: &str,
     timeout: Duration,
 ) -> Option<String> {
+    // With an emulated link, the relay has a network namespace of its own, so the request is made from inside it.
     let mut stream = network::at_relay(|| TcpStream::connect(address).doing("connect")).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
 

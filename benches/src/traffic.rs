@@ -84,7 +84,9 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
+    /// Reads a table with a time and a size on each line. `columns::read` refuses a file without any such line.
     fn read(path: &Path) -> Result<Self, Error> {
+        // A column is recognised by any of these substrings in its title.
         let columns = [
             Column::decimal("time", &["time", "ms", "sec"]),
             Column::whole("size", &["size", "len", "bytes"]),

@@ -102,6 +102,7 @@ impl Workspace {
             });
         }
 
+        // One access set holds no more. Further connections share these devices (see `device`).
         let devices: Vec<SigningKey> = (0..devices.clamp(1, DEVICES_MAX)).map(|_| new_key()).collect();
         let root = GroupId(random());
         let genesis = Genesis::new(token, code, root, devices.iter().map(public_key));

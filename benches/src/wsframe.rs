@@ -116,6 +116,7 @@ pub(crate) fn first(bytes: &[u8]) -> Result<Option<(Inbound<'_>, usize)>, Error>
     let Some(payload) = bytes.get(head..head + len) else {
         return Ok(None);
     };
+    // These constants include the FIN bit, so a fragmented message is an error.
     let inbound = match opcode {
         BINARY => Inbound::Message(payload),
         CLOSE => Inbound::Close,

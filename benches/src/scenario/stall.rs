@@ -34,6 +34,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(vec![row("call-beside-stall", what, runs)])
 }
 
+/// Measures one run. A stall stops only the busy group's stream if it has one, and otherwise the whole connection.
 fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     let root = bench.workspace.root();
     let group = bench.workspace.groups(1)[0];
@@ -48,6 +49,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
         Ok(peer)
     };
 
+    // Only the listeners' transport is measured, so the speaker stays on WebSocket.
     let speaker = network::at_relay(|| join(&bench.target.websocket(), LISTENERS))?;
     let mut net = Net::new()?;
     for peer in open_all(LISTENERS, |number| {
@@ -59,7 +61,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     }
     let speaker = net.add(speaker)?;
     let mut load = Listeners {
-        unsettled: Vec::new(),
+        unrecorded_sent_ns: Vec::new(),
         latencies: latencies(),
     };
 
@@ -99,8 +101,9 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     // The window closes before the drain, so that the wait is not measured. The operations and latencies are filled in
     // afterwards, to include late frames.
     let mut run = window.close(0, latencies())?;
-    let answers_probes = true;
-    drain(&mut net, &mut load, answers_probes, |load| {
+    // A relay can be probed to learn that no more frames will come.
+    let is_relay = true;
+    drain(&mut net, &mut load, is_relay, |load| {
         expected.saturating_sub(load.latencies.len())
     })?;
 
@@ -116,14 +119,14 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
 
 struct Listeners {
     /// The scheduled send times of the frames from the current socket read. `settle` turns them into latencies.
-    unsettled: Vec<u64>,
+    unrecorded_sent_ns: Vec<u64>,
     latencies: Latencies,
 }
 
 impl Load for Listeners {
     fn message(&mut self, _: usize, message: &[u8]) -> Result<(), Error> {
         match peer::decode(message)? {
-            Frame::Media { ct, .. } => self.unsettled.push(stamped::sent_ns(ct)),
+            Frame::Media { ct, .. } => self.unrecorded_sent_ns.push(stamped::sent_ns(ct)),
             Frame::Push { .. } | Frame::SendAck { .. } | Frame::SubAck { .. } => {}
             frame => return Err(peer::unexpected(&frame)),
         }
@@ -131,7 +134,7 @@ impl Load for Listeners {
     }
 
     fn settle(&mut self, _: usize, now_ns: u64, _: &mut Vec<u8>) -> Result<(), Error> {
-        for due_ns in self.unsettled.drain(..) {
+        for due_ns in self.unrecorded_sent_ns.drain(..) {
             record(&mut self.latencies, now_ns.saturating_sub(due_ns), 1);
         }
         Ok(())

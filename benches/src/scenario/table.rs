@@ -113,6 +113,7 @@ impl Scenario {
         let named = Self::named;
         match self.name {
             "all" => ALL.into_iter().flat_map(|name| named(name).parts(args)).collect(),
+            // The added scenarios restart the relay or watch its files, which needs a spawned one.
             "recon" if args.is_spawned() => vec![self, named("recon-cold")],
             "drop" if args.is_spawned() => vec![self, named("compact")],
             // Unless the user has chosen the transports, `idle` measures only ws, so TLS is added.
@@ -120,7 +121,8 @@ impl Scenario {
             "cluster" => Vec::from_iter(super::cluster::selected(args).map(|run| Self { run, ..self })),
             "hosted" if !args.parts.is_empty() => {
                 let mut parts = Vec::new();
-                // With `--parts`, `hosted::run` takes other measurements, which start the `--against` relay themselves.
+                // `hosted::run` measures every part but `scale`. It starts the `--against` relay itself, so the runner
+                // must not repeat it for that build.
                 if args.parts.iter().any(|part| *part != Part::Scale) {
                     parts.push(Self {
                         compares_builds: true,
@@ -142,7 +144,7 @@ impl Scenario {
                 let beside = |part: Part, name, baselines: Measure| {
                     part.is_selected(args).then(|| Self {
                         baselines,
-                        // Only ws is measured by default, whatever the named scenario's own default is.
+                        // An empty list means only ws, whatever the named scenario's own default is.
                         default_transports: &[],
                         ..named(name)
                     })

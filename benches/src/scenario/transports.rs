@@ -62,6 +62,7 @@ pub(crate) fn windows(args: &Options, calls: usize) -> usize {
 pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     // The one relay is set up as for QUIC, so that it has TLS and serves `wss` and QUIC on the same port.
+    // Each measurement below selects its own QUIC variant.
     let mut transports = std::mem::replace(&mut args.transports, vec![Transport::QuicDatagrams]);
     if transports.is_empty() {
         // `ws` needs a second listener without TLS, which the bench can add only to a relay that it spawns.
@@ -83,7 +84,8 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
     let plans = media::Plan::all(&args)?;
     let subscribers = args.connections.unwrap_or(SUBSCRIBERS).max(1);
-    let mut bench = Bench::enter(&args, media::devices(&plans).max(subscribers + 1))?;
+    let subscribers_and_writer = subscribers + 1;
+    let mut bench = Bench::enter(&args, media::devices(&plans).max(subscribers_and_writer))?;
     let secure = bench.target.clone();
     let plain = Target::parse(&format!("ws://{plain}"))?;
 
@@ -139,6 +141,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 /// Measures the PUSHes of one group, while a second group of the same subscribers is disturbed as `other` says.
 fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Result<Run, Error> {
     let groups = bench.workspace.groups(2);
+    // The relay finds the workspace by its root group, since it may not know the other two yet.
     let named = [bench.workspace.root(), groups[0], groups[1]];
     let connect =
         |target: &Target, number| Peer::authenticated(target, bench.workspace.device(number), &named);
@@ -159,7 +162,7 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
     let writer = net.add(writer)?;
     let mut load = Pushes {
         measured: groups[0],
-        unsettled: Vec::new(),
+        unrecorded_sent_ns: Vec::new(),
         latencies: latencies(),
     };
 
@@ -211,8 +214,9 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
             net.send(writer, &stamped::send(group, SIZE_BYTES, due_ns))?;
         }
     }
+    let no_stalled_group = None;
     for number in 0..subscribers {
-        net.stall(number, None, &mut load)?;
+        net.stall(number, no_stalled_group, &mut load)?;
     }
 
     // The window closes before the wait for the last PUSHes, and the latencies are filled in after it.
@@ -228,7 +232,7 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
 struct Pushes {
     measured: GroupId,
     /// The send times of the measured group's PUSHes from the current socket read. `settle` turns them into latencies.
-    unsettled: Vec<u64>,
+    unrecorded_sent_ns: Vec<u64>,
     latencies: Latencies,
 }
 
@@ -239,7 +243,7 @@ impl Load for Pushes {
                 if let Ok(envelope) = Envelope::decode(envelope)
                     && envelope.group == self.measured
                 {
-                    self.unsettled.push(stamped::sent_ns(envelope.ct));
+                    self.unrecorded_sent_ns.push(stamped::sent_ns(envelope.ct));
                 }
             }
             Frame::SubAck { group, .. } if group == self.measured => {
@@ -254,7 +258,7 @@ impl Load for Pushes {
     }
 
     fn settle(&mut self, _: usize, now_ns: u64, _: &mut Vec<u8>) -> Result<(), Error> {
-        for sent_ns in self.unsettled.drain(..) {
+        for sent_ns in self.unrecorded_sent_ns.drain(..) {
             record(&mut self.latencies, now_ns.saturating_sub(sent_ns), 1);
         }
         Ok(())
