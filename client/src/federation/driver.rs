@@ -50,7 +50,9 @@ struct Attempt {
 }
 
 impl Attempt {
+    /// Spawns a task that dials the hub after `delay`, and serves the link until the attempt is closed or dropped.
     fn start(machine: &Machine, options: &Options, delay: Duration) -> Self {
+        // `Edge` refuses a trust set without a hub, so the URL is never empty.
         let url = machine.trust().hub().map_or("", |(_, url)| url).to_owned();
         let options = options.clone();
         let (report, incoming) = mpsc::channel(BATCH_MAX);
@@ -84,12 +86,14 @@ impl Attempt {
                 // The driver chooses the close code, so only `closing` ends the `select!` below.
                 std::future::pending().await
             };
+            // `closing` is polled first, so that a busy link cannot delay it. It fails if the driver has gone.
             let code = tokio::select! {
                 biased;
                 code = closing => code.unwrap_or(close::SHUTDOWN),
                 never = serve => never,
             };
 
+            // The last frames, such as an error, go out before the close. If the link has ended, they are lost.
             let finish = async {
                 while let Ok(frames) = to_send.try_recv() {
                     _ = link.send(frames).await;

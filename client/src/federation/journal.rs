@@ -241,16 +241,16 @@ fn decode(value: &Value) -> Option<Change> {
         "local" => Change::Agent(text(1)?.into(), Some(Visibility::Local)),
         "federated" => Change::Agent(text(1)?.into(), Some(Visibility::Federated)),
         "pending" => {
-            let n = number(1)?;
+            let outgoing_number = number(1)?;
             let target = text(2)?.into();
             let id = Uuid::parse(text(3)?)?;
             let envelope = text(4)?.into();
-            Change::Pending(n, target, id, envelope)
+            Change::Pending(outgoing_number, target, id, envelope)
         }
         "answered" => {
-            let n = number(1)?;
+            let outgoing_number = number(1)?;
             let target = text(2)?.into();
-            Change::Answered(n, target)
+            Change::Answered(outgoing_number, target)
         }
         "seen" => {
             let event_digest = unhex(text(1)?.as_bytes())?;
@@ -262,6 +262,7 @@ fn decode(value: &Value) -> Option<Change> {
             let at_ms = number(2)?;
             Change::Idempotent(key_digest, at_ms)
         }
+        // `entry` and `done` refer to the inbox, which has a numbering of its own.
         "entry" => Change::Entry(Entry {
             n: number(1)?,
             agents: text(2)?.split(' ').map(Into::into).collect(),

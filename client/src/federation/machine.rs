@@ -324,7 +324,7 @@ impl Machine {
                     .authenticates(self.hub_id(), self.wall_ms, transcript, &signature) =>
             {
                 // Sequence numbers are comparable only within one epoch of the hub's outbox, so a new epoch starts the
-                // cursor again.
+                // cursor again. Starting at 0 skips nothing, so the welcome's own numbers are not needed.
                 if self.cursor().is_none_or(|cursor| cursor.epoch != epoch) {
                     self.change(Change::Cursor(
                         self.hub_id().into(),
@@ -439,7 +439,7 @@ impl Machine {
         match body_fits_type {
             Some(true) => self.add_to_inbox(&envelope)?,
             Some(false) => return Err(Code::BadBody),
-            // The hub's own events are notices to the edge, so they are reported instead of entering the inbox.
+            // The hub's notices to the edge have types without a schema. They are reported and do not enter the inbox.
             None if envelope.origin_edge == self.hub_id() => {
                 self.output.events.push(Event::Hub(envelope.canonical()))
             }
@@ -450,7 +450,8 @@ impl Machine {
     }
 
     /// Adds an envelope to the inbox for its federated recipients, unless its idempotency key is a repeat.
-    /// A local agent counts as unknown, so that other edges cannot tell that it exists. A broadcast may reach nobody.
+    /// An agent with `Visibility::Local` counts as unknown, so that other edges cannot tell that it exists. A broadcast
+    /// may reach nobody.
     fn add_to_inbox(&mut self, envelope: &Envelope) -> Result<(), Code> {
         let key = envelope
             .body()

@@ -71,10 +71,11 @@ impl State {
         match change {
             Change::Agent(name, Some(visibility)) => _ = self.agents.insert(name, visibility),
             Change::Agent(name, None) => _ = self.agents.remove(&name),
-            Change::Pending(n, target, id, text) => {
+            // An outgoing envelope is pending until the hub's final answer. Its number keeps the order of sending.
+            Change::Pending(n, target_edge, id, text) => {
                 self.last_pending = self.last_pending.max(n);
                 self.pending_bytes += text.len() as u64;
-                self.pending.entry(target).or_default().insert(n, (id, text));
+                self.pending.entry(target_edge).or_default().insert(n, (id, text));
             }
             Change::Answered(n, target) => {
                 let Some(queue) = self.pending.get_mut(&target) else {
@@ -95,7 +96,8 @@ impl State {
                 self.inbox.push_back(entry);
             }
             Change::Done(up_to) => {
-                // A snapshot omits the removed entries, so there this change restores their numbering.
+                // The application has consumed these inbox entries. A snapshot omits them, so there this change
+                // restores their numbering.
                 self.last_entry = self.last_entry.max(up_to);
                 while let Some(entry) = self.inbox.pop_front_if(|entry| entry.n <= up_to) {
                     self.inbox_bytes -= entry.envelope.len() as u64;
@@ -121,7 +123,8 @@ impl State {
             .idempotent
             .iter()
             .map(|(key, ms)| Change::Idempotent(key, ms));
-        // This restores the numbering of entries, even if the inbox is empty.
+        // Entries are numbered without gaps, so this is the last one consumed. It restores the numbering even if the
+        // inbox is empty.
         let done = Change::Done(self.last_entry - self.inbox.len() as u64);
         let entries = self.inbox.iter().cloned().map(Change::Entry);
         let cursors = self
