@@ -94,7 +94,8 @@ impl Workspace {
     /// Builds the access set with which a user who has lost their devices regains access. The recovery key `spent`
     /// signs it. The device `replacement` becomes an authorizer, `successor` replaces `spent` as a recovery key, and
     /// nothing else changes. `pending` lists the lost devices, which `replacement` may then remove in a set of its own.
-    /// It must not list an authorizer, because `replacement` cannot remove one until its probation has ended.
+    /// It must not list an authorizer, because an authorizer that a recovery key has added is on probation, and cannot
+    /// remove other authorizers until that ends.
     ///
     /// # Errors
     /// [`Error::Invalid`] when the rotation breaks a rule of docs/protocol/access.md.

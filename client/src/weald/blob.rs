@@ -182,9 +182,11 @@ impl Transfer {
         let partial = file.with_file_name(format!(".{id:?}.partial"));
 
         let mut attempts = Attempts::new(self);
+        // The attempts share one URL, because the relay charges for each that it issues.
         let mut url = None;
         let bytes = loop {
             let error = match attempts.download(exchange, hash, &partial, &mut url).await {
+                // The relay does not have the object.
                 Ok(false) => return Ok(None),
                 Ok(true) => {
                     let (actual, bytes) = hash_file(&partial).await?;
@@ -269,8 +271,8 @@ impl<'a> Attempts<'a> {
         self.failures += 1;
 
         let is_transient = match error {
-            // A retry rarely helps with these statuses. They are still retried three times, because they may have come
-            // from a proxy and not from the object store.
+            // These statuses reject the request's form or size, which a retry does not change. They are still retried
+            // three times, because they may have come from a proxy and not from the object store.
             Error::Http(400 | 411 | 413) => self.failures <= DOUBTFUL_RETRIES_MAX,
             // Any other status may be temporary: the URL may have expired, another request may have changed the
             // upload's offset, or a proxy may have answered.
@@ -315,8 +317,10 @@ impl<'a> Attempts<'a> {
             Response::Upload { url, .. } => {
                 // A 200 without an entity tag may have come from a proxy and not from the object store. In that case
                 // the relay is asked whether the object now exists.
-                let is_stored = self.put(url, file, 0..total, total).await?
-                    || matches!(response(&ask(exchange, &put).await?)?, Response::Exists);
+                let whole_file = 0..total;
+                let is_confirmed = self.put(url, file, whole_file, total).await?;
+                let is_stored =
+                    is_confirmed || matches!(response(&ask(exchange, &put).await?)?, Response::Exists);
                 return if is_stored { Ok(()) } else { Err(NOT_THE_STORE) };
             }
             Response::Multipart {

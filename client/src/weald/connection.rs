@@ -546,6 +546,7 @@ impl Connection {
             match next {
                 Next::Round(next) => payload = next,
                 Next::Done => return Ok(reconciler.summary()),
+                // `offered` never returns another `Offer`.
                 Next::Offer(_) | Next::GiveUp => return Err(Error::Protocol("reconciliation does not end")),
             }
         }

@@ -80,8 +80,8 @@ impl Founding {
     /// [`Error::SetConflict`] when the workspace was founded already; [`Error::Protocol`] when the fingerprint differs;
     /// connection failures.
     pub async fn found(&self, founder: &Identity, recovery: &PublicKey) -> Result<Workspace, Error> {
-        // An earlier attempt may have succeeded although its answer was lost.
-        let unconfirmed = self.genesis.unconfirmed().clone();
+        // An earlier attempt may have succeeded although its answer was lost. `Genesis::found` then kept its workspace.
+        let unconfirmed = self.genesis.lock_unconfirmed().clone();
         if let Some(workspace) = unconfirmed {
             let mut connection = Connection::open_with(&self.dialer).await?;
             connection
@@ -90,7 +90,7 @@ impl Founding {
             let head = access::access_state(&mut connection).await?.head;
             connection.close().await;
             if head.is_some_and(|(_, digest)| digest == workspace.head().digest()) {
-                self.genesis.unconfirmed().take();
+                self.genesis.lock_unconfirmed().take();
                 return Ok(workspace);
             }
         }
@@ -202,14 +202,14 @@ impl Genesis {
         let workspace = Workspace::new(state.salt, draft.sign(founder)?);
 
         // If the answer is lost, a retry of `Founding::found` compares this workspace's set with the relay's.
-        *self.unconfirmed() = Some(workspace.clone());
+        *self.lock_unconfirmed() = Some(workspace.clone());
         let prior_set = None;
         access::publish(connection, workspace.head(), prior_set).await?;
-        self.unconfirmed().take();
+        self.lock_unconfirmed().take();
         Ok(workspace)
     }
 
-    fn unconfirmed(&self) -> MutexGuard<'_, Option<Workspace>> {
+    fn lock_unconfirmed(&self) -> MutexGuard<'_, Option<Workspace>> {
         self.unconfirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -318,6 +318,7 @@ impl Session {
             return Some(encode(&Frame::Wake(Wake::Query)));
         }
 
+        // Each RECON is one round of a reconciliation.
         if let Some((group, payload)) = self.rounds.pop_front() {
             self.ledger.push(Due::Recon(group));
             return Some(encode(&Frame::Recon {
@@ -369,6 +370,7 @@ impl Session {
             return Some(frame);
         }
 
+        // A beat is a frame that is answered only if it is refused. The ledger records only so many in a row.
         if let Some(live_frame) = self.beats.pop_front() {
             self.ledger.push(Due::Beat);
             return Some(live_frame);

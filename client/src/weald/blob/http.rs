@@ -121,7 +121,7 @@ impl Target {
         let reply = self.send(request, StreamBody::new(frames), &advanced).await?;
         match reply.status() {
             // An object store answers a successful upload without a body, so a success that has one came from something
-            // else, such as a proxy.
+            // else, such as a proxy. An HTML page of undeclared length shows only by its content type.
             200..300 if reply.is_page() || reply.length() > 0 => Err(self.refusal(reply).await),
             200..300 => Ok(reply.has_tag()),
             _ => Err(self.refusal(reply).await),

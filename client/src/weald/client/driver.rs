@@ -84,8 +84,8 @@ impl Driver {
             self.status.send_replace(Status::Connecting);
             let wait = match self.connect_and_serve().await {
                 Exit::Closed(close_reply) => break (None, close_reply),
-                // Either the wait that the relay asked for is already over, or CONNECT has to list another group,
-                // which is not tried again for a group that the last CONNECT listed.
+                // Either the wait that the relay asked for is over, or a new CONNECT has to create a group. That cannot
+                // spin, because a group that the last CONNECT listed causes no further reconnect.
                 Exit::Again => continue,
                 Exit::Error(error) if !error.is_final() => {
                     let wait = self.wait_after(&error);
@@ -141,6 +141,7 @@ impl Driver {
             Err(close_reply) => return Exit::Closed(close_reply),
         };
 
+        // A successful `authenticate` always sets `info`.
         let Some(info) = connection.info().cloned() else {
             return Exit::Error(Error::Protocol("no session"));
         };
@@ -284,6 +285,7 @@ impl Driver {
                         Err(error) => return Exit::Error(error),
                     }
                 }
+                // `Err` means that the client was closed, or that all its handles were dropped.
                 command = self.commands.recv() => if let Err(close_reply) = self.command(command) {
                     let bye = async {
                         sink.send(Message::Binary(encode(&Frame::Bye { reason: b"" }))).await?;

@@ -260,8 +260,9 @@ impl Monitor {
 
         self.pending
             .retain(|(_, author), pending| !resolved(pending.claim, view, author));
+        let current_round = self.number;
         for ((attester, author), pending) in &self.pending {
-            if pending.overdue(self.number) {
+            if pending.overdue(current_round) {
                 agreement.disagreeing.insert(*attester);
                 warnings.push(Warning::Disagreement {
                     attester: *attester,
@@ -276,7 +277,8 @@ impl Monitor {
             }
         }
 
-        // These agents wrote in this round, and were already known when their issuer attested in it.
+        // These agents wrote in this round (`self.now`), and were already known when their issuer attested in it, so
+        // the issuer owed them a mention.
         for pair in self.now.agents.intersection(&self.now.owed) {
             let is_listed_by_issuer = self.now.covered.contains(pair);
             if !is_listed_by_issuer {
@@ -288,8 +290,8 @@ impl Monitor {
         // `unattested_ms` is when a write first showed a peer to be online during the silence. That peer gets a whole
         // period in which to attest.
         let silent = now_ms.saturating_sub(self.heard_ms) >= SILENCE_MS_MAX;
-        let owed_for = self.unattested_ms.map_or(0, |since| now_ms.saturating_sub(since));
-        if silent && owed_for >= ATTEST_PERIOD_MS {
+        let unattested_for_ms = self.unattested_ms.map_or(0, |since| now_ms.saturating_sub(since));
+        if silent && unattested_for_ms >= ATTEST_PERIOD_MS {
             warnings.push(Warning::TotalSilence);
         }
 
@@ -329,8 +331,9 @@ impl Monitor {
         };
 
         // A repeated difference keeps the round in which it began. Only the round of its latest attestation advances.
+        let current_round = self.number;
         let repeated = Pending {
-            said: self.number,
+            said: current_round,
             ..old
         };
         let pending = match (old.claim, claim) {
@@ -340,6 +343,7 @@ impl Monitor {
             // The attester still lacks payloads that we had when it fell behind. If it has reached them, it only trails
             // a busy author, and the difference counts as new.
             (Claim::Behind { ours }, Claim::Behind { .. }) if ctr < ours => repeated,
+            // We have nothing of this author, whose payloads may all predate our joining. No newer one is attested.
             (Claim::Unreadable { ctr: first }, Claim::Unreadable { .. }) if ctr <= first => repeated,
             // The attested counter has grown, so the author has written since we joined. Those new payloads should have
             // reached us, so their absence counts as a difference.

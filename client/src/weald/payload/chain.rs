@@ -277,6 +277,7 @@ impl AuthorChain {
 
         let Some(base) = self.base else {
             // This member joined without the history, so the first link has no predecessor to be checked against.
+            // `resumed` exempts a link from that check, whether or not a reset is the reason.
             self.base = Some(ctr);
             self.insert_resumed(link);
             return Verdict::Anchored;

@@ -175,7 +175,7 @@ impl Group {
     }
 
     /// Whether the reader's queue, if there is one, has room for a whole replay or reconciliation round.
-    fn is_roomy(&self) -> bool {
+    fn reader_has_room_for_replay(&self) -> bool {
         self.queue.as_ref().is_none_or(|queue| queue.is_roomy())
     }
 
@@ -199,9 +199,10 @@ impl Group {
             return Some(Want::Barrier);
         }
 
-        // A temporary refusal or a gap in the handshake numbers delays the next request until `hold_until`.
+        // `hold_until` is set after a temporary refusal, and after a gap in the numbered HANDSHAKE messages, which a
+        // new SUB has to replay.
         self.hold_until = self.hold_until.filter(|until| *until > now);
-        if self.hold_until.is_some() || !self.is_roomy() {
+        if self.hold_until.is_some() || !self.reader_has_room_for_replay() {
             return None;
         }
 
@@ -352,6 +353,8 @@ impl Group {
                 ..Reconciled::default()
             });
         } else if is_behind || may_have_gaps || !matches!(self.recon, Recon::Idle) {
+            // If a reconciliation is already wanted or running, the reader is not caught up either. A running one began
+            // before this replay ended, so another follows it.
             self.want_recon();
         } else {
             self.emit(Event::CaughtUp);
@@ -394,6 +397,7 @@ impl Group {
             }
         }
 
+        // The next SUB starts here. Gaps below it do no harm, since a reconciliation follows a SUB above the floor.
         self.cursor = self.cursor.max(seq);
         Ok(())
     }

@@ -40,7 +40,8 @@ impl Session {
             }
             Frame::SubAck { group, head_seq } => self.on_sub_ack(group, head_seq, now)?,
             Frame::Recon { group, payload } => self.on_recon(group, payload, now)?,
-            // The session sends WAKE queries of its own as markers, so this answer may have no caller waiting for it.
+            // A WAKE query is always answered, and in order, so the session sends its own to learn that the relay has
+            // handled the frames before it. Such an answer has no caller waiting for it.
             Frame::Wake(Wake::Capability { .. }) => self.on_wake_capability(incoming, now)?,
             Frame::Live { group, epoch, ct } => {
                 if let Some(group) = self.groups.get_mut(&group) {
@@ -257,7 +258,7 @@ impl Session {
 
         match self.ledger.refuse(&refusal) {
             Refused::Request(due) => self.refuse(due, refusal, now),
-            // The ERROR is attributed to a LIVE frame, so LIVE frames pause for at least a second.
+            // The ERROR is attributed to a LIVE frame (a beat), so LIVE frames pause for at least a second.
             Refused::Beat { fence } => {
                 let until = match refusal.code {
                     // The relay has LIVE disabled, so the pause does not end.
@@ -266,8 +267,9 @@ impl Session {
                 };
                 self.live_pause = Some(LivePause { until, refusal });
 
-                // The ERROR may refuse a later request instead, and only a WAKE query can settle that. Before
-                // `BARRIER_VERSION` there is no WAKE, so the client has to reconnect.
+                // `fence` is set if the ERROR may refuse a later request instead. A WAKE query settles that: if it is
+                // answered before that request, the request was refused. Before `BARRIER_VERSION` there is no WAKE, so
+                // the client has to reconnect.
                 if fence {
                     if self.version.is_none_or(|version| version < BARRIER_VERSION) {
                         return Err(Error::Protocol("refusal of an unknown frame").into());
