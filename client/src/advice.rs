@@ -26,7 +26,7 @@ pub fn for_code(code: Code) -> &'static str {
         Code::WriterNotInAccessSet => {
             "the device is no member or may not do this, so check its key or ask an administrator for an invite"
         }
-        // The relay finds the workspace through a group that it already knows.
+        // CONNECT must list the new group together with an existing one, by which the relay finds the workspace.
         Code::GroupUnknown => {
             "name the group when connecting, beside one that the workspace has, and check that this is its relay"
         }

@@ -113,6 +113,7 @@ impl Dialer {
                     .is_none_or(|refusal| refusal.class() == Class::Retry)
         };
         let began = Instant::now();
+        // `Refused` is an ERROR frame from the relay, and only those of the class `retry` pass `is_transient`.
         let is_restarting = |error: &Error| {
             matches!(error, Error::Unavailable { .. } | Error::Refused(_)) && began.elapsed() < RESTART
         };

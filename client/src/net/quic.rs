@@ -105,7 +105,12 @@ pub(crate) async fn open(endpoint: &Endpoint, requested: Features) -> Result<Dia
 
 /// Converts the end of a QUIC connection into the error that the same event causes over WebSocket.
 fn failure(error: ConnectionError) -> Error {
-    // A full relay refuses a WebSocket upgrade with this status and `Retry-After`.
+    const NORMAL_CLOSURE: u16 = 1000;
+    const PROTOCOL_ERROR: u16 = 1002;
+    const SERVICE_RESTART: u16 = 1012;
+
+    // A full relay refuses a WebSocket upgrade with this status and `Retry-After`. QUIC's close carries neither, so
+    // they are copied here.
     let full = Error::Unavailable {
         status: 503,
         retry_after_s: Some(5),
@@ -114,9 +119,15 @@ fn failure(error: ConnectionError) -> Error {
     match error {
         ConnectionError::ApplicationClosed(close) => match CloseCode::from_code(close.error_code.into()) {
             Some(CloseCode::AtCapacity) => full,
-            Some(CloseCode::Draining) => Error::Closed { code: Some(1012) },
-            Some(CloseCode::Protocol) => Error::Closed { code: Some(1002) },
-            Some(CloseCode::Bye) => Error::Closed { code: Some(1000) },
+            Some(CloseCode::Draining) => Error::Closed {
+                code: Some(SERVICE_RESTART),
+            },
+            Some(CloseCode::Protocol) => Error::Closed {
+                code: Some(PROTOCOL_ERROR),
+            },
+            Some(CloseCode::Bye) => Error::Closed {
+                code: Some(NORMAL_CLOSURE),
+            },
             // The relay ends the WebSocket of an evicted device without a close code.
             Some(CloseCode::Evicted) | None => Error::Closed { code: None },
         },
@@ -214,7 +225,7 @@ struct Socket {
     groups: HashSet<GroupId>,
     /// Set once a stream was reset before its first frame could be read. That stream's group is unknown, so `groups`
     /// may be incomplete from then on.
-    missed_stream: bool,
+    has_lost_unread_stream: bool,
     is_closing: bool,
     last_read: LastRead,
 }
@@ -258,8 +269,9 @@ impl Socket {
                 datagrams.boxed(),
             ]),
             writer: Box::pin(writer),
+            // These two tell a group's first stream from a later one, which can mean that envelopes were skipped.
             groups: HashSet::new(),
-            missed_stream: false,
+            has_lost_unread_stream: false,
             is_closing: false,
         }
     }
@@ -274,7 +286,7 @@ impl Socket {
         };
 
         let is_new_group = self.groups.insert(group);
-        let is_first_stream = is_new_group && !self.missed_stream;
+        let is_first_stream = is_new_group && !self.has_lost_unread_stream;
         is_first_stream || head_seq > 0
     }
 }
@@ -324,7 +336,7 @@ impl Stream for Socket {
                     self.events.push(stream::once(reader.begin()).boxed());
                 }
                 // The stream was reset before its group was known, so no later stream is known to be a group's first.
-                Some(Ok(Event::Begun(None, _))) => self.missed_stream = true,
+                Some(Ok(Event::Begun(None, _))) => self.has_lost_unread_stream = true,
                 Some(Ok(Event::Begun(Some(frame), reader))) => {
                     self.events.push(reader.frames().boxed());
                     // A group's stream may begin with a copy of the SUB_ACK that also comes on the control stream.

@@ -30,7 +30,8 @@ pub(crate) const BODY_BYTES_MAX: usize = 512;
 /// How long to wait for the body of an HTTP error response.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Connects and upgrades. The text of a refusal is left in `server_text`, because [`Error::Unavailable`] has no field for it.
+/// Connects and upgrades. A refusal with any HTTP status becomes [`Error::Unavailable`], which has no field for its
+/// text, so that is left in `server_text`.
 pub(crate) async fn open(
     endpoint: &Endpoint,
     request: impl IntoClientRequest + Unpin,

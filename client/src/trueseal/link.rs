@@ -61,8 +61,8 @@ impl Link {
 
         let (host, port) = relay.socket(port);
         let mut stream = crate::net::dial::tcp(host, port).await?;
-        // The prefix names the variant, and the relay accepts it with a fixed reply, which may be empty. `read_until`
-        // fails on a refusal or on bytes that cannot begin a reply.
+        // The prefix names the variant, and the relay accepts it with a fixed reply, which may be empty. The closure
+        // only finds the reply's end: `read_until` itself recognises a refusal or garbage by its first byte.
         stream.write_all(variant.prefix()).await?;
         let reply = variant.prefix_reply();
         read_until(&mut stream, &mut input, |input| {
