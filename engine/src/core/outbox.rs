@@ -19,6 +19,8 @@ pub const MESSAGES_MAX: usize = 256;
 pub const COST_MAX: usize = 8_388_608;
 /// The bytes that each message counts against [`COST_MAX`] in addition to its payload.
 pub const MESSAGE_COST: usize = 256;
+/// The most slots for runs that an empty outbox keeps allocated. It trades idle memory against reallocations.
+const IDLE_RUN_SLOTS_MAX: usize = 32;
 
 /// How much one message counts against an outbox's limit, [`COST_MAX`]: its payload bytes plus [`MESSAGE_COST`]. The
 /// result is capped, so that a single oversized frame can always enter an empty queue.
@@ -261,7 +263,9 @@ impl Outbox {
                 // were all of one size.
                 self.written += bytes;
                 let gone = (messages as u64 * self.written as u64 / run.bytes.len() as u64) as usize;
-                self.release_up_to(gone, cost / messages.max(1) * gone);
+                // Both are totals for this run so far. `max` only guards the division.
+                let gone_cost = cost / messages.max(1) * gone;
+                self.release_up_to(gone, gone_cost);
                 return;
             }
 
@@ -273,7 +277,7 @@ impl Outbox {
         }
 
         debug_assert_eq!(bytes, 0, "more was written than was queued");
-        if self.runs.capacity() > 32 {
+        if self.runs.capacity() > IDLE_RUN_SLOTS_MAX {
             // Free the buffer, so that an idle connection stays small.
             self.runs = VecDeque::new();
         }

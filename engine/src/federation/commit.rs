@@ -55,13 +55,14 @@ impl Hub {
                 numbering: edge.outbox.numbering,
             };
             // `released` holds the journal positions of removed entries and of earlier numbering records. A load needs
-            // those records to recover the numbering only until this batch has stored it.
+            // those records to recover the numbering only until this batch has stored it. `releasing` counts them, so
+            // that `committed` can then have them deleted.
             edge.outbox.releasing = edge.outbox.released.len();
 
             // The new record will itself be obsolete once the numbering is stored again. It joins `released` only after
             // `releasing` was counted, so that it outlives this batch.
-            let route = None;
-            let (position, _bytes) = self.journal.push(route, Some(change));
+            let no_routing_log_row = None;
+            let (position, _bytes) = self.journal.push(no_routing_log_row, Some(change));
             edge.outbox.released.push(position);
         }
 
@@ -79,6 +80,7 @@ impl Hub {
 
         // The connections that waited for the batch now have something to send: its replies, or refusals if it failed.
         self.writable.append(&mut self.awaiting_commit);
+        // This gauge is the hub's reported readiness. `commit_failed` makes sure that another commit follows a failure.
         self.metrics.ready.set(outcome.is_ok().into());
         if let Err(error) = outcome {
             self.commit_failed(now, batch, error);
@@ -94,8 +96,8 @@ impl Hub {
             self.edges[origin].metrics.accepted.add(rows.len() as u64);
         }
 
-        // These outboxes' numberings are durable now, so the records that they had released when the batch was
-        // submitted can be deleted. `commit` counts those in `releasing`, anew for each batch.
+        // These outboxes' epochs and sequence numbers are durable now, so a load no longer needs older records to
+        // recover them. Those are the first `releasing` positions in `released`, as `commit` counted for this batch.
         for id in &batch.renumbered {
             let outbox = &mut self.edges[*id].outbox;
             if outbox.releasing > outbox.released.len() {
@@ -135,8 +137,8 @@ impl Hub {
             tracing::error!(%error, suppressed, "the federation hub could not commit");
         }
 
-        // `done` counts the failed batch already.
-        let last_durable = self.journal.commits.done() - 1;
+        // `done` counts the failed batch already, and `skip` ends the open batch without submitting it.
+        let last_durable_batch = self.journal.commits.done() - 1;
         let open_batch = self.journal.commits.skip();
         for batch in [open_batch, batch] {
             self.undo(batch);
@@ -147,14 +149,16 @@ impl Hub {
 
         // An empty record gives the next commit something to write, so that the hub becomes ready again once the store
         // works, even if no edge sends anything.
-        self.journal.push(None, None);
+        let no_routing_log_row = None;
+        let no_change = None;
+        self.journal.push(no_routing_log_row, no_change);
 
         let fate = if error == StoreError::NotCommitted {
             BatchFate::NotCommitted
         } else {
             BatchFate::Unknown
         };
-        self.fail_replies(now, last_durable, fate);
+        self.fail_replies(now, last_durable_batch, fate);
     }
 
     /// Replaces the replies that wait for a batch after `last_durable` with refusals. If the fate of those batches is
