@@ -147,7 +147,7 @@ impl Hub {
         }
     }
 
-    /// Adds an edge's unsent outbox entries to `run`, as far as they are durable and fit into the delivery window.
+    /// Adds an edge's unsent outbox entries to this turn's frames, `run`, if they are durable and fit into the window.
     fn deliver(&mut self, now: Now, conn: ConnId, id: EdgeId, run: &mut Run, fx: &mut dyn Effects) {
         let sent = self.sessions.get(conn).map_or(0, |session| session.sent);
         let epoch = self.edges[id].outbox.epoch().to_string();
@@ -202,7 +202,7 @@ impl Hub {
             // The cached record is freed now. If the entry has to be sent again, it is read from the journal.
             let edge = &mut self.edges[id];
             edge.outbox.entries[index].record = None;
-            // A newer event of the hub may replace an entry only if that was never sent.
+            // `enqueue` coalesces the events that the hub itself originates, but only those above `ever_sent`.
             edge.outbox.ever_sent = edge.outbox.ever_sent.max(seq);
             edge.metrics.delivered.add(1);
             if let Some(session) = self.sessions.get_mut(conn) {
@@ -258,7 +258,7 @@ impl Hub {
     }
 
     /// Removes the entries that an edge has acknowledged. `rejected` is how many of them the edge says it has refused.
-    /// An acknowledgement that is repeated or of another epoch is ignored.
+    /// It is ignored if it is repeated, or if `epoch` names another numbering of the outbox (see `resume_from`).
     pub(super) fn acknowledge(
         &mut self,
         now: Now,
@@ -294,8 +294,8 @@ impl Hub {
     /// numbering of the outbox under a new id, for which older cursors do not count.
     pub(super) fn resume_from(&mut self, now: Now, id: EdgeId, cursor: Option<Cursor>) {
         let epoch = self.new_id(now);
-        // The store's first sequence number is never 0, and changes when the store is copied or repaired. Each epoch
-        // records it, to detect such a change.
+        // The store's `first_seq` is no outbox number, and only identifies this copy of the store. It is never 0, and
+        // changes when the store is copied or repaired.
         let first_seq = self.config.first_seq;
         let edge = &mut self.edges[id];
         let numbering = edge.outbox.numbering;

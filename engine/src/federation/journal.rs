@@ -4,7 +4,8 @@
 //! route is copied to the routing log, a later record makes it obsolete, and only then is it deleted.
 //!
 //! A *route* says which edge sent an envelope to which, and when. It is one *row* of the routing log, whose records are
-//! *pages* of rows. *Garbage* is the obsolete journal records that have not been deleted yet.
+//! *pages* of rows. *Garbage* is the obsolete journal records that have not been deleted yet. A *tombstone* is a record
+//! that removes an agent, and becomes garbage only once the agent's registration has been deleted.
 
 use super::edge::{Agent, EdgeId};
 use super::records::{self, Change, JOURNAL, ROUTING_LOG, Record, Route, Row, append};
@@ -139,17 +140,17 @@ impl Journal {
 
         // Only a compaction copies routes to the routing log, so one also starts once there are enough for a full page.
         let full_page = self.unlogged.len() >= FULL_PAGE_ROWS;
-        let before_ms = self
+        let prune_before_ms = self
             .compact_before_ms
             .take()
             .or(full_page.then_some(PRUNE_NOTHING_MS));
-        if before_ms.is_none() && self.is_idle() {
+        if prune_before_ms.is_none() && self.is_idle() {
             return None;
         }
 
         let mut part = Part::new(records::realm(), generation);
         part.appends = mem::take(&mut self.commits.open.appends);
-        let compaction = before_ms.map(|before_ms| self.compact(before_ms, &mut part));
+        let compaction = prune_before_ms.map(|before_ms| self.compact(before_ms, &mut part));
         if part.is_empty() {
             return None;
         }

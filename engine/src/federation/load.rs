@@ -97,13 +97,13 @@ impl Hub {
                 // The previous step stored the routing log's highest number in `journal.last`.
                 let logged = self.journal.last;
 
-                // New positions must be at least the store's `first_seq`. They must also exceed `logged`, or a later
-                // load would take their routes as copied already.
+                // New positions must be at least the store's `first_seq`. They must also exceed `logged`, because a
+                // load assumes that the routes at journal positions up to it are in the routing log already.
                 let last = head?.unwrap_or(0).max(logged).max(self.config.first_seq - 1);
                 self.journal.last = last;
                 self.journal.durable = last;
-                // A revision is the position of the directory's latest change, whose record may have been deleted. No
-                // earlier revision is above `last`.
+                // The agent directory's revision is the position of its latest change, but that record may have been
+                // deleted. Starting at `last` keeps the revision from going backwards.
                 self.directory.revision = last;
                 Ok(Some(Step::Log { from: 0, logged }))
             }

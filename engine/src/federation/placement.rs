@@ -61,13 +61,13 @@ impl Hub {
             .has_peers
             .set(self.placement.peers().next().is_some().into());
 
-        // This also holds if the hub does not run here. Stopping then has nothing to close, and `finish_stopping`
-        // adopts the generation if the slot has just come to this node.
+        // The condition is also true if the hub does not run here. Stopping then has nothing to close, and
+        // `finish_stopping` adopts the generation if the slot has just come to this node.
         if self.generation.map(Owner::Here) != Some(owner) {
             self.stopping = true;
             self.metrics.ready.set(0);
-            // Only an orderly handover is announced as a shutdown. If another node has the slot already, or this node's
-            // heartbeat is overdue, the edges see an internal error.
+            // Only an orderly handover, during which the slot has no owner, is announced as a shutdown. The loop below
+            // does not affect the connections that `say_bye` is closing already.
             let is_handing_over = owner == Owner::Nobody && !self.placement.is_lapsed();
             if is_handing_over {
                 self.say_bye(now);

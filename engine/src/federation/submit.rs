@@ -1,4 +1,5 @@
-//! Accepting an envelope. The first check that fails decides the error code, and the rate and size limits come first.
+//! Accepting an envelope. The first check that fails decides the error code. The rate and size limits are checked
+//! before the envelope is parsed.
 
 use super::Hub;
 use super::edge::EdgeId;
@@ -9,7 +10,7 @@ use crate::core::{Cause, ConnId, Now};
 use drover_wire::federation::{CONTROL_PLANE, Code, Envelope, Frame, Uuid, close, json};
 
 /// The most submits per minute that may be refused with an error that is not retryable. One more closes the connection.
-const REFUSALS_MAX: u32 = 100;
+const REFUSALS_PER_MINUTE_MAX: u32 = 100;
 /// While a connected edge's outbox is smaller than this, new entries keep their journal record in memory, so that
 /// delivery needs no read.
 const CACHE_BYTES_MAX: u64 = 1 << 20;
@@ -89,8 +90,8 @@ impl Hub {
                 if duplicate {
                     edge.metrics.duplicate.add(1);
                 }
-                // The acknowledgement of a duplicate waits for the commit too, because the original may not be durable
-                // yet.
+                // `accepted_in` is the batch of the edge's latest accepted envelope. A duplicate waits for it too,
+                // because the original may not be durable yet.
                 self.reply_after(
                     conn,
                     edge.accepted_in,
@@ -112,7 +113,7 @@ impl Hub {
 
                 if !code.is_retryable()
                     && let Some(session) = self.sessions.get_mut(conn)
-                    && !session.refusals.charge(now.wall_ms, REFUSALS_MAX)
+                    && !session.refusals.charge(now.wall_ms, REFUSALS_PER_MINUTE_MAX)
                 {
                     self.close(now, conn, close::FLOODING, Cause::TooManyRefusals);
                 }
@@ -129,6 +130,7 @@ impl Hub {
         after: Option<Uuid>,
         text: &str,
     ) -> Result<Acceptance, Code> {
+        // While this node's cluster lease is overdue, another node may have taken over the hub.
         if self.placement.is_lapsed() {
             return Err(Code::Unavailable);
         }
@@ -161,8 +163,8 @@ impl Hub {
         }
         let in_order = after.is_none_or(seen);
         let target = self.target(now, &envelope, text.len() as u64)?;
-        // The hub backs off for a while after a failed commit. Both conditions only ask for a retry, so an error of the
-        // target, which may be permanent, takes precedence.
+        // A missing predecessor and the back-off after a failed commit only ask for a retry, so an error of the target,
+        // which may be permanent, takes precedence.
         if !in_order || self.backing_off {
             return Err(Code::Unavailable);
         }
@@ -197,6 +199,7 @@ impl Hub {
             return Ok(None);
         }
         let receives = self.trust.active(name).is_some_and(|peer| peer.receive);
+        // The protocol has one code for a target that is no trusted receiver and for one that is the origin itself.
         if !receives || name == envelope.origin_edge || name == self.config.identity.edge_id() {
             return Err(Code::UnknownTarget);
         }
