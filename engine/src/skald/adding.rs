@@ -118,8 +118,8 @@ pub fn add(mut target: Target<'_>, frames: &Frames) -> Result<(), Problem> {
         target.reset(*queue)?;
     }
     frames.items(|item, chunk| target.push(item, chunk))?;
-    let realm_usage = None;
-    target.flush(realm_usage)?;
+    let no_usage_total = None;
+    target.flush(no_usage_total)?;
 
     target.commit(target.main(), batch(records, false))
 }

@@ -33,6 +33,7 @@ pub(super) enum Command {
     OpenPipe(Hello),
     Authorize {
         list: BTreeSet<PublicKey>,
+        /// Whether this is the first list on its connection.
         is_first: bool,
     },
     StartPairing {
@@ -153,14 +154,15 @@ impl Namespace {
         let config = &cx.shard.config;
         let now_ms = cx.now.wall_ms;
 
-        let finished = self
+        let emptied = self
             .purges
             .iter()
             .filter(|purge| purge.batch <= cx.shard.commits.done());
-        let is_marked = false;
-        let mut changes: Vec<_> = finished
-            .map(|purge| Change::Purge(purge.queue, is_marked))
+        let keep_record = false;
+        let mut changes: Vec<_> = emptied
+            .map(|purge| Change::Purge(purge.queue, keep_record))
             .collect();
+        // Without a header, the namespace does not exist.
         let Some(header) = self.header else { return changes };
 
         let idle_since_ms = (!self.has_connections()).then(|| header.idle_since_ms.unwrap_or(now_ms));
@@ -201,9 +203,10 @@ impl Namespace {
             Job::Command(conn, command) if cx.shard.sessions.get(*conn).is_some() => (*conn, command),
             // The connection has ended while its command waited.
             Job::Command(..) => return Ok((Vec::new(), Outcome::Nothing)),
-            // `housekeeping` has just removed the expired records, and the outcome has the expired messages dropped.
+            // `housekeeping` has just removed the expired records, and `apply_outcome` will see to the messages.
             Job::Sweep(caller) => return Ok((Vec::new(), Outcome::Swept(*caller))),
             Job::ForgetToken(key, token) => {
+                // The device may have registered a new token since the push service rejected this one.
                 let member = self
                     .member(key)
                     .filter(|member| member.record.push_token == *token);
@@ -282,8 +285,8 @@ impl Namespace {
                 .member(&key)
                 .is_some_and(|member| member.is(MemberKind::Agent));
             if !is_agent {
-                // The namespace's id derives from the agent's key, so this takes a namespace without its agent's
-                // record. Despite its name, the cause covers any key that is no member in the role that it claims.
+                // The namespace's id derives from the agent's key, so this happens only if the agent's record is
+                // missing. `PhoneNotPaired` is reported for any key that is no member in the role that it claims.
                 return Err(End::Error(Code::NotFound, Cause::PhoneNotPaired));
             }
             let header = Header {
@@ -335,7 +338,7 @@ impl Namespace {
     }
 
     /// Plans a pairing, which uses up the pairing window that the agent has opened, and records the device as pending.
-    /// A known device starts over with an empty queue.
+    /// A known device starts over with an empty queue, and keeps only its push token, unless it sends a new one.
     fn pair(
         &self,
         key: PublicKey,
@@ -347,7 +350,7 @@ impl Namespace {
         let header = self.header.ok_or(NO_NAMESPACE)?;
         let known = self.member(&key);
         if known.is_some_and(|member| member.is(MemberKind::Agent)) {
-            // The agent's key cannot pair as a phone. The cause covers any key that claims the wrong role.
+            // The agent's key cannot pair as a phone. `PhoneNotPaired` is reported for any key in the wrong role.
             return Err(End::Error(Code::BadRequest, Cause::PhoneNotPaired));
         }
 

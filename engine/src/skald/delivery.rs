@@ -44,6 +44,7 @@ impl Namespace {
             .routable(&message.peer)
             .ok_or((Code::NotFound, Cause::RecipientUnknown))?;
         let recipient = &mut self.members[at];
+        // The horizon tells which stored messages are durable, and which have expired.
         let horizon = cx.horizon();
         let shard = &mut *cx.shard;
         // The caller has checked that `conn` is a member's connection.
@@ -147,8 +148,8 @@ impl Namespace {
                 self.close(conn, End::SlowReader, cx);
             }
         } else if member.queue.sent() > 0 || !outbox_has_room {
-            // The `written` event confirms the sent runs (groups of messages). It also resumes sending, so it is needed
-            // even if a full outbox took none.
+            // `sent` counts the runs (groups of messages) that await the `written` event. That event also resumes
+            // sending, so it is needed even if a full outbox took none.
             member.writing = Some(WatchedWrite {
                 runs: member.queue.sent(),
                 since_ms: cx.now.mono_ms,
@@ -171,7 +172,7 @@ impl Namespace {
             return true;
         };
         // Nothing is sent to a connection that is about to close: it could not confirm the write, so the messages would
-        // be repeated at the next login.
+        // be repeated at the next login. A close with an error differs, since `release` delays it for such a write.
         if cx
             .link(conn)
             .is_some_and(|link| matches!(link.closing, Some(End::Done | End::Shutdown)))
@@ -185,9 +186,11 @@ impl Namespace {
         // connection ends before the pong, a notification is sent after all. `receipt.sent` records the messages, and
         // returns `false` if an earlier ping is still unanswered.
         let now_ms = cx.now.mono_ms;
-        if let Some(run) = member.queue.take_sent_directly()
+        if let Some(unnotified_messages) = member.queue.take_sent_directly()
             && !member.record.push_token.is_empty()
-            && cx.link(conn).is_some_and(|link| link.receipt.sent(run, now_ms))
+            && cx
+                .link(conn)
+                .is_some_and(|link| link.receipt.sent(unnotified_messages, now_ms))
         {
             cx.fx.ping(conn);
         }

@@ -69,7 +69,10 @@ impl Loading {
             (Answer::Load(records), _) => {
                 for (key, value) in records? {
                     match Change::decode(&key, &value).ok_or(StoreError::Damaged)? {
-                        Change::Purge(queue, _) => self.queues.push((queue, None)),
+                        Change::Purge(queue, _) => {
+                            let no_member = None;
+                            self.queues.push((queue, no_member));
+                        }
                         change => namespace.apply(change, cx),
                     }
                 }
@@ -83,7 +86,7 @@ impl Loading {
                 self.queues
                     .extend(members.map(|(at, member)| (member.record.queue, Some(at))));
             }
-            // A queue without a member is deleted through its head, so its index is not needed.
+            // A queue without a member is deleted up to and including its head, so its index is not needed.
             (Answer::Head(head), Some((queue, None))) => self.purges.push((queue, head?.unwrap_or(0))),
             (Answer::Head(head), Some((queue, Some(at)))) => {
                 if let Some(head) = head? {

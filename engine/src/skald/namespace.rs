@@ -228,6 +228,7 @@ impl Namespace {
             index: self.index,
             key: member.key,
             is_agent,
+            // Only an agent authorizes, by sending the list of its devices.
             has_authorized: false,
             ping_ms: cx.now.mono_ms + config.ping_interval_ms,
             window_start_ms: cx.now.mono_ms,
@@ -239,6 +240,7 @@ impl Namespace {
             receipt: Receipt::default(),
             closing: None,
         };
+        // Live messages, which are never stored, have a size limit of their own.
         cx.admit(
             conn,
             Stage::Member(link),
@@ -332,8 +334,8 @@ impl Namespace {
         self.online -= 1;
         cx.shard.metrics.members.sub(1);
 
-        // At the end of the turn, `Self::flush` sends the push notifications that the queue's stored messages have not
-        // had yet. That does not happen in a namespace that has been abandoned.
+        // Stored messages are unannounced until their push notification. `Self::flush` sends it at the end of the turn,
+        // unless `abandon` has set `failed`.
         let is_pushed_anyway = member.queue.has_unannounced() && !self.failed;
         // If the phone has not confirmed reading a message, it gets a push notification, unless `Self::flush` sends
         // one anyway. An evicted phone needs none: it has either logged in again or been revoked.

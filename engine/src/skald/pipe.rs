@@ -114,7 +114,7 @@ impl Namespace {
             waiting.peer = Some(conn);
         }
 
-        // The idle timeout replaces the deadline for the rendezvous, and the first end may hold a message already.
+        // On both ends, the idle timeout replaces the rendezvous deadline. The first end may hold a message already.
         cx.pipe_activity(conn);
         cx.forward(peer);
     }

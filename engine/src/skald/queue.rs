@@ -197,7 +197,7 @@ impl Queue {
                 messages: 0,
                 bytes: 0,
                 body: Body::Open(Vec::with_capacity(bytes)),
-                // This leads to no push notification for a live run, which is dropped when its recipient goes offline.
+                // Only an offline recipient gets push notifications, and by then its live runs have been dropped.
                 unannounced: true,
             });
         }
@@ -283,7 +283,8 @@ impl Queue {
                 }
                 self.sent += 1;
 
-                // If the phone does not confirm reading, only the newest stored message gets a push notification.
+                // The newest stored run that has had no push notification is kept. If the phone does not answer the
+                // ping that follows, it is notified of that run's last message.
                 let is_stored = run.seq.is_some();
                 if run.unannounced && is_stored {
                     self.sent_directly = Some(body.clone());

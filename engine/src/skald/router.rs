@@ -66,6 +66,7 @@ impl Router<'_> {
             }
         }
         if namespace.can_unload(cx) {
+            // `stopping` counts the namespaces that this node has given up but not unloaded. `is_settled` waits for 0.
             if namespace.stopped {
                 cx.shard.stopping -= 1;
             }
@@ -133,12 +134,12 @@ impl Router<'_> {
         let realm = realm_of(&id);
         let placement = &self.cx.shard.placement;
         let generation = match placement.owner(&realm) {
-            // A held realm must stay out of memory while an import writes to it.
+            // A node whose cluster lease is overdue serves nothing. A held realm stays out of memory for an import.
             _ if placement.is_lapsed() || self.cx.shard.held.contains(&realm) => {
                 job.refuse(End::Error(Code::Internal, Cause::NodeNotServing), &mut self.cx);
                 return;
             }
-            // Only a job from another node can arrive on the wrong shard.
+            // Only a job from another node can arrive on the wrong shard, so the shard is checked only in a cluster.
             Owner::Here(generation)
                 if !placement.is_shared()
                     || shard_of(&realm, self.cx.shard.shards) == self.cx.shard.index =>
@@ -210,8 +211,8 @@ impl Router<'_> {
                     return Flow::Refused;
                 }
             }
-            // A node whose cluster heartbeat is overdue relays nothing. Pipe messages bypass `with`, so the pipe is
-            // closed here as `with` would close it.
+            // A node whose cluster heartbeat is overdue relays nothing, and closes connections as after a store
+            // failure. `Self::with` checks that for members, but pipe messages bypass it.
             Stage::Pipe(_) if self.cx.shard.placement.is_lapsed() => self.close(conn, End::StoreFailed),
             Stage::Pipe(_) => self.cx.pipe_message(conn, message),
             Stage::Challenged { nonce, may_create } => {
@@ -374,8 +375,8 @@ impl Router<'_> {
             }
             Posted::ForgetToken(namespace, key, token) => self.forget_token(namespace, key, token),
             Posted::PipeWaiting { id, shard, conn } => {
-                // Both ends of a pipe are in one namespace, and so on one shard. The same id on two shards is a
-                // mismatch.
+                // A shard announces each waiting pipe end to all others. Both ends of a pipe belong on their
+                // namespace's shard, so an end that waits here under the same id is a mismatch.
                 if let Some(&waiting) = self.cx.shard.rendezvous.get(&id) {
                     self.posted(Posted::PipeMismatch(waiting));
                     self.cx
@@ -388,7 +389,7 @@ impl Router<'_> {
             }
             Posted::Sweep(namespaces) => self.cx.shard.sweep.unvisited = Some(namespaces),
             Posted::Reconfigure(config) => self.cx.shard.config = config,
-            // This shard lists the namespaces for the sweep, and a shard has visited all that it was given.
+            // Each shard reports to the one that lists the namespaces once it has swept its share of them.
             Posted::Swept => self.cx.shard.sweep.lister.share_done(self.cx.now),
         }
     }

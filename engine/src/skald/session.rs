@@ -251,7 +251,8 @@ impl Context<'_> {
     }
 
     /// Sends the held replies that are due. If a close was deferred until the member's messages are durable, and they
-    /// now are, returns the `End` with which the caller is to close the connection.
+    /// now are, returns the `End` with which the caller is to close the connection. A sender that was paused until
+    /// that commit is read again, unless it is closing or otherwise blocked.
     pub(super) fn release(&mut self, conn: ConnId) -> Option<End> {
         let link = self.shard.sessions.get_mut(conn)?.link()?;
         let durable = self.shard.commits.done();
@@ -310,8 +311,8 @@ impl Context<'_> {
             End::Shutdown => (CloseReason::Shutdown, status::GOING_AWAY),
             End::Moved => (CloseReason::Shutdown, status::SERVICE_RESTART),
         };
-        // The protocol refuses a pipe by closing it without a reason. Only two statuses are kept, which tell the client
-        // that its message was too large, or that it should reconnect because the namespace has moved.
+        // A pipe (a byte stream between two members) is closed without a reason, whatever ends it. The client only
+        // learns that its message was too large, or that it should reconnect because the namespace has moved.
         if session.is_pipe && !matches!(code, status::TOO_LARGE | status::SERVICE_RESTART) {
             code = status::NORMAL;
         }
