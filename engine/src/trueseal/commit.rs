@@ -105,10 +105,9 @@ impl TrueSeal {
             return;
         }
 
-        // `is_void` adds a change's part of the store request to `parts`. It returns `true` instead if the change's
-        // inbox is no longer loaded or no longer this node's. Such a change is removed from the batch below.
+        // A change is rejected, and removed from the batch, if its inbox is no longer loaded or no longer this node's.
         let mut parts = Vec::with_capacity(self.commits.open.len());
-        let is_void = |change: &mut Change| {
+        let add_part_or_reject = |change: &mut Change| {
             let inbox = self
                 .inboxes
                 .get_mut(&change.key)
@@ -122,9 +121,14 @@ impl TrueSeal {
             false
         };
         // A change that was computed from an inbox's discarded state must not reach the store, so its pushes are
-        // refused. An inbox with a change stays loaded unless it is dropped, so `drop_inbox` normally finds it dropped
-        // already and does nothing. Otherwise it reports a broken invariant.
-        for change in self.commits.open.extract_if(.., is_void).collect::<Vec<_>>() {
+        // refused. Its inbox should be marked as dropped, as it also is when its slot leaves this node. `drop_inbox`
+        // does nothing in that case, and reports a broken invariant otherwise.
+        for change in self
+            .commits
+            .open
+            .extract_if(.., add_part_or_reject)
+            .collect::<Vec<_>>()
+        {
             self.drop_inbox(change.key, NOT_LOADED);
             self.answer_pushers(change, Err(StoreError::NotCommitted));
         }
@@ -143,8 +147,8 @@ impl TrueSeal {
                 .get_mut(&change.key)
                 .filter(|inbox| inbox.is_loaded())
             else {
-                // The inbox was dropped during the commit, so only the pushers are left to answer. If it was not,
-                // `drop_inbox` reports a broken invariant.
+                // The inbox was dropped during the commit, so only the pushers are left to answer. `drop_inbox` is
+                // only a check: it reports a broken invariant unless the inbox is still marked as dropped.
                 self.drop_inbox(change.key, NOT_LOADED);
                 self.answer_pushers(change, outcome);
                 continue;
@@ -178,6 +182,7 @@ impl TrueSeal {
             } else if let Some((last, _)) = change.pushers.last() {
                 inbox.durable = *last;
                 self.metrics.stored.add(change.pushers.len() as u64);
+                // The inbox's receive sessions get the first new blobs from memory, which saves a read.
                 self.notify(change.key, &change.first_page);
             }
             self.answer_pushers(change, outcome);

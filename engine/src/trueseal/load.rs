@@ -99,7 +99,7 @@ impl TrueSeal {
             .first()
             .is_some_and(|entry| (entry.seq, entry.id) == super::transfer::UNFINISHED)
         {
-            // The stream holds the blobs of an import that crashed before it had finished, so all of them are deleted.
+            // An import writes this marker first and deletes it last, so it has crashed. A commit deletes its blobs.
             index.deletions.push(0..=*head);
             self.loaded(now, key, fx);
             return;

@@ -211,8 +211,8 @@ impl Rules for TrueSeal {
             _ => Variant::Tseal,
         };
 
-        // Only a receive session has a device, since pushes are anonymous. A node whose lease is overdue forwards
-        // nothing, and closes such a session in `establish`.
+        // Only a receive session has a device, since pushes are anonymous. A node whose cluster lease is overdue may
+        // be wrong about who owns the inbox, so it forwards nothing, and closes such a session in `establish`.
         let device = opening.identity.map(Key);
         if let Some(device) = device
             && !self.placement.is_lapsed()

@@ -1,4 +1,4 @@
-//! Which inboxes this node serves, and stopping the others. The embedded store computes no slot.
+//! Which inboxes this node serves, and stopping the others. On the embedded store, all are in the first slot.
 //!
 //! A node is *lapsed* while its lease in the cluster is overdue, so that another node may have taken over its inboxes.
 
@@ -59,7 +59,8 @@ impl TrueSeal {
     /// node's overdue lease has been renewed, delivery resumes.
     pub(super) fn follow_placement(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
         let old = std::mem::replace(&mut self.placement, placement.clone());
-        // The node that serves the first slot lists the inboxes for the sweep, and starts after a pause if it is new.
+        // The node that serves the first slot lists the inboxes for the sweep. After taking that slot over, it pauses
+        // first, because its clients are reconnecting.
         self.sweep.lister.placed(now, placement);
 
         let has_gone = |slot| {

@@ -165,6 +165,7 @@ impl TrueSeal {
                 self.admit(now, push, fx);
             }
             Some(Call::Sweep(key)) if is_mine(&key) => {
+                // If the inbox has to be loaded first, the visit ends later, and `visited` replies.
                 let is_over = self.visit(now, Key(*key), Some(caller), fx);
                 if is_over {
                     fx.reply(caller, reply(Ok(())));

@@ -284,6 +284,7 @@ impl TrueSeal {
         } else {
             Port::Push
         };
+        // A push session's deadline is fixed.
         if port == Port::Receive {
             session.deadline_ms = now.mono_ms + self.config.receive_idle_ms;
         }
@@ -306,7 +307,9 @@ impl TrueSeal {
                 Reply::Refused(RefusedPush::new(Reason::MALFORMED, Cause::PushRecipientMismatch))
             }
             (Ok(Request::Push(..)), _) if self.unanswered_bytes >= SHARD_UNANSWERED_BYTES_MAX => {
-                self.refusals.refused(now.mono_ms, "uncommitted_bytes", FIXED);
+                let no_setting = FIXED;
+                self.refusals
+                    .refused(now.mono_ms, "uncommitted_bytes", no_setting);
                 Reply::Refused(RefusedPush::new(Reason::UNAVAILABLE, Cause::StoreOverloaded))
             }
             (Ok(Request::Push(recipient, envelope)), _) => {
@@ -369,6 +372,7 @@ impl TrueSeal {
                 }
                 Reply::Heartbeat
             }
+            // Only errors get here, because `parse` refuses a request on the wrong port.
             (refused, _) => {
                 let reason = refused.err().unwrap_or(Reason::GENERIC);
                 Reply::Refused(RefusedPush::new(reason, Cause::FrameMalformed))
@@ -412,6 +416,7 @@ impl TrueSeal {
                 receiver.send_page(now, inbox, &mut run);
                 self.metrics.delivered.add(run.messages as u64);
             }
+            // The next page is read ahead, and a later flush sends it.
             if !is_loading && may_deliver {
                 receiver.read_page(conn, inbox, &mut self.tickets, fx);
             }
@@ -451,6 +456,7 @@ impl TrueSeal {
             fx.watch_written(conn);
         }
 
+        // A session stays paused while its inbox loads, so that at most one of its acknowledgements waits.
         if session.is_paused
             && !is_loading
             && session.ending.is_none()
@@ -482,6 +488,7 @@ impl TrueSeal {
             return;
         }
 
+        // `flush` adds to the backlog, and `written` clears it once the outbox has drained.
         if let Some(backlog) = &mut session.backlog {
             let unsent = MESSAGES_MAX - fx.room(conn).messages;
             let has_progressed = unsent < backlog.messages;

@@ -92,13 +92,13 @@ pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Prob
     }
     let imported_head = heads.0[&stream];
 
-    // Neither the inbox's shard nor a former owner may write to the stream from here on.
+    // `hold` stops the writes of the inbox's shard, and `take` those of a former owner of the stream.
     target.hold()?;
     let stored_head = target.take(stream)?.unwrap_or(0);
     let content = content(&target, stream)?;
 
-    // `stored_head` includes the floor of all inboxes, which this import may have raised. The device can have seen only
-    // ids that this stream has used, or that the floor covered before the run began.
+    // The floor is the store's lower bound for new blob ids. `stored_head` includes it, and `raise_floor` may just have
+    // raised it. The device can have seen only ids that this stream has used, or that the floor covered before the run.
     let last_used = target.read(|store, done| store.internal_own_head(stream, done))?;
     let floor_before_run = run.unwrap_or_default().floor;
     let ids_are_unseen = last_used.unwrap_or(0).max(floor_before_run) < first_imported;
@@ -108,6 +108,7 @@ pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Prob
         return fill(target, stream, frames);
     }
 
+    // Unlike `fill`, `merge` does not reset the stream, so what a crashed import has left is deleted first.
     if content == Content::Unfinished {
         target.delete(stream, 0..=stored_head);
         target.flush(NO_USAGE)?;
