@@ -97,6 +97,7 @@ impl Config {
 }
 
 impl Default for Config {
+    /// The relay takes only `recon_piece_items` from these values, and the rest from its own settings.
     fn default() -> Self {
         Self {
             hostname: "localhost".into(),

@@ -31,6 +31,11 @@ use drover_wire::weald::recon;
 use drover_wire::weald::recon::{Answering, Item, item_seq};
 use std::collections::VecDeque;
 
+/// The number that stands for no write batch. Batches are numbered from 1.
+const NO_BATCH: u64 = 0;
+/// The protocol version of a connection that has not sent CONNECT.
+const NOT_NEGOTIATED: u16 = 0;
+
 /// How far a connection has come in logging in. These are the session states of docs/protocol/session.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -145,7 +150,8 @@ pub(crate) enum Gate {
 }
 
 /// The conditions that an [`allowed`] frame must meet, in the order in which they are checked. The frame's handler
-/// makes the checks that depend on its body.
+/// makes the checks that depend on its body, such as `Writable` and `Granted` for a BLOB request that writes.
+/// `Granted` stops only a device whose grant has ended, and `InOrder` waits until earlier frames are answered.
 pub(crate) fn gates(frame: &Frame<'_>) -> &'static [Gate] {
     use Gate::{Granted, GrantedIfFounded, InOrder, Rate, RelayWritable, Writable};
     const ACCESS: Gate = Rate(|b| &mut b.access, limits::ACCESS_PER_MINUTE);
@@ -395,7 +401,7 @@ impl AdmissionProgress {
 pub(crate) struct Session {
     pub(crate) peer: Peer,
     pub(crate) state: State,
-    /// Negotiated protocol version; 0 before CONNECT.
+    /// Negotiated protocol version; `NOT_NEGOTIATED` before CONNECT.
     pub(crate) version: u16,
     /// Set if CONNECT was encoded as a CBOR map. Frames that have a map encoding are then sent in it, and not as
     /// arrays.
@@ -446,7 +452,6 @@ pub(crate) struct Session {
     /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
-    /// Batches are numbered from 1, so 0 means none.
     pub(crate) listed_in: u64,
     /// When the connection was opened. This and the following times are on the monotonic clock.
     pub(crate) opened_ms: u64,
@@ -470,7 +475,7 @@ impl Session {
         Self {
             peer,
             state: State::Fresh,
-            version: 0,
+            version: NOT_NEGOTIATED,
             map: false,
             answers_oversize: false,
             subs: VecDeque::new(),
@@ -494,7 +499,7 @@ impl Session {
             closing: None,
             awaited_frame: FrameTag::UNKNOWN,
             awaited_realm: None,
-            listed_in: 0,
+            listed_in: NO_BATCH,
             opened_ms: mono_ms,
             active_ms: mono_ms,
             probe_ms: None,

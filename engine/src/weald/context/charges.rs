@@ -67,6 +67,7 @@ impl Env {
         // If the log has a limit, control records get a separate one of that size, and share its error code.
         let log_limit = realm.terms.log_bytes.or(self.config.max_log_bytes);
         let limit = self.directory.defaults().control_limit(log_limit);
+        // A write that helps to delete data or to remove a device, as `purpose` tells, may exceed the limit a little.
         if growth > 0 && !realm.allowances.control.fits(used, growth, limit, purpose) {
             self.reached(realm.index, Limit::ControlBytes);
             return Err(Refusal::number(

@@ -64,6 +64,7 @@ impl Operation for Creation {
                 let stored = Bytes::from(existing.record.clone());
                 answer_repetition(repetition, Ok(vec![Some(stored)]), cx);
             } else {
+                // `record` is empty if the signed record is too large for it, and is stored separately.
                 let partition = invites_partition(&realm.id);
                 cx.multi_get(partition, vec![record_key(&token)], move |_, values, cx| {
                     answer_repetition(repetition, values, cx)
