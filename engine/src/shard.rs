@@ -214,10 +214,12 @@ impl Shard {
             }
             Event::Activity { conn } => self.with(self.speaks(conn), |r| r.activity(now, conn, fx)),
             Event::Text { conn } => self.with(self.speaks(conn), |r| r.text(now, conn, fx)),
+            // After `Left` the peer sends no more but can still be answered. After `Closed` the connection is gone.
             Event::Left { conn } => self.with(self.speaks(conn), |r| r.left(now, conn, fx)),
             Event::Closed { conn } => self.with(self.speaks(conn), |r| r.closed(now, conn, fx)),
             Event::Room { conn } => self.with(self.speaks(conn), |r| r.room(now, conn, fx)),
             Event::Stored { ticket, answer } => self.stored(now, ticket, answer.into(), fx),
+            // Another thread has checked whether an invite code matches its hash.
             Event::Offloaded { ticket, matches } => {
                 self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));
             }
