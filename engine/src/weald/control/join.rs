@@ -152,6 +152,7 @@ fn attempt_counted(realm: &mut Realm, counted: CountedAttempt, cx: &mut Context<
     let code_hash = realm.invites.get(&reserve.token).map(|invite| invite.code_hash);
     let check = match (reserve.code, code_hash) {
         _ if !is_within_limits => Err(Cause::TooManyWrongCodes),
+        // `canonical_code` has rejected the code, which counts as an attempt like any wrong code.
         (None, _) => Err(Cause::CodeMalformed),
         (Some(_), None) => Err(Cause::InviteUnknown),
         (Some(code), Some(code_hash)) => Ok(CodeCheck {

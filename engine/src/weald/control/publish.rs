@@ -208,7 +208,8 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
     }
     realm.chain.head = Some(Head::new(publication.set));
     if !acceptance.removed.is_empty() {
-        // For a while after a removal, the authorizers' handshakes may exceed the workspace's limits.
+        // The groups remove the device with HANDSHAKE frames. So that a full workspace can do that, those of its
+        // authorizers may exceed its limits for a while.
         realm.allowances.removed_ms = Some(cx.now.mono_ms);
         realm.note_removed(&acceptance.removed);
     }
@@ -224,6 +225,7 @@ fn published(realm: &mut Realm, pending: PendingPublication, cx: &mut Context<'_
         publication.origin,
         Ok(ResponseBody::Access(acceptance.digest.0.to_vec())),
     );
+    // A publisher that has removed itself is recognised by its origin, and gets the response before it is closed.
     for conn in evicted {
         cx.tell(Notice::Evict(conn, publication.origin));
     }
@@ -282,9 +284,10 @@ fn changes(realm: &Realm, validated: &ValidPublication, wall_ms: u64) -> Changes
 
     let transparency = transparency(realm, validated, genesis, wall_ms);
     let removed = acceptance.removed.iter();
-    let wakes = removed.filter_map(|entry| Some((*entry, WakeHandle(realm.wakes.get(entry)?.handle))));
+    let wakes_to_delete =
+        removed.filter_map(|entry| Some((*entry, WakeHandle(realm.wakes.get(entry)?.handle))));
     Changes {
-        wakes: wakes.collect(),
+        wakes: wakes_to_delete.collect(),
         grants,
         probations,
         seat,
@@ -429,7 +432,7 @@ fn batch(realm: &Realm, pending: &PendingPublication) -> ControlBatch {
         rotation_paused.map(|key| records::put_raw(records::rotation_key(key), paused_since.clone())),
     );
 
-    // A first set spends the bootstrap invite. The token names the invite, and the nonce the founder's seat on it.
+    // Only a first set has a `seat`, the founder's reserved use of the bootstrap invite, and it spends that invite.
     if let Some((token, nonce)) = changes.seat {
         writes.extend(consume(realm, &token, &nonce, wall_ms));
     }

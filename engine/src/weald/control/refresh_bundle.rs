@@ -57,13 +57,13 @@ impl Operation for Refresh {
         let wall_ms = cx.now.wall_ms;
 
         let found = realm.live_invite(&token, wall_ms).and_then(|invite| {
-            let scope = invite
+            let group_position = invite
                 .scopes
                 .chunks_exact(GroupId::LEN)
                 .position(|s| s == group.0)?;
-            Some((invite, scope))
+            Some((invite, group_position))
         });
-        let Some((invite, scope)) = found else {
+        let Some((invite, group_position)) = found else {
             let cause = match realm.live_invite(&token, wall_ms) {
                 Some(_) => Cause::GroupNotInInvite,
                 None => realm.why_not_live(&token, wall_ms),
@@ -73,8 +73,8 @@ impl Operation for Refresh {
             return;
         };
 
-        // The bundle that came with the signed record is never overwritten.
-        if invite.issued_epochs.get(scope) == Some(&epoch) {
+        // The bundle that came with the invite when it was created is never overwritten.
+        if invite.issued_epochs.get(group_position) == Some(&epoch) {
             cx.answer(origin.conn, refresh_frame(RefreshAnswer::Accepted, cx.env));
             return;
         }

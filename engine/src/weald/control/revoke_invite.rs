@@ -143,6 +143,7 @@ fn apply_revocation(realm: &mut Realm, pending: PendingRevocation, cx: &mut Cont
     if let Some(invite) = ended_invite {
         delete_bundles(realm, &token, &invite, cx);
     }
+    // If the revoker is among them, it is recognised by `origin`, and gets its answer before it is closed.
     for conn in evicted {
         cx.tell(Notice::Evict(conn, origin));
     }

@@ -57,6 +57,7 @@ fn wrap_read(
         .transpose();
 
     let validated = match stored {
+        // The stored record is damaged. Without its group and epoch, the new wrap cannot be checked.
         Err(_) => Err(Refusal::STORE_UNAVAILABLE),
         Ok(None) => Ok(()),
         // The tag, under which the client stores the wrap, belongs to the first group that has used it.
