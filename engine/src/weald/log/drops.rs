@@ -102,6 +102,7 @@ enum Stage {
     Listing {
         /// The sequence numbers of the envelopes that must be kept (the group's anchors), ascending.
         anchors: Vec<u64>,
+        /// The records of the checkpoint and of the new anchors, to be committed before anything is deleted.
         writes: Vec<Write>,
     },
     /// Committing the record of the DROP's checkpoint, and the records that mark the checkpoint and its snapshots as
@@ -270,6 +271,7 @@ impl Log {
             }
         };
 
+        // The anchors of earlier DROPs must be kept too, so the first stage loads them.
         let partition = anchors_partition(&member.realm.id, &request.group);
         member.session.waiting = Waiting::Working;
         let ticket = self.tickets.issue(Pending::Drop { group });
@@ -328,6 +330,7 @@ impl Log {
         };
 
         // The stage is moved out. `Stage::Anchors` only fills its place until the next step sets another.
+        // `Stage::Deleting` gets no answer here, because its batches end in `part_deleted` or `part_failed`.
         let stage = std::mem::replace(&mut run.stage, Stage::Anchors);
         match (stage, answer) {
             (Stage::Anchors, store::Answer::Load(result)) => {
@@ -391,14 +394,15 @@ impl Log {
             self.end_run(group, run, Err(refusal));
             return;
         };
-        let mut anchors: Vec<u64> = held.into_iter().flatten().map(|(seq, _)| seq).collect();
-        anchors.sort_unstable();
+        // An anchor that the index does not list has no envelope to keep.
+        let mut anchor_seqs: Vec<u64> = held.into_iter().flatten().map(|(seq, _)| seq).collect();
+        anchor_seqs.sort_unstable();
 
         let barrier = run.progress.barrier;
         let below = index.rank(barrier);
         // If every envelope below the checkpoint must be kept, there is nothing to delete, and the store need not list
         // them.
-        if below == anchors.partition_point(|&seq| seq < barrier) {
+        if below == anchor_seqs.partition_point(|&seq| seq < barrier) {
             let deletion = Deletion {
                 kept: below as u64,
                 ..Deletion::default()
@@ -411,7 +415,10 @@ impl Log {
             kind: Kind::ENVELOPES,
             key: self.groups[group].id.0,
         };
-        let stage = Stage::Listing { anchors, writes };
+        let stage = Stage::Listing {
+            anchors: anchor_seqs,
+            writes,
+        };
         let request = store::Request::Index {
             stream,
             from: 0,
@@ -496,12 +503,12 @@ impl Log {
 
             let deleted_bytes = entries.iter().map(|e| u64::from(e.budget_bytes)).sum();
             let mut bytes = 0;
-            // `get_mut` finds a realm only while it is in memory. Its slot, `realms[realm]`, has the id either way.
+            // The realm is expected to be in memory, because `forget` removes the deletions of one that leaves.
             if let Some(realm) = realms.get_mut(realm) {
                 // The usage must not underflow, even if it was counted too low.
                 bytes = realm.log_bytes.min(deleted_bytes);
                 realm.log_bytes -= bytes;
-                // Room has been freed, so authorizers that were refused for lack of it may no longer exceed the limit.
+                // An authorizer in `refused` may exceed the limit to store a checkpoint. Freeing room ends that right.
                 realm.allowances.refused.clear();
             }
             env.metrics.log_bytes.sub(bytes);
@@ -548,8 +555,8 @@ impl Log {
         };
         // `Stage::Anchors` is only a placeholder until `commit_anchors` sets the next stage.
         if let Stage::Deleting(deletion) = std::mem::replace(&mut run.stage, Stage::Anchors) {
-            // Deleted envelopes can no longer be delivered, so they stop counting against their writers' limit on
-            // undelivered bytes.
+            // Everything below the barrier, anchors included, is treated as sent, so that deleted envelopes stop
+            // counting against their writers' limit on undelivered bytes. Envelopes are numbered from 1.
             let barrier = run.progress.barrier;
             let except_writer = None;
             self.groups[part.group]
@@ -559,6 +566,7 @@ impl Log {
             let deleted = deletion.entries.len() as u64;
             let bytes = deletion.bytes();
             let kept = deletion.kept;
+            // The totals include earlier DROPs with this checkpoint. Each counts the same anchors, so `kept` is no sum.
             let progress = Checkpoint {
                 deleted: run.progress.deleted + deleted,
                 bytes: run.progress.bytes + bytes,

@@ -59,7 +59,8 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
     // out of the backlog (the writers' undelivered bytes) after the loop. A subscriber that wrote is sent separate
     // stretches, which are taken out one by one.
     let mut reached = 0;
-    // No subscriber is sent what its own connection wrote, so all that is sent counts as delivered, whoever wrote it.
+    // An envelope is delivered once anyone but its writer is sent it. The loop sends no connection its own envelopes,
+    // so `backlog.sent` need not leave any writer's out.
     let except_writer = None;
 
     for subscriber in group.subscribers.iter_mut().filter(|s| !s.replaying) {
@@ -97,9 +98,8 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
             if sent < end - at {
                 if !subscriber.needs_recon {
                     // A SUB_ACK with head 0 is the notice that tells the client to reconcile. If the group has its own
-                    // QUIC stream, restarting that drops what is queued there and sends the notice at once. Otherwise
-                    // `needs_recon` records that the notice is still owed, as it does if the notice would overtake a
-                    // held HANDSHAKE.
+                    // QUIC stream, restarting that drops what is queued there and sends the notice at once. If that is
+                    // not possible, or would overtake a held HANDSHAKE, `needs_recon` records that the notice is owed.
                     let notice = message::sub_ack(group.id, 0);
                     subscriber.needs_recon = subscriber.held
                         || !fx.restart_stream(subscriber.conn, run.group.stream_number(), notice);
@@ -137,7 +137,7 @@ pub(crate) fn deliver_handshake(
         if subscriber.replaying || subscriber.conn == handshake.publisher {
             continue;
         }
-        // A notice is sent only to a subscriber that is still owed one.
+        // Nothing may be sent while an owed notice does not fit, or while a HANDSHAKE is held.
         let may_send = notify_downgrade(subscriber, id, stream, fx);
         if may_send && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx) {
             frames += 1;
@@ -230,7 +230,7 @@ fn push_range(
     fx: &mut dyn Effects,
 ) -> usize {
     let stream = run.group.stream_number();
-    // A notice is sent only to a subscriber that is still owed one.
+    // Nothing may be sent while an owed notice does not fit, or while a HANDSHAKE is held.
     let may_send = notify_downgrade(subscriber, group, stream, fx);
     if !may_send {
         return 0;

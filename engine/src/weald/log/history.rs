@@ -126,9 +126,9 @@ impl Log {
     ) {
         let conn = request.conn;
         let wanted = page_bytes.min(request.bytes_max);
-        // A connection that is the only one reading history on this shard gets a larger page. At most `PAGE_BYTES` of
-        // it count against the workspace's limit on bytes in flight, so that the workspace's next reader need not wait.
-        // A tiny read counts as the smallest page size, which bounds the number of reads in flight too.
+        // The caller gives a sole reader a larger page, but at most `PAGE_BYTES` count against the workspace's limit on
+        // bytes in flight, so that the workspace's next reader need not wait. A tiny read counts as
+        // `FIRST_PAGE_BYTES`, which bounds the number of reads in flight too.
         let charge = Charge {
             realm,
             bytes: wanted.clamp(FIRST_PAGE_BYTES, PAGE_BYTES),
@@ -151,8 +151,8 @@ impl Log {
                 (Pending::Replay { conn, charge }, granted)
             }
             Waiting::Recon(round) => {
-                // If the shard is short of outbound memory, this RECON answer pushes fewer envelopes, possibly only
-                // one.
+                // A RECON need not wait for outbound memory, because the client asks for the rest in its next round.
+                // A read returns its first record whatever the limit, so even a limit of 1 byte makes progress.
                 let granted = fx.reserve(conn, wanted);
                 round.is_last_page = granted < wanted;
                 round.page_bytes = granted.max(1);

@@ -274,8 +274,8 @@ impl Log {
     }
 
     /// Takes the store's answer to an index read. A whole index takes one answer per page. After a read's last answer,
-    /// returns its waiters and whether it has succeeded. A newly loaded index numbers new envelopes from at least
-    /// `restored_seq`, the realm's `first_seq`.
+    /// returns its waiters and whether it has succeeded. `restored_seq` is the lowest number for a new envelope after
+    /// an import of the realm, and otherwise 0.
     pub(crate) fn index_read(
         &mut self,
         ticket: Ticket,
@@ -307,6 +307,7 @@ impl Log {
         let has_succeeded = match (read.need, answer, state.stream(read.kind)) {
             (Need::Page(page), Answer::Index(Ok(entries)), Loaded::Warm(index)) => {
                 let is_whole = index.fill(page, &entries);
+                // An evicted page was needed again, so the periodic sweep spares the group's pages for a while.
                 state.cached_until_ms = env.now.mono_ms + CACHED_MS;
                 is_whole
             }
@@ -319,6 +320,7 @@ impl Log {
             // Normally this is the next page of an index that is being loaded. But a program that embeds the engine and
             // has no paged reads sends the whole index at once, even in answer to a request for the head.
             (Need::Head | Need::Index, Answer::Index(Ok(entries)), _) => {
+                // After a restore or an import, new envelopes must not get numbers that clients have seen.
                 let first_seq = if read.kind == Kind::ENVELOPES {
                     env.config.first_seq.max(restored_seq)
                 } else {
@@ -424,6 +426,7 @@ impl Log {
     ///
     /// An index that a request uses may lose its pages, but is not evicted whole. The same holds for the most recently
     /// used index, for `PINNED_MS`. Otherwise a group that alone exceeds the budget would be read again for every SEND.
+    /// Only an index that a DROP has pinned or is using keeps its pages too.
     pub(crate) fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env) {
         let now_ms = env.now.mono_ms;
         let target = target_bytes(env);

@@ -6,7 +6,8 @@
 //! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
 //! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
 //! `retry/backpressure` while the open batch holds 64 MiB, unless their workspace has only a small part of that. A *map
-//! session* is one that uses the encoding of docs/reference/map-form.md.
+//! session* is one that uses the encoding of docs/reference/map-form.md. A *run* is a group's envelopes in one
+//! batch.
 
 mod batch;
 pub(crate) mod commit;
@@ -76,8 +77,8 @@ fn authorizer(member: &Member<'_>) -> Option<PublicKey> {
         .filter(|device| member.realm.is_authorizer(device))
 }
 
-/// Checks an envelope that exceeds the workspace's log limit, or arrives while the disk is nearly full. `exceeded_limit`
-/// is the log limit in the first case.
+/// Checks an envelope that exceeds the workspace's log limit, `exceeded_limit`, or arrives while the disk is nearly
+/// full. One that a DROP may need gets some extra room, since only a DROP can shrink the log.
 #[cold]
 fn require_scarce_room(
     member: &mut Member<'_>,
@@ -102,6 +103,7 @@ fn require_scarce_room(
         _ => env.require_store_share(realm, bytes, purpose),
     };
 
+    // A refused authorizer may send a checkpoint next, so it is noted for `purpose_of` to grant it the extra room.
     if checked.is_err() {
         realm.allowances.refused.extend(authorizer);
     }
@@ -237,6 +239,7 @@ impl Log {
         let exceeded_limit =
             log_limit.filter(|limit| member.realm.log_bytes.saturating_add(ct_bytes) > *limit);
         if exceeded_limit.is_some() || env.is_store_short() {
+            // An envelope that may be a DROP's checkpoint can still pass.
             require_scarce_room(member, envelope, exceeded_limit, env)?;
         }
 
@@ -307,8 +310,8 @@ impl Log {
             env.reached(realm.index, Limit::GroupIngress);
             return Err(over(limit, RATE_RETRY_AFTER_S, Cause::GroupByteRate));
         }
-        // Each minute forgives a tenth of the limit, so the backlog depends on the time and the limit. A full backlog
-        // is reported only if neither rate limit is exceeded.
+        // Each minute forgives a tenth of the limit, so that a writer to a group which nobody reads is not refused for
+        // good. A full backlog is reported only if neither rate limit is exceeded.
         let backlog_reached =
             backlog_limit.filter(|limit| state.backlog.of(device, wall_ms, *limit) + ct_bytes > *limit);
         if let Some(limit) = realm_limit
@@ -397,7 +400,7 @@ impl Log {
         }
 
         let id = Hash::of(&[&group.0, body]);
-        let open = self.ingest.open_number();
+        let open_batch = self.ingest.open_number();
         let find = |index: &Index| index.find(&id);
         let Some(original) = self.with_index(member, (group_idx, Kind::HANDSHAKES), message, env, fx, find)
         else {
@@ -415,7 +418,7 @@ impl Log {
         if let Some((seq, durable)) = original {
             // An uncommitted original is in the open batch or in the one in flight, and the open batch ends after both.
             // If it has no records, `skip_duplicates` ends it.
-            let batch = if durable { ALREADY_DURABLE } else { open };
+            let batch = if durable { ALREADY_DURABLE } else { open_batch };
             return Ok(self.reply_after(member, batch, Queued::Ready(delivery(seq))));
         }
 
@@ -446,6 +449,7 @@ impl Log {
                 Cause::WorkspaceLogFull,
             ));
         }
+        // On a nearly full disk, each workspace is held to its share of it.
         env.require_store_share(realm, bytes, purpose)?;
         env.require_ingress(realm, bytes, purpose)?;
 
@@ -471,11 +475,12 @@ impl Log {
             out: out.clone(),
             publisher: member.conn,
         });
-        Ok(self.reply_after(member, open, Queued::Ready(out)))
+        Ok(self.reply_after(member, open_batch, Queued::Ready(out)))
     }
 
     /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects a PUSH of
-    /// the whole envelope, with the sequence number and timestamp that it got when it was first accepted.
+    /// the whole envelope, with the sequence number and timestamp that it got when it was first accepted. If the
+    /// original is not durable yet, the PUSH waits for `batch`, the open one.
     fn ack_duplicate(
         &mut self,
         member: &mut Member<'_>,

@@ -17,6 +17,7 @@ use drover_wire::id::GroupId;
 pub fn repeat_drops(store: &dyn Store) -> Result<u64, StoreError> {
     let mut deleted = 0;
     for entry in store.directory(DirectoryKind::Group)? {
+        // A name that is no group id belongs to no stream of envelopes, so there is nothing to delete.
         let Some(group) = GroupId::from_slice(&entry.key.name) else {
             continue;
         };

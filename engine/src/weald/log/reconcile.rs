@@ -133,7 +133,8 @@ impl Log {
         };
 
         let mut items = Paged { index, evicted: None };
-        if job.computation.step(&mut items, items_max) {
+        let is_complete = job.computation.step(&mut items, items_max);
+        if is_complete {
             return self.read_missing(member, job.group, job.computation.finish(), env, fx);
         }
 
@@ -172,7 +173,7 @@ impl Log {
     }
 
     /// Queues the next store read of envelopes that the client lacks, or answers the RECON if there is nothing more to
-    /// push or no room for it.
+    /// push or no room for it. A page that lacked outbound memory or made no progress is also the round's last.
     fn continue_round(
         &mut self,
         member: &mut Member<'_>,
@@ -201,7 +202,7 @@ impl Log {
             },
             records: Selection::Exactly(seqs.to_vec()),
             bytes_max,
-            // An earlier page has not held all that the round may push, so it counts as full.
+            // If envelopes are left after an earlier page, that page was full, and the next one may be larger.
             follows_full_page: round.settled > 0,
         };
         self.history.push(member.realm.index, request);
@@ -245,12 +246,13 @@ impl Log {
         let group_idx = round.group;
         let room = fx.room_on(member.conn, group_idx.stream_number());
         let sent = &records[..batch_len(records, room, round.allowance)];
-        let is_map_session = member.session.map;
+        let as_cbor_map = member.session.map;
         let pushes = |sent: &[Record]| {
-            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), is_map_session);
+            let out = message::pushes(sent.iter().map(|r| r.bytes.as_ref()), as_cbor_map);
+            // This only counts oversized frames, and returns `out` unchanged.
             env.metrics.check_sizes(out)
         };
-        // `sent` was cut to the room that was just measured, so the code below takes it as queued.
+        // `sent` was cut to the room that was just measured, so the send is not expected to fail.
         if !sent.is_empty() && fx.send_on(member.conn, group_idx.stream_number(), Lane::Replay, pushes(sent))
         {
             for record in sent {
@@ -310,8 +312,8 @@ impl Log {
         let id = self.groups[group_idx].id;
         let out = match &mut round.round {
             Round::Payload(answer) => {
-                let settled_count = round.settled;
-                answer.reopen(settled_count);
+                let first_unsettled = round.settled;
+                answer.reopen(first_unsettled);
                 let mut payload = Vec::new();
                 recon::encode(&answer.ranges, &mut payload);
                 message::recon(id, &payload, map)

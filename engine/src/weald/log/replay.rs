@@ -114,7 +114,8 @@ pub(crate) enum Replayed {
 
 impl Log {
     /// Subscribes to a group, and prepares to send its history. The highest sequence numbers of its envelopes and
-    /// handshakes must be in memory.
+    /// handshakes must be in memory. With the SUB's `no_backfill`, the stored envelopes are skipped, but
+    /// `advance_replay` sends the handshakes first in every phase.
     pub(crate) fn subscribe(
         &mut self,
         member: &mut Member<'_>,
@@ -123,7 +124,7 @@ impl Log {
         no_backfill: bool,
     ) {
         let head = self.groups[group_idx].head();
-        let map = member.session.map;
+        let as_cbor_map = member.session.map;
         let version = member.session.version;
 
         member.session.waiting = Waiting::Replay(Box::new(Replay {
@@ -155,7 +156,7 @@ impl Log {
                 replaying: true,
                 needs_recon: false,
                 held: false,
-                map,
+                map: as_cbor_map,
                 version,
             }),
         }
@@ -277,6 +278,7 @@ impl Log {
         fx: &mut dyn Effects,
     ) -> bool {
         let room = fx.room_on(member.conn, group_idx.stream_number());
+        // The allowance is what earlier reads have left of the backfill's limit, so the first read has none.
         let allowance = member
             .session
             .replay()
@@ -290,7 +292,8 @@ impl Log {
         // answers. So a batch's first read asks for the full number of frames, unless the outbox is more than half
         // full, which suggests a slow reader. `replay_read` sends only those that fit by then.
         let is_first_read = allowance.is_none();
-        let frames = if is_first_read && room.is_half() {
+        let is_half_free = room.is_half();
+        let frames = if is_first_read && is_half_free {
             BACKFILL_FRAMES
         } else {
             frames
@@ -361,15 +364,15 @@ impl Log {
         }
         records.retain(|record| record.seq <= self.groups[group_idx].head());
 
-        let above = match phase {
+        let catch_up_above = match phase {
             Phase::Backfill { head, .. } => head,
             Phase::CatchUp { above } => above,
             // This does not happen, because envelopes are read only in the two phases above.
             Phase::Handshakes { .. } => return Replayed::Waiting,
         };
 
-        // Room may have shrunk during the read, so only the envelopes that still fit are pushed. The send therefore
-        // does not fail for lack of room, and the replay moves past them whatever it returns.
+        // Room may have shrunk during the read, so only the envelopes that still fit are pushed. The send is
+        // therefore not expected to fail, and the replay takes them as sent.
         let room = fx.room_on(member.conn, group_idx.stream_number());
         let fits = batch_len(&records, room, allowance);
         let sent = &records[..fits];
@@ -406,7 +409,7 @@ impl Log {
             // The backfill ends here. If it did not all fit, the client can tell from the head in SUB_ACK. The client
             // does not know of envelopes above that head, so `CatchUp` either sends them or tells it to reconcile.
             Phase::Backfill { .. } => member.session.set_phase(Phase::CatchUp {
-                above: above.max(last.unwrap_or(0)),
+                above: catch_up_above.max(last.unwrap_or(0)),
             }),
             Phase::CatchUp { .. } => match last {
                 Some(last) => member.session.set_phase(Phase::CatchUp { above: last }),

@@ -52,6 +52,7 @@ impl Log {
         let mut request = Parts::default();
         for &group_idx in &batch.groups {
             let group = &mut self.groups[group_idx];
+            // The run holds the group's envelopes of this batch. Sealing takes it out, and leaves an empty one.
             let run = group.run.seal(group_idx);
             let stream = Stream {
                 kind: Kind::ENVELOPES,
@@ -88,6 +89,7 @@ impl Log {
             // Adding 0 bytes puts a realm that only deletes into `usage`, so that its new log size is stored too.
             charge(&mut batch.usage, deletion.realm, 0);
         }
+        // Unlike the request's parts, `batch.parts` are the pieces of DROPs that this batch carries out.
         batch.parts = deletions;
 
         for &(realm_idx, _) in &batch.usage {
@@ -98,6 +100,7 @@ impl Log {
         }
 
         batch.realms = request.realms;
+        // `submit` only marks the open batch as in flight, so the batch is put back first.
         self.ingest.open = batch;
         self.ingest.submit();
         self.tickets
@@ -214,7 +217,7 @@ impl Log {
             }
             env.metrics.log_bytes.sub(bytes);
         }
-        // The deletions have not happened, so the bytes that `add_deletions` has subtracted count again.
+        // `batch.parts` are deletions. They have not happened, so the bytes that `add_deletions` took off count again.
         for part in &batch.parts {
             if let Some(realm) = realms.get_mut(part.realm) {
                 realm.log_bytes += part.bytes;
@@ -226,14 +229,14 @@ impl Log {
         for group_idx in batch.groups.iter().copied().chain(handshake_groups) {
             let group = &mut self.groups[group_idx];
             // The open batch's envelopes are still in the group's own buffer. Those of a submitted batch have moved to
-            // `batch.runs`.
-            let unsealed = std::mem::take(&mut group.run);
-            let sealed = batch
+            // `batch.runs`. A realm's records in both batches fail together, and the caller rolls back each batch.
+            let unsubmitted = std::mem::take(&mut group.run);
+            let submitted = batch
                 .runs
                 .iter()
                 .filter(|run| run.group == group_idx)
                 .flat_map(|run| run.items.iter());
-            for item in unsealed.items.iter().chain(sealed) {
+            for item in unsubmitted.items.iter().chain(submitted) {
                 group.backlog.roll_back(item.seq);
             }
             for loaded in [&mut group.envelopes, &mut group.handshakes] {
