@@ -52,8 +52,8 @@ enum Round {
 }
 
 /// Locks the named objects and compares their reservations with the object store. The request is refused if one of them
-/// is being deleted. If an upload is still under its temporary key, the first round releases the lock, waits for the
-/// move to the final name, and starts again; the second round refuses the request.
+/// is marked for deletion. If an upload is still under its temporary key, the first round releases the lock, waits for
+/// the move to the final name, and starts again; the second round refuses the request.
 fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) -> StepResult {
     let keys = named.clone();
     let check = move |cx: Running<'_>| {
@@ -73,6 +73,7 @@ fn claim(cx: Running<'_>, named: BTreeSet<Key>, round: Round, then: WithClaims) 
             move |cx, output| match output {
                 Output::Lengths(lengths) => {
                     let claims = claim_records(reserved, lengths, cx.wall_ms)?;
+                    // This ends the task. The objects stay locked until `then` returns.
                     cx.hand_back(|realm, cx| then(realm, claims, cx))
                 }
                 // With `UnmovedUploads::Report`, `Done` in place of the lengths means that an upload is unmoved.

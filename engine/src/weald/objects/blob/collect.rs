@@ -108,7 +108,7 @@ fn end_uploads(
     let mut counts = Collected::default();
     for ((id, mut upload), is_deleted) in due.into_iter().zip(deleted) {
         if !is_deleted {
-            // The upload may still be receiving bytes, so it gets the time to finish.
+            // The job spares an upload while a part is still being written, so that transfer gets time to finish.
             upload.expires_ms = cx.wall_ms + LIFETIME_MS;
         } else if upload.state == UploadState::Open {
             upload.state = UploadState::Aborted;
@@ -137,6 +137,7 @@ fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
     let (first, group) = match next {
         Some((&first @ (group, _), _)) if !cx.env().draining => (first, group),
         _ => {
+            // `Swept` only says that this step has ended, even if a drain has cut it short.
             cx.tell(Notice::Swept(cx.realm.index));
             return Ok(());
         }
@@ -205,6 +206,7 @@ fn due_ms(cx: &Running<'_>, key @ (group, hash): Key) -> Option<u64> {
     let realm = &*cx.realm;
     let object = realm.ledger.objects.get(&key)?;
 
+    // An object is claimed once a manifest has listed it.
     let Some(claimed_ms) = object.claimed_ms else {
         let in_use = realm
             .ledger
@@ -267,7 +269,8 @@ fn delete_due(
             let Answer::Get(Ok(Some(manifest))) = answer else {
                 return Err(UNAVAILABLE);
             };
-            // The relay encoded this manifest itself, so a failure is a fault of the store that holds the records.
+            // The relay encoded this manifest itself, so it is damaged if it does not decode. Any error only fails the
+            // collector's step, and no client sees which it was.
             let manifest = Manifest::decode(&manifest).map_err(|_| Refusal::STORE_UNAVAILABLE)?;
             for hash in manifest.blobs {
                 keys.remove(&(group, hash));

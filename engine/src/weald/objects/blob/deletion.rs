@@ -42,7 +42,7 @@ enum Marker {
 
 /// Deletes the objects from the object store, and then the record of each that is gone. An object's deletion mark,
 /// which blocks uploads and claims, is removed too if this task made it. If an earlier task made it and did not finish,
-/// it is set to expire after [`REFUSAL_MS`].
+/// it is set to expire after [`REFUSAL_MS`]. `then` always runs in a later turn, with the objects unlocked.
 fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> StepResult {
     if keys.is_empty() {
         return cx.later(then);
@@ -79,6 +79,7 @@ fn remove(cx: Running<'_>, keys: BTreeSet<Key>, marker: Marker, then: Step) -> S
         }
 
         cx.commit(writes, move |mut cx| {
+            // A client's task gets here only from `lock_unmarked`, which then refuses it. It has no pass to report to.
             if let Requester::Collector(_) = cx.task.requester {
                 cx.tell(Notice::Collected(counts));
             }

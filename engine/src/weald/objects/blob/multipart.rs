@@ -92,6 +92,7 @@ pub(crate) fn part(id: UploadId, number: u32, bytes: u64) -> Step {
         if number == 0 || bytes == 0 || is_changed {
             return Err(INVALID_PARTS);
         }
+        // Such a part would not fit the object. Despite its name, the code is used for oversized objects too.
         if u64::from(number) > object.bytes.div_ceil(PART_BYTES) || bytes > PART_BYTES {
             return Err(Refusal::plain(Code::EnvelopeTooLarge, Cause::ObjectSizeInvalid));
         }

@@ -55,7 +55,8 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
         return Err(Refusal::malformed(Cause::ObjectSizeChanged));
     }
     // A claimed object has no reservation, so its size may change. But under a quota it may not shrink while an earlier
-    // upload URL is valid. That URL could still store the larger size, which the quota would not count.
+    // upload URL is valid. That URL could still store the larger size, which the quota would not count. The quota is
+    // the workspace's own, or else the relay's default.
     let may_be_larger = |before: &Object| before.bytes > bytes && cx.wall_ms <= before.expires_ms;
     if ledger.objects.get(&key).is_some_and(may_be_larger) && ledger.limit(cx.task.blobs.limit()).is_some() {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
@@ -75,7 +76,7 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
         expires_ms: cx.wall_ms + LIFETIME_MS,
         claimed_ms: None,
         upload: None,
-        was_stored: None,
+        was_stored: None, // the next claim records whether the object store has the object
     };
     if bytes <= PART_BYTES {
         let name = cx.name(key)?;

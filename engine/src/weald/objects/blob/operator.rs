@@ -218,7 +218,8 @@ impl References<'_> {
     }
 
     /// A page of the claimed objects of one workspace or of all, beginning after `after`, and ascending within each
-    /// workspace. Only the last page has fewer than `count`. Workspaces that are being deleted are left out.
+    /// workspace. `count` is a minimum, which only the last page may fall short of. Workspaces that are being deleted
+    /// are left out.
     #[doc(hidden)]
     pub fn internal_claimed(
         &self,

@@ -154,6 +154,7 @@ impl Task {
         let realm_idx = self.realm_idx;
         let requester = self.requester;
         let wall_ms = cx.now.wall_ms;
+        // Another node may have served the realm since the task began. Dropping the task releases its lock.
         if cx.serving(&realm.id) != Some(self.generation) {
             cx.fail(realm_idx, requester);
             return;

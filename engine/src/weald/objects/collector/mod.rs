@@ -199,6 +199,7 @@ impl Collector {
 
         // After a restore, the object store may hold objects that the restored records do not know, and listing it
         // would get them deleted. The restore marker counts the listing passes that must still skip the object store.
+        // It counts as set if it cannot be read, or if the node that owns it does not answer.
         Self::spend_restore_marker_at_owner(cx, |collector, was_set, cx| {
             if let Some(pass) = &mut collector.pass {
                 pass.sum.storage_listing_suppressed = was_set;

@@ -165,6 +165,8 @@ impl Collector {
         generation.is_some() && generation == orders.generation && !env.draining
     }
 
+    /// Ends the running order, and begins the next. If the leader is not waiting, the order is forgotten, so its repeat
+    /// sweeps the workspace again.
     pub(super) fn end_order(&mut self, sum: Collected, cx: &mut Context<'_, Self>) {
         let is_served = self.is_order_served(cx);
         let orders = &mut self.orders;
@@ -175,7 +177,8 @@ impl Collector {
         // If this node has stopped serving the workspace, or the leader of the pass has yet to repeat its order after
         // `Outcome::Running`, the workspace may be swept again. That would count the same things twice. So in those
         // cases only the counts of deletions are kept, since nothing is deleted twice.
-        orders.unreported += if is_served && order.asker.is_some() {
+        let is_leader_waiting = order.asker.is_some();
+        orders.unreported += if is_served && is_leader_waiting {
             sum
         } else {
             sum.deletions()
