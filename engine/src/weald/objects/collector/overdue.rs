@@ -160,7 +160,8 @@ impl Collector {
         self.end_share(cx);
     }
 
-    /// Handles the store's answer for the current group and sends the next request.
+    /// Handles the store's answer for the current group and sends the next request. The count is kept in `share`, this
+    /// shard's part of the collector's pass.
     fn overdue_read(&mut self, answer: Answer, cx: &mut Context<'_, Self>) {
         let Some(count) = self.share.as_mut().and_then(|s| s.overdue.as_mut()) else {
             return;
@@ -174,7 +175,7 @@ impl Collector {
             Answer::Head(Err(error)) => Err(error),
             Answer::Read(records) => records.and_then(|records| count.record_read(records.first())),
             Answer::Index(entries) => entries.map(|entries| count.begin_search(entries)),
-            _ => return,
+            _ => return, // no request of the count has another kind of answer
         };
 
         match next {

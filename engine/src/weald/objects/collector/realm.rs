@@ -117,7 +117,7 @@ impl Collector {
         self.tally(&counts);
 
         // Where a change extends a map, its records replace those with the same keys. The directory keeps a copy of the
-        // handoff and of the bootstrap invite's seats, which `note_founders` refreshes.
+        // sealed bootstrap invite (the handoff) and of that invite's seats. `note_founders` refreshes both.
         match change {
             Change::Nothing => {}
             Change::Wakes(entries) => {
@@ -141,8 +141,9 @@ impl Collector {
             }
             Change::Invites(invites) => {
                 for (token, invite) in invites {
-                    if let Some(ended) = realm.invites.insert(token, invite) {
-                        delete_bundles(realm, &token, &ended, cx);
+                    // The invite has just expired, and only its previous record still lists its bundles.
+                    if let Some(previous) = realm.invites.insert(token, invite) {
+                        delete_bundles(realm, &token, &previous, cx);
                     }
                 }
             }
@@ -200,9 +201,10 @@ impl Operation for Sweep {
         let mut next = if cx.draining { None } else { Some(first) };
         while let Some(step) = next {
             if step == Sweep::Blobs
-                && let Some(blobs) = cx.directory.blobs()
+                && let Some(object_store) = cx.directory.blobs()
             {
-                cx.tell(Notice::SweepBlobs(realm.index, blobs));
+                // Media belongs to the `Objects` component, which runs this step and then continues the sweep.
+                cx.tell(Notice::SweepBlobs(realm.index, object_store));
                 return;
             }
 

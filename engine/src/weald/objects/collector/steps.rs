@@ -218,7 +218,7 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
         .map(|(token, invite)| {
             let invite = Invite {
                 state: InviteState::Spent,
-                // The signed invite and its bundles are of no use once nobody can redeem it.
+                // Nobody can redeem the invite now, so its signed record and its list of refreshed bundles can go.
                 record: Vec::new(),
                 refreshed: Vec::new(),
                 ..invite.clone()
@@ -242,6 +242,8 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
 
 /// Deletes *tombstones*, the records of revoked or spent invites, once they have expired, and frees their tokens. One
 /// is kept while a device that used it has a live grant. The bootstrap invite is always kept, with its genesis record.
+///
+/// An invite's seats, its counts of wrong codes and its records of JOIN's commit step are deleted with it.
 fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let mut needed: HashSet<Token> = HashSet::new();
     for ((token, _), seat) in &realm.seats {
@@ -269,11 +271,11 @@ fn tombstones(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let mut keys: Vec<Vec<u8>> = tokens.iter().map(records::invite_key).collect();
     let seats = realm.seats.keys().filter(|(token, _)| tokens.contains(token));
     keys.extend(seats.map(|(token, nonce)| records::seat_key(token, nonce)));
-    let commits = realm
+    let join_commits = realm
         .commits
         .iter()
         .filter(|(token, _, _)| tokens.contains(token));
-    keys.extend(commits.map(|(token, nonce, group)| records::commit_key(token, nonce, group)));
+    keys.extend(join_commits.map(|(token, nonce, group)| records::commit_key(token, nonce, group)));
     let attempts = realm.attempts.keys().filter(|(token, _)| tokens.contains(token));
     keys.extend(attempts.map(|(token, source)| records::attempt_key(token, source)));
     let writes = keys.into_iter().map(records::remove).collect();

@@ -30,7 +30,7 @@ fn stored(value: Option<&Option<Bytes>>) -> Result<Control, StoreError> {
 pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &mut Context<'_, Objects>) {
     let wall_ms = cx.now.wall_ms;
     let Kind::Control(control) = &pending.kind else {
-        return;
+        return; // the caller has already matched the kind
     };
 
     // The control for epoch 0 is self-signed, so only a device in the access set may send it. The temporary admission
@@ -56,7 +56,8 @@ pub(super) fn start_control(realm: &Realm, pending: Box<RetentionRequest>, cx: &
     };
 
     // The epoch already has a control. That one is needed for comparison, and the previous epoch's for validation. But
-    // the newest control is in memory, and an exact repeat of it needs no validation.
+    // the newest control is in memory, and an exact repeat of it needs no validation. `control_read` works out from
+    // the epoch which of the two were read.
     let is_newest = control.epoch == newest.epoch;
     let mut keys = Vec::new();
     if !is_newest {
@@ -109,7 +110,7 @@ pub(super) fn control_read(
 
 /// Validates a control, the record that names an epoch's retention key, and acknowledges, stores or refuses it. A valid
 /// one that conflicts with the accepted one also freezes the group. `accepted` and `before` are the accepted controls
-/// of its epoch and of the previous one.
+/// of its epoch and of the previous one. A second control for epoch 0 counts as invalid, so it freezes nothing.
 fn decide_control(
     realm: &Realm,
     pending: &RetentionRequest,

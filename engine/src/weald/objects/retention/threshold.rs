@@ -26,6 +26,7 @@ fn authorizers(realm: &Realm) -> &[PublicKey] {
         .map_or(&[], |head| &head.set.authorizers)
 }
 
+/// Handles a request to set a group's policy: stores the policy, acknowledges it as a repeat, or refuses it.
 pub(super) fn start_policy(
     realm: &Realm,
     pending: &RetentionRequest,
@@ -102,6 +103,7 @@ pub(super) fn start_destruction(
         return;
     }
 
+    // Every `Change` carries the group's retention state, which a destruction leaves as it is.
     let mut change = Change::of(pending, current, ack);
     let stored = Stored {
         not_before_s: destruction.not_before_s,
