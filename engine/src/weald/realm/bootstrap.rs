@@ -201,7 +201,7 @@ pub fn mint_from(
     Ok(Minted {
         batch,
         first,
-        handoff: None,
+        handoff: None, // `with_handoff` adds the sealed copy of the invite
         expires_ms: record.expires_ms,
         banner: Banner {
             token,

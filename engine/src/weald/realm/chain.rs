@@ -264,6 +264,7 @@ impl Chain {
             }
         } else {
             let rotation = self.validate_rotation(head, set, &removed, salt, wall_ms)?;
+            // The signer is a recovery key, and only an authorizer may change the quorum.
             require(same_quorum)?;
             Acceptance {
                 digest: set.digest(),
@@ -383,6 +384,7 @@ impl Chain {
                 continue;
             }
             let entry = EntryHash::of(device, salt);
+            // The previous set's quorum says whose signatures count, and the new set's carries the signatures.
             let is_confirmed = || {
                 confirmed(
                     head.set.quorum.as_ref(),

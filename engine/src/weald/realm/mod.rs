@@ -210,6 +210,7 @@ impl Realm {
     /// An empty realm that has only its terms, which are the state and the limits that the operator has set. `salt` is
     /// a placeholder until its record is read, and so are `index` and `generation` until a shard has loaded the realm.
     fn empty(id: RealmId, terms: Terms, log_bytes: u64) -> Self {
+        let empty_transparency_log = (0, Hash([0; 32])); // the next entry's number and the last entry's hash
         Self {
             id,
             index: RealmIdx::from_core(0),
@@ -231,7 +232,7 @@ impl Realm {
             retention: HashMap::new(),
             frozen: HashSet::new(),
             destructions: HashMap::new(),
-            transparency: (0, Hash([0; 32])),
+            transparency: empty_transparency_log,
             log_bytes,
             footprint: Footprint::default(),
             allowances: Allowances::default(),
@@ -314,7 +315,7 @@ impl Realm {
             let next_seq = seq + 1;
             self.transparency = (next_seq, Hash(entry.entry_hash));
         } else if !self.ledger.apply(key, Some(value))? {
-            return Err(StoreError::Damaged); // an unknown key, perhaps from a newer release
+            return Err(StoreError::Damaged); // not a ledger key either, so perhaps from a newer release
         }
         Ok(())
     }
@@ -483,8 +484,8 @@ impl Realm {
 
         let room = GROUPS_PER_WORKSPACE.saturating_sub(directory.group_count(&self.id));
         if unknown.len() > room {
-            // The warning is throttled, because every AUTH that names a further group gets here. Its `rows` is the
-            // limit: each group takes one entry in the store's directory.
+            // The warning is throttled, because every AUTH that names a further group gets here. The limit is logged
+            // as `rows`, because each group takes one row in the store's directory.
             if let Some(suppressed) = self.groups_full.due(now_ms) {
                 tracing::warn!(
                     rows = GROUPS_PER_WORKSPACE,

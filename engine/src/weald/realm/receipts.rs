@@ -167,7 +167,7 @@ impl Receipts {
             listener.settled_event = self.events.count;
             listener.ping = None;
             self.resting.insert(*entry);
-            // A device that already counted as absent was woken for each of these events when it happened.
+            // If the device already counted as absent, it was woken as soon as each of these events happened.
             let was_silent = std::mem::replace(&mut listener.is_silent, true);
             return if was_silent {
                 Step::Rest

@@ -117,12 +117,13 @@ impl Registrations {
             Category::Handshake => Some(self.handshakes_quiet_until_ms),
             Category::Message => Some(self.messages_quiet_until_ms),
         };
+        // Every absent device still has a wake queued, so the scan of the registrations below would wake nobody.
         if quiet_until_ms.is_some_and(|until_ms| now.mono_ms < until_ms) {
             return;
         }
 
-        // Scans can be skipped until the first wake leaves the queue. If no device is absent, they are skipped until
-        // `force_scan` is called.
+        // Later events can skip this scan until the earliest of the queued wakes leaves the queue. If no device is
+        // absent, they skip it until `force_scan` is called.
         let mut all_queued_until_ms = u64::MAX;
         for (entry, registration) in &mut self.by_entry {
             if !registration.wants(category, now) || !is_absent(entry) {
