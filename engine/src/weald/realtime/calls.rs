@@ -89,8 +89,8 @@ impl Realtime {
         debug_assert!(matches!(call.kind, OFFER | ANSWER));
         self.require_room_for_call(member, call.call_id, calls_max, env)?;
 
-        // These rate limit counters also mark the connection as one that may be in a call. Only such a connection is
-        // removed from its calls when it ends.
+        // Having rate limit counters for MEDIA marks the connection as one that may be in a call. Only such a
+        // connection is removed from its calls when it ends.
         member.session.media.get_or_insert_default();
         let who = Participant {
             id: conn,
@@ -140,7 +140,7 @@ impl Realtime {
         }
 
         // If nobody could open this call, `Calls::join` refuses it, with a cause that says why.
-        let Some(left) = env
+        let Some(free_after_opening) = env
             .directory
             .calls()
             .internal_left_after(mono_ms, call_id, calls_max)
@@ -149,7 +149,7 @@ impl Realtime {
         };
         // A workspace's share depends on how many calls it leaves free for the others. The only workspace of a relay
         // may use them all.
-        if !may_take_more(held, left as u64) && env.directory.has_neighbours(&realm.id) {
+        if !may_take_more(held, free_after_opening as u64) && env.directory.has_neighbours(&realm.id) {
             env.reached(realm.index, Limit::Calls);
             let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
             return Err(refusal.after(JOIN_RETRY_S));

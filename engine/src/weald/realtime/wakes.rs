@@ -94,7 +94,8 @@ impl Realtime {
                 deadline_ms
             }
             Step::Wake(unseen) => {
-                // The device counts as absent from now on, so later events must find its registration too.
+                // The device counts as absent from now on. Events skip the scan of the registrations while every absent
+                // device has a wake queued, which may no longer be so.
                 realm.wakes.force_scan();
                 self.wake_for_unseen(realm, entry, unseen, env);
                 return;
