@@ -117,7 +117,8 @@ impl Weald {
                 return;
             };
 
-            // A draining shard gives up the census as if the read had failed. Any error but `Damaged` has that effect.
+            // A draining shard gives up the census as if the read had failed. `advance` returns every error but
+            // `Damaged`, for which it skips the rest of the partition.
             let page = match answer {
                 Answer::Load(page) if !weald.env.draining => page,
                 _ => Err(StoreError::NotCommitted),

@@ -129,7 +129,8 @@ impl Weald {
         }
 
         let is_shared = self.env.placement.is_shared();
-        let has_batch_in_flight = io.after_batch > self.log.ingest.done();
+        let last_ended_batch = self.log.ingest.done();
+        let has_batch_in_flight = io.after_batch > last_ended_batch;
         // If this node had stopped serving the realm, any store request that is still unanswered from before then may
         // be one of the realm's writes.
         let may_have_old_writes = io.is_stopped && !self.loads.unsettled.is_empty();
@@ -252,8 +253,8 @@ impl Weald {
             return;
         };
 
-        // `others` is every record but those of media. Without any, `from_records` fails, and `finish_load` decides
-        // whether the workspace is damaged or has been removed.
+        // `others` is every record but those of media. If it is empty, `from_records` fails, but the workspace may have
+        // been removed rather than damaged. `finish_load` decides which.
         let is_empty = records.others.is_empty();
         let mut loaded = Realm::from_records(self.realms[realm_idx].id.clone(), &records.others, usage);
         if let Ok(realm) = &mut loaded {
@@ -384,7 +385,7 @@ impl Weald {
             Waiter::ForgetHandle(handle) if is_there => {
                 self.enqueue(realm_idx, Box::new(wake::WakeOp::Forget(handle)), fx);
             }
-            Waiter::ForgetHandle(_) => {} // the next wake reports the handle again
+            Waiter::ForgetHandle(_) => {} // the next push to this dead handle reports it again
 
             Waiter::Wake(category) if is_there => {
                 if let Some(realm) = self.realms.get_mut(realm_idx) {
@@ -394,7 +395,7 @@ impl Weald {
             Waiter::Wake(category) if self.env.is_elsewhere(&self.realms[realm_idx].id) => {
                 self.pending.call_wake(&self.realms[realm_idx].id, category, fx);
             }
-            Waiter::Wake(_) => {} // a failed read wakes nobody
+            Waiter::Wake(_) => {} // without the realm's registrations, no push can be sent
 
             Waiter::Operator(request)
                 if is_there && request.shows_tenant() && self.realms.needs_census(realm_idx) =>
@@ -451,6 +452,8 @@ impl Weald {
             ),
 
             Waiter::Sweep => {
+                // The collector's pass goes on to the next realm if this one is gone or not active. `sweep_realm`
+                // counts a failed load as a failed step.
                 let is_skipped = self.loads.io[realm_idx].is_gone
                     || self
                         .realms
@@ -465,8 +468,8 @@ impl Weald {
                 });
             }
 
-            // In a cluster the load may have failed because of a failover. The client is told to retry, so that its
-            // invite does not look unknown.
+            // In a cluster the load may have failed because of a failover. The client is told to retry, because
+            // `load_failure_response` would answer a JOIN for an invite's record as if the invite were unknown.
             Waiter::Remote { origin, .. } if self.env.placement.is_shared() => {
                 self.send_response(origin, Err(down), fx)
             }
@@ -568,6 +571,7 @@ impl Weald {
             if let Some(realm) = self.realms.unload(realm_idx) {
                 io.is_committing = realm.busy;
                 self.env.metrics.log_bytes.sub(realm.log_bytes);
+                // `None` marks the list as unknown until the next load. It unfreezes nothing.
                 self.env.directory.set_frozen_groups(&realm.id, None);
                 for op in std::mem::take(&mut self.operations[realm_idx]) {
                     self.operation_failed(realm_idx, op.requester(), fx);

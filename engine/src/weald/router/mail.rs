@@ -193,6 +193,7 @@ impl Weald {
                     self.unload_unused(realm_idx);
                 }
             }
+            // These are rows of the operator's list of workspaces.
             Posted::Rows(mut rows, reply) => {
                 for row in &mut rows {
                     fill_row(row, &self.realms, &self.loads, &mut self.tenants, &self.env);
@@ -202,6 +203,7 @@ impl Weald {
             Posted::Blob(ticket, output) => self.run(fx, |objects: &mut Objects, cx| {
                 objects.job_done(ticket, output, cx)
             }),
+            // After a restore, the marker makes this many collector passes keep the objects that have no record.
             Posted::SetRestoreMarker(passes, reply) => {
                 self.run(fx, |_, cx| commit_restore_marker(passes, reply, cx))
             }

@@ -90,10 +90,10 @@ impl Weald {
 
         // A commit without a purpose is exempt from the workspace's limits.
         if let Some(purpose) = commit.purpose {
-            // Once one of an operation's commits has passed the limits and added bytes, `charge` only counts the later
-            // ones, which needs no census.
-            let has_passed_limits = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
-            if !has_passed_limits && self.realms.needs_census(realm_idx) {
+            // Once one of an operation's commits has added bytes within the limits, `charge` only counts the later
+            // ones, so that the operation is not left half done. That needs no census.
+            let is_operation_charged = self.realms.get(realm_idx).is_some_and(|realm| realm.is_charged);
+            if !is_operation_charged && self.realms.needs_census(realm_idx) {
                 // The limits need the total size of the realm's control records, so this function starts over once they
                 // have been measured.
                 self.realms.set_busy(realm_idx, true);

@@ -59,7 +59,9 @@ impl Weald {
         self.carry_out(steps, fx);
     }
 
-    /// Carries out the actions that a component has listed in its context, in their order.
+    /// Carries out the actions that a component has listed in its context, in their order. Each is described at the
+    /// method of `Context` that adds it. A continuation in `on_realm`, unlike one in `on_part`, is also given its
+    /// realm, and is dropped if that has left memory.
     fn carry_out<P: Routed>(&mut self, steps: Vec<Step<P>>, fx: &mut dyn Effects) {
         for step in steps {
             match step {
@@ -183,10 +185,10 @@ impl Routed for Collector {
                     weald.unload_unused(realm_idx);
                 }
             }
-            Notice::SweepBlobs(realm_idx, blobs) => {
-                let lists_object_store = weald.collector.lists_objects();
+            Notice::SweepBlobs(realm_idx, object_store) => {
+                let seeks_unrecorded_objects = weald.collector.lists_objects();
                 weald.run_in(realm_idx, fx, |objects: &mut Objects, realm, cx| {
-                    objects.collect(realm, blobs, lists_object_store, cx)
+                    objects.collect(realm, object_store, seeks_unrecorded_objects, cx)
                 });
             }
         }
@@ -206,6 +208,7 @@ impl Routed for Tenants {
     fn pass_on(weald: &mut Weald, notice: tenant::Notice, fx: &mut dyn Effects) {
         use tenant::Notice;
         match notice {
+            // `Add` only gives the realm an index, `Load` also loads it, and `Used` loads it temporarily if need be.
             Notice::Add(id) => _ = weald.add_realm(&id),
             Notice::Load(id) => _ = weald.load_realm(&id, fx),
             Notice::LoadFor(id, request) => weald.load_for(&id, request, fx),

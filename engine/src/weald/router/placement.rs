@@ -29,6 +29,7 @@ impl Weald {
         }
 
         let mut stopped = Vec::new();
+        // `loads.io` has a row for every realm that this shard knows, whether or not it is being loaded.
         for (realm, io) in self.loads.io.iter_mut() {
             if io.slot.take_if(|slot| lost.contains(*slot)).is_some() {
                 io.is_stopped = true;
@@ -40,6 +41,7 @@ impl Weald {
         // The refusals must be in the meters before `stop_meter` sets their usage aside for the next owners.
         self.tenants.count_refusals(self.env.refused.get_mut());
         for realm in stopped {
+            // The next owner may change the founders, sealed invite and frozen groups that the directory has cached.
             let ownership_generation = self.loads.generation(realm);
             self.env
                 .directory
@@ -120,7 +122,7 @@ impl Weald {
             .is_none_or(|realm_idx| self.realms.get(realm_idx).is_none())
         {
             // The list of frozen groups may have been read while the holder was still writing, so the list is
-            // forgotten.
+            // forgotten. A realm that is in memory keeps its list up to date itself.
             self.env.directory.set_frozen_groups(id, None);
         }
 

@@ -194,6 +194,8 @@ impl Weald {
                 });
                 return Some(());
             }
+            // The marker counts the collector passes that must still keep objects without a record after a restore.
+            // Only the node that owns it may decrement it.
             Call::SpendRestoreMarker => {
                 self.run(fx, |_: &mut Collector, cx| {
                     spend_restore_marker(cx, move |_, was_set, cx| {
@@ -214,6 +216,7 @@ impl Weald {
                 return Some(());
             }
             Call::Wake { realm, category } => {
+                // Another node passes on a wake only after a commit, and voice calls are never stored.
                 let stored_categories = [Category::Message, Category::Handshake];
                 let category = stored_categories
                     .into_iter()

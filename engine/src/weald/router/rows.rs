@@ -56,7 +56,7 @@ pub(super) fn fill_row(
     // `version.loads` is the number of the realm's loads, shifted left by one. Its lowest bit tells whether the realm
     // is in memory, so that unloading the realm changes the version too.
     let loaded_bit = if realm.is_some() { 1 } else { 0 };
-    version.holds = io.holds;
+    version.holds = io.holds; // the number of past imports, each of which may have changed the figures
     version.loads = (io.loads as u32) << 1 | loaded_bit;
     row.has_version(version);
 
