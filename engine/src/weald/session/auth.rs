@@ -172,7 +172,7 @@ impl Weald {
         let challenge = session.challenge.take();
         let named = session.named.clone();
         if !challenge.is_some_and(|c| verify(&device, &c[..], signature)) {
-            // The operator sees the refusal under the workspace that the client was trying to reach.
+            // This only labels the connection, so that the operator sees the refusal under the intended workspace.
             if let Some(realm) = self.env.directory.owners(&named).first() {
                 fx.internal_belongs_to(conn, realm);
             }
@@ -271,7 +271,7 @@ impl Weald {
 
         // No workspace that was asked has the device in its access set, or has admitted it through an invite. One that
         // could not be loaded, or whose node was not reached, might have done so, and the client must then retry.
-        // Otherwise the device is admitted only if it is founding the first workspace.
+        // Otherwise the verdict of the first workspace that was asked decides: it may admit the device as its founder.
         let is_answer_missing = admitting.load_failed;
         match admitting.first.take() {
             _ if is_answer_missing => self.refuse_auth(conn, Refusal::STORE_UNAVAILABLE, fx),
@@ -550,8 +550,8 @@ impl Sessions {
             return Err(refusal);
         }
 
-        let own_limit = realm.terms.connections.or(env.directory.defaults().connections);
-        let refusal = match own_limit {
+        let workspace_limit = realm.terms.connections.or(env.directory.defaults().connections);
+        let refusal = match workspace_limit {
             Some(limit) if realm.connections().count() as u64 >= limit => {
                 env.reached(realm.index, metrics::Limit::WorkspaceConnections);
                 too_many_connections(limit)
@@ -563,9 +563,10 @@ impl Sessions {
             _ => return Ok(None),
         };
 
-        let own = realm.registry.get(entry).map_or(0, Vec::len);
+        // With a difference of only one, two devices could evict each other in turn.
+        let device_connections = realm.registry.get(entry).map_or(0, Vec::len);
         let (_, conns) = (realm.registry.iter())
-            .filter(|(_, conns)| conns.len() >= own + 2)
+            .filter(|(_, conns)| conns.len() >= device_connections + 2)
             .max_by_key(|(entry, conns)| (conns.len(), **entry))
             .ok_or(refusal)?;
         let last_active = |conn: &ConnId| self.get(*conn).map(|session| session.active_ms);

@@ -17,13 +17,14 @@ impl Weald {
     /// Handles the store's answer to the batch in flight, which has one outcome for each realm.
     pub(crate) fn batch_done(&mut self, outcomes: &[Result<(), StoreError>], fx: &mut dyn Effects) {
         // This is the number of the batch before the one in flight, so it must be read before `end_batch` advances it.
-        // A reply that waits for a later batch fails if its records are lost.
+        // A reply that waits for a batch after `durable_to` fails if its records are lost.
         let durable_to = self.log.ingest.done();
         let Some(end) = self.log.end_batch(outcomes, &self.env) else {
             invariant::violated("an outcome without a batch");
             return;
         };
 
+        // A realm whose commit has failed loses its records both in this batch and in the open one that follows it.
         for lost in end.lost {
             // A record with an unknown outcome may be stored. Its writer's retry is then a duplicate, which wakes
             // nobody, so absent devices are woken now.
@@ -88,6 +89,7 @@ impl Weald {
             self.when_loaded(&id, Waiter::Wake(category), fx);
         }
 
+        // A part is what this batch has deleted for one DROP.
         for part in &batch.parts {
             self.log.part_deleted(part, &self.env);
             self.answer_drops(fx);

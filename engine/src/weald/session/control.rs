@@ -237,7 +237,8 @@ pub(super) fn access(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
 /// Handles JOIN, which goes to the workspace that owns the invite's token.
 pub(super) fn join(incoming: &mut Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
     let request = join::Request::decode(body).ok_or(join_refused(Cause::JoinMalformed))?;
-    // Checked before the token lookup, so the result does not reveal whether the token exists.
+    // Checked before the token lookup, so the result does not reveal whether the token exists. The gate covers the
+    // relay and the session's own workspace, if it has one, and not the token's.
     if writes(&request) {
         incoming.pass(&[Gate::Writable])?;
     }
@@ -327,6 +328,7 @@ pub(super) fn wake(
     }
     let bound = incoming.session.realm.zip(incoming.session.entry);
     let (realm_idx, entry) = bound.ok_or(Refusal::NO_WORKSPACE)?;
+    // `Granted` turns away an invited device whose temporary admission has ended.
     incoming.pass(&[Gate::Granted])?;
 
     let origin = incoming.origin();

@@ -31,7 +31,7 @@ enum Expired {
     Deadline(CloseReason, Cause),
     /// The session has not authenticated in time, and its peer does not read. The connection is closed without an
     /// ERROR.
-    UnreadHandshake,
+    LoginStalled,
     /// The temporary admission that an invite gave the session's device has ended.
     Grant,
 }
@@ -87,7 +87,8 @@ impl Weald {
         let late = |cause| Refusal::plain(Code::RateLimited, cause).after(MISSED_DEADLINE_RETRY_AFTER_S);
         match self.sessions.check_deadlines(conn, &self.realms, &self.env, fx) {
             Some(Expired::Deadline(reason, cause)) => self.fail(conn, late(cause), reason, fx),
-            Some(Expired::UnreadHandshake) => {
+            // The login has timed out while the peer was not reading, so it would not read an ERROR either.
+            Some(Expired::LoginStalled) => {
                 self.detach(conn);
                 fx.internal_close(
                     conn,
@@ -131,7 +132,7 @@ impl Sessions {
                 if now >= session.opened_ms + handshake_ms {
                     // The outbox is full because the peer does not read, so an ERROR would only delay the close.
                     if session.stalled_ms.is_some() {
-                        return Some(Expired::UnreadHandshake);
+                        return Some(Expired::LoginStalled);
                     }
                     return Some(Expired::Deadline(
                         CloseReason::HandshakeDeadline,

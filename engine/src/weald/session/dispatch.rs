@@ -112,8 +112,8 @@ impl Incoming<'_> {
                 }
                 Gate::Rate(budget, limit) => self.charge_frame(budget, limit)?,
                 Gate::InOrder => {
-                    // Parked or not, such a frame may be refused later, when its bytes are gone. Its type is kept for
-                    // that refusal.
+                    // The frame waits until all earlier ones have been answered. Its handler may then wait too, and
+                    // refuse it when its bytes are gone, so its type is kept even if it is not parked here.
                     self.session.awaited_frame = FrameTag::of(self.message);
                     if self.session.park_behind_replies(self.message) {
                         return Err(Unserved::Parked);
@@ -233,7 +233,7 @@ impl Weald {
                 signature,
             } => self.auth(conn, device_key, &signature, fx),
             Frame::Sub { group, from_seq } => {
-                let no_backfill = false; // only the map form can ask for that
+                let no_backfill = false; // only the map form can ask to skip the backfill
                 self.begin_sub(conn, group, from_seq, no_backfill, message, fx)?;
             }
             Frame::Recon { group, payload } => {
