@@ -146,7 +146,7 @@ impl Rules for Weald {
         }
 
         session.active_ms = now.mono_ms;
-        session.probe_ms = None;
+        session.probe_ms = None; // any frame answers the ping that an idle connection gets
         session.refused = false;
         if let Some(realm_idx) = session.realm {
             self.tenants
@@ -154,8 +154,8 @@ impl Rules for Weald {
                 .received(message.payload().len(), now.wall_ms);
         }
 
-        // The connection is being read although its BLOB request is still unanswered. Most such frames are only
-        // buffered, so they must not yet reset `charged`.
+        // A connection in a call is read although its BLOB request is still unanswered. The call's MEDIA is forwarded,
+        // but other frames are only buffered, so they must not yet reset `charged`.
         if session.read_ahead.is_some() {
             self.frame_read_ahead(conn, message, fx);
             self.settle(fx);
@@ -190,6 +190,7 @@ impl Rules for Weald {
             self.settle(fx);
         }
 
+        // The transport's scheduler counts a refused frame as unproductive work of the connection.
         match self.sessions.flow(conn) {
             Flow::Continue if self.sessions.get(conn).is_some_and(|session| session.refused) => Flow::Refused,
             flow => flow,
