@@ -85,6 +85,8 @@ impl Sessions {
         };
 
         let budgets = session.budgets.as_ref();
+        // The owner needs to know whether the workspace exceeds its share of this node's connections. The field is
+        // optional, because older releases lack it.
         let is_over_share = session
             .admitting
             .as_ref()
@@ -133,7 +135,7 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     session.device = Some(device);
     session.version = forwarded.version;
     session.map = forwarded.map; // whether frames are encoded as CBOR maps
-    session.answers_oversize = forwarded.answers_oversize;
+    session.answers_oversize = forwarded.answers_oversize; // whether an oversized message gets an ERROR
     session.named = decode_groups(forwarded.groups)?;
     // No connection is read during the admission checks. `become_ready` resumes this one.
     session.paused = true;
@@ -153,7 +155,7 @@ impl Weald {
         match self.sessions.get_mut(conn).map(|session| session.state) {
             Some(state) => {
                 self.detach(conn);
-                // The connection closes now, so replies that still wait for a commit become errors.
+                // The connection closes now, so replies that wait for a batch after the last ended one become errors.
                 let last_ended_batch = self.log.ingest.done();
                 self.fail_waiting(conn, last_ended_batch, fx);
                 // A closed session has had its last frame queued already, so it gets no further error.

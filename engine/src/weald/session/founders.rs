@@ -251,6 +251,7 @@ impl Founders {
         }
 
         self.waiting.push((asker, device));
+        // A running survey is not extended. Slots that it does not cover are left to a later question.
         if self.survey.is_none() {
             self.survey = Some(Survey {
                 slots: unsurveyed,
@@ -336,9 +337,10 @@ impl Founders {
                     post(shard, Note::Load(realm, generation), fx);
                 }
                 answer => {
-                    let has_access_set = matches!(answer, Answer::Get(Ok(_)));
+                    // Either the workspace has an access set, and so no founder, or the read has failed.
+                    let is_known = matches!(answer, Answer::Get(Ok(_)));
                     let founders = &mut weald.sessions.founders;
-                    founders.workspace_checked(slot, has_access_set, &mut weald.pending, &weald.env, fx)
+                    founders.workspace_checked(slot, is_known, &mut weald.pending, &weald.env, fx)
                 }
             });
         }

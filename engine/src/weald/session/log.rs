@@ -97,8 +97,8 @@ pub(super) fn handshake(
     Ok(log.handshake(&mut incoming.member()?, group, body, message, env, fx)?)
 }
 
-/// Checks a SUB, and returns its group's index. The frame is made to wait until the group's owner, and the highest
-/// sequence numbers of its envelopes and handshakes, are in memory.
+/// Checks a SUB, and returns its group's index. The frame is made to wait until it is known which workspace owns the
+/// group, and the highest sequence numbers of the group's envelopes and handshakes are in memory.
 fn check_sub(
     incoming: &mut Incoming<'_>,
     log: &mut Log,
@@ -313,6 +313,7 @@ impl Weald {
         answer: Answer,
         fx: &mut dyn Effects,
     ) {
+        // This raises the estimate of the indexes' memory, and evicts pages if it is over budget.
         if let Answer::Index(Ok(entries)) = &answer {
             self.log
                 .indexes_grew(entries.len(), &self.sessions.table, &self.env);

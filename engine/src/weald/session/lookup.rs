@@ -153,6 +153,8 @@ impl Weald {
             }
         });
 
+        // The queue keeps one workspace's reads from crowding out the others'. A connection without a workspace is
+        // limited only by the charge above.
         let ticket = self.pending.issue(Pending::Then(on_answer));
         match self.sessions.get(conn).and_then(|session| session.realm) {
             Some(realm_idx) => self.log.store_queue.submit(realm_idx, ticket, request, fx),

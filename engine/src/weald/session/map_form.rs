@@ -50,7 +50,7 @@ impl Weald {
         // A frame encoded as a map must pass the same state check and preconditions as its counterpart in the array
         // encoding.
         let Some(counterpart) = array_counterpart(&frame) else {
-            // Only the relay may send this frame.
+            // The client has sent a frame that only the relay may send.
             return Err(Unserved::Fatal(Refusal::malformed(Cause::FrameOnlyForRelay)));
         };
         incoming.require_allowed(&counterpart)?;
@@ -93,8 +93,9 @@ impl Weald {
                 self.reconciled(conn, reconciled, fx);
             }
             MapFrame::Send(envelope) => {
-                let is_redispatched = log::charge_send(incoming)?;
-                if log::accept_envelope(incoming, log, &envelope, is_redispatched, fx)? == Acknowledge::Now {
+                // A frame that is dispatched again after a wait must not count twice against the rate limits.
+                let was_charged = log::charge_send(incoming)?;
+                if log::accept_envelope(incoming, log, &envelope, was_charged, fx)? == Acknowledge::Now {
                     self.flush_replies(conn, fx);
                 }
             }

@@ -98,8 +98,8 @@ pub(super) fn blob(
     };
 
     let group_idx = incoming.authorize(&group, groups).map_err(|refusal| match kind {
-        // For these two kinds alone, the protocol has one error code, whether the group is unknown or another
-        // workspace's.
+        // For these two kinds, the protocol answers `denied` both for an unknown group and for another workspace's.
+        // The other kinds keep the code that `authorize` has chosen.
         Kind::Control(_) | Kind::Resolution(_) => Refusal::denied(refusal.cause),
         _ => refusal,
     })?;
@@ -184,7 +184,11 @@ fn object_request(
             part_bytes,
         } => multipart::part(upload(session)?, part_number, part_bytes),
         Request::MultipartComplete { session, parts } => {
-            multipart::complete(upload(session)?, parts.iter().map(|part| part.0).collect())
+            // The relay ignores the parts' entity tags.
+            multipart::complete(
+                upload(session)?,
+                parts.iter().map(|(number, _)| *number).collect(),
+            )
         }
         Request::MultipartAbort { session } => multipart::abort(upload(session)?),
         // Not reached: the only other requests are about retention, and `blob` does not pass them here.

@@ -64,7 +64,8 @@ impl Weald {
     }
 
     /// Handles a frame that arrives while the connection's BLOB request is unanswered. MEDIA for a call that the
-    /// connection is in is forwarded at once, and any other frame is buffered. The session's `read_ahead` must be set.
+    /// connection is in is forwarded at once, unless it is oversized or the lease is overdue. Any other frame is
+    /// buffered, and reading pauses when the buffer is full. The session's `read_ahead` must be set.
     pub(crate) fn frame_read_ahead(&mut self, conn: ConnId, message: Inbound, fx: &mut dyn Effects) {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
