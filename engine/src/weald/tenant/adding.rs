@@ -69,9 +69,9 @@ impl Outline {
                     realm: RealmId(owner.into()),
                     value: Bytes::copy_from_slice(value),
                 }),
-                // The exporting store's own minimum comes before the workspace's items.
+                // The exporting store's minimum sequence number precedes the workspace's items in the archive.
                 Item::FirstSeq(seq) => outline.first_seq = seq,
-                // An earlier import may have given the workspace a higher minimum. A malformed one raises nothing.
+                // An earlier import may have given the workspace a higher minimum. A malformed one is ignored.
                 Item::Control {
                     key: FIRST_SEQ,
                     value,
@@ -218,12 +218,14 @@ pub fn add(
 
         // The mark replaces the directory entry, and keeps its value for a retry after a crash. The last commit swaps
         // them back, and stores the lowest sequence number for new envelopes.
-        commit_mark(&target, Some(own.value.clone()), None, Vec::new())?;
+        let remove_entry = None;
+        commit_mark(&target, Some(own.value.clone()), remove_entry, Vec::new())?;
         let existed = before.is_some();
         let written =
             write(&mut target, frames, &outline, existed, &retired_groups, reclaim).and_then(|first_seq| {
                 let first_seq = put(FIRST_SEQ, Some(&first_seq.to_be_bytes()));
-                commit_mark(&target, None, Some(own.value.clone()), vec![first_seq])
+                let remove_mark = None;
+                commit_mark(&target, remove_mark, Some(own.value.clone()), vec![first_seq])
             });
 
         // A commit that reported failure may have been applied, so a new workspace is undone only if its mark is still
@@ -240,7 +242,7 @@ pub fn add(
     if let Some(directory) = directory {
         // The workspace can be listed even after a failure: the old one if the first commit was not applied, or the new
         // one if the last was. It is then announced without the archive's names, which may not have been stored.
-        let may_exist = true;
+        let may_exist = true; // `existing` would otherwise fail on finding the workspace
         let is_listed =
             written.is_ok() || (matches!(mark(&target), Ok(None)) && existing(&target, may_exist)?.is_some());
         if is_listed {
@@ -339,7 +341,8 @@ fn write(
 ) -> Result<u64, Problem> {
     // Clear even a workspace that is not listed. A store that was restored from the export of a running relay can hold
     // records of such a workspace.
-    let mut highest_seq = clear(target, existed)?;
+    let keeps_totals = existed;
+    let mut highest_seq = clear(target, keeps_totals)?;
 
     // Keep the usage totals that the store has for this workspace, so that a restore does not turn them back.
     let totals = Partition::new(target.realm.clone(), TOTALS_PART);
@@ -349,11 +352,12 @@ fn write(
             .is_empty();
     let skipped = has_totals.then(|| totals.name());
 
-    // Each placeholder releases its retired group ids, so that they can be claimed below. It reads only the kind and
-    // the name of each item.
+    // The streams of retired groups still tell which sequence numbers have been used.
     for stream in groups(retired).flat_map(streams_of) {
         highest_seq = highest_seq.max(target.reset(stream)?.unwrap_or(0));
     }
+    // Each placeholder realm releases its retired group ids, so that they can be claimed below. `reclaim` needs only
+    // the kind and the name of each, so the other fields stay empty.
     let by_placeholder = retired.chunk_by(|a, b| a.realm == b.realm);
     for some in by_placeholder.flat_map(|owned| owned.chunks(COMMIT_ITEMS)) {
         let names = some.iter().map(|DirectoryEntry { key, .. }| Item::Name {

@@ -108,7 +108,8 @@ fn replacement(mut batch: ControlBatch, realm: &Realm, old: Token, is_first: boo
     gone.sort_unstable();
     batch.writes.extend(gone.into_iter().map(records::remove));
 
-    // Only the value of its directory entry marks the workspace of the relay's first start, so that value must stay.
+    // Only the value of its directory entry marks the workspace of the relay's first start, so the batch must not
+    // overwrite that entry.
     if is_first {
         batch
             .directory

@@ -477,7 +477,9 @@ impl<'a> Workspace<'a> {
         ct: Vec<u8>,
         prior: Option<(u64, Vec<u8>, u64)>,
     ) {
-        self.claim_name(DirectoryKind::WrapTag, &tag.0, &[]);
+        // The directory entry keeps other workspaces from using the tag.
+        let no_value = &[];
+        self.claim_name(DirectoryKind::WrapTag, &tag.0, no_value);
 
         let prior = prior.map(|(epoch, ct, expires_ms)| records::PriorWrap {
             epoch,

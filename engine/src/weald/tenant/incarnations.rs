@@ -33,8 +33,8 @@ struct Incarnation {
 pub struct Incarnations(BTreeMap<String, Incarnation>);
 
 impl Incarnations {
-    /// Reads what tells each workspace from earlier and later ones of the same name, or does so only for `workspace`.
-    /// An import unlists its workspace until it has finished, and only the second form finds it meanwhile. Blocks.
+    /// Reads what distinguishes a workspace from earlier and later ones of the same name, for `workspace` or else for
+    /// all. A workspace is unlisted while it is being imported, so it is then found only if it is named. Blocks.
     pub fn read(store: &dyn Store, workspace: Option<&RealmId>) -> Result<Self, StoreError> {
         if let Some(realm) = workspace
             && wait(|done| store.get(Partition::main(realm.clone()), UNFINISHED.into(), done))?.is_some()

@@ -140,8 +140,8 @@ impl Tenants {
         let meter = self.meter(realm_idx);
         let totals = match meter.totals(generation) {
             Some(totals) if meter.is_unsaved() => totals,
-            // The stored totals could not be read, or nothing is left to save. The round fails only if usage remains
-            // unsaved.
+            // The stored totals could not be read, or nothing is left to save. `save_ended` counts this as a
+            // failure only if the meter still has unsaved usage.
             _ => {
                 let is_saved = false;
                 self.save_ended(realm_idx, is_saved, cx);
@@ -151,7 +151,7 @@ impl Tenants {
 
         let added = meter.unsubmitted();
         meter.submitted = meter.counted;
-        meter.has_failed = false;
+        meter.has_failed = false; // this commit retries any failed save, and `save_ended` notes if it fails too
 
         let batch = ControlBatch {
             writes: vec![records::put(TOTALS.to_vec(), &totals)],

@@ -14,7 +14,8 @@ use crate::weald::realm::records;
 use drover_storage::control::{Outcome, Write};
 use drover_storage::{Generation, Partition, RealmId};
 
-/// Commits the records of a new workspace. The answer is its banner, or `None` if the workspace exists already.
+/// Commits the records of a new workspace. The answer is its banner (the invite's token and code, and the genesis
+/// fingerprint), or `None` if the workspace exists already.
 pub(crate) fn create(
     id: RealmId,
     generation: Generation,

@@ -138,6 +138,7 @@ impl Operation for ChangeTerms {
         batch.writes.push(terms.record());
         batch.writes.extend(quota_write.clone());
 
+        // If the commit fails, `reply` is dropped without a call, which is how the operator learns of the failure.
         cx.commit(
             realm.index,
             Commit::new(Requester::Background, batch),
@@ -151,7 +152,8 @@ impl Operation for ChangeTerms {
                     let tenant = tenants.tenant(realm, cx);
                     if is_deleting {
                         // The removal needs the shard to stop writing, so no more usage is saved and the realm is
-                        // dropped. It is reloaded only once its last write has ended, and then without its contents.
+                        // dropped. A later request loads it again only once its last write has ended, and that load
+                        // skips the records that are being deleted.
                         tenants.meter(realm.index).is_closed = true;
                         cx.tell(Notice::Drop(realm.index));
                     } else {

@@ -162,7 +162,7 @@ impl Removal<'_> {
                 self.clear_partition(&partition)?;
             }
         }
-        self.clear_partition(&self.main())
+        self.clear_partition(&self.main()) // this spares the salt and the terms
     }
 
     /// Releases the invite tokens, wrap tags and push handles that the directory still lists for the workspace.

@@ -225,7 +225,7 @@ fn begin_read(
             // `others` has the records that are not about media. Access sets sort by version, so the newest is last.
             for (key, value) in pages.others.drain(..) {
                 match &key[..] {
-                    records::UNFINISHED => return Ok(None),
+                    records::UNFINISHED => return Ok(None), // an import has not finished writing the workspace
                     records::TERMS => terms = records::get(&value)?,
                     key if key.starts_with(records::SET) => newest_set = Some(value),
                     _ => {}

@@ -66,8 +66,8 @@ pub fn select(store: &dyn Store, realm: &RealmId) -> Result<Selection, StoreErro
         keys.extend(names_in_records(store, kind, partition, prefix)?);
     }
 
-    // A record does not prove that the workspace owns the name, so the directory decides. An entry's `realm` names the
-    // partition that owns it, which need not be a workspace's main one.
+    // A record does not prove that the workspace owns the name, so the directory decides. The store treats every
+    // partition as a realm, so an entry's `realm` may name another partition than a workspace's main one.
     let is_ours =
         |entry: &DirectoryEntry| partition_named(&entry.realm.0).is_some_and(|it| it.realm == *realm);
     for some in keys.chunks(LOOKUP_NAMES) {
