@@ -98,7 +98,12 @@ extern "C" fn at_load() {
             .collect(),
         _ => return,
     };
-    filter.push(step(libc::BPF_RET | libc::BPF_K, 0, libc::SECCOMP_RET_ALLOW));
+    let no_jump = 0;
+    filter.push(step(
+        libc::BPF_RET | libc::BPF_K,
+        no_jump,
+        libc::SECCOMP_RET_ALLOW,
+    ));
 
     let program = sock_fprog {
         len: filter.len() as u16,
