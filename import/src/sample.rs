@@ -150,9 +150,10 @@ impl Tenant {
             "genesis" => format!(
                 "{ws}|{}|\\N|{}|{}|{PAST}|{PAST}",
                 id("genesis"),
-                id("print"),
+                id("print"), // the fingerprint
                 bytea(&self.id("first")[..16])
             ),
+            // The number is `next_seq`.
             "group" => format!("{g}|{ws}|{}|{PAST}|\\N", sample.envelopes + 1),
             "handshake" => format!(
                 "{g}|0|{}|{}|{PAST}",
@@ -250,8 +251,9 @@ impl Tenant {
                     bytea(&manifest.digest().0)
                 )
             }
-            // The numbers are `version`, `media_after_days` and `text_after_days`.
+            // The numbers are `version`, `media_after_days` and `text_after_days`. The -1 is read as `u32::MAX`.
             "retention_policy" => format!("{g}|1|-1|0|{FUTURE}|{{}}|[]|{PAST}|\\N"),
+            // The `kind` is free text, here with a tab that the importer has to unescape.
             "retention_destruction" => format!(
                 "{g}|any\\ttext|{}|\\N|{FUTURE}|{{}}|[]|{PAST}|\\N|\\N",
                 id("target")

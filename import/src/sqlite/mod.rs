@@ -59,6 +59,7 @@ pub(crate) fn convert(content: &mut dyn Read, path: Option<&Path>, job: &mut Job
     let verdict: String = database
         .query_row("PRAGMA quick_check(1)", [], |row| row.get(0))
         .map_err(damaged)?;
+    // SQLite may put a line that names the database before the one that describes the damage.
     if verdict != "ok" {
         return Err(damaged(verdict.lines().last().unwrap_or_default()));
     }

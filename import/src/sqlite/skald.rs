@@ -145,8 +145,10 @@ fn sort_clients(database: &Connection, sorter: &mut Sorter, job: &mut Job<'_>) -
 
         push(sorter, row, row.fixed("client_ed25519_pub")?, CLIENT, |out| {
             out.bytes(row.fixed::<32>("client_x25519_pub")?).bytes(token);
-            out.bool(is_second(row, "platform", ["ios", "android"])?);
-            out.bool(is_second(row, "state", ["pending", "authorized"])?);
+            let is_android = is_second(row, "platform", ["ios", "android"])?;
+            out.bool(is_android);
+            let is_authorized = is_second(row, "state", ["pending", "authorized"])?;
+            out.bool(is_authorized);
             out.uint(if row.is_set("last_seen") {
                 row.number("last_seen")?
             } else {
@@ -285,7 +287,7 @@ fn client(
         Platform::Ios
     };
     let is_authorized = values.bool()?;
-    member.has_queue = is_authorized;
+    member.has_queue = is_authorized; // messages for other phones are not imported
     let last_seen_ms = values.uint()?;
 
     namespace.device(

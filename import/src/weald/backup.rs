@@ -45,6 +45,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
     // The entries are read raw, because the library would read a long name of any length into memory.
     for entry in archive.entries().map_err(Error::input)?.raw(true) {
         let entry = entry.map_err(|error| match error.kind() {
+            // The `tar` crate reports its own findings with this kind.
             ErrorKind::Other => Error::file("the file is truncated, or a tar header was altered"),
             _ => Error::input(error),
         })?;
@@ -63,7 +64,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
         };
         let mut member = BufReader::with_capacity(bytes.clamp(1, BUFFER_BYTES as u64) as usize, member);
 
-        // An entry of this kind holds the name of the next one.
+        // An entry of this kind holds the name of the next one. If it is too long, it is refused like any other kind.
         if kind == EntryType::GNULongName && bytes <= NAME_BYTES_MAX {
             member
                 .read_to_end(long_name.insert(Vec::new()))

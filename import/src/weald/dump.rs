@@ -32,6 +32,7 @@ pub(super) fn read(content: &mut dyn Read, rows: &mut Rows, job: &mut Job<'_>) -
                 "this dump has INSERT statements. Take it without --inserts and --column-inserts",
             ));
         } else if let Some(encoding) = line.strip_prefix("SET client_encoding = ") {
+            // With `SQL_ASCII`, PostgreSQL converts nothing, so the text is still the UTF-8 that `wealdrelay` wrote.
             if !["'UTF8';", "'SQL_ASCII';"].contains(&encoding) {
                 return Err(Error::file(
                     "this dump is not in UTF-8. Take it with --encoding=UTF8",

@@ -94,7 +94,8 @@ impl Batch {
         row.place.require(envelope.enc <= 1, "enc is neither 0 nor 1")?;
 
         if self.items.capacity() == 0 {
-            // The last envelope takes the batch past `BATCH_BYTES`. The margin usually saves a reallocation for it.
+            // The last envelope takes the batch past `BATCH_BYTES`. The margin usually saves a reallocation for it,
+            // and its exact size does not matter.
             self.items.reserve(BATCH_BYTES + EXTENT_BYTES as usize);
         }
         let start = self.items.len() as u32;

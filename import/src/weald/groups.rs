@@ -115,6 +115,7 @@ impl Group {
                 return place.require(hash.0 == row.fixed("hash")?, "hash is not that of the message");
             }
             Id::PriorWrap => {
+                // The sort puts this row directly before the wrap with the same tag, if there is one.
                 self.prior = Some(PriorWrap {
                     epoch: row.cast("epoch")?,
                     ct: row.bytes("ct", wrap::CT_BYTES_MAX)?,
@@ -201,6 +202,7 @@ impl Group {
                     target: Hash(row.fixed("target_digest")?),
                     policy_version: row.optional("policy_version", Row::cast)?,
                     not_before_s: row.cast_time_s("not_before")?,
+                    // The digest that is stored covers the authorizers, but not the signatures.
                     authorizers: row.ids("authorizers", PublicKey)?,
                     sigs: Vec::new(),
                 };

@@ -61,9 +61,10 @@ impl Invite {
             Id::Bundle => {
                 let group = GroupId(row.fixed("group_id")?);
                 let ct = row.bytes("ct", BUNDLE_BYTES_MAX)?;
+                // A group's newest bundles sort first, and a live invite keeps only a few of them.
                 if invite.takes_bundle(&group) {
                     let epoch = row.cast("epoch")?;
-                    // The upload time is compared with the invite's creation time, so it is rounded in the same way.
+                    // This is compared with the invite's creation time, which is also rounded to the nearest ms.
                     let uploaded_ms = row.nearest_ms("uploaded_at")?;
                     workspace.bundle(invite, group, epoch, ct, uploaded_ms);
                 } else {
@@ -80,6 +81,7 @@ impl Invite {
                 let device = EntryHash(row.fixed("device_hash")?);
                 workspace.seat(invite, &nonce, device, row.time_ms("expires_at")?, state);
             }
+            // A scope commit records that the holder of a seat has joined one of the invite's groups.
             Id::ScopeCommit => workspace.scope_commit(
                 invite,
                 &Nonce(row.fixed("join_nonce")?),

@@ -30,8 +30,8 @@ pub(super) struct Members(Sorter);
 impl Members {
     /// Reads the manifest and checks its versions. Also returns the version of the relay that wrote it.
     pub(super) fn new(manifest: impl Read, sorter: Sorter) -> Result<(Self, String)> {
-        // The reader uses up the allowance and the parser renews it after each listed member, so it does not limit the
-        // length of the list.
+        // The allowance bounds the JSON parser's memory. Reading uses it up, and `Parser` renews it after each listed
+        // member, so the list may have any length.
         let allowance = Cell::new(VALUE_BYTES_MAX);
         let mut members = Self(sorter);
         let limited = Limited {
@@ -48,6 +48,7 @@ impl Members {
             .deserialize_map(&mut parser)
             .and_then(|head| json.end().map(|()| head));
 
+        // A failure to write the scratch file also ends the parsing, and must not be reported as a damaged manifest.
         if let Some(error) = parser.failure {
             return Err(error.into());
         }

@@ -76,6 +76,7 @@ fn convert(rows: Rows, is_snapshot: bool, job: &mut Job<'_>) -> Result<()> {
 
     let progress = job.progress;
     let mut owner = Owner::None;
+    // The control records that groups and invites yield are held back until their workspace is converted.
     let mut out = Deferred::new(&mut by_workspace, job);
     rows::walk(
         by_group_or_invite,

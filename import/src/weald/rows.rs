@@ -158,6 +158,7 @@ impl Rows {
             self.has_table[table.id as usize] = true;
         }
 
+        // The name is untrusted, and from here on serves only in error messages.
         let name = format!("{:.80}", name.escape_debug().to_string());
         let report = &mut job.report;
         let mut envelopes = Batch::default();
@@ -198,6 +199,7 @@ impl Rows {
                     }
 
                     let hash = envelopes.push(&row)?;
+                    // Envelopes sort by group and `seq`, which would not reveal a hash that occurs twice in the table.
                     self.require_unique(row.place, &hash.0)?;
                     if envelopes.is_full() {
                         self.push_spans(&mut envelopes, &mut job.spool)?;
@@ -294,9 +296,10 @@ impl Rows {
                     cell if cell.len() <= KEY_CELL_BYTES_MAX => key.extend(cell),
                     cell => key.extend(blake3::hash(cell).as_bytes()),
                 }
-                key.push(0);
+                key.push(0); // ends the cell, whose length varies
             }
         }
+        // This tells a wrap from the superseded one, which sorts first because its table has the lower id.
         key.push(table.id as u8);
         // Two attempts to rotate a recovery key can have the same millisecond. The row's number is appended to the
         // sort key, so that `walk` does not refuse them as duplicates.

@@ -105,7 +105,8 @@ impl Workspace {
         })
     }
 
-    /// Converts a row that belongs to the workspace itself.
+    /// Converts a row that belongs to the workspace itself. Rows arrive in the order of `TABLES`, so the access sets
+    /// precede the genesis key, which precedes the handoff.
     fn row(&mut self, row: &Row<'_>, job: &mut Job<'_>) -> Result<()> {
         let place = row.place;
         let report = &mut job.report;
@@ -265,6 +266,7 @@ impl Workspace {
                     return Ok(());
                 }
 
+                // The relay accepts no object above 2 GiB, so a size that does not fit 32 bits is refused.
                 let bytes = row.number::<u32>("bytes")?.into();
                 let expires_ms = row.time_ms("expires_at")?;
                 let claimed_ms = row.optional("finalized_at", Row::time_ms)?;
@@ -286,6 +288,7 @@ impl Workspace {
         if let Some(head) = &self.head {
             out.access_head(head.version);
         }
+        // `row` writes a device's shelf when the next device's rows begin, which leaves the last one.
         if let Some((shelf, packages)) = &self.shelf {
             out.shelf(shelf, packages);
         }
