@@ -37,11 +37,11 @@ impl MediaFrame {
             return None;
         }
 
-        let rest = skip_uint(rest)?;
+        let after_seq = skip_uint(rest)?;
 
         // The audio is a CBOR byte string, whose length is in the head or in the one or two bytes after it. The ranges
         // admit only the shortest form.
-        let (ct_bytes, ct) = match *rest {
+        let (ct_bytes, ct) = match *after_seq {
             [head @ 0x40..=0x57, ref ct @ ..] => (usize::from(head - 0x40), ct),
             [0x58, n @ 24..=255, ref ct @ ..] => (usize::from(n), ct),
             [0x59, high @ 1..=255, low, ref ct @ ..] => (usize::from(u16::from_be_bytes([high, low])), ct),

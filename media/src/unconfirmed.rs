@@ -102,7 +102,7 @@ pub struct Unconfirmed {
     /// Whether pings are answered by WebSocket pongs rather than by QUIC acknowledgements. TCP delays a pong behind
     /// each lost segment, so one late pong is allowed to shrink the window only a little. A loss does not delay
     /// QUIC's acknowledgements.
-    has_pongs: bool,
+    is_answered_by_pongs: bool,
 }
 
 /// The queueing delay that the send window allows on top of the round trip. It grows with the round trip, because a
@@ -170,12 +170,14 @@ impl Unconfirmed {
 
         self.state = match self.state {
             _ if has_stopped_answering || now_ms >= self.call_until_ms => State::Free,
+            // So few bytes cannot show that the path lacks bandwidth, even if the answer is overdue.
             State::Free if self.bytes() <= HARMLESS_BYTES => State::Free,
             _ if now_ms > due_ms => State::Draining,
-            // The probe only needs a packet to itself. Later bytes queue behind it, so they need not await its answer.
+            // `pinged` ended the draining by sending the probe. Bytes written in a later millisecond queue behind it
+            // in packets of their own, so they need not await its answer.
             State::Probing { at_ms } if now_ms > at_ms => State::Windowed {
-                // Before each probe, nothing is sent for a round trip while the bytes in flight are confirmed. A path
-                // with a long round trip is therefore probed less often.
+                // Before each probe, nothing is sent for a round trip while the bytes in flight are confirmed. Five
+                // round trips between probes keep that pause a small share of the time on a long path too.
                 until_ms: now_ms + WINDOW_FOR_MS + 5 * round_trip_ms,
                 full_ms: now_ms,
             },
@@ -256,7 +258,7 @@ impl Unconfirmed {
     /// number that belongs to no unanswered ping is ignored.
     pub fn answer_number(&mut self, number: u8, now_ms: u64) {
         if let Some(place) = self.pings.iter().position(|ping| ping.number == number) {
-            self.has_pongs = true;
+            self.is_answered_by_pongs = true;
             for _ in 0..=place {
                 self.answer_oldest(now_ms);
             }
@@ -305,7 +307,7 @@ impl Unconfirmed {
         let mut window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
         // Unlike a QUIC acknowledgement, a WebSocket pong is delayed by each lost TCP segment, so a late one says
         // little about the path's rate.
-        if self.has_pongs {
+        if self.is_answered_by_pongs {
             window_bytes = window_bytes.max(self.window_bytes * WINDOW_KEPT_PERCENT / 100);
         }
 
