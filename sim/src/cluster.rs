@@ -78,30 +78,32 @@ impl World {
             }
         }
 
-        for machine in 0..self.io.wall_offsets_ms.len() {
+        let machines = self.io.wall_offsets_ms.len();
+        for machine in 0..machines {
             self.io.after(0, Event::Start(machine));
         }
         self.io.after(POLL_MS, Event::Check);
-        self.complete("a new cluster serves");
+        self.await_workloads("a new cluster serves");
 
         self.io.enter(Phase::Faulty);
         self.io.after(0, Event::Strike);
         self.pass(FAULTY_MS);
 
         self.io.enter(Phase::Healed);
-        self.complete("everything is served again once the faults stop");
+        self.await_workloads("everything is served again once the faults stop");
         self.run_trials();
 
         self.io.enter(Phase::Audit);
+        // Each kill schedules the start of a new process on the same machine.
         for process in self.io.running() {
             self.io.kill(process);
         }
-        self.complete("a restarted cluster serves everything that was acknowledged");
+        self.await_workloads("a restarted cluster serves everything that was acknowledged");
     }
 
     /// Runs until every workload has seen all that it needs in the current phase. If that takes too long, the run fails
     /// with `rule`.
-    fn complete(&mut self, rule: &'static str) {
+    fn await_workloads(&mut self, rule: &'static str) {
         self.wait(rule, |world| {
             world.workloads.iter().find_map(|it| it.missing(world.io.phase))
         });
@@ -138,6 +140,7 @@ impl World {
             Event::Run(process) => self.run_process(process),
             Event::Arrives(request) => io.serve(request),
             Event::Answered(process, reply, response) => {
+                // This fails if the process has died or has given up the request.
                 drop(reply.send(response));
                 io.wake_soon(process);
             }
@@ -146,6 +149,7 @@ impl World {
                     self.workloads[client.workload].received(client.number, message, io);
                 }
             }
+            // This marker is for the engine, which waits to hear that the messages before it have been written.
             Event::Delivered(line, Delivery::Written) => io.report_written(line),
             Event::Delivered(line, Delivery::End) => io.disconnect(line),
             Event::Acts(client) => {

@@ -96,6 +96,7 @@ pub(super) struct Conn {
     /// The shard whose engine holds the connection's session. It is `None` while the session moves to another shard or
     /// node, and after the connection has ended.
     pub(super) holder: Option<At>,
+    /// Set from the engine's request to forward the connection, even before an `owner` is found, until it is stranded.
     pub(super) is_forwarded: bool,
     /// The process that the connection was forwarded to.
     pub(super) owner: Option<usize>,
@@ -134,10 +135,10 @@ pub(super) struct Io {
     pub(super) clients: Vec<Client>,
     /// The index of the current client: the one that is now acting or receiving, and to which `connect`, `send` and
     /// `hang_up` apply.
-    client: usize,
+    current_client: usize,
     /// The scheduled events, by time and then in the order in which they were added.
     events: BTreeMap<(u64, u64), Event>,
-    added: u64,
+    events_added: u64,
     trace: Trace,
 }
 
@@ -156,6 +157,7 @@ impl Io {
             coverage: Coverage::default(),
             violation: None,
             wall_offsets_ms: vec![0; machines],
+            // No frozen node has resumed yet, so none gives outdated answers.
             stale: Vec::new(),
             processes: Vec::new(),
             server: Server::new(saboteur),
@@ -166,9 +168,9 @@ impl Io {
             conns: Vec::new(),
             open: BTreeSet::new(),
             clients: Vec::new(),
-            client: 0,
+            current_client: 0,
             events: BTreeMap::new(),
-            added: 0,
+            events_added: 0,
             trace: Trace::new(with_text),
             faults,
             plan,
@@ -177,7 +179,7 @@ impl Io {
 
     pub(super) fn into_summary(self) -> Summary {
         Summary {
-            happened: self.added,
+            happened: self.events_added,
             coverage: self.coverage,
             hash: self.trace.hash(),
             violation: self.violation,
@@ -186,8 +188,8 @@ impl Io {
     }
 
     pub(super) fn after(&mut self, ms: u64, event: Event) {
-        self.added += 1;
-        self.events.insert((self.now_ms + ms, self.added), event);
+        self.events_added += 1;
+        self.events.insert((self.now_ms + ms, self.events_added), event);
     }
 
     /// Advances the time to the next event, and returns that event. If none is due by `end_ms`, or a rule has been
@@ -236,7 +238,7 @@ impl Io {
 
     /// Schedules the client's next action, and ends its connection if that has been silent for too long.
     pub(super) fn begin_action(&mut self, client: usize) -> Client {
-        self.client = client;
+        self.current_client = client;
         let pause_ms_max = if self.phase == Phase::Faulty { 2_000 } else { 500 };
         let pause_ms = self.rng.skewed(30, pause_ms_max);
         self.after(pause_ms, Event::Acts(client));
@@ -253,7 +255,7 @@ impl Io {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.clients[self.client].line.is_some()
+        self.clients[self.current_client].line.is_some()
     }
 
     /// Connects the current client to a random node, usually one that is ready. Returns `false` if there is no such
@@ -270,13 +272,15 @@ impl Io {
             return false;
         };
 
-        let client = self.client;
+        let client = self.current_client;
         let line = self.conns.len();
         let at = (process, self.rng.below(self.plan.shards));
         self.conns.push(Conn {
             client,
             protocol,
             accepted: at,
+            // No engine holds the session until the shard handles `Input::Opened`, and only a forwarded connection has
+            // an `owner`.
             holder: None,
             is_forwarded: false,
             owner: None,
@@ -309,7 +313,7 @@ impl Io {
 
     /// The current client sends a message, if it is connected.
     pub(super) fn send(&mut self, message: impl Into<Bytes>) {
-        if let Some(line) = self.clients[self.client].line {
+        if let Some(line) = self.clients[self.current_client].line {
             let message = message.into();
             self.trace.hash_bytes(&message);
             self.note(line, || {
@@ -322,7 +326,7 @@ impl Io {
 
     /// The current client closes its connection. What it has sent may still arrive.
     pub(super) fn hang_up(&mut self) {
-        if let Some(line) = self.clients[self.client].line {
+        if let Some(line) = self.clients[self.current_client].line {
             self.disconnect(line);
             self.conns[line].has_left = true;
             self.wake_holder(line);
@@ -365,13 +369,13 @@ impl Io {
             return None;
         }
 
-        self.client = self.conns[line].client;
+        self.current_client = self.conns[line].client;
         self.trace.hash_bytes(message);
         self.note(line, || {
             format!("received on connection {line}: {}", hex(message, 48))
         });
-        self.clients[self.client].heard_ms = self.now_ms;
-        Some(self.clients[self.client])
+        self.clients[self.current_client].heard_ms = self.now_ms;
+        Some(self.clients[self.current_client])
     }
 
     pub(super) fn report_written(&mut self, line: Line) {

@@ -55,7 +55,7 @@ struct Call {
 #[derive(Default)]
 pub(super) struct Links {
     calls: BTreeMap<u64, Call>,
-    callers: u64,
+    last_call_id: u64,
     cuts: Vec<Cut>,
 }
 
@@ -184,28 +184,29 @@ impl Io {
     /// Sends those of the shard's waiting sessions and calls whose destination can be reached. The others keep waiting,
     /// and fail once `RETRY_MS` has passed. A session fails by being stranded, which sends its client away to retry.
     pub(super) fn route(&mut self, from: At) {
+        let (from_process, _) = from;
         for route in mem::take(&mut self.shard(from).routes) {
-            match (self.resolve(from.0, route.to), &route.cargo) {
-                // The connection was stranded while its session waited here.
+            match (self.resolve(from_process, route.to), &route.cargo) {
+                // `forward` set the flag when it queued this session, so the connection has been stranded since.
                 (_, &Cargo::Session(line)) if !self.conns[line].is_forwarded => {}
                 (None, _) if self.now_ms < route.until_ms => self.shard(from).routes.push(route),
                 (None, &Cargo::Session(line)) => self.strand(line),
                 (None, &Cargo::Call(ticket)) => {
                     self.post(from, Input::Replied(ticket, Err(CallError::NotDelivered)))
                 }
-                (Some(to), &Cargo::Session(line)) => {
-                    self.conns[line].owner = Some(to.0);
+                (Some(to @ (to_process, _)), &Cargo::Session(line)) => {
+                    self.conns[line].owner = Some(to_process);
                     self.post(to, Input::Joined(line, route.to, route.bytes));
                 }
-                (Some(to), &Cargo::Call(ticket)) => {
-                    self.links.callers += 1;
-                    let call = self.links.callers;
+                (Some(to @ (to_process, _)), &Cargo::Call(ticket)) => {
+                    self.links.last_call_id += 1;
+                    let call = self.links.last_call_id;
                     self.links.calls.insert(
                         call,
                         Call {
                             from,
                             ticket,
-                            to: to.0,
+                            to: to_process,
                         },
                     );
                     self.coverage.add("calls", 1);

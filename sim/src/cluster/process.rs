@@ -297,7 +297,8 @@ impl Io {
             format!("process {process} starts on machine {machine}")
         });
 
-        // A slow request can be copied to a second coordinator only if there are several, so both cases are covered.
+        // The store can copy a slow request to a second coordinator (database node) only if it has several, so both
+        // cases are covered.
         let coordinators = if process.is_multiple_of(2) { 1 } else { 3 };
         let boundary = Arc::new(Boundary {
             surroundings: Mutex::new(Surroundings {
@@ -335,6 +336,7 @@ impl Io {
             inside.output(Output::Exited(reason));
         });
 
+        // Until the node has joined, its shards have no lease, and no published view waits for them to settle.
         let shard = |_| ShardState {
             mailbox: VecDeque::new(),
             routes: Vec::new(),

@@ -12,6 +12,9 @@ use scylla::statement::Consistency;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
+/// The longest time that a request takes to reach the database when no fault delays it.
+const LATENCY_MS_MAX: u64 = 6;
+
 /// Where a request's answer goes. If it is dropped, the request times out.
 pub(super) type Reply = oneshot::Sender<Result<Response, ExecutionError>>;
 
@@ -97,25 +100,25 @@ impl Io {
 
     /// Sends a request on its way, and decides whether it arrives in time, late or never, and whether its sender gets an error.
     pub(super) fn submit(&mut self, process: usize, request: Request, reply: Reply) {
-        let until_ms = self.server.silent_until_ms;
-        let silent_until_ms = (request.coordinator == self.server.silent_coordinator).then_some(&until_ms);
+        let silent_until_ms = if request.coordinator == self.server.silent_coordinator {
+            self.server.silent_until_ms
+        } else {
+            0
+        };
         let batch = Batch::decode(request);
         let is_read = batch.is_read();
         // CQL allows no client timestamp on a conditional write, and the store gives one to every other write.
         let is_conditional = !is_read && batch.timestamp.is_none();
 
-        let soon_ms = self.faults.skewed(1, 6);
+        let soon_ms = self.faults.skewed(1, LATENCY_MS_MAX);
         let late_ms = self.draw_late_ms();
         // If the request fails, this decides whether it still takes effect: never, soon or late. A request that is cut
         // off arrives either never or soon after the cut ends.
         let perhaps_ms = [None, Some(soon_ms), Some(late_ms)][self.faults.below(3)];
 
-        let cut_ms = self
-            .server
-            .cut_until_ms
-            .get(&process)
-            .max(silent_until_ms)
-            .map_or(0, |until_ms| until_ms.saturating_sub(self.now_ms));
+        // A request is cut off while its process cannot reach the database, or its database node does not respond.
+        let cut_until_ms = self.server.cut_until_ms.get(&process).copied().unwrap_or(0);
+        let cut_ms = cut_until_ms.max(silent_until_ms).saturating_sub(self.now_ms);
         let quorum_fault = if is_read {
             Fault::FailedRead
         } else {

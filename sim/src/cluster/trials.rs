@@ -120,15 +120,17 @@ impl World {
     }
 
     fn lasting_fault(&mut self) {
-        // Wait for the database requests that the random faults delayed. They can still cost a node its membership,
-        // which would be blamed on the fault that is tried here.
+        // Wait for the database requests that the random faults delayed, by up to three leases. They can still cost a
+        // node its membership, which would be blamed on the fault that is tried here.
         self.pass(3 * self.io.lease_ms);
         self.await_calm();
 
         let ids = |io: &Io| Vec::from_iter(io.running().into_iter().map(|it| io.processes[it].view.me));
         let before = ids(&self.io);
+        // The fault outlasts the deadline for serving every realm, so the cluster cannot just wait for it to end.
         let ms = self.io.progress_within_ms() + 1_000;
         let Some(fault) = self.io.strike_for(ms) else {
+            // The plan has no fault that strikes a process.
             return;
         };
         self.pass(ms);
@@ -156,8 +158,8 @@ impl World {
         self.io.trial.oddity = oddity;
     }
 
-    /// Checks that a node which does not enforce the others' rule is refused, and that a read-only node gets no slots
-    /// beside writable ones. At the start, all nodes are strict: they enforce the rule.
+    /// Checks that a node with a laxer policy than the others is refused, and that a read-only node gets no slots
+    /// beside writable ones. At the start, all nodes are strict: their policy enforces a made-up rule, `RULE`.
     fn other_policies(&mut self) {
         self.io.coverage.add("other policies", 1);
         let strict = self.io.newest_on_machine_0();

@@ -77,6 +77,7 @@ impl World {
                 // last one calls it.
                 let settled = Rc::new(settled);
                 post_to_all(io, &|| Input::View(view.clone(), settled.clone()));
+                // The simulated links follow the view too: those to former members are closed.
                 io.follow(process, view);
             }
             Output::Renew(until_ms) => post_to_all(io, &|| Input::Renew(until_ms)),
@@ -93,6 +94,7 @@ impl World {
                     .iter()
                     .filter(|line| io.conns[**line].accepted.0 == process)
                     .count() as u64;
+                // The shards add their own busy slots to those that the trial `join_a_crowd` makes up.
                 let so_far = Cell::new(Survey {
                     connections,
                     busy: io.crowded_slots(),
@@ -101,6 +103,7 @@ impl World {
                 let survey = Rc::new(PendingSurvey { so_far, done });
                 post_to_all(io, &|| Input::Survey(survey.clone()));
             }
+            // No simulated client makes voice calls, so only `join_a_crowd` reports slots that have one.
             Output::Calls(done) => done(io.reported_calls()),
             Output::Stored(shard, ticket, answer) => {
                 io.check_answer((process, shard), ticket, &answer);
@@ -228,14 +231,16 @@ impl Turn<'_> {
         let shard = &mut *self.shard;
         let now = self.now;
         let at = self.fx.at;
+        let (process, _) = at;
         let fx = &mut self.fx;
 
         match input {
-            Input::View(view, settled) => {
+            Input::View(view, on_settled) => {
                 let has_clients = view.has_clients;
                 let state = fx.io.shard(at);
                 state.view = view;
-                state.unsettled.push(settled);
+                // The callback waits here until this shard has stopped using the slots that the view takes away.
+                state.unsettled.push(on_settled);
                 self.place();
 
                 // A node that no longer takes clients sends away those that it has accepted. For a forwarded
@@ -281,8 +286,9 @@ impl Turn<'_> {
                     fx,
                 );
             }
-            // Ignore a forwarded session if the link that carried it has ended in the meantime.
-            Input::Joined(line, ..) if fx.io.conns[line].owner != Some(at.0) => {}
+            // Ignore a forwarded session if the link that carried it has ended in the meantime, which clears `owner`,
+            // the process that it was forwarded to.
+            Input::Joined(line, ..) if fx.io.conns[line].owner != Some(process) => {}
             Input::Joined(line, to, _) if !fx.io.serves(at, to) => {
                 // This node does not serve the slot, so the node that forwarded the session rereads the cluster map.
                 let (forwarder, _) = fx.io.conns[line].accepted;

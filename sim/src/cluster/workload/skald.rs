@@ -199,6 +199,7 @@ impl Workload for Namespaces {
         let is_pairing_unfinished = self.next_to_pair <= GUEST;
         let is_logged_in = self.sessions[own].is_logged_in;
         match own {
+            // The phones pair in turn, `GUEST` last, and can log in only once the agent has authorized them.
             _ if own != AGENT && own != self.next_to_pair && !self.is_set_up => {}
             // A phone is often away, so that messages are stored for it.
             _ if !io.is_connected() && own != AGENT && io.phase == Phase::Faulty && io.rng.chance(0.8) => {}
@@ -221,6 +222,7 @@ impl Workload for Namespaces {
                 );
             }
             AGENT if !self.is_set_up => self.authorize(&[PHONE, GUEST], io),
+            // A list without the guest revokes it. The agent repeats that list until the relay confirms it.
             AGENT
                 if self.revoked_ms.is_none()
                     && (self.is_revoking || io.phase == Phase::Faulty && io.rng.chance(0.04)) =>
@@ -228,7 +230,8 @@ impl Workload for Namespaces {
                 self.is_revoking = true;
                 self.authorize(&[PHONE], io);
             }
-            // The guest sends no messages. It only logs in again and again, which tests its revocation.
+            // The guest sends no messages. It only logs in again and again, which tests its revocation. The
+            // others reconnect now and then.
             _ if own == GUEST || io.rng.chance(0.1) => io.hang_up(),
             _ => self.send_message(own, io),
         }

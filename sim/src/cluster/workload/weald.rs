@@ -176,8 +176,8 @@ impl Space {
         let device = &mut self.devices[own];
         let repeats = io.rng.chance(io.plan.probability(Fault::Resend));
         let (id, write) = match io.rng.pick(&device.acknowledged) {
-            // A repeat keeps the time and phase of the first sending, so `acknowledged` does not take its answer for
-            // the acceptance of a new write.
+            // A repeat keeps the time and phase of the first sending, because the relay's answer to it must not count
+            // as a write accepted after the device's removal, or as service in the current phase.
             Some(old) if repeats => old.clone(),
             _ => {
                 let message = &io.rng.bytes::<16>();
@@ -243,7 +243,8 @@ impl Space {
         };
 
         if code == Code::WriterNotInAccessSet && is_justified {
-            // A removed device expects this refusal, so it is done with the phase in which it connected.
+            // A removed device expects this refusal, so it counts as served in the `Phase` in which it connected. The
+            // run waits for that before it goes on.
             if device.removed_ms.is_some() {
                 device.served_in = device.connected_in;
             }

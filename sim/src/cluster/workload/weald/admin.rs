@@ -68,6 +68,7 @@ impl Space {
             && io.phase == Phase::Faulty
             && io.rng.chance(0.3)
         {
+            // A draft that removes nobody keeps the members, and only advances the version.
             let mut draft = workspace.draft();
             let next_guest = GUESTS
                 .into_iter()
@@ -134,6 +135,7 @@ impl Space {
             }
         } else if let Some(workspace) = &self.workspace {
             let known = (workspace.head().version, workspace.digest());
+            // Only a node that has just resumed after a freeze of its clocks may report an older set.
             io.require(head == Some(known) || io.may_be_stale(), DURABLE, || {
                 format!("access set {head:?} in place of {known:?}")
             });
