@@ -205,7 +205,8 @@ impl Database {
         if is_applied {
             self.ballot += 1;
             // A ballot is far below the store's timestamps, which are Unix microseconds. In the model a conditional
-            // write therefore never replaces what a plain write has put into a cell.
+            // write therefore never replaces what a plain write has put into a cell. The store must not mix the two,
+            // because real databases do not order them against each other.
             for bound in batch {
                 partition.write(*bound, timestamp.unwrap_or(self.ballot));
             }

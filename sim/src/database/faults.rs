@@ -10,6 +10,7 @@ use super::site::{COORDINATORS, Place, Shared};
 use crate::harness::{Summary, report};
 use crate::plan::Seed;
 use drover_backends::scylla::{ConnectError, NodeState, Options, simulated};
+use std::ops::RangeInclusive;
 
 /// This simulation's name on the command line.
 pub const NAME: &str = "database";
@@ -80,9 +81,10 @@ impl Run {
         options
     }
 
-    /// Waits for a random time between `min` and `max` quarters of a lease.
-    async fn pause_lease_quarters(&self, min: u64, max: u64) {
+    /// Waits for a random time within this range, which is in quarters of a lease.
+    async fn pause_lease_quarters(&self, quarters: RangeInclusive<u64>) {
         let quarter_ms = self.relays.lease_ms / 4;
+        let (min, max) = quarters.into_inner();
         self.site.pause(min * quarter_ms, max * quarter_ms).await;
     }
 
@@ -124,7 +126,7 @@ impl Run {
         let migrated = simulated::migrate(self.store_options(EAST)).await;
         self.require(migrated.is_ok(), "a keyspace is migrated under its nodes");
         self.site.lock().happens("migrations");
-        self.pause_lease_quarters(2, 2).await;
+        self.pause_lease_quarters(2..=2).await;
         let have_followed = self.running.iter().all(Relay::has_newest_version);
         self.require(have_followed, "every node learns of a migration");
     }
@@ -153,7 +155,7 @@ impl Run {
     async fn time_goes_back(&mut self) {
         let raise_floors = async |run: &Self| simulated::raise_floors(run.store_options(EAST)).await;
         self.serve(&[EAST; 2]).await;
-        self.pause_lease_quarters(0, 4).await;
+        self.pause_lease_quarters(0..=4).await;
         let taken_ms = self.relays.now_ms();
         let snapshot = self.site.lock().database.clone();
         // In half of the runs another node joins, so that the cluster map is newer than the snapshot. In the other
@@ -168,7 +170,7 @@ impl Run {
             "the floors rise only without nodes",
         );
 
-        self.pause_lease_quarters(1, 4).await;
+        self.pause_lease_quarters(1..=4).await;
         if self.chance(0.3) {
             self.stop().await;
             self.site.lock().happens("restores under stopped nodes");
@@ -177,9 +179,10 @@ impl Run {
         let restored_ms = self.relays.now_ms();
         self.relays.ledger().lost_ms = Some((taken_ms, restored_ms));
 
-        self.pause_lease_quarters(4, 4).await;
+        // The nodes get one lease to notice the restore.
+        self.pause_lease_quarters(4..=4).await;
         let have_ended = self.running.iter().all(|it| it.node.state() == NodeState::Left);
-        // If all nodes were stopped before the restore, a start may succeed, because it raises the floors itself.
+        // A start is refused because a running node has marked the keyspace as restored. If none ran, there is no mark.
         let is_refused = self.running.is_empty() || self.relays.start(EAST).await.is_err();
 
         self.stop().await;
@@ -200,7 +203,7 @@ impl Run {
         if self.chance(0.5) {
             self.site.lock().cut();
             self.start(&PLACES).await;
-            self.pause_lease_quarters(1, 2).await;
+            self.pause_lease_quarters(1..=2).await;
             self.site.lock().heal();
         }
 
@@ -209,10 +212,11 @@ impl Run {
         self.serve(&[PLACES, PLACES].concat()).await;
         let home = self.running.first().map_or(EAST, |relay| relay.link.place);
 
+        // Nodes that start during a cut must not make a second place the home.
         self.site.lock().cut();
         self.start(&PLACES).await;
         // The cut outlasts a lease. Service must go on during it, unless the home needs both datacenters for a quorum.
-        self.pause_lease_quarters(6, 10).await;
+        self.pause_lease_quarters(6..=10).await;
         if !home.uses_global_quorum() {
             self.relays.await_service().await;
         }
@@ -222,9 +226,9 @@ impl Run {
         let others = Vec::from_iter(PLACES.into_iter().filter(|place| *place != home));
         let other = others[self.site.lock().rng.below(others.len())];
         let move_home = async |run: &Self| simulated::move_home(run.store_options(other)).await;
-        let refused = move_home(self).await;
+        let while_nodes_run = move_home(self).await;
         self.require(
-            matches!(refused, Err(ConnectError::InUse)),
+            matches!(while_nodes_run, Err(ConnectError::InUse)),
             "the home moves only without nodes",
         );
 
@@ -232,18 +236,16 @@ impl Run {
         self.require(move_home(self).await.is_ok(), "the home can be moved");
         self.site.lock().happens("moved homes");
         self.serve(&PLACES).await;
-        self.require(
-            self.running.iter().all(|it| it.link.place == other),
-            "one place decides",
-        );
+        let are_all_in_new_home = self.running.iter().all(|it| it.link.place == other);
+        self.require(are_all_in_new_home, "one place decides");
     }
 
-    /// Silences a random coordinator twice. That may delay writes, but no outcome may be one after which an engine
-    /// would close its connections.
+    /// Twice silences a random database node, which is both a coordinator and a replica. That may delay writes, but no
+    /// outcome may be one after which an engine would close its connections.
     async fn a_silent_replica(&mut self) {
         self.serve_three().await;
-        self.pause_lease_quarters(4, 4).await;
-        // Closures from the start of the cluster are not the fault of a silent replica.
+        // Let the new cluster settle. Closures from its start are not the fault of a silent replica.
+        self.pause_lease_quarters(4..=4).await;
         self.relays.ledger().closures = 0;
 
         for _ in 0..2 {
@@ -254,6 +256,7 @@ impl Run {
             self.site.pause(1_000, 12_000).await;
             self.relays.await_service().await;
             self.site.lock().silent = None;
+            // This is long enough for the store to probe the database node and use it again.
             self.site.pause(5_000, 8_000).await;
         }
 
@@ -293,14 +296,15 @@ impl Run {
                 // `IF id = null` makes this a conditional write, which needs no timestamp. The condition always holds,
                 // because the database model stores no cell for a key column.
                 let damage = format!("UPDATE $.nodes SET {column} = ? WHERE id = ? IF id = null");
+                let timestamp = None;
                 site.database
-                    .run(&damage, &[value, Value::Int(id.0 as i64)], None);
+                    .run(&damage, &[value, Value::Int(id.0 as i64)], timestamp);
             }
         }
 
         self.start(&[EAST]).await;
         // A node whose `lease_ms` was damaged is taken to have the default lease, so wait for that to run out.
-        self.site.pause(DEFAULT_LEASE_MS, DEFAULT_LEASE_MS).await;
+        self.site.pause_exactly(DEFAULT_LEASE_MS).await;
         self.relays.await_service().await;
     }
 }

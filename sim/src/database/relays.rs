@@ -45,11 +45,13 @@ pub(super) struct Ledger {
 /// A stand-in for a node's shards, which the cluster's membership code drives through the trait `Host`. Each write
 /// holds the read lock, so `publish` can wait for the writes in flight by taking the write lock.
 #[derive(Default)]
-struct Shards(Arc<RwLock<()>>);
+struct Shards {
+    write_gate: Arc<RwLock<()>>,
+}
 
 impl Host for Shards {
     fn publish(&self, _: Arc<View>, settled: Box<dyn FnOnce() + Send>) {
-        let write_gate = self.0.clone();
+        let write_gate = self.write_gate.clone();
         tokio::spawn(async move {
             drop(write_gate.write().await);
             settled();
@@ -147,7 +149,8 @@ impl Relays {
         let (store, node) = opened?;
         let store = Arc::new(store);
         let shards = Shards::default();
-        let write_gate = shards.0.clone();
+        // The writers share this lock with `shards`, so that a new view can wait for their writes in flight.
+        let write_gate = shards.write_gate.clone();
         node.join(Arc::new(shards)).await?;
 
         let mut writers = JoinSet::new();
@@ -212,8 +215,9 @@ impl Relays {
 
             // The locks must be released here, because `node.state()` reads the site's clock.
             drop((site, ledger));
-            let engine_would_close = outcome == Err(StoreError::Unknown) || node.state() == NodeState::Lapsed;
-            if engine_would_close {
+            let would_close_connections =
+                outcome == Err(StoreError::Unknown) || node.state() == NodeState::Lapsed;
+            if would_close_connections {
                 // `loaded` stays empty, so the realm is loaded again before the next write.
                 self.ledger().closures += 1;
             } else {
@@ -266,7 +270,7 @@ impl Relays {
         };
 
         while unserved().is_some() && self.now_ms() < since_ms + 2 * self.lease_ms + 3_000 {
-            self.site.pause(100, 100).await;
+            self.site.pause_exactly(100).await;
         }
 
         let unserved = unserved();

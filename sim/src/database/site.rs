@@ -84,6 +84,10 @@ impl Shared {
         sleep(Duration::from_millis(ms)).await;
     }
 
+    pub(super) async fn pause_exactly(&self, ms: u64) {
+        self.pause(ms, ms).await;
+    }
+
     /// Delays a message to or from a coordinator (the database node that handles a request) by the network's latency.
     /// If that node is currently made unresponsive, the message also waits until it responds again.
     async fn delay_in_network(&self, coordinator: usize) {
@@ -173,12 +177,14 @@ impl Site {
     #[allow(clippy::result_large_err, reason = "the driver's error type")]
     /// Answers a request from a node in `place`, unless the run's saboteur (deliberate fault) falsifies the answer.
     fn answer(&mut self, place: Place, request: Request) -> Result<Response, ExecutionError> {
-        // `local-claim` lets one datacenter alone decide the claim to be the keyspace's home, which needs both.
+        // `local-claim` lets one datacenter alone decide the claim to be the keyspace's home, the one place that may
+        // make conditional writes. That claim needs both datacenters.
         let is_global = request.is_global && !self.sabotaged("local-claim");
         let mut batch = Batch::decode(request);
 
+        let are_cut_apart = self.copies_while_cut.is_some();
         let outcome = match (self.saboteur.as_deref(), batch.calls[0].name()) {
-            _ if is_global && self.copies_while_cut.is_some() => {
+            _ if is_global && are_cut_apart => {
                 // The numbers are those of three replicas in each datacenter.
                 let unavailable = DbError::Unavailable {
                     consistency: Consistency::Quorum,
@@ -201,7 +207,8 @@ impl Site {
                 batch.calls[0].values[0] = Value::Int(1);
                 self.execute(place, &batch)
             }
-            // This imitates a store that cannot read a row without `id`, `fenced`, `beat`, `lease_ms` or `ceiling`.
+            // This imitates a store that cannot read a row without `id`, `fenced`, `beat`, `lease_ms` or `ceiling`, as
+            // the fault `damaged_rows` leaves them.
             (Some("whole-rows"), "Nodes") => self.execute(place, &batch).and_then(|outcome| {
                 let is_whole = outcome.rows.iter().all(|row| !row[..5].contains(&Value::Null));
                 is_whole.then_some(outcome).ok_or("a damaged row")
@@ -265,13 +272,14 @@ impl Environment for DatabaseLink {
         &self,
         request: Request,
     ) -> Pin<Box<dyn Future<Output = Result<Response, ExecutionError>> + Send>> {
+        // A relay process that has been killed sends nothing.
         if self.is_dead.load(Relaxed) {
             return Box::pin(std::future::pending());
         }
 
         let site = self.site.clone();
         let place = self.place;
-        // This saboteur ignores the store's choice, so that the store cannot avoid a silent coordinator.
+        // This deliberate fault ignores the store's choice, so that the store cannot avoid a silent coordinator.
         let is_random = site.lock().sabotaged("any-coordinator");
         let coordinator = if is_random {
             site.lock().rng.below(COORDINATORS)

@@ -212,6 +212,7 @@ impl<'a> Parser<'a> {
             self.statement.conditions = self.list("AND", Self::relation);
         }
         if self.accept("ORDER BY") {
+            // CQL orders rows only by their clustering key, so only the direction matters.
             self.operand();
             self.statement.is_descending = self.accept("DESC");
         }
