@@ -150,11 +150,12 @@ impl Scenario for World {
         let shard = |index| {
             let config = config.clone();
             let directory = directory.clone();
+            let unread_metrics = Arc::default();
             Box::new(Weald::new(
                 index,
                 config,
                 directory,
-                Arc::default(),
+                unread_metrics,
                 challenges.clone(),
             )) as _
         };

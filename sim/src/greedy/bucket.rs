@@ -88,13 +88,17 @@ impl Bucket {
                 self.lengths.retain(|name, _| !names.contains(name));
                 return Output::Deleted(vec![true; names.len()]);
             }
+            // As with an S3 bucket, every upload counts as idle.
             Job::DeleteIdleParts(ids) => {
                 for id in &ids {
                     self.delete_parts(*id);
                 }
                 return Output::Deleted(vec![true; ids.len()]);
             }
-            Job::Assemble(_, parts, name) => _ = self.lengths.insert(name, parts.iter().map(|it| it.1).sum()),
+            Job::Assemble(_, parts, name) => {
+                let length = parts.iter().map(|(_, length)| *length).sum();
+                self.lengths.insert(name, length);
+            }
             Job::DeleteParts(id) => self.delete_parts(id),
             // Nothing is staged here, since an upload goes straight to its final name.
             Job::ExpireStaged => {}

@@ -26,6 +26,14 @@ const UNSIGNED: Signature = Signature([0; 64]);
 const OBJECTS: usize = 12;
 /// The index of the founder's own key in `Founder::keys`.
 const FOUNDER: usize = 0;
+const FOUNDER_SEED: [u8; 32] = [1; 32];
+const SECOND_AUTHORIZER_SEED: [u8; 32] = [2; 32];
+/// The bit of a WAKE registration that asks to be notified of messages.
+const CATEGORY_MESSAGES: u8 = 1;
+/// The only version of the group's retention policy. `authorize_deletion` publishes it, and each DROP names it.
+const POLICY_VERSION: u64 = 1;
+/// The most made-up hashes in a manifest. At 32 bytes each, they fill 64 kB.
+const MADE_UP_HASHES_MAX: u64 = 2000;
 
 /// What the founder does about a frame from the relay.
 pub(super) enum Next {
@@ -125,8 +133,8 @@ fn stored_access(host: &Host) -> (Salt, Option<AccessSet>) {
 impl Founder {
     pub(super) fn new() -> Self {
         Self {
-            keys: [1, 2].map(|seed| SigningKey::from_bytes(&[seed; 32])),
-            identity: Identity::from_seed(&[1; 32]),
+            keys: [FOUNDER_SEED, SECOND_AUTHORIZER_SEED].map(|seed| SigningKey::from_bytes(&seed)),
+            identity: Identity::from_seed(&FOUNDER_SEED),
             is_admitted: false,
             planned: Vec::new(),
             epoch: 0,
@@ -161,8 +169,8 @@ impl Founder {
         })
     }
 
-    /// Reacts to a frame from the relay. After the login, any frame counts as the answer to the last request, and
-    /// releases the next one from the stack `planned`.
+    /// Reacts to a frame from the relay. Any frame but CONNECT_ACK and the challenge counts as an answer, and releases
+    /// the next request from the stack `planned`. Before the login, that can only be the CONNECT that follows a JOIN.
     pub(super) fn follow(&mut self, message: &Bytes, host: &mut Host) -> Next {
         match Frame::decode(message) {
             Ok(Frame::ConnectAck { .. }) => return Next::Wait,
@@ -224,6 +232,8 @@ impl Founder {
                     }));
                 }
             }
+            // Extend the group's retention chain from this position. It must begin with a control record, and later
+            // ones start a new epoch.
             Ok(blob::Response::Position(position)) => {
                 self.epoch = position.control_epoch;
                 let request = if position.control_digest.is_none() || host.rng.chance(0.2) {
@@ -241,7 +251,7 @@ impl Founder {
                 } else {
                     // Hashes of objects that do not exist give the manifest its size. It also retains one of the
                     // objects that the founder uploads.
-                    let made_up_count = host.rng.skewed(1, 2000);
+                    let made_up_count = host.rng.skewed(1, MADE_UP_HASHES_MAX);
                     let mut blobs = Vec::from_iter((0..made_up_count).map(|_| Hash(host.rng.bytes())));
                     blobs.push(object(host));
                     blobs.sort_unstable();
@@ -272,7 +282,7 @@ impl Founder {
 
         // Add a second authorizer first, because a retention policy can take effect at once only if two have signed it.
         if set.authorizers.len() == 1 {
-            let second = Identity::from_seed(&[2; 32]).public();
+            let second = Identity::from_seed(&SECOND_AUTHORIZER_SEED).public();
             return self.publish(Workspace::new(salt, set).draft().add_authorizer(&second));
         }
 
@@ -282,7 +292,10 @@ impl Founder {
         let workspace_number = 0;
         let redeemable = codes::token(workspace_number, host.rng.below(codes::TOKENS));
         match host.rng.below(20) {
-            0..4 => send(host).0,
+            0..4 => {
+                let (frame, _hash) = send(host);
+                frame
+            }
             4 => encoded(&Frame::Handshake {
                 group: GROUP,
                 seq: 0,
@@ -305,7 +318,7 @@ impl Founder {
             9 => self.redeem_invite(redeemable, host),
             10 => encoded(&Frame::Wake(Wake::Register {
                 handle: host.rng.bytes(),
-                categories: 1,
+                categories: CATEGORY_MESSAGES,
                 expires_at_ms: wall_ms + 600_000,
             })),
             11 | 12 => self.change_access(salt, &set, host),
@@ -408,7 +421,7 @@ impl Founder {
             checkpoint,
             snapshots: Vec::new(),
             epoch: self.epoch,
-            policy_version: Some(1),
+            policy_version: Some(POLICY_VERSION),
             destruction_digest: None,
             sig: UNSIGNED,
         };
@@ -472,7 +485,7 @@ impl Founder {
 
         let policy = Policy {
             group: GROUP,
-            version: 1,
+            version: POLICY_VERSION,
             media_after_days: Policy::MEDIA_DAYS_MIN,
             // The relay never evaluates this field.
             text_after_days: 0,

@@ -89,6 +89,8 @@ fn media_bytes(main: &Records) -> u64 {
         (main.iter()).filter_map(move |(key, value)| Some((key.strip_prefix(prefix)?, items(value))))
     };
     let objects = Vec::from_iter(of_kind(b"object/").map(|(_, object)| object));
+    // An aborted upload's parts count beside the object, because their URLs stay valid. `items` keeps no field names,
+    // so the upload's id is looked for in every item.
     let has_object = |id| objects.iter().flatten().any(|item| item.content == id);
     let loose =
         of_kind(b"upload/").filter(|(id, upload)| upload[UPLOAD_STATE].number == ABORTED || !has_object(*id));
@@ -131,6 +133,7 @@ impl Recount {
             }
         });
 
+        // The run has one tenant, so every entry of the relay-wide directory takes space for it, but adds no usage.
         // Any shard's handle to the store will do for reading. A failed read only lowers a count that is checked
         // against an upper bound, so it cannot fail the run.
         let names = DirectoryKind::ALL.map(|kind| host.store.caller(0).directory(kind).unwrap_or_default());
@@ -141,8 +144,8 @@ impl Recount {
         count
     }
 
-    /// Fails the run if the space really taken exceeds what the limits allow. Also counts the checks at which the
-    /// usage was beyond its limit.
+    /// Fails the run if the space really taken (`_held`) exceeds what the limits allow. Also counts the checks, or
+    /// "looks", at which the charged usage (`_bytes`) was beyond its limit.
     pub(super) fn check_bounds(&self, limits: Limits, host: &mut Host) {
         // The most important writes may exceed a limit by three allowances, each 5 % of it and at least 100 kB.
         let with_allowances = |limit: u64| limit + 3 * (limit / 20).max(100_000);
