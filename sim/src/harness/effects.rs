@@ -62,8 +62,12 @@ impl ShardEffects<'_> {
         if !self.scenario.closes(line, how, code, self.host) {
             return;
         }
-        self.host
-            .note(&format!("closed ({how:?}, {reason:?}): connection"), line, &[]);
+        let no_message = &[];
+        self.host.note(
+            &format!("closed ({how:?}, {reason:?}): connection"),
+            line,
+            no_message,
+        );
         self.host.coverage.add(closed_for(reason), 1);
 
         let conn = &mut self.host.net.conns[line];
@@ -78,7 +82,8 @@ impl ShardEffects<'_> {
         self.control(line, CLOSE_FRAME);
         self.host.net.closed.push_back(line);
 
-        // If the outbox has not drained after exactly `FLUSH_US`, these resets end the connection on both sides.
+        // If the outbox has not drained after `FLUSH_US`, which is both bounds of the delay, these resets end the
+        // connection on both sides. They have no effect on a connection that has ended by then.
         self.host
             .after(FLUSH_US, FLUSH_US, Scheduled::RelaySeesReset(line));
         self.host

@@ -74,9 +74,9 @@ pub(crate) struct Conn {
     /// The output that the engine has queued.
     pub(crate) outbox: Outbox,
     /// Input that the client has sent, and that has not reached the relay yet.
-    up: VecDeque<Input>,
+    input_in_transit: VecDeque<Input>,
     /// When the client's latest input is due to reach the relay. Later input must not overtake it.
-    up_until_us: u64,
+    last_arrival_us: u64,
     /// Input that has reached the relay, and that the relay has not read yet.
     pub(crate) inbox: VecDeque<Input>,
     /// Whether the relay has stopped reading the connection for now.
@@ -94,7 +94,7 @@ pub(crate) struct Conn {
     /// Whether the client reads its socket.
     pub(crate) reading: bool,
     /// Whether the client's next read is scheduled.
-    read_due: bool,
+    is_read_scheduled: bool,
     /// The number of unwritten bytes of the message that the relay is writing.
     message_bytes_left: usize,
 }
@@ -164,8 +164,8 @@ impl Net {
             // The client believes the connection to be open.
             held: true,
             outbox: Outbox::default(),
-            up: VecDeque::new(),
-            up_until_us: 0,
+            input_in_transit: VecDeque::new(),
+            last_arrival_us: 0,
             inbox: VecDeque::new(),
             paused: false,
             // The engine does not wait for room in the outbox yet.
@@ -174,8 +174,9 @@ impl Net {
             socket: BytesMut::new(),
             socket_max: self.socket_max,
             partial: BytesMut::new(),
+            // The client reads its socket.
             reading: true,
-            read_due: false,
+            is_read_scheduled: false,
             message_bytes_left: 0,
         });
         self.by_id.insert((shard, id), line);
@@ -253,9 +254,12 @@ impl Net {
     /// Sends a client's input. It arrives after `latency_us`, and never before the client's earlier input.
     pub(super) fn write(&mut self, line: Line, input: Input, latency_us: u64, agenda: &mut EventQueue) {
         let conn = &mut self.conns[line];
-        let at = agenda.now_us().saturating_add(latency_us).max(conn.up_until_us);
-        conn.up_until_us = at;
-        conn.up.push_back(input);
+        let at = agenda
+            .now_us()
+            .saturating_add(latency_us)
+            .max(conn.last_arrival_us);
+        conn.last_arrival_us = at;
+        conn.input_in_transit.push_back(input);
         agenda.add(at, Scheduled::Arrives(line));
     }
 
@@ -263,7 +267,7 @@ impl Net {
     /// if the input was lost or the relay has closed the connection.
     pub(crate) fn arrive(&mut self, line: Line) -> Option<usize> {
         let conn = &mut self.conns[line];
-        let input = conn.up.pop_front()?;
+        let input = conn.input_in_transit.pop_front()?;
         if matches!(conn.phase, Phase::Closing | Phase::Gone) {
             return None;
         }
@@ -297,7 +301,8 @@ impl Net {
                 let mut at = 0;
                 while at < part {
                     if conn.message_bytes_left == 0 {
-                        // A message never spans two slices of the outbox, so its head and payload are both here.
+                        // A message never spans two slices of the outbox, so its head and payload are both here, and
+                        // the `else` is not expected to run.
                         let Some((head, len)) = message_len(&slice[at..]) else {
                             break;
                         };
@@ -322,7 +327,8 @@ impl Net {
             moved = true;
         }
 
-        // An engine that waits for room is told once a quarter of the outbox is free, unless the socket is stuck.
+        // An engine that waits for room is told once a quarter of the outbox is free. As in the real transport, it is
+        // not told while the socket takes nothing.
         let is_stuck = !moved && !conn.outbox.is_empty();
         if conn.watched && !is_stuck && conn.outbox.room().is_quarter() {
             conn.watched = false;
@@ -345,8 +351,8 @@ impl Net {
 
     pub(super) fn schedule_read(&mut self, line: Line, latency_us: u64, agenda: &mut EventQueue) {
         let conn = &mut self.conns[line];
-        if conn.held && conn.reading && !conn.read_due && !conn.socket.is_empty() {
-            conn.read_due = true;
+        if conn.held && conn.reading && !conn.is_read_scheduled && !conn.socket.is_empty() {
+            conn.is_read_scheduled = true;
             agenda.add(agenda.now_us().saturating_add(latency_us), Scheduled::Reads(line));
         }
     }
@@ -354,7 +360,7 @@ impl Net {
     /// The client reads up to `bytes_max` bytes. Returns the messages that this completes.
     pub(crate) fn read(&mut self, line: Line, bytes_max: usize) -> Vec<Output> {
         let conn = &mut self.conns[line];
-        conn.read_due = false;
+        conn.is_read_scheduled = false;
         let taken = conn.socket.len().min(bytes_max);
         let part = conn.socket.split_to(taken);
         conn.partial.extend_from_slice(&part);
@@ -399,7 +405,7 @@ impl Net {
     /// bytes.
     pub(crate) fn cut(&mut self, line: Line, bytes_kept: usize) {
         let conn = &mut self.conns[line];
-        conn.up.clear();
+        conn.input_in_transit.clear();
         conn.socket.truncate(bytes_kept);
         conn.socket_max = 0;
     }
