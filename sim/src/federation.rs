@@ -101,8 +101,10 @@ impl World {
         });
 
         for client in 0..edges.len() {
-            host.act_in(client, 1);
+            let pause_us = 1;
+            host.act_in(client, pause_us);
         }
+        // The hub sees the content of messages, but must never log it.
         host.secret(CONTENT);
         Self {
             config: Arc::new(config),
@@ -216,13 +218,15 @@ impl Scenario for World {
             )
         {
             edge.line = Some(line);
-            edge.machine.dialed(host.rng.bytes());
+            let nonce = host.rng.bytes();
+            edge.machine.dialed(nonce);
             self.model.connected(line, client);
         }
 
         if edge.actions_left > 0 && !host.is_healed() {
             edge.actions_left -= 1;
             self.send(client, host);
+            // The hub is backed up at a random moment while the edges are sending. `crashed` may restore that backup.
             if host.rng.chance(0.03) {
                 self.backup = Some(host.store.on_disk(Image::clone));
                 self.model.backed_up();
