@@ -102,7 +102,7 @@ pub struct Unconfirmed {
     /// Whether pings are answered by WebSocket pongs rather than by QUIC acknowledgements. TCP delays a pong behind
     /// each lost segment, so one late pong is allowed to shrink the window only a little. A loss does not delay
     /// QUIC's acknowledgements.
-    is_answered_by_pongs: bool,
+    has_pongs: bool,
 }
 
 /// The queueing delay that the send window allows on top of the round trip. It grows with the round trip, because a
@@ -258,7 +258,7 @@ impl Unconfirmed {
     /// number that belongs to no unanswered ping is ignored.
     pub fn answer_number(&mut self, number: u8, now_ms: u64) {
         if let Some(place) = self.pings.iter().position(|ping| ping.number == number) {
-            self.is_answered_by_pongs = true;
+            self.has_pongs = true;
             for _ in 0..=place {
                 self.answer_oldest(now_ms);
             }
@@ -306,8 +306,8 @@ impl Unconfirmed {
         let elapsed_ms = now_ms.saturating_sub(ping.confirmed_before.at_ms).max(1);
         let mut window_bytes = (delivered_bytes * target_ms / elapsed_ms).max(WINDOW_BYTES_MIN);
         // Unlike a QUIC acknowledgement, a WebSocket pong is delayed by each lost TCP segment, so a late one says
-        // little about the path's rate.
-        if self.is_answered_by_pongs {
+        // little about the path's rate. The first pong sets `has_pongs`, which thus marks a WebSocket connection.
+        if self.has_pongs {
             window_bytes = window_bytes.max(self.window_bytes * WINDOW_KEPT_PERCENT / 100);
         }
 
