@@ -121,8 +121,12 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
             seed: if n == 0 { candidate.seed } else { n },
             ..candidate.clone()
         });
-        let with_text = false;
-        tries.find(|seed| run(seed, with_text).violation.is_some_and(|v| v.rule == rule))
+        let with_trace_text = false;
+        tries.find(|seed| {
+            run(seed, with_trace_text)
+                .violation
+                .is_some_and(|v| v.rule == rule)
+        })
     };
 
     let mut smallest = seed.clone();
@@ -130,7 +134,7 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
         let before = smallest.clone();
         let plan = Plan::draw(&smallest);
         for fault in Fault::ALL {
-            // Even a fault that this seed lacks is worth excluding, because the other seeds tried may draw it.
+            // Try each fault that is not excluded yet, even if this seed lacks it, since the other seeds may draw it.
             if plan.probability(fault) > 0.0 || !smallest.without.contains(&fault) {
                 let mut candidate = smallest.clone();
                 candidate.without.insert(fault);
@@ -151,15 +155,15 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
         }
 
         let plan = Plan::draw(&smallest);
-        let halves: [fn(&mut Seed, &Plan); 4] = [
+        let reductions: [fn(&mut Seed, &Plan); 4] = [
             |seed, _| seed.workspaces = Some(1),
             |seed, _| seed.shards = Some(1),
             |seed, plan| seed.members = Some((plan.members / 2).max(1)),
             |seed, plan| seed.actions = Some((plan.actions / 2).max(1)),
         ];
-        for halve in halves {
+        for reduce in reductions {
             let mut candidate = smallest.clone();
-            halve(&mut candidate, &plan);
+            reduce(&mut candidate, &plan);
             if candidate != smallest
                 && let Some(found) = fails(&candidate)
             {

@@ -157,10 +157,11 @@ impl World {
             // Each pass follows a call of the engine, whose result the model may want to check.
             self.scenario.engine_returned(&mut self.host);
             let net = &mut self.host.net;
+            // Only an open connection is reported as written or as having room. For `resumed`, `read` checks that.
             self.host.written.retain(|line| net.conns[*line].is_open());
             net.has_room.retain(|line| net.conns[*line].is_open());
 
-            // The engine has asked to be told when this outbox is empty.
+            // This connection's outbox has become empty, and the engine had asked to be told of that.
             if let Some(line) = self.host.written.pop_front() {
                 self.on_line(line, |shard, now, conn, fx| shard.written(now, conn, fx));
             } else if let Some(line) = net.closed.pop_front() {
@@ -175,6 +176,7 @@ impl World {
                 if let Phase::Migrating(to, session) =
                     mem::replace(&mut net.conns[line].phase, Phase::InTransit)
                 {
+                    // This frees only the connection's id on its old shard.
                     net.forget(line);
                     self.host.coverage.add("moves between shards", 1);
                     self.host.queue(to, Queued::Arrived(line, session));

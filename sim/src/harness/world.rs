@@ -17,10 +17,13 @@ const EVENTS_MAX: u64 = 3_000_000;
 const POLL_US: u64 = 1_000_000;
 /// The longest that the relay takes to learn of a cut connection. That can be after its idle timeout has closed it.
 const CUT_UNNOTICED_US_MAX: u64 = 400_000_000;
+const CUT_UNNOTICED_US_MIN: u64 = 10;
 /// The longest that a deaf client leaves its socket unread.
 const DEAF_US_MAX: u64 = 60_000_000;
+const DEAF_US_MIN: u64 = 1_000;
 /// The longest that the process stays down after a crash.
 const DOWNTIME_US_MAX: u64 = 5_000_000;
+const DOWNTIME_US_MIN: u64 = 1_000;
 /// The bounds of the delay after which the reset of a migrating connection is tried again.
 const RESET_RETRY_US_MIN: u64 = 1_000;
 const RESET_RETRY_US_MAX: u64 = 100_000;
@@ -108,7 +111,7 @@ impl World {
         let host = &mut self.host;
         if host.strikes(Fault::Clock) {
             let what = host.clock.fault(&mut host.faults);
-            // This line of the trace has no number and no message to show.
+            // This entry of the trace has no number and no message to show.
             host.note(&what, 0, &[]);
             for shard in 0..self.shards.len() {
                 host.wake(shard);
@@ -116,26 +119,30 @@ impl World {
         }
 
         for fault in [Fault::Cut, Fault::Deaf] {
-            let candidate_lines = if host.strikes(fault) {
+            let candidate_connections = if host.strikes(fault) {
                 host.held_by_clients()
             } else {
                 Vec::new()
             };
-            let Some(&line) = host.faults.pick(&candidate_lines) else {
+            let Some(&line) = host.faults.pick(&candidate_connections) else {
                 continue;
             };
             if fault == Fault::Cut {
                 host.sever(line);
-                host.after(10, CUT_UNNOTICED_US_MAX, Scheduled::RelaySeesReset(line));
+                host.after(
+                    CUT_UNNOTICED_US_MIN,
+                    CUT_UNNOTICED_US_MAX,
+                    Scheduled::RelaySeesReset(line),
+                );
             } else {
                 host.net.conns[line].reading = false;
-                host.after(1_000, DEAF_US_MAX, Scheduled::ClientResumes(line));
+                host.after(DEAF_US_MIN, DEAF_US_MAX, Scheduled::ClientResumes(line));
             }
         }
 
         let is_relay_up = !self.shards.is_empty();
         if is_relay_up && host.strikes(Fault::Crash) {
-            host.after(1_000, DOWNTIME_US_MAX, Scheduled::Starts);
+            host.after(DOWNTIME_US_MIN, DOWNTIME_US_MAX, Scheduled::Starts);
             self.crash();
         }
     }
