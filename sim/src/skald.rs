@@ -125,8 +125,8 @@ impl Namespaces {
         } else {
             agent_of(own) + host.rng.below(PEERS)
         };
-        // Send nothing to a peer that has never logged in. Even if it has paired, it may do so again, which empties its
-        // queue. The guest pairs again too, but the model requires no deliveries to it.
+        // Send nothing to a peer that has never logged in. It pairs anew whenever its login is refused, and pairing
+        // empties its queue. The guest keeps pairing even after a login, but the model requires no deliveries to it.
         if !self.model.has_logged_in(to) {
             return;
         }
@@ -149,7 +149,7 @@ impl Namespaces {
 
     /// Has the agent send its list of authorized phones, sometimes without the guest, which revokes that phone. Then
     /// opens a pairing window with a new token.
-    fn manage(&mut self, agent: usize, line: Line, host: &mut Host) {
+    fn authorize_and_open_pairing(&mut self, agent: usize, line: Line, host: &mut Host) {
         let end = agent + if host.rng.chance(0.2) { GUEST } else { PEERS };
         let clients = self.peers[agent + 1..end]
             .iter()
@@ -219,7 +219,7 @@ impl Scenario for Namespaces {
                     peer.connection = None;
                     host.hang_up(line);
                 }
-                3 | 4 if own == agent_of(own) => self.manage(own, line, host),
+                3 | 4 if own == agent_of(own) => self.authorize_and_open_pairing(own, line, host),
                 _ => self.send_messages(own, line, host),
             },
             _ => {}
@@ -245,9 +245,10 @@ impl Scenario for Namespaces {
                 };
                 send(line, login.frame(signature), host);
             }
+            // The agent sends its list of phones after its own login, and again whenever a phone has paired.
             (Frame::AuthOk(_) | Frame::ClientPaired(_), Role::Agent) => {
                 peer.logged_in = true;
-                self.manage(own, line, host);
+                self.authorize_and_open_pairing(own, line, host);
             }
             (Frame::AuthOk(_), Role::Client(_)) => peer.logged_in = true,
             // A pairing has succeeded, or any login has failed. The peer starts over on a new connection, and a phone

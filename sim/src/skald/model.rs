@@ -27,9 +27,9 @@ struct Connection {
     revokes: bool,
     has_authorized: bool,
     /// Set if the connection's last `Authorize` omits the guest, and so rejects any pending pairing of that phone.
-    /// The value is the guest's `Peer::pairings` at that time. A later change of that count shows that the guest has
-    /// tried to pair again.
-    rejected_pairing: Option<usize>,
+    /// The value is the guest's `Peer::pairing_attempts` at that time. A later change of that count shows that the
+    /// guest has tried to pair again.
+    rejected_attempt: Option<usize>,
     last_delivered: Option<usize>,
     offline: BTreeSet<usize>,
 }
@@ -45,7 +45,7 @@ struct Peer {
     /// announce it to the agent again.
     is_rejected: bool,
     /// The number of pairing connections that the peer has opened.
-    pairings: usize,
+    pairing_attempts: usize,
     /// The length of `Model::messages` when the peer was last revoked. Messages with a lower index were purged, and
     /// must not be delivered to it.
     purged_before: usize,
@@ -93,7 +93,7 @@ impl Model {
 
     pub(super) fn opened(&mut self, line: Line, peer: usize, pairing_token: Option<[u8; 32]>) {
         if pairing_token.is_some() {
-            self.peers[peer].pairings += 1;
+            self.peers[peer].pairing_attempts += 1;
             self.peers[peer].is_rejected = false;
         }
         self.connections.insert(
@@ -147,12 +147,12 @@ impl Model {
                 // Listing the guest may lift its revocation at once. Omitting it is certain only with `AuthorizeOk`.
                 self.peers[guest].is_revoked &= connection.revokes;
 
-                // A connection's first list rejects no pending device, because an agent sends it at every login. A
-                // pairing that is still under way may end after this list, and so escape it.
+                // Omitting a phone also rejects its pending pairing, except in a connection's first list, which an
+                // agent sends at every login. A pairing that is still under way may end after this list, and escape it.
                 let is_later = std::mem::replace(&mut connection.has_authorized, true);
                 let rejects = connection.revokes && is_later && !self.is_pairing(guest);
                 if let Some(connection) = self.connections.get_mut(&line) {
-                    connection.rejected_pairing = rejects.then_some(self.peers[guest].pairings);
+                    connection.rejected_attempt = rejects.then_some(self.peers[guest].pairing_attempts);
                 }
             }
             _ => {}
@@ -176,14 +176,15 @@ impl Model {
 
         match frame {
             Frame::AuthOk(_) => {
+                // On a pairing connection, `AuthOk` is no login: the phone only becomes pending.
                 if let Some(token) = connection.pairing_token.take() {
                     host.coverage.add("pairings", 1);
                     return require(self.used_tokens.insert(token), "a pairing window has one winner");
                 }
                 connection.logged_in = true;
                 peer.has_logged_in = true;
-                // If another connection of the peer is still trying to pair, its success would empty the peer's queue.
-                // So the model stops requiring deliveries to this peer.
+                // If another connection of the peer is still trying to pair, the model stops requiring deliveries to
+                // it, because a phone that pairs again loses its queue.
                 self.peers[own].may_be_purged |= self.is_pairing(own);
                 require(!self.peers[own].is_revoked, "a revoked device stays out")?;
             }
@@ -192,9 +193,9 @@ impl Model {
                 let guest = &mut self.peers[own + GUEST];
                 guest.is_revoked = true;
                 guest.purged_before = self.messages.len();
-                // Revoking ends an authorization, and rejecting discards a pending pairing. If the guest has tried to
-                // pair since the `Authorize`, its newer pairing is not rejected.
-                guest.is_rejected |= connection.rejected_pairing == Some(guest.pairings);
+                // A list that omits the guest also rejects its pending pairing, unless the guest has made another
+                // attempt since the relay read that list.
+                guest.is_rejected |= connection.rejected_attempt == Some(guest.pairing_attempts);
             }
             Frame::ClientPaired(paired) => require(
                 !self.peers[peer_of(&self.keys, &paired.client_ed25519_pub)].is_rejected,
