@@ -75,6 +75,7 @@ impl World {
     fn new(host: &mut Host) -> Self {
         let plan = &host.plan;
         let rng = &mut host.rng;
+        // An envelope's length depends on neither its recipient nor its push number.
         let largest = model::envelope(Key([0; 32]), 0, plan.ct_bytes).len();
         let config = Arc::new(Config {
             shards: plan.shards,
@@ -105,6 +106,7 @@ impl World {
             bursts_left: plan.actions,
             ..Client::default()
         });
+        // The device `ABSENT` never connects. Each of those numbered after it has two receive sessions.
         let receivers = (0..2 * plan.members).map(|at| Client {
             device: Some(ABSENT + 1 + at / 2),
             ..Client::default()
@@ -112,8 +114,10 @@ impl World {
         let clients: Vec<_> = pushers.chain(receivers).collect();
 
         for client in 0..clients.len() {
-            host.act_in(client, 0);
+            let pause_us = 0;
+            host.act_in(client, pause_us);
         }
+        // The run fails if the address appears in a log line.
         host.secret(CLIENT_ADDRESS);
         Self {
             model: Model::new(config.clone(), host),

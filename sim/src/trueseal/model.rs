@@ -63,7 +63,7 @@ pub(super) struct Model {
     inboxes: Vec<Inbox>,
     pushes: Vec<Push>,
     /// The latest time that the relay's clock has shown.
-    wall_max_ms: u64,
+    highest_wall_ms: u64,
 }
 
 pub(super) fn envelope(recipient: Key, push: usize, payload_bytes: usize) -> Vec<u8> {
@@ -99,7 +99,7 @@ impl Model {
             config,
             inboxes: inboxes.collect(),
             pushes: Vec::new(),
-            wall_max_ms: 0,
+            highest_wall_ms: 0,
         }
     }
 
@@ -115,7 +115,7 @@ impl Model {
     }
 
     pub(super) fn observe_clock(&mut self, host: &mut Host) {
-        self.wall_max_ms = self.wall_max_ms.max(host.now().wall_ms);
+        self.highest_wall_ms = self.highest_wall_ms.max(host.now().wall_ms);
     }
 
     /// Creates a push to a random device, and records it. Returns its number, its recipient and its envelope.
@@ -133,7 +133,8 @@ impl Model {
         let envelope = envelope(named, push, payload_bytes);
         let bytes = envelope.len();
 
-        // `refused` needs this to work out the most that the inbox can have held.
+        // `answered` and `sent` are running totals of blobs and bytes. `refused` adds the later `sent` to this
+        // difference, and so bounds the inbox by what is on disk now plus every push that is not answered by now.
         let minus_answered = self.inboxes[device].answered.map(|amount| -amount);
         let disk_minus_answered = host.store.on_disk(|disk| {
             disk.stream(self.stream(device))
@@ -174,7 +175,7 @@ impl Model {
             .owed
             .iter()
             .copied()
-            .filter(|push| self.pushes[*push].expires_ms > self.wall_max_ms)
+            .filter(|push| self.pushes[*push].expires_ms > self.highest_wall_ms)
     }
 
     fn check_on_disk(&self, push: usize, host: &mut Host) {
@@ -193,6 +194,7 @@ impl Model {
         }
     }
 
+    /// Checks a push that the relay has acknowledged. It is then *owed*: on disk until it is handled or expires.
     pub(super) fn stored(&mut self, push: usize, host: &mut Host) {
         host.coverage.add("stored", 1);
         self.answered(push);
@@ -214,7 +216,7 @@ impl Model {
         // A push that was acknowledged without ever being written has no expiry to go by. It is looked up all the
         // same, so that the check reports it as missing.
         let was_written = seq != 0;
-        let may_have_expired = expires_ms <= self.wall_max_ms;
+        let may_have_expired = expires_ms <= self.highest_wall_ms;
         if !was_written || (!is_handled && !may_have_expired) {
             self.inboxes[device].owed.insert(push);
             self.check_on_disk(push, host);
@@ -251,7 +253,7 @@ impl Model {
         } = self.pushes[push];
 
         // The inbox has held at most what was on disk when the push was sent, plus every push that was unanswered then
-        // or has been sent since.
+        // or has been sent since, including this one. Those pushes are `sent` now minus `answered` then.
         let [blobs_offset, bytes_offset] = disk_minus_answered;
         let [sent_blobs, sent_bytes] = self.inboxes[device].sent;
         let most = [blobs_offset + sent_blobs, bytes_offset + sent_bytes];
