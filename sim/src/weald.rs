@@ -52,6 +52,13 @@ pub const SIMULATION: Simulation = Simulation {
 
 /// How often an idle client looks for something to do.
 const IDLE_US: u64 = 5_000_000;
+/// How long an operator waits before it repeats its request to create a workspace.
+const MINT_RETRY_US: u64 = 2_000_000;
+/// The shortest pause of a disconnected client, so that time advances even if its next attempt is due already.
+const DOWN_PAUSE_US_MIN: u64 = 1_000;
+/// The bounds of a busy client's pause between two actions, which is drawn log-uniformly.
+const BUSY_PAUSE_US_MIN: u64 = 200;
+const BUSY_PAUSE_US_MAX: u64 = 300_000;
 
 struct Weald {
     config: Arc<Config>,
@@ -77,6 +84,7 @@ impl Weald {
             max_concurrent_calls: Some(plan.calls_max),
             push: plan.has(Feature::Wakes).then(|| Push {
                 register_url: "https://ringer.example/v1/handles".into(),
+                // The model requires wakes on the assumption that the relay merges them for this long.
                 coalesce_ms: model::WINDOW_MS,
             }),
             ..Config::default()
@@ -98,11 +106,14 @@ impl Weald {
         host.secret(client::SOURCES);
 
         weald.clients = population::draw(&mut weald.environment(host));
+        let pause_us = 0;
         for workspace in 0..host.plan.workspaces {
-            host.act_in(weald.clients.len() + workspace, 0);
+            // The operators are the actors numbered after the clients.
+            let operator = weald.clients.len() + workspace;
+            host.act_in(operator, pause_us);
         }
         for client in &mut weald.clients {
-            client.schedule(0, host);
+            client.schedule(pause_us, host);
         }
         weald
     }
@@ -164,11 +175,12 @@ impl Scenario for Weald {
             let workspace = actor - clients.len();
             let workspace_exists = out.mint(workspace);
             if !workspace_exists {
-                host.act_in(actor, 2_000_000);
+                host.act_in(actor, MINT_RETRY_US);
             }
             return;
         };
 
+        // This is the action that was scheduled, so `schedule` below may add the next one.
         client.acts_due = false;
         if out.host.is_healed() && !out.model.access[client.session.workspace].lists(&client.device()) {
             // The access set does not list the client. Once faults have stopped, admins start no new changes, so the
@@ -185,8 +197,8 @@ impl Scenario for Weald {
                 .session
                 .retry_at_us
                 .saturating_sub(out.host.now_us())
-                .clamp(1_000, IDLE_US),
-            _ => out.host.rng.skewed(200, 300_000),
+                .clamp(DOWN_PAUSE_US_MIN, IDLE_US),
+            _ => out.host.rng.skewed(BUSY_PAUSE_US_MIN, BUSY_PAUSE_US_MAX),
         };
         client.schedule(pause_us, out.host);
     }

@@ -166,7 +166,8 @@ impl Client {
             self.kinds[at].act(&mut self.session, out);
             self.deliver_notices(out);
         }
-        // That action may have ended the behaviour's work before admission. If it has not, the others keep waiting.
+        // While a behaviour still has work that precedes admission, the others wait. The session catches up all the
+        // same, since that also handles its timeouts and reconnections.
         if self.kinds.iter().any(|kind| kind.acts_before_admission()) {
             self.session.catch_up(out);
             self.deliver_notices(out);
@@ -174,6 +175,7 @@ impl Client {
         }
 
         let mut was_idle = self.session.catch_up(out);
+        // From the run's final reconciliation on, each group is reconciled until that has completed (`whole`).
         if self.needs_reconciliation {
             for group in self.session.groups.clone() {
                 let is_unreconciled = self.session.held.get(&group).is_some_and(|held| !held.whole);

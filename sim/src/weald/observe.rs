@@ -51,6 +51,7 @@ impl Environment<'_> {
                     self.model.drops(line, request);
                 }
             }
+            // For a query and a publication alike, the answer must name no older set than the one now current.
             Ok(Frame::Access { .. }) => self.model.access[workspace].asks(line),
             Ok(Frame::Join { body }) => self.model.joins(workspace, &device, body),
             Ok(Frame::Connect { version, .. }) => {
@@ -107,7 +108,7 @@ impl Environment<'_> {
     }
 
     /// Checks an answer to KEYS, WRAP, WAKE or DROP as it is queued.
-    pub(super) fn service_answers(&mut self, line: Line, message: &[u8]) {
+    pub(super) fn check_answer(&mut self, line: Line, message: &[u8]) {
         let (workspace, device) = self.device_on(line);
         let judged = match Frame::decode(message) {
             Ok(Frame::Keys(Keys::Published { remaining })) => self.model.shelves.published(line, remaining),
@@ -193,7 +194,8 @@ impl Environment<'_> {
         if !matches!(answer, Answer::Append(outcomes) if outcomes.iter().all(Result::is_ok)) {
             return;
         }
-        // The append may have stored a pending DROP's checkpoint under a higher number, so that the DROP covers more.
+        // A pending DROP covers what precedes its checkpoint envelope. If that envelope was deleted and this append has
+        // stored it anew, it has a higher sequence number than before, and the DROP covers more.
         self.model.mark_droppable();
 
         if !self.host.plan.has(Feature::Wakes) {

@@ -73,6 +73,7 @@ impl Environment<'_> {
                         ..
                     }) = Frame::decode(message)
                     {
+                        // The reported number of key packages must agree with the model's.
                         let judged = self
                             .model
                             .shelves
@@ -86,7 +87,7 @@ impl Environment<'_> {
                         self.model.calls.subscribed(line, group);
                     }
                 }
-                tag::WRAP | tag::DROP | tag::KEYS | tag::WAKE => self.service_answers(line, message),
+                tag::WRAP | tag::DROP | tag::KEYS | tag::WAKE => self.check_answer(line, message),
                 tag::CALL => self.model.calls.reaches(line, message),
                 tag::MEDIA => {
                     // Only a saboteur queues MEDIA here instead of in the media lane, and then `bytes` is this one
@@ -152,8 +153,8 @@ impl Environment<'_> {
         let relay_clocks = self.host.now();
         let times = (simulated_us, relay_clocks);
 
-        // Waking a connected device is a violation only if the model knows of every connection that has ended. The
-        // model of calls tracks the connections, and finds that out by comparing their number with the relay's count.
+        // Waking a connected device is a violation only if the model knows of every connection that has ended. It
+        // does if the model of calls, which tracks the connections, has as many as the relay counts sessions.
         self.count_sessions();
         let knows_every_close = self.model.calls.is_sure();
 

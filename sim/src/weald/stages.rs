@@ -111,8 +111,8 @@ impl Weald {
             Stage::FinalSend => {
                 for &at in &readers {
                     // The relay may delay telling a subscriber of a gap until it has another envelope to push to that
-                    // subscriber. It never pushes a client's own envelopes. So a client's subscriptions are checked
-                    // only if the workspace has another member, since that member has just sent an envelope.
+                    // subscriber. It never pushes a client's own envelopes. So `settled` checks that a client's
+                    // subscriptions have missed nothing only if another member has just sent an envelope.
                     let workspace = clients[at].session.workspace;
                     if readers
                         .iter()

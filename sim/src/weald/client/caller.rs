@@ -14,6 +14,8 @@ use drover_wire::weald::frame::Frame;
 const IDS: u8 = 4;
 /// A size of a CALL's body that is one byte over the relay's limit.
 const OVERSIZED_BODY_BYTES: usize = 4_097;
+/// An ordinary CALL's body is shorter than this. The exact value does not matter.
+const ORDINARY_BODY_BYTES_LIMIT: usize = 40;
 /// Kinds of CALL that the protocol does not define. Any value outside `OFFER..=BYE` would do.
 const UNKNOWN_KINDS: [u8; 5] = [0, 5, 6, 240, 255];
 /// The size of the bodies and payloads that are sent after faults have stopped.
@@ -77,6 +79,7 @@ impl Caller {
         }
 
         let rng = &mut out.host.rng;
+        // Most frames join a call, some leave one, and a few are invalid.
         let kind = match rng.below(40) {
             0..33 => rng.between(call_kind::OFFER.into(), call_kind::ANSWER.into()) as u8,
             33..39 => rng.between(call_kind::DECLINE.into(), call_kind::BYE.into()) as u8,
@@ -85,7 +88,7 @@ impl Caller {
         let body_bytes = if rng.chance(0.02) {
             OVERSIZED_BODY_BYTES
         } else {
-            rng.below(40)
+            rng.below(ORDINARY_BODY_BYTES_LIMIT)
         };
         Some(PlannedFrame::Call {
             call_id,

@@ -15,8 +15,8 @@ pub struct Joiner {
     seat: Option<Token>,
     /// Whether a reservation awaits its answer.
     is_reserving: bool,
-    /// Whether the joiner has stopped trying to join.
-    over: bool,
+    /// Whether the joiner has stopped seeking a seat. It still commits one that it has.
+    has_stopped_seeking: bool,
 }
 
 impl Joiner {
@@ -25,7 +25,7 @@ impl Joiner {
             nonce,
             seat: None,
             is_reserving: false,
-            over: false,
+            has_stopped_seeking: false,
         }
     }
 
@@ -61,24 +61,25 @@ impl Joiner {
 
 impl Kind for Joiner {
     fn acts_before_admission(&self) -> bool {
-        self.seat.is_none() && !self.over
+        self.seat.is_none() && !self.has_stopped_seeking
     }
 
     fn act(&mut self, me: &mut Session, out: &mut Environment) {
         if out.model.access[me.workspace].lists(&me.identity.public()) {
             // An authorizer added the device to the access set, so it needs no seat.
-            self.over = true;
+            self.has_stopped_seeking = true;
         }
+        // Once faults have stopped, no new reservation begins. One that is under way may still yield a seat.
         if out.host.is_healed() && !self.is_reserving {
-            self.over = true;
+            self.has_stopped_seeking = true;
         }
         // While the joiner seeks a seat, `reserve` opens its connections. After that the session connects and logs in
         // by itself like any other, even if the relay will refuse it.
-        me.dials = self.seat.is_some() || self.over;
+        me.dials = self.seat.is_some() || self.has_stopped_seeking;
 
         match (self.seat, me.state) {
             (None, State::Down)
-                if !self.over && !self.is_reserving && out.host.now_us() >= me.retry_at_us =>
+                if !self.has_stopped_seeking && !self.is_reserving && out.host.now_us() >= me.retry_at_us =>
             {
                 self.reserve(me, out);
             }

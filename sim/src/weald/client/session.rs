@@ -460,10 +460,13 @@ impl Session {
 
         // Nothing may be sent while refusals of CALL and MEDIA can still arrive, since an ERROR would be ambiguous. In
         // the map form only one frame may be in flight, since an acknowledgement looks like a delivery.
-        let must_wait = self.talks() || (self.map && !self.due.is_empty());
+        let awaits_call_refusals = self.talks();
+        let must_wait = awaits_call_refusals || (self.map && !self.due.is_empty());
+        let should_reconnect = self.dials && now >= self.retry_at_us;
         match self.state {
-            State::Down if self.dials && now >= self.retry_at_us => {
+            State::Down if should_reconnect => {
                 self.open(out);
+                // The state stays `Down` if the relay is not running.
                 if self.state == State::Fresh {
                     self.greet(out);
                 }

@@ -302,7 +302,7 @@ impl Calls {
     /// Checks the outcome of a MEDIA frame: its refusal, or its recipients.
     fn media(&mut self, h: &Handling, after: &Counts, call_id: CallId, stream: [u8; 4], ct_bytes: usize) {
         let refusal = after.refusal(&h.before);
-        // Besides any ERROR, the relay counts a frame as denied if its sender is not in the call.
+        // The relay counts a frame as denied only if its sender is not in the call, whether or not it sends an ERROR.
         let denied = after.denied > h.before.denied;
         let talker = self.connections.entry(h.line).or_default();
         let is_member = self

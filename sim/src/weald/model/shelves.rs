@@ -186,6 +186,7 @@ impl Shelves {
             );
         }
 
+        // At most this many packages are gone with other fetches.
         let gone = self.possibly_taken(&shelf);
         let left = held_on_arrival
             .iter()
@@ -204,6 +205,7 @@ impl Shelves {
             );
         }
 
+        // Only an empty answer is checked for a loss here. `counted` checks the shelf's size at each login.
         if handed == 0 && left > gone {
             let what =
                 format!("{left} packages were acknowledged and are nowhere, {gone} may be on their way");

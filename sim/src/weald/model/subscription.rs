@@ -97,13 +97,15 @@ impl Subscription {
             });
         }
 
-        // A notice excuses one gap, the one before the next PUSH. A replay in the map form may skip envelopes anywhere.
+        // A notice excuses one gap, the one before the next PUSH. A replay in the map form, the alternative frame
+        // encoding, may skip envelopes anywhere. Only that form sets `headless`: true during its replay, then false.
         let is_gap_announced = std::mem::take(&mut self.excused);
         let is_map_form = self.headless.is_some();
         let is_in_map_replay = self.headless == Some(true);
         if !is_gap_announced && !is_in_map_replay {
             // Every envelope numbered between `lower` and `seq` must have arrived already. The replay, which runs up to
             // `head`, must have no holes but may stop early. So a PUSH after the replay is checked only above `head`.
+            // In the map form, this point is reached only after the replay.
             let is_replayed = seq <= self.head && !is_map_form;
             let lower = if is_replayed {
                 self.last

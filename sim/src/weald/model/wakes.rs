@@ -250,6 +250,7 @@ impl Wakes {
     /// Records that a wake was sent, checks that it is allowed, and returns its device. Waking a connected device is an
     /// error only if `is_sure`, which says that the model has observed the end of every connection that the relay has
     /// ended. It can miss one because the close of a stalled reader waits behind that reader's queued messages.
+    /// `now_us` is the simulated time, and `now` is what the relay's clocks show.
     pub fn woken(
         &mut self,
         shard: usize,
@@ -269,7 +270,8 @@ impl Wakes {
             });
         }
 
-        // Only wakes for messages and handshakes are merged within `WINDOW_MS`, or wait for a reload.
+        // Only wakes for messages and handshakes are merged within `WINDOW_MS`, or wait while the relay reloads the
+        // workspace after a write with an unknown outcome.
         if !is_call {
             self.last_record_wake_ms.insert(*handle, now.mono_ms);
             if let Some(waiting) = self.awaiting_reload.get_mut(&workspace) {

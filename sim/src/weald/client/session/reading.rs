@@ -106,6 +106,7 @@ impl Session {
                 }
             }
             (Frame::Live { group, ct, .. }, _) => {
+                // `beats` holds the payloads of all LIVE frames sent so far.
                 if !out.model.beats.contains(&(group, ct.to_vec())) {
                     out.model.fail("LIVE carries what was sent", || {
                         format!("{}: {group:?}", self.name)
@@ -113,6 +114,7 @@ impl Session {
                 }
             }
             (Frame::Error { code, detail, .. }, _) => {
+                // In this refusal of a WRAP, `detail` is the stored recovery wrap's epoch, which the model checks.
                 if code == Code::WrapNotNewer
                     && let Some(line) = self.line
                 {
@@ -128,6 +130,7 @@ impl Session {
                     self.notices.push(Notice::Answered(ask, bytes.into()));
                 }
             }
+            // The relay sends BYE only in answer to a BYE, which no simulated client sends.
             (Frame::Bye { .. }, _) => {}
             (frame, due) => {
                 let due = format!("{due:?}");
@@ -237,8 +240,8 @@ impl Session {
 
         match &mut held.subscription {
             // The order of a PUSH is not checked in two cases. During a reconciliation, it may be part of the relay's
-            // answer. In the map form, which acknowledges a SEND with a PUSH, it may acknowledge a SEND of this
-            // connection that an earlier PUSH was already taken to answer.
+            // answer. In the map form, a PUSH of the client's own envelope may be the acknowledgement of its SEND,
+            // if the session has mistaken an earlier delivery of that envelope for the acknowledgement.
             Some(subscription) if reconciling || (self.map && self.sent_here.contains(&id)) => {
                 subscription.pushed_meanwhile(seq);
             }
@@ -395,8 +398,8 @@ impl Session {
             }
             if let Some(subscription) = self.held.get_mut(group).and_then(|h| h.subscription.as_mut()) {
                 out.host.coverage.add("replays cut short", 1);
-                // The rest of the replay is missing. Reconciling recovers its envelopes, but its handshakes take
-                // another SUB.
+                // The rest of the replay is missing, so the error counts as the relay's notice of a gap. Reconciling
+                // recovers the envelopes, but the handshakes take another SUB.
                 subscription.notice();
                 subscription.handshakes_cut = true;
             }
@@ -410,7 +413,8 @@ impl Session {
         let not_before_us = out.host.now_us() + pause;
         match self.due.pop_front() {
             Some(Due::Send(_, id) | Due::Handshake(_, id)) => {
-                // The write is sent again after the pause.
+                // The write is sent again after the pause, once none of its copies is unanswered. `repeat_one` can put
+                // several in flight.
                 if let Some(write) = self.unacked.get_mut(&id) {
                     write.in_flight = write.in_flight.saturating_sub(1);
                     write.not_before_us = not_before_us;
