@@ -109,6 +109,7 @@ impl FileSettings {
             return self.insert_path(key, value);
         }
 
+        // `distance` returns `None` for names that differ by more than a typo.
         let is_typo_of = |table: &&str| distance(&name.to_ascii_lowercase(), table).is_some();
         if value.is_table()
             && let Some(table) = SECTIONS.iter().map(|section| section.table).find(is_typo_of)
@@ -119,7 +120,7 @@ impl FileSettings {
             ));
         }
 
-        // Besides its full name, a setting may be written under an alias that has one of Drover's own prefixes.
+        // `own_names` yields the setting's full name, and its aliases that have one of Drover's own prefixes.
         if let Some(key) = keys().find(|key| key.own_names().any(|own| own == name)) {
             return self.insert(key, value);
         }

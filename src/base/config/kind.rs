@@ -279,7 +279,7 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
         Off::Unlimited => ", or unlimited",
         Off::UnlimitedOrZero => ", or unlimited (as 0 is)",
     };
-    // `PLAIN` rules out a sign and a unit. It is a constant so that it can be replaced for a size setting.
+    // For a size, which may have a unit, `typed::with_unit` finds the text `PLAIN` in this message and replaces it.
     Err(format!("must be a whole number {range}{or_unlimited}, {PLAIN}"))
 }
 

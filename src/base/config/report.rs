@@ -54,6 +54,7 @@ pub(crate) fn report(config: &Config) -> String {
 fn shown(config: &Config, key: Key) -> String {
     // The settings with a special wording, a derived value or a partly hidden URL come before the general case.
     match key.name.trim_start_matches("WEALD_RELAY_") {
+        // Redis is never contacted. The setting only declares that several processes share the store.
         "REDIS_URL" if !config.is_set(key) => "unset, single-process mode".to_owned(),
         "DATABASE_URL" if !config.is_set(key) => "unset, embedded in the data folder".to_owned(),
         "SMTP_URL" if config.is_set(key) => "[set, and unused: this relay sends no mail]".to_owned(),
@@ -67,6 +68,7 @@ fn shown(config: &Config, key: Key) -> String {
         "DROVER_SHARDS" => config.shards().to_string(),
         _ => match (config.value(key), key.shown) {
             (Value::Unset, _) => "unset".to_owned(),
+            // These two kinds of secret differ only in their wording.
             (_, Shown::Set) => "[set]".to_owned(),
             (_, Shown::SetNotPrinted) => "[set, not printed]".to_owned(),
             (Value::Text(text) | Value::Duration(_, text), Shown::Plain) => plain(text),

@@ -93,9 +93,9 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
     other_listeners(config, may_be_alone)
 }
 
-/// Refuses two TCP listeners whose addresses overlap. `may_be_alone` says that the process might serve only TrueSeal
-/// or the federation hub, and not bind Weald's public and private listeners. Those two are then checked only if the
-/// operator has configured their addresses.
+/// Refuses any two TCP listeners whose addresses overlap, Weald's included. `may_be_alone` says that the process might
+/// serve only TrueSeal or the federation hub, and not bind Weald's public and private listeners. Those two are then
+/// checked only if the operator has configured their addresses.
 pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(), ConfigError> {
     let is_bound = |key: &Key| match *key {
         key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {

@@ -83,6 +83,8 @@ impl Config {
         files: SecretFiles,
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigError> {
+        // Stating the setting `implied_by` turns the section on by default. The argument `environment` holds only full
+        // names, so the variables are read directly, to find aliases too.
         let is_implied = section.implied_by.is_some_and(|key| {
             let mut names = key.aliases.iter().chain([&key.name]);
             file.contains_key(key.name) || names.any(|name| self.variable(name).is_some())

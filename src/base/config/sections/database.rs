@@ -57,6 +57,8 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
     if config.word(Key::Profile) == "hosted" {
         options.replicas_min = HOSTED_REPLICAS;
     }
+    // `weakest` is the fewest replicas in any datacenter. It is never below the default minimum of 1, so only the
+    // hosted profile can fail here.
     if options
         .replication
         .as_ref()

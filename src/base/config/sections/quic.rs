@@ -128,6 +128,8 @@ fn check(config: &Config) -> Result<(), ConfigError> {
             "needs a certificate: set WEALD_RELAY_TLS to file or dev",
         ));
     }
+    // The listener without TLS is in this section because it serves to compare transports. `Key::Profile` is the
+    // relay's `WEALD_RELAY_PROFILE`, not a QUIC profile.
     if config.is_set(Key::PlainListen) && config.word(Key::Profile) == "hosted" {
         return Err(ConfigError::of_key(
             Key::PlainListen,
@@ -138,6 +140,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     // The first profile is `[quic]` itself. Each further one needs another name and an address of its own.
     let profiles = profiles(config);
     for (at, (name, profile)) in profiles.iter().enumerate().skip(1) {
+        // A profile without `QuicListen` has the address of the TCP listener, which is `Key::Listen`.
         let is_taken = profiles[..at].iter().any(|(_, other)| {
             other
                 .address(listen(other))

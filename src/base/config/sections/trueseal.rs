@@ -138,6 +138,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
             .iter()
             .find(|other| config.address(**other).overlaps(config.address(key)))
         {
+            // The first alias is the setting's `TRUESEAL_RELAY_` name. It is shown whichever name the operator used.
             return Err(error(
                 config,
                 key,
