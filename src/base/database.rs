@@ -68,12 +68,13 @@ pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenErro
         )));
     }
 
-    // Without a database URL the store lies in the data folder. If that is a relative path and this is the wrong
-    // working directory, opening it would create a second store.
+    // Without a database URL the store lies in the data folder. If that relative path is missing here but exists
+    // beside the settings file, this is the wrong working directory, and opening would create a second store.
     if !config.is_stated(Key::DatabaseUrl) {
         config.refuse_duplicate(Key::DataDir)?;
     }
 
+    // The data folder holds files such as `operator.key`, so it is created even if the store lies elsewhere.
     make_private(Key::DataDir, &config.data_dir())?;
     let named_by = if config.is_stated(Key::DatabaseUrl) {
         Key::DatabaseUrl

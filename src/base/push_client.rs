@@ -273,8 +273,8 @@ impl PushClient {
         let mut response = pin!(maybe_done(client.request(request.map(Full::new))));
 
         // Poll the request once. If it then already has a connection, that connection was idle in the pool, and the
-        // server may have closed it meanwhile. The list `answered` would miss one that has never carried a request,
-        // because the request for which it was opened got another connection first.
+        // server may have closed it meanwhile. `classify` also recognises connections that have answered before, but
+        // an idle one may never have been used, if the request for which it was opened got another one first.
         _ = response.as_mut().now_or_never();
         let was_idle = connection.connection_metadata().is_some();
 

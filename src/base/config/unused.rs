@@ -71,8 +71,8 @@ fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
 
     let is_alone = !config.is_set(Key::NodeSecret);
     let mut cluster = feature("The cluster", "DROVER_NODE_", is_alone, "DROVER_NODE_SECRET");
-    // `settings` are reported as ignored while the cluster is off. A single relay on a database also holds a lease, so
-    // `DROVER_NODE_LEASE` stays among them only with the embedded store.
+    // A single relay on a database also holds a lease, so `DROVER_NODE_LEASE` is reported as unused only with the
+    // embedded store.
     cluster
         .settings
         .retain(|key| *key != Key::NodeLease || config.is_embedded());

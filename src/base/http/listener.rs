@@ -66,33 +66,33 @@ pub(crate) async fn serve(
     .await;
 }
 
-/// As [`serve`], with the given limits on request bodies and connections. `headers` is the time allowed for a request's
-/// head, and again for its body.
+/// As [`serve`], with the given limits on request bodies and connections. `read_timeout` applies to a request's
+/// head, and again to its body.
 ///
 /// `is_audited` says that `router` writes requests to the audit log, refused ones included. Only then does a request
 /// whose body was refused reach it, marked with [`RefusedBody`].
 pub(crate) async fn serve_with_limits(
     sockets: Vec<TcpListener>,
     router: Router,
-    headers: Duration,
+    read_timeout: Duration,
     bytes_max: usize,
     connections_max: u32,
     is_audited: bool,
-    mut ended: oneshot::Receiver<()>,
+    mut stop_requested: oneshot::Receiver<()>,
 ) {
     // HTTP/1 only: detecting HTTP/2 would wait for the first bytes without a deadline.
     let mut builder = Builder::new(TokioExecutor::new()).http1_only();
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(headers);
+        .header_read_timeout(read_timeout);
     let router = router.layer(from_fn(move |request, next| {
-        buffer_body(request, next, headers, bytes_max, is_audited)
+        buffer_body(request, next, read_timeout, bytes_max, is_audited)
     }));
 
-    // Each connection holds a permit. Dropping `ending` tells all connections to shut down.
+    // Each connection holds a permit. Dropping `shutdown_tx` tells all connections to shut down.
     let permits = Arc::new(Semaphore::new(connections_max as usize));
-    let (ending, end) = watch::channel(());
+    let (shutdown_tx, shutdown_rx) = watch::channel(());
     loop {
         // The permit is taken first, so that connections beyond the limit wait in the accept backlog.
         let accept = async {
@@ -108,7 +108,7 @@ pub(crate) async fn serve_with_limits(
         };
         let (permit, accepted) = tokio::select! {
             accepted = accept => accepted,
-            _ = &mut ended => break,
+            _ = &mut stop_requested => break,
         };
         let stream = match accepted {
             Ok((stream, _)) => stream,
@@ -120,14 +120,14 @@ pub(crate) async fn serve_with_limits(
         };
 
         let builder = builder.clone();
-        let mut end = end.clone();
+        let mut shutdown_rx = shutdown_rx.clone();
         let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
             let _permit = permit;
             let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {
                 _ = &mut connection => return,
-                _ = end.changed() => {}
+                _ = shutdown_rx.changed() => {}
             }
             connection.as_mut().graceful_shutdown();
             // Connection errors concern only the client, and are not logged.
@@ -138,7 +138,7 @@ pub(crate) async fn serve_with_limits(
     // Close the listeners, tell the connections to shut down, and wait for them: once all permits are back, every
     // connection has ended.
     drop(sockets);
-    drop(ending);
+    drop(shutdown_tx);
     let _ = permits.acquire_many(connections_max).await;
 }
 
