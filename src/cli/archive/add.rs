@@ -56,11 +56,13 @@ pub(super) fn run(
         let _ = rustix::process::setpriority_process(None, 10);
     }
 
-    // `watch` tracks whether a running relay has clients. While it has, writes to the scratch file are slowed down.
+    // `watch` tracks whether a running relay has clients. While it has, writes to the scratch file are slowed down, and
+    // so is the conversion of another relay implementation's file.
     let watch = Watch::new(config);
     let source = &Source::open(config, files, watch.is_busy())?;
     let wanted: Result<BTreeSet<_>, _> = replaced.iter().map(|name| workspace::realm(name)).collect();
     let wanted = wanted.map_err(Failure::usage)?;
+    // Several files are a full archive and its increments. Messages name the last of them.
     let from = source.last();
 
     let folder = foreign::scratch(config);
@@ -105,7 +107,7 @@ pub(super) fn run(
     counts.warn_of_unserved(config);
 
     if only_checks {
-        report(
+        fail_on_problems(
             &conflicting,
             &format!("{TAKEN}. The others can be added ({counts})"),
         )?;
@@ -129,7 +131,7 @@ pub(super) fn run(
 
     // Any conflicting tenant fails the command here. The marker file and the record of progress then stay, so that a
     // repeated command still recognises the tenants that were added.
-    report(&conflicting, &format!("{TAKEN}. All other tenants were added"))?;
+    fail_on_problems(&conflicting, &format!("{TAKEN}. All other tenants were added"))?;
     let _ = fs::remove_file(begun);
     sender.finish();
 
@@ -223,7 +225,7 @@ fn check_tenants(sender: &mut Sender<'_>) -> Result<LeftOut, Failure> {
         }
     }
 
-    report(&refused, "Nothing was added")?;
+    fail_on_problems(&refused, "Nothing was added")?;
     Ok(LeftOut {
         already_added,
         conflicting,
@@ -272,7 +274,7 @@ fn write(
     sender.add(tenants, record_bytes)?;
     replace_collected(config, source, prefixes, &already_held)?;
 
-    report(
+    fail_on_problems(
         &sender.problems,
         "The tenants before it were added. Run the same command again for the others",
     )?;
@@ -357,7 +359,7 @@ impl fmt::Display for Counts {
 
 /// Turns the tenants' `problems`, if there are any, into a failure. If the relay itself has failed, only that is
 /// reported. Otherwise the refused tenants are listed as bad input, followed by the sentence `consequence`.
-fn report(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Failure> {
+fn fail_on_problems(problems: &[(RealmId, Problem)], consequence: &str) -> Result<(), Failure> {
     let mut lines = Vec::new();
     for (realm, problem) in problems {
         let tenant = describe(realm);

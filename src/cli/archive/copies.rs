@@ -70,8 +70,8 @@ pub(super) fn admit(
                 until_ms: now_ms + RETURN_WITHIN_MS,
             });
             if subject.history.includes(newest) {
-                // The relay seems to have been restored or repaired in its own data folder, so no second relay is
-                // assumed. The predecessor stays recorded, and can return if it is running after all.
+                // This data folder's record of past backups includes the archive, so the relay seems to have been
+                // restored or repaired in place. The predecessor stays recorded, and can return if it runs after all.
                 relation = Relation::Same;
             } else {
                 complain(format_args!(
@@ -109,15 +109,15 @@ pub(super) fn admit(
 }
 
 fn relation(subject: &Subject, newest: &Label, now_ms: u64) -> Relation {
-    // The instance is unknown if the store has no identity yet, or if a relay of an earlier release has reported it.
-    // Nothing then tells the store from a copy.
+    // Only the instance tells a store from its copies. It is unknown if the store has no identity yet, or if the
+    // running relay is of an earlier release.
     let Some(own) = subject.identity.as_ref().and_then(|it| it.instance.as_ref()) else {
         return Relation::Same;
     };
 
     let is_same = match &newest.instance {
-        // An original and its copies share `store`, so if that differs, an unrelated store wrote the archive. The
-        // exported workspace has then moved here from that store, and may continue its backups.
+        // An original and its copies share `store`, so if that differs, an unrelated store wrote the archive. Without
+        // `--take-over`, callers have checked its owner, so it is the backup of a workspace that has moved here.
         Some(theirs) => theirs == own || theirs.store != own.store,
         // The archive is from an earlier release, which does not record its writer. It counts as this store's if this
         // store was never restored, or if the backup history in its data folder includes the archive.

@@ -158,8 +158,8 @@ impl<'a> Origin<'a> {
         }
 
         // A relay of an earlier release starts an export unless the request has a query that it knows. It does know
-        // `incarnations`, so that query is always included. `detailed` asks for whole claims, instead of only their
-        // names and lengths.
+        // `incarnations`, so that query is always included. `detailed` affects only the field `claims`, for which it
+        // asks for whole records instead of only names and lengths.
         let mut body = json!({ "workspace": workspace.map(name), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
         let answer = request_with_retries(
@@ -247,6 +247,7 @@ impl<'a> Origin<'a> {
             return Ok(Vec::new());
         };
         let changed = match watch {
+            // An import cannot change a snapshot's records, so only a deletion, which removes objects, matters here.
             Watch::Objects(_) => before.gone(&now),
             _ => before.changed(&now),
         };
@@ -288,6 +289,7 @@ impl<'a> Origin<'a> {
                 Ok((read, Watch::Nothing))
             }
             Reading::Live(store) => {
+                // The file holds each realm's control records until a second reading shows that they did not change.
                 let scratch = tempfile::tempfile().map_err(failed)?;
                 let watch = self.watch_everything(workspace)?;
                 let read = reader(Records::Store(&**store, Source::Live(scratch)))?;
@@ -302,7 +304,8 @@ impl<'a> Origin<'a> {
                 let _ = data_dir.lock();
                 let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
                 let _ = fs::remove_dir_all(&folder);
-                // The folder is still there if it holds another user's files. This check then names that user.
+                // The folder is still there if it holds another user's files. This check of the folder, its entries and
+                // their entries then names that user.
                 let depth = 2;
                 crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, depth)?;
 
@@ -369,7 +372,8 @@ fn read_changes<'a>(
         (201, Ok(report)) => Ok(Records::Read {
             chunks: Frames::File(File::open(folder.join(CHUNKS_FILE)).map_err(failed)?),
             state: fs::read(folder.join(STATE_FILE)).map_err(failed)?,
-            // The relay has looked for claimed objects in the object store. If they are gone, the export may fail.
+            // The relay has not found objects that workspaces told it to keep. `Export::objects` then fails if the
+            // object store is empty, unless `--allow-missing` is given.
             lacks_objects: report["lacks_objects"] == true,
         }),
         (404, _) if answer.body.trim() == NO_SUCH => Ok(Records::NoSuchWorkspace),

@@ -178,6 +178,7 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         allows_missing: args.allow_missing,
         previous: Previous::none(),
         earlier: Vec::new(),
+        // `--out` is another spelling of FILE, and clap admits only one of them. `--chain` sets `to` later.
         to: args.file.clone().or(args.out.clone()).unwrap_or(Location::Pipe),
         label: Label::default(),
     };
@@ -198,6 +199,7 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
         // it, because `import` is given all files of the chain.
         let name_beside = since.name().filter(|name| to.sibling(name).is_same(since));
         export.label.previous = name_beside.map(Into::into);
+        // Refuse a rival copy of this relay, and carry on the list of stores that may take the backups back.
         if let Some(label) = &export.previous.label {
             export.label.predecessors = copies::admit(subject, label, since, args.take_over)?.predecessors;
         }
@@ -206,8 +208,8 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
     let follows = export.previous.label.as_ref();
     if let Some(replaced) = target::replaced_archive(access, subject, &to, follows, args.take_over)? {
         let admission = copies::admit(subject, &replaced, &to, args.take_over)?;
-        // An increment has taken both of these from its chain. For a full archive, the one that it replaces is the only
-        // known older backup.
+        // An increment needs only the check above, and has its `predecessors` and `earlier` from its chain. For a full
+        // archive, the one that it replaces is the only known older backup.
         if args.since.is_none() {
             export.label.predecessors = admission.predecessors;
             export.earlier.push(to);
@@ -215,8 +217,8 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
     }
 
     let written = export.deliver(IfExists::Replace, out)?;
-    // An archive supersedes older backups if it extends their chain, or if it was meant to replace one and was saved as
-    // `NAME.incomplete` instead. Missing objects then fail the export.
+    // Without `--allow-missing`, missing objects fail an export that extends a chain or was meant to replace an
+    // archive. In the second case, `deliver` has set the new archive aside as `NAME.incomplete`.
     let supersedes_others = args.since.is_some() || written.is_set_aside;
     export.conclude(&written.findings.absent, supersedes_others)
 }
@@ -264,6 +266,7 @@ impl Export<'_> {
             }
         }
 
+        // The history names the exported store, so that a relay that is restored in this folder recognises its backups.
         let writer = self.subject.identity.as_ref().and_then(|it| it.instance.clone());
         // `NotFound` is ignored: if the store is a database, the export may run on a machine that has no relay and no
         // data folder.
@@ -448,8 +451,8 @@ impl Export<'_> {
         let time_ms = workspace::now_ms();
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
 
-        // Given a state, a running relay reads only the wanted records instead of writing a snapshot of all. So the
-        // full archive of one workspace passes a state too, the empty one of `Previous::none()`.
+        // A state summarises what a chain holds. Given one, a running relay reads only the wanted records instead of
+        // writing a snapshot. So the full archive of one workspace passes the empty state of `Previous::none()`.
         let is_partial = self.previous.label.is_some() || workspace.is_some();
         let since = is_partial.then_some(&self.previous.encoded[..]);
         let ((objects, state), watch) = self.origin.read_consistently(workspace, since, |records| {
@@ -464,11 +467,12 @@ impl Export<'_> {
         })?;
 
         let mut inventory = Inventory::default();
-        let mut suspects = Suspects::default();
+        let mut maybe_damaged = Suspects::default();
         if let Some(objects) = &objects {
-            self.add_objects(objects, &mut inventory, &mut suspects, &mut archive)?;
+            self.add_objects(objects, &mut inventory, &mut maybe_damaged, &mut archive)?;
         }
 
+        // A workspace that was deleted meanwhile may have lost records or objects before they were read.
         let has_objects = objects.is_some();
         let deleted_workspaces = self.origin.deleted_since(&watch, workspace, has_objects)?;
         let findings = Findings {
@@ -476,7 +480,7 @@ impl Export<'_> {
                 Some(objects) => self.find_absent_in(objects, &inventory)?,
                 None => Absent::default(),
             },
-            has_changed_objects: suspects.warn_of_changes(self.access, &self.earlier),
+            has_changed_objects: maybe_damaged.warn_of_changes(self.access, &self.earlier),
         };
 
         // The archive of one workspace may be handed to that workspace's owner, so it gets none of the relay's keys or
@@ -565,8 +569,8 @@ impl Export<'_> {
             let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
             inventory.borrow_mut().note(previous, &object);
 
-            // Note the object for a comparison with its copy in an earlier archive, to detect damage. An object that is
-            // new since the previous archive has no such copy. A full archive cannot tell, so it notes every object.
+            // The relay never changes an object, so a difference from an earlier archive's copy suggests damage in the
+            // object store. A new object has no such copy. A full archive cannot tell which are new, so it notes all.
             let is_increment = previous.label.is_some();
             let is_new = is_increment && !previous.lists(name, object.bytes);
             if !is_new && !self.earlier.is_empty() {

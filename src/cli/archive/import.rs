@@ -144,8 +144,8 @@ fn import(
     let source = Source::open(config, files, is_gentle)?;
     let from = source.last();
 
-    // Check the whole archive before anything changes, and list the objects that it would add. The chunks, which hold
-    // the records, are checked whether or not they are passed to the closure.
+    // Check the whole archive before anything changes, and list the objects that it would add. The closure does not
+    // need the chunks, which hold the records, but they are checked all the same.
     let mut added = Added::default();
     let mut summary = source.verify(Chunks::Optional, |member| {
         if let Member::Object(name, bytes, _) = member {
@@ -264,6 +264,7 @@ fn load(
 
         let failed = |error: StoreError| io::Error::other(error.explain(store));
         set_restore_marker(store, RESTORE_MARKER_PASSES).map_err(failed)?;
+        // The hub's outboxes start a new epoch, so that the edges' old cursors no longer count.
         drover_engine::federation::mark_restored(store).map_err(failed)?;
         // Record the time of this import, which tells the restored store from its original.
         Instance::begin(store).map_err(failed)?;

@@ -180,8 +180,8 @@ impl Draft {
             state,
         );
 
-        // Earlier releases recompute the id, so it cannot cover the fields that they do not know. A second hash covers
-        // those. It needs no `follows`, which the label repeats.
+        // Earlier releases recompute the id, so it cannot cover newer fields such as `versions`. A second hash covers
+        // the whole link except `id` and `follows`, which are checked against their copies in the label.
         let lists = [&self.deleted[..], &self.keys_left_out];
         label.link_hash = link_hash(
             self.workspace.as_deref(),
@@ -418,8 +418,8 @@ pub(super) fn parse(manifest: impl Read, line_bytes_max: u64) -> io::Result<Mani
     let workspace = fields.workspace.as_deref();
     let id =
         (fields.state.as_ref()).map(|state| link_id(&fields.checksum, follows, workspace, state.digest()));
-    // An id can be computed only from a state, the summary of what the store held. The oldest format has neither, but
-    // it has no increments either.
+    // An id can be computed only from a state, the summary of what the store held. The oldest archives of
+    // `FULL_VERSION` have neither, but they have no increments either.
     let is_increment_without_id = follows.is_some() && id.is_none();
     let is_intact = fields.checksum == entries.checksum(&fields.relay, &fields.relay_version)
         && id == fields.id
@@ -534,8 +534,8 @@ impl Fields {
     fn into_link(self) -> io::Result<Link> {
         let lists = [&self.deleted[..], &self.keys_left_out];
         // Every archive with a label has both the store's state and the objects' versions.
-        let binary_fields = self.state.as_ref().zip(self.versions.as_ref());
-        let hash = binary_fields.map(|(state, versions)| {
+        let state_and_versions = self.state.as_ref().zip(self.versions.as_ref());
+        let hash = state_and_versions.map(|(state, versions)| {
             link_hash(
                 self.workspace.as_deref(),
                 lists,

@@ -49,6 +49,7 @@ impl Absent {
         was_seen: impl Fn(&Claim) -> bool,
     ) -> Result<Self, Failure> {
         let claims = claims_without_objects(access.config, origin, objects, workspace, was_seen)?;
+        // `was_stored` is `None` if the relay that recorded the claim did not note whether the object was there.
         let (missing, unproven) = claims
             .into_iter()
             .partition(|claim| claim.was_stored == Some(true));
@@ -137,16 +138,18 @@ fn holds(archive: &Previous, claim: &Claim) -> bool {
     archive.lists(&claim.name, claim.bytes)
 }
 
+/// Lists the claims whose objects the object store lacks. `was_exported` is true for a claim whose object the export
+/// has already found there.
 fn claims_without_objects(
     config: &Config,
     origin: &Origin<'_>,
     objects: &BlobStore,
     workspace: Option<&RealmId>,
-    was_seen: impl Fn(&Claim) -> bool,
+    was_exported: impl Fn(&Claim) -> bool,
 ) -> Result<Vec<Claim>, Failure> {
     let mut unseen = BTreeMap::new();
     origin.claims(workspace, |claim| {
-        if !was_seen(&claim) {
+        if !was_exported(&claim) {
             unseen.insert(claim.name.clone(), claim);
         }
     })?;
@@ -163,6 +166,7 @@ fn claims_without_objects(
             }
         }
     }
+    // A frozen store is a stopped relay's, so its claims cannot have changed.
     if unseen.is_empty() || origin.is_frozen() {
         return Ok(unseen.into_values().collect());
     }

@@ -89,8 +89,8 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
             complain(format_args!("left out {what}"));
         }
 
-        // The label lists every file that belongs in the archive and is not in it: key files that do not exist, key
-        // files that could not be read, and the unreadable files of settings.
+        // `unread` goes into the archive's manifest, so that pruning keeps the last chain that holds each such file. It
+        // lists key files that are missing or unreadable, and the settings whose files are unreadable.
         let mut unread = keys::lost(config);
         unread.extend_from_slice(&collected.files_left_out);
         unread.extend_from_slice(&setup.unread);
@@ -158,6 +158,7 @@ impl Setup {
             }
         }
 
+        // `unread` is for the pruning of old chains, and `left_out` is for the operator.
         for key in config.unread_secrets() {
             setup.unread.push(key.name().into());
             setup

@@ -63,7 +63,8 @@ fn deletion(realm: &str) -> Vec<u8> {
     let batch = abandonment(&RealmId(realm.into()));
     let mut chunk = Vec::new();
 
-    // A write without a value removes a record, which an archive's items cannot express.
+    // A write without a value removes a record, which an archive's items cannot express. Those records may stay,
+    // because the relay ignores them when it loads a workspace that is being deleted.
     for write in &batch.writes {
         if let Some(value) = &write.value {
             Item::Control {
@@ -123,7 +124,7 @@ impl Source {
         let mut files = Vec::new();
         let mut last: Option<(Location, Link)> = None;
         let key = BackupKey::load(config)?;
-        let mut newest = HashMap::new();
+        let mut newest_holders = HashMap::new();
 
         for from in locations {
             let file = fetch(config, &from)?;
@@ -141,7 +142,7 @@ impl Source {
                 // The objects of the full archive are not noted, since only an increment can supersede a copy.
                 let is_increment = !files.is_empty();
                 if is_increment {
-                    note_objects(&mut manifest.entries, files.len(), &mut newest)
+                    note_objects(&mut manifest.entries, files.len(), &mut newest_holders)
                         .map_err(|error| unusable(&from, &error))?;
                 }
                 if let Some(problem) = order_problem(last.as_ref(), &manifest.link) {
@@ -158,6 +159,7 @@ impl Source {
             files.push((from, content));
         }
 
+        // A chain is merged by its last archive's summary of the store. A single file needs no merge.
         let last_state = match last {
             Some((from, mut link)) => link.state().map_err(|error| unusable(from, &error))?,
             None => None,
@@ -166,7 +168,7 @@ impl Source {
             files,
             key,
             last_state,
-            newest,
+            newest: newest_holders,
         })
     }
 
@@ -276,8 +278,8 @@ impl Source {
         mut visit: impl FnMut(Member<'_>) -> io::Result<()>,
     ) -> Result<Summary, FileError<'_>> {
         let state = previous_state(last_state).map_err(|error| self.error_in_last(error))?;
-        // The merge must cut the records into the same pieces as the export, which treats those of the object ledger
-        // separately.
+        // The state lists control records as hashes of short runs. To match those, the merge must end its runs where
+        // the export did, which treats the records of the object ledger separately.
         let mut merge = Merge::new(state, ledger_prefixes);
         let mut all = Summary::default();
         let mut objects = 0;

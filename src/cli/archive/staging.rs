@@ -148,9 +148,10 @@ impl Staged {
             (Location::File(path), Some(partial)) => {
                 let path = resolve_symlinks(path);
                 rename(partial, &path, if_exists).map_err(unwritable)?;
-                // The hidden name may now be another export's, so `drop` must not remove it.
+                // The next export to `to` uses the same hidden name, so `drop` must no longer remove it.
                 self.partial = None;
                 sync_if_supported(&path.with_file_name(".")).map_err(unwritable)?;
+                // An archive on tmpfs or in a container's own file system would not last.
                 crate::cli::store_check::warn_if_temporary(access.config, &path);
             }
             (Location::S3 { bucket, key }, _) => {
@@ -170,7 +171,8 @@ impl Staged {
                 // the retry is refused because the object exists, and some services ignore the condition. So the stored
                 // archive's label is read back and compared with ours.
                 if if_exists == IfExists::Refuse {
-                    match access.label(to, None) {
+                    let known_length = None;
+                    match access.label(to, known_length) {
                         Ok(found) if found == label => {}
                         Ok(_) => return Err(ExportFailure::taken(to)),
                         // An archive in cold storage cannot be read back, so the upload's result is all there is.
@@ -179,6 +181,7 @@ impl Staged {
                     }
                 }
             }
+            // A pipe is never staged, and a staged file always has a hidden name.
             _ => return Err(unwritable(ErrorKind::InvalidInput.into())),
         }
         Ok(bytes)

@@ -136,6 +136,7 @@ impl<'a> Access<'a> {
         let mut stored: Box<dyn Seekable + '_> = match at {
             Location::S3 { bucket, key } => {
                 let bucket = self.bucket(bucket).map_err(unavailable)?;
+                // Without a length from a listing, a HEAD request asks for the object's.
                 let length = bytes.map_or_else(|| bucket.internal_length_of(key), |bytes| Ok(Some(bytes)));
                 let length = length.map_err(|error| Unreadable::of_bucket(at, &error))?;
                 Box::new(Remote {
@@ -150,6 +151,7 @@ impl<'a> Access<'a> {
                 })
             }
             Location::File(path) if matches!(path.try_exists(), Ok(false)) => return Err(missing()),
+            // A regular file is just opened. A pipe cannot seek, so it is first received into a scratch file.
             _ => match fetch(self.config, at) {
                 Ok(file) => Box::new(file),
                 Err(FetchError::NotReceived(failure)) => return Err(unavailable(failure)),

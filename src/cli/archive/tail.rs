@@ -50,6 +50,7 @@ fn end(input: &mut dyn Seekable) -> io::Result<Option<End>> {
     let mut without_label = None;
     for from in TAIL_BYTES.map(|bytes| length.saturating_sub(bytes)) {
         let tail = read_at(input, from, length)?;
+        // A tail may be all zeros if a tar program has padded the archive.
         let Some(last) = tail.iter().rposition(|byte| *byte != 0) else {
             continue;
         };
@@ -58,6 +59,7 @@ fn end(input: &mut dyn Seekable) -> io::Result<Option<End>> {
         let text_end = from + last as u64 + 1;
         let has_end_marker = length >= text_end.next_multiple_of(BLOCK_BYTES) + 2 * BLOCK_BYTES;
         if !tail[..=last].ends_with(b"}\n") || !has_end_marker {
+            // The archive was cut short, which is reported as `UnexpectedEof` below.
             break;
         }
 

@@ -83,9 +83,9 @@ impl Sender<'_> {
     ) -> Result<(), Failure> {
         // If the source has TrueSeal inboxes, two things precede the tenants. The record of this import's progress is
         // begun. Then the inboxes' floor, above which new blob ids are assigned, is raised to the source's highest id
-        // so that no id is used twice.
+        // so that no id is used twice. The floor is sent like a tenant's data, in a realm of its own.
         if let Some((realm, data)) = self.sorter.floor() {
-            // `End` deletes any record that an earlier import of this source has left. Only a repetition builds on it.
+            // Unless this command resumes an interrupted one, `End` first deletes any leftover record of progress.
             if !self.is_repeated {
                 self.note(Note::End)?;
             }
@@ -142,7 +142,8 @@ impl Sender<'_> {
         };
 
         let mut data = self.sorter.preamble();
-        // An inbox's own data cannot show that it came from this import, so an extra item names the import.
+        // A repeated import must recognise the tenants that it has added. A workspace's salt and a namespace's queue
+        // keys show their origin, but an inbox may have been emptied, so an extra item names the import.
         if let Some(Tenant::Inbox(_)) = Tenant::of(&items.realm) {
             data.extend(frames::of([runs::item(&self.run)]));
         }
@@ -160,7 +161,7 @@ impl Sender<'_> {
                 .append(true)
                 .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
                 .open(&path);
-            // The watch slows writes to the file down while the relay has clients.
+            // The watch slows writes down while the relay has clients. The folder tells it whether they share a disk.
             let folder = || path.with_file_name("");
             file = opened.ok().map(|file| self.watch.file(file, folder()));
         }
@@ -228,11 +229,11 @@ impl Sender<'_> {
         // `handle_answer` queues a `Wait` for each step that is still running, so this repeats until all have ended.
         while !self.steps.is_empty() {
             let mut steps = std::mem::take(&mut self.steps);
-            // Append a step that stores a progress note, which names the last TrueSeal inbox that was added. It goes in
-            // the same request as the step that adds the inbox, so that the note is stored even if this command is
-            // interrupted. The relay stores it only if all other steps of the request succeed. After a problem there is
-            // no note, since it would claim that all earlier inboxes were added. Other kinds of tenant need none,
-            // because a repeated import recognises them by their data.
+            // Append a progress note, an `Add` to the run's own realm that names the last TrueSeal inbox added. It goes
+            // in the same request as the step that adds the inbox, so that it is stored even if this command is
+            // interrupted. The relay stores it only if all other steps of the request succeed, so every round repeats
+            // it. After a problem there is no note, since it would claim that all earlier inboxes were added. Other
+            // kinds of tenant need none, because a repeated import recognises them by their data.
             if self.problems.is_empty()
                 && let Some(inbox) = last_inbox
             {

@@ -119,6 +119,7 @@ impl Repository<'_> {
                 "{problem}. Each kind of backup needs a folder of its own"
             )));
         }
+        // An archive that was read always has a label. Only `Previous::none()` lacks one.
         let label = previous.label.clone().unwrap_or_default();
         if !subject.owns(&label) {
             if takes_over {

@@ -70,8 +70,8 @@ impl Repository<'_> {
                 number,
             });
         }
-        // `is_linked` only breaks ties in time. A point that is not linked can still be chosen, and `files` then
-        // reports its damage.
+        // Sort by time. In a tie, as with a stray copy of an archive, the one that follows its chain's previous archive
+        // wins. A point that is not linked can still be chosen, and `files` then reports its damage.
         points.sort_unstable();
 
         match points.iter().rfind(|point| point.time_ms <= at_ms) {
@@ -114,7 +114,7 @@ impl Repository<'_> {
                     Verdict::Usable(label) if label.missing_objects > 0 => {
                         format!("  lacks {} object(s)", label.missing_objects)
                     }
-                    // Predecessors are the stores that a restored copy has recently replaced as the writer.
+                    // A restored copy had taken this repository over, and its original could still take it back.
                     Verdict::Usable(label) if !label.predecessors.is_empty() => {
                         "  by a restored relay".into()
                     }

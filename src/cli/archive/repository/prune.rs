@@ -101,7 +101,7 @@ impl Repository<'_> {
     }
 
     /// Deletes old chains after an export has failed, so that the retry has room. `failed` is the archive that the
-    /// export was to write.
+    /// export was to write. `find_absent` finds the claimed objects that the object store lacks.
     pub(in crate::cli::archive) fn make_room(
         &mut self,
         failed: &Next,
@@ -247,8 +247,9 @@ impl Repository<'_> {
                 continue;
             };
 
-            // Release 0.2.0 saves no settings and does not fill in `label.unread`. For its archives, the key files that
-            // this machine lacks count as unread, and the manifest shows which of them an archive holds.
+            // Only an archive with saved settings fills in `label.unread`. Unencrypted archives and those of release
+            // 0.2.0 have none. For them, the key files that this machine lacks count as unread, and the manifest shows
+            // which of those an archive holds.
             let lists_unread = label.setup_hash.is_some();
             let files = wanted.get_or_insert_with(|| {
                 if lists_unread {
@@ -354,6 +355,7 @@ impl Repository<'_> {
                 })?;
                 self.archives.remove(number);
             }
+            // `Output::end` reports a failed write.
             let _ = out.print(&format!(
                 "deleted chain {chain} ({} archive(s))\n",
                 archives.len()

@@ -68,7 +68,7 @@ pub(in crate::cli::archive) fn restore(
     // `places` are the archive's settings that say where the data is, and `serving` are all its others.
     let (serving, places) = split_off_places(&setup.settings);
 
-    // If this machine has another store, that store's relay would read the adopted settings too.
+    // Nothing is adopted if this machine has another store, whose relay would read the same settings file.
     let adopts =
         !serving.0.is_empty() && is_unconfigured(config, &own) && !is_second_store(config, environment);
     let settings = if adopts {
@@ -285,6 +285,7 @@ impl Restorer<'_> {
             return;
         };
 
+        // An existing file that cannot be read is not overwritten either, because `put` fails on it.
         let is_another_there = fs::read(&path).is_ok_and(|there| there != file.content);
         if is_another_there && !file.is_generated_key {
             let saved = self.set_aside(&aside, &file.content);
@@ -310,7 +311,8 @@ impl Restorer<'_> {
     }
 
     /// Writes the settings that this machine has taken over from the archive to a settings file, and returns that
-    /// file's path. `places` holds the archive's settings that say where the data is.
+    /// file's path. `places` holds the archive's settings that say where the data is, which are written only as
+    /// comments. `settings` has such a setting only if this machine states it.
     fn write_settings(&mut self, settings: &SavedSettings, places: &SavedSettings) -> Option<PathBuf> {
         let text = settings_text(settings, places);
         for key in [Key::DatabaseUrl, Key::StorageUrl] {
