@@ -121,6 +121,7 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         })?,
     };
 
+    // `Output::end` reports a failed write.
     let _ = out.print(&report.table());
     write(json, || format!("{:#}\n", report.json()))?;
     write(junit, || report.junit())?;

@@ -295,6 +295,7 @@ async fn invite(
         ct: vec![7; 96].into(),
     };
     let draft = invites::InviteDraft {
+        // An invite names its workspace by the root group, which is the demo's only group.
         root: group,
         seats: 1,
         life_ms: 3_600_000,

@@ -145,7 +145,7 @@ impl Remote {
 
     fn ask(&self, method: &str, path: &str, body: &str, patience: Duration) -> Result<Response, Failure> {
         let base = &self.base;
-        // There is no telling whether a reverse proxy is in between, so the path is always made safe for one.
+        // A reverse proxy may be in between, and may decode escapes or resolve `..` in a workspace's name.
         let path = for_a_proxy(path);
         let mut request = Request::builder()
             .method(method)

@@ -84,7 +84,7 @@ impl Command {
             Action::RaiseFloors => {
                 // Opening the store in this way raises the floors, which are the lower bounds of new sequence numbers.
                 let store = database::open_restored(&config, options)?;
-                // For some passes of the garbage collector, the marker protects objects whose records the restore lost.
+                // The restore may have lost objects' records, so the collector's next few passes spare such objects.
                 set_restore_marker(&*store, RESTORE_MARKER_PASSES).map_err(|error| {
                     Failure::unavailable(format!("the database: {}", error.explain(&*store)))
                 })?;
@@ -93,6 +93,7 @@ impl Command {
                     store.first_seq()
                 )
             }
+            // The home is the replicas whose quorum decides conditional writes. `options` implies the new one.
             Action::MoveHome => format!("the home is now {}\n", Scylla::internal_move_home(options)?),
         };
         // `Output::end` reports a failed write.

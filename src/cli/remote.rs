@@ -123,6 +123,8 @@ pub(crate) fn ask_as_operator(
     request_with_retries(config, method, path, body, private_client::STEP)
 }
 
+/// Sends a request with the operator key, for a caller that expects a relay to be running on the store. Only connecting
+/// is retried, once for each of the listener's addresses. `patience` is the timeout of each read of the answer.
 pub(crate) fn request_with_retries(
     config: &Config,
     method: &str,

@@ -129,6 +129,7 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
         report += &format!("{}\n", rise_notice(before, after.current));
     }
     report += &format!("the store in {} is up to date\n", database::location(config));
+    // A keyspace of schema 1 or 2 keeps its version, because only a process that opens it for writing can upgrade it.
     if after.current < after.newest {
         report += &format!(
             "its tables are complete, but it keeps version {} until a relay of this release starts on it. Run drover \

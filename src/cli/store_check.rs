@@ -105,6 +105,7 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
             listed(&saved.damage)
         )
     };
+    // `Output::end` reports a failed write.
     let _ = out.print(&format!(
         "{damage}saved {} records into {}; {} commits were damaged, wholly or in part\nnew envelopes are numbered far \
          beyond all that there were, in every group: no number that a lost one had is given again\nhandshakes are numbered \

@@ -162,12 +162,12 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
             // The connections get the rows that the workspaces leave, which is at least half. The 1 makes up for the
             // heading of `workspaces`, which is among the `FIXED_LINES`.
             let shown = connections.len().min(rows + 1 - workspaces.lines().count());
-            let first_column = "transport";
+            let first_column_field = "transport";
             format!(
                 "Workspaces, {summed} over the first {} of {} connections\n{workspaces}\n{}",
                 connections.len(),
                 listed["total"],
-                connection_table(&connections[..shown], first_column)
+                connection_table(&connections[..shown], first_column_field)
             )
         },
     );

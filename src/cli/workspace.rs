@@ -1,7 +1,7 @@
 //! `drover workspace`: creating, inspecting and removing workspaces. If a running relay holds the store, the command asks
-//! that relay; otherwise it opens the store itself. A database is always inspected directly. Removal needs a stopped
-//! relay and a confirmation, and deletes the workspace's objects before its records. [`live`] has the commands that only a
-//! running relay can serve. With `--url`, every command asks that relay.
+//! that relay; otherwise it opens the store itself. A database can also be inspected while relays run. Removal needs
+//! a stopped relay and a confirmation, and deletes the workspace's objects before its records. [`live`] has the
+//! commands that only a running relay can serve. With `--url`, every command asks that relay.
 
 pub(super) mod live;
 
@@ -101,6 +101,7 @@ impl Command {
         } else {
             context.config_with_warnings()?
         };
+        // This binds nothing: it is a client of the relay's private listener.
         let relay = &Listener::new(&config, &location)?;
         let named = |name: &str| workspace::realm(name).map_err(Failure::usage);
 
@@ -117,7 +118,7 @@ impl Command {
                 super::store::telling_of_rise(&config, || remove(&config, &name, yes))?
             }
             Action::List(listing) if listing.is_paged() => listing.run(relay)?,
-            // Unlike `see`, this prefers a running relay to reading a database, since the relay is faster and current.
+            // A running relay is asked in preference to reading a database, since the relay is faster and current.
             Action::List(_) => live::see_latest(relay, &Question::List)?,
             Action::Show { name } => live::show(relay, named(&name)?)?,
             Action::Log { name } => see(relay, &Question::Log(named(&name)?))?,
@@ -153,10 +154,10 @@ impl Answer {
 fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
     let config = relay.config;
     let realm = workspace::new_realm(name).map_err(Failure::usage)?;
-    let is_new = !relay.is_remote() && database::is_missing(config);
+    let is_new_store = !relay.is_remote() && database::is_missing(config);
     // A relay that answers although this store is missing runs on another one, which the operator probably meant. This
     // is checked first, because opening would create the store.
-    if is_new {
+    if is_new_store {
         refuse_beside_a_relay(config)?;
     }
 
@@ -172,14 +173,15 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
             // No relay has this store open, so here too a relay that answers runs on another one.
             refuse_beside_a_relay(config)?;
             // Show where the store is: an invite is useless if no relay ever opens that store.
-            crate::base::logging::complain(stopped_store(config, is_new));
+            crate::base::logging::complain(stopped_store(config, is_new_store));
             if let Some(warning) = config.hostname_warning() {
                 crate::base::logging::complain(format_args!("warning: {warning}"));
             }
 
             let hostname = link_hostname(config, &realm);
             let minted = workspace::mint_stopped(&*store, &realm, &hostname, config.handoff_key());
-            let minted = minted.map(|banner| Some(banner?.with_advice(config)));
+            // Advice is added if, with these settings, the invite's link does not lead straight to the relay.
+            let minted = minted.map(|banner| banner.map(|banner| banner.with_advice(config)));
             minted.map_err(|error| {
                 let error = error.downcast().map_or_else(
                     |other| other.to_string(),

@@ -59,6 +59,8 @@ pub(super) fn replaced_archive(
             }
             Ok(Some(label))
         }
+        // An increment of the same predecessor belongs to this chain even if it does not name this store as its owner,
+        // as when an earlier release wrote it. Only the label of an archive that the store owns is returned.
         Ok(label) if follows.is_some_and(|before| label.follows.as_ref() == Some(&before.id)) => Ok(None),
         _ if takes_over => Ok(None),
         Ok(_) => Err(refuse_another(access, subject, to)),

@@ -157,7 +157,8 @@ impl<'a> Sorter<'a> {
     fn sort(&mut self, item: Item<'_>, extent: Extent) -> bool {
         match item {
             Item::FirstSeq(seq) => self.first_seq = seq,
-            // The floor stream's head covers the blob ids of removed inboxes. Those of the others are covered below.
+            // `inbox_floor` becomes the highest blob id (an inbox's `seq`), above which the relay assigns new ones. The
+            // floor stream's head is at least the highest id of any removed inbox. Existing inboxes are counted below.
             Item::Head(stream, seq) if Some(stream) == Kind::INBOX.floor() => {
                 self.inbox_floor = self.inbox_floor.max(Some(seq));
             }

@@ -126,7 +126,8 @@ impl DeviceArgs {
         file.sync_all()
     }
 
-    async fn connect(&self, label: &'static str) -> Result<(Device, Client, Transfer), Failure> {
+    /// Loads the device file and logs in. With `--invite` and `--url`, a missing device file is created first.
+    async fn connect(&self, progress_label: &'static str) -> Result<(Device, Client, Transfer), Failure> {
         // The code may be the second value of `--invite` or the value of `--code`. Both forms yield `[link, code]`.
         let invite = [&self.invite[..], self.code.as_slice()].concat();
         if !matches!(invite.len(), 0 | 2) {
@@ -167,7 +168,7 @@ impl DeviceArgs {
             }
         })?;
 
-        let bar = Progress::new(label);
+        let bar = Progress::new(progress_label);
         let transfer = Transfer::new(device.group)
             .tls(device.endpoint.tls.clone())
             .on_progress(move |done, total| bar.show(done, Some(total)));
@@ -187,7 +188,8 @@ impl Device {
             match Dialer::retry(async || founding.found(&self.identity, &recovery).await).await {
                 // An earlier run of the same command may have used the invite, so the login below is still tried.
                 Err(error) if error.code() == Some(Code::SeatsExhausted) => refused = Some(error),
-                // The invite was accepted, but the workspace is founded already, so only the login remains.
+                // The invite could still be reserved, but the workspace already has an access set, so only the login
+                // remains.
                 Err(Error::SetConflict { .. }) => {}
                 other => drop(other?),
             }
@@ -246,6 +248,7 @@ impl Device {
             // An earlier upload may have listed the hash already, and it is to be listed only once.
             position.blobs.retain(|named| *named != hash);
             position.blobs.push(hash);
+            // The group's retention control record names the key that may sign. `connect` publishes this device's.
             if position.control_digest != Some(self.control().digest()) || position.blobs.len() > LIST_MAX {
                 return Ok(false);
             }

@@ -41,7 +41,8 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     agent
         .send(&to_phone.seal(&notification("Approve the deployment?"), is_live))
         .await?;
-    // The relay answers only once the message is durable, so the kill cannot lose it.
+    // A send has no acknowledgement. The relay answers a presence request only once the earlier messages are durable,
+    // so the kill cannot lose this one.
     agent.presence().await?;
     relay.kill_and_restart()?;
     writeln!(

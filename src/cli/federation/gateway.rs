@@ -84,8 +84,8 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     }
 
     let id = identity.edge_id().to_owned();
-    // The data folder is the only configured path that the gateway creates. If it is relative, a start in the wrong
-    // working directory would create a second one.
+    // The data folder is the only configured path that the gateway creates. If that relative path is missing here but
+    // exists beside the settings file, this is the wrong working directory, and the start is refused.
     config.refuse_duplicate(Key::DataDir)?;
     let folder = config.data_dir().join(format!("edge-{id}"));
     // Check the data folder itself, and the edge's folder together with the files directly in it.
@@ -117,14 +117,14 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     // The HTTP server stops when `_serving` is dropped at the end of this function.
     let (_serving, ended) = oneshot::channel();
     if let Some(socket) = socket {
-        let is_audited = false;
+        let has_audit_log = false;
         tokio::spawn(listener::serve_with_limits(
             socket,
             router(api.clone(), anchor),
             listener::HEADERS,
             command_bytes_max,
             connections_max,
-            is_audited,
+            has_audit_log,
             ended,
         ));
     }
@@ -132,6 +132,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     // A blocked or closed stdout holds up only the stdio interface.
     let stdout = Stdout::new();
     let input = async {
+        // A failure of stdin or stdout counts as the end of the input.
         _ = stdio::read_commands(&api, &stdout, command_bytes_max).await;
         // A gateway that also serves HTTP keeps running after the end of its input.
         if address.is_some() {
@@ -154,6 +155,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     });
 
     // `reload` never ends. A wait for a condition that is never true ends only when the edge has stopped by itself.
+    // So does `output`, whose arm returns at once because a finished future must not be awaited again below.
     let failed = tokio::select! {
         _ = signals.next() => false,
         () = input => false,
@@ -163,6 +165,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     };
 
     edge.stop().await;
+    // Print the last events, but do not let a blocked stdout prevent the exit.
     _ = tokio::time::timeout(Duration::from_secs(1), output).await;
     if failed {
         Err(Failure::unavailable("the edge's journal failed"))

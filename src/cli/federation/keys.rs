@@ -115,8 +115,8 @@ impl Command {
             |trust: &TrustFile| path(&trust.trust_file, "--trust-file", Key::FederationTrustFile);
 
         match &self {
-            // These two commands create a file. If its path is a relative one from the settings, they could create a
-            // second key or trust file in the wrong working directory.
+            // These two commands create a file. If the settings give a relative path that is missing here, but exists
+            // beside the settings file or in the data folder, they would create a second one, and are refused.
             Self::Keygen { key, .. } if key.key_file.is_none() => {
                 config.refuse_duplicate(Key::FederationKeyFile)?
             }
@@ -181,6 +181,7 @@ fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
 /// Writes atomically, so that a running hub never reads half a file. A replaced file keeps its owner if that is permitted.
 fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failure> {
     let attempt = || {
+        // Replace a symbolic link's target, not the link. A file that does not exist yet has no canonical path.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let dir = path.parent().unwrap_or(&path);
         let mut file = tempfile::NamedTempFile::new_in(dir)?;

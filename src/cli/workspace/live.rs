@@ -147,13 +147,14 @@ fn used(workspace: &Value, field: &str) -> String {
 
 /// Formats the relay's JSON description of one workspace as text: its summary, state, usage, limits and identity, and
 /// any refusals, failures and certificate.
-fn told(document: Value) -> Result<Answer, Failure> {
+fn describe_workspace(document: Value) -> Result<Answer, Failure> {
     if let Some(warning) = document["warning"].as_str() {
         crate::base::logging::complain(format_args!("warning: {warning}"));
     }
     let mut text = tell_summary(&document).ok_or_else(not_understood)?;
 
     text += &format!("state      {}\nusage\n", plain(&document["state"]));
+    // `USAGE` has the columns of the table of workspaces. A single workspace is shown with three more fields.
     for field in USAGE
         .into_iter()
         .chain(["url_bytes_in", "url_bytes_out", "control_bytes"])
@@ -223,7 +224,7 @@ pub(super) fn see_latest(relay: &Listener<'_>, question: &Question) -> Result<An
 }
 
 pub(super) fn show(relay: &Listener<'_>, realm: RealmId) -> Result<Answer, Failure> {
-    told(see_latest(relay, &Question::Show(realm))?.document)
+    describe_workspace(see_latest(relay, &Question::Show(realm))?.document)
 }
 
 /// The options of `workspace set`.
@@ -288,7 +289,7 @@ impl Change {
             ("limits", (!limits.is_empty()).then_some(Value::Object(limits))),
         ];
         let body = Value::Object(fields.into_iter().filter_map(given).collect());
-        told(relay.request("PATCH", &path_of(&self.name)?, &body.to_string())?)
+        describe_workspace(relay.request("PATCH", &path_of(&self.name)?, &body.to_string())?)
     }
 }
 
@@ -301,7 +302,7 @@ pub(super) fn delete(relay: &Listener<'_>, name: &str, yes: bool) -> Result<Answ
             return Err(Failure::usage("nothing was deleted: confirm, or pass --yes"));
         }
     }
-    told(relay.request("DELETE", &path, "")?)
+    describe_workspace(relay.request("DELETE", &path, "")?)
 }
 
 /// The options of `workspace connections`.

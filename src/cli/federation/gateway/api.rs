@@ -128,6 +128,7 @@ impl Api {
                     .wait_for(|status| status.inbox > 0 && status.last_entry > after);
                 self.poll(command, arrival).await?;
                 let entries = self.edge.inbox(after, limit).await?;
+                // An entry has an `event` field only when it is printed unasked on stdout.
                 let event_name = None;
                 answer(
                     reference,
