@@ -35,6 +35,7 @@ pub(crate) fn check_files(config: &Config) -> Result<(), ConfigError> {
 /// Adds Skald's engine to every shard, and its WebSocket routes to Weald's listener or to a listener of its own.
 pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure> {
     let config = setup.config;
+    // `RELAY_DB` is the path of the database of Skald's original relay.
     if config.variable("RELAY_DB").is_some() {
         tracing::warn!(
             "skald: RELAY_DB is ignored; namespaces are kept in the relay's store, and drover import moves them there"
@@ -60,8 +61,10 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     });
 
     let listen = settings::listen_address(config)?;
-    // Skald's own listener has its own list of trusted proxies. On the common one, Weald's setting for proxies applies.
-    let policy = gate::policy(config, listen.is_some());
+    // The policy admits connections by their source address and their use of TLS. Skald's own listener has its own list
+    // of trusted proxies. On the common one, Weald's setting for proxies applies.
+    let has_own_listener = listen.is_some();
+    let policy = gate::policy(config, has_own_listener);
     // The limit is given its setting's name for the log line about a refused connection.
     let limit = ConnectionLimit::new(config.limit(Key::SkaldMaxConnections))
         .internal_set_by(Key::SkaldMaxConnections.name());

@@ -60,6 +60,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     }
 
     let store = &**setup.store;
+    // The limit tracks the bytes in use, so building it reads every inbox's index.
     let limit = config
         .limit(Key::TrueSealMaxStoreBytes)
         .map(|bytes| store_limit(bytes, store));

@@ -183,6 +183,7 @@ impl Service for HubService {
     fn metrics(&self, page: &mut Page) {
         let hub = &self.shared.metrics;
         let trust_valid = self.shared.trust_valid.load(Relaxed);
+        // `hub.ready` is a flag, which is only ever 0 or 1.
         page.gauge(
             "drover_federation_ready",
             "1 while the hub can accept envelopes.",

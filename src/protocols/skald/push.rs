@@ -169,7 +169,8 @@ impl Pusher {
     /// Creates a queue and a timer task for each configured push service. Notifications will be sent on the current
     /// tokio runtime.
     pub(super) fn new(config: &Config) -> Result<Arc<Self>, Failure> {
-        // The first backend stands for all below, because a webhook is always alone and `Log` always comes last.
+        // A webhook is always alone and `Log` always comes last, so the first backend shows whether any of them has the
+        // payload limit of APNs and FCM, and whether any needs an HTTP client.
         let backends = Backend::configured(config)?;
         let mut content_max = config.number(Key::SkaldPushContentMax) as usize;
         if matches!(backends.first(), Some(Backend::Apns(_) | Backend::Fcm(_))) {

@@ -24,11 +24,11 @@ fn default_min_free_bytes(disk_bytes: u64) -> u64 {
 }
 
 /// Creates the budget of disk space that pushes may use, and starts a thread that measures the disk for as long as the
-/// budget exists. Returns `None` for an external database, whose free space is unknown. `stated` holds the value of
-/// `DROVER_TRUESEAL_MIN_FREE_BYTES`, if that is set.
+/// budget exists. Returns `None` for an external database, whose free space is unknown. `min_free_setting` holds the
+/// value of `DROVER_TRUESEAL_MIN_FREE_BYTES`, if it has one, which a reload of the settings may replace.
 pub(super) fn budget(
     config: &Config,
-    stated: Arc<ArcSwapOption<u64>>,
+    min_free_setting: Arc<ArcSwapOption<u64>>,
 ) -> Result<Option<Arc<DiskBudget>>, Failure> {
     if !config.is_embedded() {
         // A cluster cannot use `DROVER_TRUESEAL_MAX_STORE_BYTES`, since no node knows the size of all inboxes.
@@ -51,7 +51,7 @@ pub(super) fn budget(
         let Some(space) = Space::of(&folder) else {
             return u64::MAX;
         };
-        let min_free = stated
+        let min_free = min_free_setting
             .load_full()
             .map_or_else(|| default_min_free_bytes(space.total_bytes), |bytes| *bytes);
         let room = space.free_bytes.saturating_sub(min_free);

@@ -203,7 +203,7 @@ impl Media {
         });
         // Only one process at a time may move or delete an object. In a cluster, each node therefore cleans up only the
         // uploads of the workspaces that it owns, and leaves an upload alone if it cannot find out whose it is. A
-        // member without a link to other nodes serves alone.
+        // member has no link if it has no node secret, and is then the only node.
         if let Some(member) = setup.member.filter(|member| member.link.is_some()).cloned() {
             let records = setup.store.clone();
             objects = objects.shared(move |name| {
@@ -244,7 +244,8 @@ impl Media {
             }
             served.signer().set_base(&url_base(setup));
             let is_read_only = config.word(Key::WriteMode) != "full";
-            // Unlike a database, the embedded store can still be asked about workspaces while it has a problem.
+            // The endpoints skip their lookups of workspaces while a database is down. The embedded store answers reads
+            // even when it is unhealthy, as on a full disk.
             let is_embedded = config.is_embedded();
             setup.relay.serve_bulk(Arc::new(http::Endpoints::new(
                 Arc::downgrade(&media),
@@ -293,7 +294,8 @@ impl Media {
             }
 
             // An upload to a bucket arrives under a temporary key, and is then moved to its final one. A prompt job
-            // looks up lengths, and waits only briefly for such moves. It yields no URL whose host would need changing.
+            // looks up objects' lengths, waits only briefly for such moves, and tells the shard if one is unfinished.
+            // It yields no URL whose host would need changing.
             if completion.internal_is_prompt() {
                 media
                     .objects

@@ -32,6 +32,7 @@ pub(crate) fn watch(
     let directory = Arc::downgrade(directory);
     // This returns `None` only once the relay has stopped. A disk that cannot be measured is reported as unknown.
     let measure = move || {
+        // The store refuses appends that would use its reserve. The blob folder subtracts its own reserve itself.
         let store_space = store_folder.as_deref().and_then(Space::of);
         let store_bytes = store_space.map(|space| space.free_bytes.saturating_sub(Embedded::RESERVE_BYTES));
         let object_bytes = objects

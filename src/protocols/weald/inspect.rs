@@ -272,14 +272,17 @@ fn tell_log(answer: &Value) -> Option<String> {
 
 /// Formats Unix milliseconds as RFC 3339 in UTC, to the second.
 pub(crate) fn utc(ms: u64) -> String {
-    // Count years from March, so that the leap day comes last. 0000-03-01 is 719 468 days before 1970.
+    // This is Howard Hinnant's `civil_from_days`. It counts years from March, so that the leap day comes last.
+    // 0000-03-01 is 719 468 days before 1970.
     let days = ms / 86_400_000 + 719_468;
 
     // An era is 400 years, after which the calendar repeats.
     let era = days / 146_097;
     let day_of_era = days % 146_097;
+    // The divisors correct for the leap days of every 4, 100 and 400 years.
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    // From March on, every five months have 153 days. Adding 2 rounds their lengths to 31, 30, 31, 30 and 31.
     let months_since_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
 

@@ -73,7 +73,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
                 tracing::warn!(profile = %Safe(name), %error, "quic is off")
             }
             Err(error) => {
-                // `bind_failure` supplies the message and the advice. The exit code is 69 here whatever the cause.
+                // `bind_failure` supplies the message and the advice. Its kind is overridden, so that an unusable
+                // certificate also exits with 69 here, and not with 78.
                 let mut failure = bind_failure(error);
                 failure
                     .message

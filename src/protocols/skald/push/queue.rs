@@ -79,8 +79,9 @@ impl Queue {
         self.in_flight > 0 || self.waiting.next_due().is_some_and(|due| due <= time)
     }
 
-    /// Queues a notification, which in a patient queue replaces the one that waits for the same phone. If the queue is
-    /// full, one job is dropped: a waiting one if `displace_for` finds one, and otherwise the new one.
+    /// Queues a notification. If the queue waits out outages (`is_patient`), it replaces the one that waits for the
+    /// same phone. If the queue is full, one job is dropped: a waiting one if `displace_for` finds one, and otherwise
+    /// the new one.
     pub(super) fn push(&mut self, notification: Notification, now: Instant) {
         self.next_serial += 1;
         let mut job = Job {
@@ -94,6 +95,7 @@ impl Queue {
         };
         let namespace = job.notification.namespace;
 
+        // `newest` stays empty unless `is_patient` is set.
         let older_place = self.newest.get(&job.phone()).copied();
         let older = older_place.and_then(|place| self.waiting.line(&namespace)?.get(&place));
         if let Some(older) = older {

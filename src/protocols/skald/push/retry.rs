@@ -69,7 +69,7 @@ impl Attempts {
         random: f64,
     ) -> Next {
         let asked = fault.retry_after.unwrap_or_default();
-        let first = match (fault.kind, pauses) {
+        let first_pause = match (fault.kind, pauses) {
             (Kind::Final, _) => return Next::Refused,
             (Kind::Other, _) | (_, None) => {
                 let pause = BRIEF_PAUSES.get(self.brief_retries);
@@ -81,14 +81,15 @@ impl Attempts {
             _ if now.duration_since(self.since) >= PATIENCE => return Next::GivenUp,
             (Kind::Throttled, Some(pauses)) if fault.retry_after.is_none() => pauses.throttled,
             (Kind::ServerError, Some(pauses)) if fault.retry_after.is_none() => pauses.server_error,
+            // There was no response, or a `Retry-After` takes the place of the service's default pause.
             (_, Some(pauses)) => pauses.least,
         };
 
-        let doubled = first.saturating_mul(2u32.saturating_pow(self.outage_retries));
+        let doubled = first_pause.saturating_mul(2u32.saturating_pow(self.outage_retries));
         self.outage_retries += 1;
         // `PAUSE_MAX` limits only the doubling, not what the service itself demands, such as Apple's 15 minutes after
         // a 5xx. A `Retry-After` beyond `PATIENCE` is cut short, which leaves the notification one last attempt.
-        let pause = doubled.min(PAUSE_MAX).max(first).max(asked.min(PATIENCE));
+        let pause = doubled.min(PAUSE_MAX).max(first_pause).max(asked.min(PATIENCE));
         Next::Retry(pause.mul_f64(1.0 + JITTER * random))
     }
 }

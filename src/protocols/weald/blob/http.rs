@@ -299,6 +299,7 @@ impl BulkService for Endpoints {
     }
 
     fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
+        // `Media` is gone only once the relay is stopping.
         let media = self.media.upgrade().ok_or(ErrorKind::NotConnected)?;
         // `respond` takes a place among the concurrent transfers, which is held here until the body has been sent.
         let mut place = None;
@@ -320,7 +321,7 @@ impl BulkService for Endpoints {
             && head.method == "GET"
         {
             let workspace = place.as_ref().and_then(|place| place.workspace.clone());
-            let mut moved = Moved::new(&media, &name, workspace);
+            let mut meter = Moved::new(&media, &name, workspace);
             let mut checked = Instant::now();
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
@@ -334,7 +335,7 @@ impl BulkService for Endpoints {
 
                 let end = range.end.min(start + PIECE_BYTES);
                 exchange.send_file(&file, start..end)?;
-                moved.sent(end - start);
+                meter.sent(end - start);
             }
         }
         Ok(())
@@ -488,7 +489,8 @@ fn upload(
         // While the relay is busy, the upload is synced in small pieces, so as not to delay the message log's syncs.
         let written = upload.write(&buffer[..read], exchange.is_paced());
         if read == 0 {
-            // The body has ended. If that last, empty write has failed, `finish` fails too.
+            // The body has ended, so the write above added nothing. It can fail only if the upload is no longer open
+            // or a sync has failed, and `finish` then fails too.
             upload.finish()?;
             return Ok(stored);
         }

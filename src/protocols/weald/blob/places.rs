@@ -87,6 +87,7 @@ impl Places {
             number,
             interrupt: Box::new(interrupt),
         });
+        // A workspace's transfers share this lock, so that together they get one share of the bandwidth.
         let pacing_turn = holder.pacing_turn.clone();
         drop(table);
 

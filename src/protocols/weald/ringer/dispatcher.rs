@@ -163,13 +163,15 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             }
             Outcome::Pause(pause) => {
                 self.pause(pause);
-                // The gateway had no room for the wake, so it counts as a refusal of the workspace, as in a full queue.
+                // The gateway had no room for the wake. As with a full queue, the workspace's totals count that as a
+                // refusal at a limit.
                 (self.notify)(Notice::Lost {
                     realm: wake.realm,
                     count: 1,
                 });
             }
-            // An error status, or no response at all, counts only as a failure of the gateway.
+            // An error status, or no response at all, also loses the wake. No limit was reached, so the workspace's
+            // totals do not count it.
             Outcome::Refused(_) | Outcome::None(_) => self.failed(outcome),
         }
     }
