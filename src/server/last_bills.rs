@@ -62,15 +62,16 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
         expires_ms: now_ms + KEPT_MS,
         document: document.clone(),
     };
+    // The deleted workspace's name is not stored. `find` puts it back.
     bill.document["name"] = Value::Null;
 
     // Look for expired documents of other deleted workspaces, and remove them in the commit that stores this one.
-    let key = realm_key(realm).name;
+    let name_hash = realm_key(realm).name;
     let mut batch = ControlBatch::default();
     let from_start = Vec::new();
     let earlier = wait(|done| store.scan(bills_partition(realm), from_start, SCAN_BYTES_MAX, done))?;
     for (other, record) in earlier {
-        if other != key && unexpired(&record, now_ms).is_none() {
+        if other != name_hash && unexpired(&record, now_ms).is_none() {
             batch.checks.push(Check::Equals(other.clone(), record));
             batch.writes.push(Write {
                 key: other,
@@ -81,7 +82,7 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
 
     let record = serde_json::to_vec(&bill).or(Err(StoreError::NotCommitted))?;
     batch.writes.push(Write {
-        key,
+        key: name_hash,
         value: Some(record.into()),
     });
     match wait(|done| store.commit(bills_partition(realm), tenant.generation, batch, done))? {
