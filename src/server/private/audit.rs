@@ -67,6 +67,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     request: Request,
     handle: impl FnOnce(Request) -> F,
 ) -> Response {
+    // Only requests that have matched a route get here, so a path without parameters has no text of the client's own.
     let (mut head, body) = request.into_parts();
     let parameters = RawPathParams::from_request_parts(&mut head, &()).await;
     let has_no_parameters = parameters.is_ok_and(|parameters| parameters.iter().next().is_none());
@@ -95,12 +96,14 @@ pub(super) async fn record<F: Future<Output = Response>>(
     let response = match body {
         Ok(body) => {
             if entry.path == "/import" {
+                // The body of an import is a list of steps, which may be CBOR instead of JSON.
                 entry.fields = describe_steps(&steps::decode(&body).unwrap_or_default());
             } else {
                 // The handlers skip a byte order mark, so it must not hide the fields from the log.
                 let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+                let no_prefix = "";
                 describe(
-                    "",
+                    no_prefix,
                     &serde_json::from_slice(json).unwrap_or_default(),
                     &mut entry.fields,
                 );
@@ -111,6 +114,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     };
     entry.status = Some(response.status());
 
+    // Below `/workspaces`, only a workspace itself can be deleted.
     let is_deletion = entry.method == Method::DELETE && entry.route == "/workspaces/*";
     if !is_deletion || !response.status().is_success() {
         return response;

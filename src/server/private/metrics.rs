@@ -204,6 +204,7 @@ fn connections(page: &mut Page, counters: &Counters) {
         states,
     );
 
+    // `source_share` is the limit on the unauthenticated connections of one client address.
     let refused = [
         ("cap", t.refused_ceiling),
         ("source_share", t.refused_share),
@@ -221,12 +222,12 @@ fn connections(page: &mut Page, counters: &Counters) {
 
     // Broken framing, oversized messages and I/O errors have counters of their own, outside those that `closed` reads.
     let ended = CLOSE_REASON_LABELS.iter().map(|reason| {
-        let broken = if *reason == "protocol" {
+        let broken_framing_or_oversize = if *reason == "protocol" {
             t.transport_failures + t.oversize
         } else {
             0
         };
-        (*reason, closed(t, reason) + broken)
+        (*reason, closed(t, reason) + broken_framing_or_oversize)
     });
     let ended = ended.chain([("io", t.peer_lost)]);
     page.by(
@@ -365,7 +366,7 @@ fn frames(page: &mut Page, counters: &Counters) {
 fn engine(page: &mut Page, counters: &Counters) {
     type Field = fn(&EngineMetrics) -> &Counter;
     let engines = &counters.engines;
-    let limits = &counters.limits;
+    let limit_metrics = &counters.limits;
     let counters: [(&str, &str, Field); 9] = [
         ("envelopes_accepted_total", "Envelopes stored durably.", |e| {
             &e.envelopes_accepted
@@ -414,7 +415,7 @@ fn engine(page: &mut Page, counters: &Counters) {
     page.gauge(
         "drover_media_bytes",
         "Stored and reserved media bytes of the workspaces that are loaded, updated every ten seconds.",
-        sum(limits, |e| &e.media_bytes) as f64,
+        sum(limit_metrics, |e| &e.media_bytes) as f64,
     );
     let used = [("used", sum(engines, |e| &e.log_bytes))];
     page.by(
@@ -434,6 +435,7 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
         "Calls in progress.",
         running.calls_open() as f64,
     );
+    // The share is the part of the relay's calls that one connection may take.
     let refused = sum(engines, |e| &e.calls_share_refused);
     let help = "Calls refused because the connection reached its limit of concurrent calls.";
     page.counter("weald_relay_calls_share_refused_total", help, refused as f64);

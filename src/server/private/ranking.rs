@@ -149,8 +149,9 @@ impl Selection {
             let first = realms
                 .into_iter()
                 .map(|realm| ranked(((no_figure, realm), no_rates)));
+            let workspace_count = running.directory.internal_realm_count();
             return Ok(Ranking {
-                total: running.directory.internal_realm_count(),
+                total: workspace_count,
                 first: first.collect(),
             });
         }
@@ -166,7 +167,8 @@ impl Selection {
         Ok(ranking)
     }
 
-    /// Goes through all names once and ranks those that match. Also returns whether all their rates were known.
+    /// Ranks the matching workspaces in `slots`, or in all slots if that is `None`. Also returns whether all their
+    /// transfer rates were known. A rate needs two samples, so a second walk may find those that are missing.
     async fn walk(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<(Ranking, bool)> {
         // The heap keeps the entries that sort first, with the last of them on top. It holds one entry more than the
         // page, which shows whether another page follows.

@@ -45,15 +45,15 @@ const SWEEP: Duration = Duration::from_secs(300);
 /// For each realm, the import step (`Add` or `Abandon`) that is still running, or whose outcome has not been fetched
 /// yet.
 #[derive(Default)]
-pub(super) struct PendingImports(Mutex<HashMap<String, PendingAdd>>);
+pub(super) struct PendingImports(Mutex<HashMap<String, PendingStep>>);
 
-struct PendingAdd {
+struct PendingStep {
     /// The [`Step::id`] of the tenant's steps.
     id: u64,
     ended: watch::Receiver<Ended>,
 }
 
-impl PendingAdd {
+impl PendingStep {
     /// Whether the step has no outcome yet, and its thread is still alive.
     fn is_running(&self) -> bool {
         self.ended.borrow().is_none() && self.ended.has_changed().is_ok()
@@ -61,7 +61,7 @@ impl PendingAdd {
 }
 
 impl PendingImports {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, PendingAdd>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, PendingStep>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -124,6 +124,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     let Ok(permit) = running.copying.clone().try_lock_owned() else {
         return Err((StatusCode::CONFLICT, "a copy is being made\n".into()));
     };
+    // The export goes on even if the totals cannot be saved, since a relay whose disk is full needs a copy most.
     running.save_totals().await;
     let read = tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -133,6 +134,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     });
 
     match read.await.unwrap_or_else(|error| Err(error.into())) {
+        // The export has succeeded. The flag warns that the object store has none of a sample of the media in use.
         Ok(Some(seems_to_have_lost_objects)) => {
             let answer = json!({ "lacks_objects": seems_to_have_lost_objects });
             Ok((StatusCode::CREATED, body.reply(answer)).into_response())
@@ -193,6 +195,7 @@ pub(super) async fn import(
     let mut steps = steps::decode(&body).map_err(malformed)?;
     let writes_workspace =
         |step: &Step| step.action != Action::Check && Tenant::of(&step.realm()) == Some(Tenant::Workspace);
+    // The concurrency is limited only to spare active clients. Writing a workspace is the heaviest kind of step.
     let at_once = if surface.running.is_idle() {
         IDLE_CONCURRENCY
     } else if steps.iter().any(writes_workspace) {
@@ -303,15 +306,17 @@ async fn here(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -
             (Action::Wait, _) => return failed("its owner has changed or restarted"),
             (_, Some(pending)) if pending.is_running() => return failed("another import is writing it"),
             _ => {
-                let (sender, ended) = watch::channel(None);
-                let pending = PendingAdd {
+                let still_running = None;
+                let (sender, ended) = watch::channel(still_running);
+                let pending = PendingStep {
                     id: step.id,
                     ended: ended.clone(),
                 };
                 all.insert(realm.clone(), pending);
-                let add = move |receiver: Receiver<'_>| drop(sender.send(Some(receiver.run(&step))));
+                let run_and_report =
+                    move |receiver: Receiver<'_>| drop(sender.send(Some(receiver.run(&step))));
                 // Dropping the join handle leaves the step running. Its outcome arrives through the channel.
-                drop(with_receiver(running, imports.clone(), add));
+                drop(with_receiver(running, imports.clone(), run_and_report));
                 ended
             }
         }

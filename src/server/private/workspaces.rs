@@ -193,6 +193,7 @@ fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
 
     let mut named = Vec::new();
     let names = Vec::from_iter(Limit::ALL.iter().map(|limit| limit.as_str()));
+    // Parsing the object as a body of its own refuses unknown names.
     let limits = Body::strict(Value::Object(limits).to_string().as_bytes(), &names)?;
     for limit in Limit::ALL.iter().filter(|limit| limits.has(limit.as_str())) {
         let name = limit.as_str();
@@ -207,6 +208,7 @@ fn parse_limits(body: &Body) -> Result<Vec<(Limit, Option<u64>)>, Refusal> {
             Ok(text) if size::is_unlimited(&text) => Some(LIMIT_MAX),
             Ok(text) if is_size => Some(size::parse(&text).ok_or_else(wrong)?),
             Ok(_) => return Err(wrong()),
+            // The value is no string, so it must be a number or null.
             Err(_) => limits.required(name, &form)?,
         };
         if value > Some(LIMIT_MAX) {
@@ -245,7 +247,7 @@ async fn delete(
         return Ok((StatusCode::ACCEPTED, sorted(deleted.map_err(refusal)?)));
     }
 
-    // The workspace is gone, but a repeated request still gets the workspace's final usage totals.
+    // The workspace is gone, but a repeated request still gets its last bill, which has the final usage totals.
     let last = running.last_bill(&realm).await.map_err(unavailable)?;
     let mut last = last.ok_or_else(|| refusal(Refused::Gone))?;
     last["state"] = "deleted".into();
