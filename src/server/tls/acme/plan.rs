@@ -288,15 +288,17 @@ impl Plan {
     /// Begins the pause after a fault, and returns its length.
     pub(super) fn failed(&mut self, fault: &Fault, now_s: u64) -> u64 {
         let pause_s = match fault.kind {
+            // An order that the authority is still working on is polled at the same pace as during an outage.
             Kind::Unavailable | Kind::Waiting => back_off(&mut self.outages, OUTAGE_PAUSE_S),
             // `Retry-After` sets its own pause below, so the short back-off is enough.
             Kind::Limited if fault.asked_s.is_some() => back_off(&mut self.outages, OUTAGE_PAUSE_S),
-            // A restart may be the only cause, so the retry comes quickly. It still counts as a refusal, so that a
-            // second interruption gets the long pause.
+            // The validation may have failed only because the relay was restarted, so the retry comes quickly. It still
+            // counts as a refusal, so that a second interruption gets the long pause.
             Kind::Interrupted if self.refusals == 0 => back_off(&mut self.refusals, OUTAGE_PAUSE_S),
             Kind::Limited | Kind::Refused | Kind::Invalid | Kind::Interrupted => {
                 back_off(&mut self.refusals, REFUSAL_PAUSE_S)
             }
+            // The authority no longer knows the order, which may have counted against the weekly limit of certificates.
             Kind::Lost => {
                 self.lost_orders = self.lost_orders.saturating_add(1).min(LOST_PAUSE_S.len());
                 LOST_PAUSE_S[self.lost_orders - 1]

@@ -19,9 +19,9 @@ use std::path::Path;
 pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
     let top = files.own();
     let stored = files.host(own);
-    let is_named = top.is_for(own);
+    let is_top_current = top.is_for(own);
 
-    let earlier = if is_named { None } else { top.name() };
+    let earlier = if is_top_current { None } else { top.name() };
     if let Some(earlier) = &earlier {
         copy_out(&top, &files.host(earlier))?;
         tracing::info!(host = %Safe(earlier), "the relay has a new name; its earlier one keeps its key");
@@ -30,12 +30,13 @@ pub(super) fn follow(files: &Files, own: &str) -> anyhow::Result<bool> {
     // The pair at the top level of `acme` is not replaced if this host name's folder has no key, or if only the
     // top-level certificate is for this host name. Both can be for it if an earlier release gave the relay the name of
     // a workspace. The folder's pair then wins, because the TLS listener prefers it and so has shown it to clients.
-    if !exists(&stored.key)? || (is_named && !stored.is_for(own)) {
+    if !exists(&stored.key)? || (is_top_current && !stored.is_for(own)) {
         return Ok(false);
     }
 
     // Fail on an unusable key before it replaces the top-level one.
     files::read_key(&stored.key)?;
+    // The top-level key is about to be overwritten, so it is saved unless one of these files holds the same key.
     let earlier_key = earlier.as_ref().map(|earlier| files.host(earlier).key);
     let possible_copies = [Some(&*stored.key), earlier_key.as_deref()];
     set_aside(&top.key, possible_copies.into_iter().flatten())?;

@@ -35,8 +35,8 @@ pub(super) struct Renewer {
     /// The host names that may have a certificate on disk. Each has a Unix time until which its certificate is kept,
     /// even if no workspace has that host name any more.
     keep_until_s: HashMap<String, u64>,
-    /// The open orders that this process has worked on, with the answers to their challenges.
-    open_orders: HashMap<String, Option<ChallengeAnswer>>,
+    /// An entry for each host name whose open order this process has worked on, with the answer to its challenge.
+    challenge_answers: HashMap<String, Option<ChallengeAnswer>>,
 }
 
 impl Renewer {
@@ -44,7 +44,7 @@ impl Renewer {
         let hosts = acme.files.hosts().filter(|host| *host != acme.own);
         Self {
             keep_until_s: hosts.map(|host| (host, 0)).collect(),
-            open_orders: HashMap::new(),
+            challenge_answers: HashMap::new(),
             acme,
             authority,
             certificates,
@@ -97,7 +97,7 @@ impl Renewer {
     fn retire_all_but(&mut self, hosts: &BTreeSet<String>) {
         let is_wanted = |host: &str| host == self.acme.own || hosts.contains(host);
         self.acme.plans.retain(is_wanted);
-        self.open_orders.retain(|host, _| is_wanted(host));
+        self.challenge_answers.retain(|host, _| is_wanted(host));
         self.keep_until_s.retain(|host, kept_s| {
             if is_wanted(host) || now_s() < *kept_s {
                 return true;
@@ -132,7 +132,8 @@ impl Renewer {
         let pair = if host == self.acme.own {
             self.acme.files.own()
         } else {
-            // Only a workspace's host name can be retired. The time is 0 until `retire_all_but` works it out.
+            // If the workspace goes away, `retire_all_but` must find its certificate. A time of 0 makes it read from
+            // the certificate how long to keep it.
             self.keep_until_s.insert(host.to_owned(), 0);
             self.acme.files.host(host)
         };
@@ -191,7 +192,8 @@ impl Renewer {
         let advice = match self.authority.advice(&url, id).await {
             Ok(advice) => advice,
             Err(fault) => {
-                self.inquiry_failed(host, host, &fault);
+                let name_to_pause = host;
+                self.inquiry_failed(host, name_to_pause, &fault);
                 return;
             }
         };
@@ -201,6 +203,7 @@ impl Renewer {
         }
 
         let retry_after_s = self.authority.asked_s();
+        // The time of the renewal is chosen at random within the advised window.
         let random = u64::from_le_bytes(crate::base::random());
         self.update_plan(host, |plan| {
             plan.advised(advice.window, retry_after_s, random, now_s())
@@ -252,7 +255,7 @@ impl Renewer {
         }
         // If the fault has ended the order, the answer to its challenge is no longer needed.
         if self.acme.plans.read(host, |plan| plan.order.is_none()) {
-            self.open_orders.remove(host);
+            self.challenge_answers.remove(host);
         }
 
         match fault.kind {
@@ -293,7 +296,7 @@ impl Renewer {
         let kept = kept.filter(|order| order.keys == keys);
         // A saved order that this process has not worked on was cut off by a restart, which lost the answer to its
         // challenge. If its validation fails, that may be the only cause.
-        let was_interrupted = kept.is_some() && !self.open_orders.contains_key(host);
+        let was_interrupted = kept.is_some() && !self.challenge_answers.contains_key(host);
         let (order, kept, patience) = match kept {
             Some(kept) => (
                 self.authority.resume(account, &kept.url).await?,
@@ -301,11 +304,10 @@ impl Renewer {
                 RESUMED_ORDER_WAIT,
             ),
             None => {
-                self.open_orders.remove(host);
-                let order = self
-                    .authority
-                    .begin(account, host, old.and_then(|old| old.id))
-                    .await?;
+                self.challenge_answers.remove(host);
+                // An order that names the certificate it replaces (RFC 9773) is exempt from most rate limits.
+                let replaces = old.and_then(|old| old.id);
+                let order = self.authority.begin(account, host, replaces).await?;
                 let url = order.url().to_owned();
                 let begun_s = now_s();
                 (order, OpenOrder { url, keys, begun_s }, NEW_ORDER_WAIT)
@@ -319,7 +321,7 @@ impl Renewer {
             host,
             request: &request,
             certificates: &self.certificates,
-            answer: self.open_orders.entry(host.to_owned()).or_default(),
+            answer: self.challenge_answers.entry(host.to_owned()).or_default(),
             patience,
         };
         let chain = self
@@ -335,7 +337,7 @@ impl Renewer {
             })?;
 
         let issued = block_in_place(|| pair.store(host, self.authority.url(), &chain))?;
-        self.open_orders.remove(host);
+        self.challenge_answers.remove(host);
         self.update_plan(host, |plan| plan.obtained(&issued, now_s()));
         // The check reloads the certificate files, which puts the new certificate in use.
         block_in_place(|| self.certificates.check());
