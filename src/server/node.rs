@@ -29,8 +29,8 @@ const MARKER: &str = ".drover-cluster";
 /// whose name could be used: it is off only when another protocol runs alone.
 const WEALD: &str = "WEALD";
 
-/// Connects to the keyspace without joining the cluster, so the node owns no slots yet. If a protocol runs without
-/// Weald, `alone` names the setting that turns it on.
+/// Connects to the keyspace without joining the cluster, so the node owns no slots yet. `alone` is the on/off setting
+/// of the only protocol served, or `None` if the relay serves Weald.
 ///
 /// # Errors
 /// Fails with exit code 78 if the settings differ from those of the live members. Fails with 69 if the database,
@@ -88,8 +88,8 @@ fn mismatch_advice() -> [(&'static str, &'static str); 4] {
 }
 
 /// The values that all nodes must agree on besides the node secret, each with the name that the error message shows on
-/// a mismatch. The names are stored in the database, so later releases must keep them. If a protocol runs without
-/// Weald, `alone` names the setting that turns it on.
+/// a mismatch. The names are stored in the database, so later releases must keep them. `alone` is the on/off setting of
+/// the only protocol served, which the command chooses, or `None` if the relay serves Weald.
 fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static str, String)>, Failure> {
     let serves = |switch| policy::serves(config, alone, switch);
     let serves_weald = alone.is_none();

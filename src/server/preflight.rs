@@ -21,6 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 const ROOT_UID: u32 = 0;
+/// The depth at which a path is checked for its owner, but none of its entries.
+const PATH_ONLY: u8 = 0;
 /// How many levels below the embedded store's folder are checked for files of another user.
 const STORE_DEPTH: u8 = 6;
 /// Only the blob folder's direct entries are checked for their owner, so the check does not visit every media object.
@@ -34,7 +36,8 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     check_duplicates(config)?;
     // The settings are checked for a relay that serves Weald, whose two listeners must not collide with any other.
     let serves_weald = true;
-    other_listeners(config, !serves_weald)?;
+    let may_run_without_weald = false;
+    other_listeners(config, may_run_without_weald)?;
     node::check_storage(config)?;
 
     let mut warnings = config.warnings(serves_weald);
@@ -175,7 +178,7 @@ pub(super) fn open_embedded(config: &Config) -> Result<Arc<dyn Store>, Failure> 
 pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     let data = config.data_dir();
     let write = Access::READ_OK | Access::WRITE_OK;
-    for (folder, depth) in [(&data, 0), (&config.store_dir(), STORE_DEPTH)] {
+    for (folder, depth) in [(&data, PATH_ONLY), (&config.store_dir(), STORE_DEPTH)] {
         if folder.is_dir() {
             check_owner(folder, write, depth)?;
         }
@@ -188,16 +191,20 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     check_owner(
         &data.join(crate::protocols::weald::blob::KEY_FILE),
         Access::READ_OK,
-        0,
+        PATH_ONLY,
     )?;
     if let Some((_, keyspace)) = config.keyspace() {
-        check_owner(&crate::base::database::lock_path(config, keyspace), write, 0)?;
+        check_owner(
+            &crate::base::database::lock_path(config, keyspace),
+            write,
+            PATH_ONLY,
+        )?;
     }
     if config.word(Key::Tls) == "acme" {
         check_owner(&data.join("acme"), write, ACME_DEPTH)?;
     }
     if config.word(Key::Tls) == "dev" {
-        check_owner(&data.join("dev-key.pem"), Access::READ_OK, 0)?;
+        check_owner(&data.join("dev-key.pem"), Access::READ_OK, PATH_ONLY)?;
     }
     Ok(())
 }

@@ -90,7 +90,8 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
     limits::raise_open_files(limits::connections(&config, alone), config.shards())?;
     limits::avoid_huge_pages();
     crate::base::syscall_filter::report();
-    preflight::before_start(&config, alone.is_none())?;
+    let serves_weald = alone.is_none();
+    preflight::before_start(&config, serves_weald)?;
 
     let runtime = runtime()?;
     let served = runtime.block_on(async {
@@ -184,7 +185,8 @@ impl Server {
         super::key_log::start(&config)?;
         prepare_blob_folder(&config)?;
         let directory = open_directory(&*store, member.is_some())?;
-        // With this setting, an INVITE refresh follows the rule that earlier releases of the client library expect.
+        // Earlier releases of the client library expect that any member may refresh an invite, and that the answer has
+        // no outcome in it.
         directory.set_bare_refresh(config.on(Key::BareRefresh));
         directory.internal_set_defaults(workspace_defaults(&config));
         if config.on(Key::Lab) {
@@ -199,8 +201,8 @@ impl Server {
         let ringer = Ringer::configured(&config)
             .map_err(|error| Failure::config(format!("the requests to WEALD_RELAY_PUSH_URL: {error}")))?;
         let mut options = relay_options(&config, &digest, &store, &directory);
-        // The handoff page serves sealed first invites. On the embedded store it answers from memory, so the shards can
-        // serve it. On a database it blocks, so it is added as a bulk service below.
+        // The handoff page serves first invites, sealed to the operator's key. On the embedded store it answers from
+        // memory, so the shards can serve it. On a database it blocks, so it is added as a bulk service below.
         if !directory.is_shared() {
             options.pages = handoff.clone().map(|page| page as Arc<dyn PublicPages>);
         }
@@ -293,9 +295,9 @@ impl Server {
         if let Some(member) = &running.member {
             node::join(member, running.with_relay(Relay::host).flatten()).await?;
         }
-        // The store's identity is written before the first workspace is created. Only an identity that was given to an
-        // empty store proves that a backup without one is from another store. If this fails, `Upkeep` tries again, and
-        // the identity may then lack that proof.
+        // The store's identity is a random id that every backup includes. It is written before the first workspace,
+        // because it also records whether the store was still empty. If so, a backup without an identity must be from
+        // another store. After a failure `Upkeep` tries again, when the store may no longer be empty.
         super::identity::establish(&running).await;
         private::transfer::resume(&running).await;
 
@@ -356,6 +358,7 @@ impl Server {
     /// the store can be closed.
     pub(crate) async fn stop_and_close(self, close_within: Duration) {
         self.running.begin_stopping();
+        // On sockets from systemd, leave new connections to the next process, and let accepted ones be answered.
         self.sockets.leave(&self.running).await;
         // This tells each service that shutdown has begun. A service may answer with its own timeout for the drain.
         let drain_timeout = self.running.services().filter_map(Service::stopping).max();
@@ -407,6 +410,7 @@ impl Server {
                 close(store).await;
             }
         };
+        // Nothing that was acknowledged is lost if the store is not closed in time.
         let _ = tokio::time::timeout(close_within, closed).await;
     }
 }
@@ -553,6 +557,7 @@ fn engine_config(config: &Config, digest: &str, first_seq: u64) -> drover_engine
         workspace_ingress_bytes_per_minute: config.limit(Key::WorkspaceIngressBytesPerMinute),
         group_backlog_bytes: config.limit(Key::GroupBacklogBytes),
         max_log_bytes: config.bytes(Key::MaxLogGb),
+        // Whether frames may be encoded as CBOR maps instead of arrays.
         map_dialect: config.on(Key::MapDialect),
         allow_empty_ct: config.on(Key::AllowEmptyCt),
         handshake_timeout_ms: config.number(Key::HandshakeTimeoutMs).min(FOREVER_MS),

@@ -17,8 +17,9 @@ use std::sync::{Arc, Weak};
 /// A function that reads the settings file again and applies it. An invalid file changes nothing. The function holds
 /// only weak references to `running` and `handoff`, since both would keep the store open at shutdown.
 ///
-/// `handoff` is the page that serves sealed first invites, which needs the current operator tokens. If a protocol runs
-/// without Weald, `alone` names the setting that turns it on, and only that protocol's settings enter the policy.
+/// `handoff` is the page that serves sealed first invites, which needs the current operator tokens. `alone` is the
+/// on/off setting of the only protocol served, or `None` if the relay serves Weald. It decides which settings are in
+/// the `policy`, which the nodes of a cluster compare.
 pub(super) fn reloader(
     running: &Arc<Running>,
     handoff: Option<&Arc<HandoffPage>>,
@@ -60,7 +61,8 @@ fn apply(
     let (mut applied, fixed): (Vec<Key>, _) = changed.into_iter().partition(|key| RELOADED.contains(key));
 
     // The transport and each service may keep the old value of a setting, which then does not count as applied. For
-    // example, a connection limit can rise only so far without a restart. `unraised` warns the operator of that.
+    // example, a connection limit can rise only so far without a restart. A higher one changes nothing, and `unraised`
+    // then logs a warning and returns the key.
     let kept = unraised(
         Key::MaxConnections,
         relay.set_max_connections(new.limit(Key::MaxConnections)),

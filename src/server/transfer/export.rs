@@ -66,6 +66,7 @@ pub(crate) fn read(
         return Ok(None);
     }
 
+    // The dump calls this to list everything that the workspace has in the store.
     let selection = || select(store, realm).map_err(failed);
     dump_since(
         store,
@@ -85,7 +86,8 @@ pub(in crate::server) fn read_running(
     workspace: Option<&RealmId>,
 ) -> io::Result<Option<bool>> {
     let data_dir = running.config.data_dir();
-    // The export command writes this file anew for each request. For a full backup it holds only the chain's key.
+    // The export command writes this file anew for each request. For a full backup it describes no data, and holds only
+    // the key of the hashes by which later increments are compared.
     let previous = previous_state(&fs::read(data_dir.join(PREVIOUS_FILE))?)?;
     fs::remove_file(data_dir.join(PREVIOUS_FILE))?;
 
@@ -98,7 +100,7 @@ pub(in crate::server) fn read_running(
     };
 
     // The control records are buffered in a temporary file, so check first that the disk has room for as many as the
-    // previous backup had.
+    // previous backup had. For a full backup that size is 0.
     check_room(&folder, previous.internal_control_bytes())?;
     let source = Source::Live(tempfile::tempfile_in(&folder)?);
     let Some(state) = read(&*running.store, source, workspace, &previous, &mut sink)? else {

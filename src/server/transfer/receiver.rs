@@ -105,7 +105,8 @@ impl<'a> Receiver<'a> {
             }
             (Action::Check, Some(Tenant::Namespace)) => namespace::check(&target, &Frames::Memory(data)),
             (Action::Check, Some(Tenant::Inbox(key))) => inbox::check(&target, key, &Frames::Memory(data)),
-            // `IDLE` is a pseudo realm with which the import command asks whether it could delay any client.
+            // `IDLE` is a pseudo realm with which the import command asks whether it may run at full speed. A refusal
+            // only means no.
             (Action::Check, None) if step.realm == IDLE => {
                 if running.is_none_or(Running::is_idle) {
                     Ok(())
