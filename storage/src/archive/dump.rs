@@ -298,6 +298,7 @@ fn write_all_but_control(
 
             out.push(name_item(&entry))?;
             if kind == DirectoryKind::Group && live.is_some() {
+                // A group belongs to its realm's main partition, which has the realm's name.
                 *counted.entry(entry.realm).or_default() +=
                     usage_by_group.get(&entry.key.name[..]).unwrap_or(&0);
             }

@@ -69,7 +69,7 @@ impl<'a> Tracker<'a> {
     }
 
     /// Finds the records of a stream that earlier archives already hold, by comparing its index with `before`, its
-    /// state at the previous archive. `page` is the first page of the index.
+    /// state at the previous archive. `page` is the start of the index, read with a limit of `FIRST_INDEX_PAGE`.
     ///
     /// The archived records are reused only if the stream still has the record that was its newest, and has gained no
     /// record below that one, as it can when an older backup is restored. Otherwise the returned prefix is empty, and
@@ -108,7 +108,8 @@ impl<'a> Tracker<'a> {
 
         let last = held.last();
         // A restore can give the same number to another record, so the ids are compared too. `check` covers only the
-        // newest record's id, except in a stream of handshakes, where it covers them all.
+        // newest record's id, except for handshakes. Their numbers allow no gap, so a restored store reuses them, and
+        // `check` covers all their ids.
         if last != before.last() || held.check != before.check {
             return Ok(ArchivedPrefix::default());
         }

@@ -241,8 +241,8 @@ impl Cutter {
             Item::Control { partition, key, .. } => {
                 if partition != self.partition {
                     self.cut(ended);
-                    // The dump of a live store writes the records under these key prefixes out of key order. Ending
-                    // pieces at the prefixes' edges gives the same pieces for a live store as for a frozen one.
+                    // `independent` gives the key prefixes whose records the dump of a live store writes last, out of
+                    // key order. Ending pieces at their edges gives the same pieces as for a frozen store.
                     self.prefixes = (self.independent)(&Partition::from_name(RealmId(partition.into())));
                     partition.clone_into(&mut self.partition);
                 }

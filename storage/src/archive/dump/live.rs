@@ -115,7 +115,8 @@ fn read_until_stable(
                 .into_iter()
                 .chain(skipped.iter().map(|prefix| prefix_end(prefix)));
             let ends = skipped.iter().map(|prefix| Some(*prefix)).chain([None]);
-            // Only a prefix that reaches to the highest key has no end. It sorts last, so the pairs stay aligned.
+            // No range starts after a prefix that reaches to the highest key, so `flatten` drops that start. The
+            // prefixes ascend, so it is the last one, and the other starts keep their ends.
             for (from, end) in starts.flatten().zip(ends) {
                 write_control(store, partition, &from, end, &mut spool)?;
             }
