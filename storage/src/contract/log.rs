@@ -2,6 +2,10 @@
 
 use super::*;
 
+fn read_whole(store: &dyn Store, stream: Stream) -> Vec<Record> {
+    read(store, stream, 0, usize::MAX, usize::MAX)
+}
+
 /// Appended records of any size are read back in ascending order.
 pub fn records_come_back_as_appended_and_in_order(subject: &impl Subject) {
     let handle = open(subject);
@@ -18,7 +22,7 @@ pub fn records_come_back_as_appended_and_in_order(subject: &impl Subject) {
     for half in appends.chunks(5) {
         append(store, half.to_vec());
     }
-    let records = read(store, envelopes(1), 0, usize::MAX, usize::MAX);
+    let records = read_whole(store, envelopes(1));
     let expected: Vec<_> = appends
         .into_iter()
         .map(|a| Record {
@@ -41,19 +45,20 @@ pub fn streams_do_not_mix(subject: &impl Subject) {
         handshakes(1),
         handshakes(0xff),
     ];
+    let length = 10;
     append(
         store,
         streams
             .iter()
-            .flat_map(|&s| (0..3).map(move |seq| sample(s, seq, 10)))
+            .flat_map(|&s| (0..3).map(move |seq| sample(s, seq, length)))
             .collect(),
     );
     for stream in streams {
-        let records = read(store, stream, 0, usize::MAX, usize::MAX);
+        let records = read_whole(store, stream);
         let expected: Vec<_> = (0..3)
             .map(|seq| Record {
                 seq,
-                bytes: sample(stream, seq, 10).bytes,
+                bytes: sample(stream, seq, length).bytes,
             })
             .collect();
         assert_eq!(records, expected);
@@ -243,6 +248,7 @@ pub fn deleted_records_are_gone_and_nothing_else(subject: &impl Subject) {
             .filter(|e| !kept.contains(&e.seq))
             .collect();
         delete(store, mine, gone.clone());
+        // The records are already missing now.
         delete(store, mine, gone);
         // A deletion affects only the stream that it names, even if its entries come from another stream's index.
         delete(store, envelopes(2), index(store, other));
@@ -254,8 +260,10 @@ pub fn deleted_records_are_gone_and_nothing_else(subject: &impl Subject) {
     let expected = [&kept[..], &[13]].concat();
     let of_index = |stream| index(store, stream).iter().map(|e| e.seq).collect::<Vec<_>>();
     assert_eq!(of_index(mine), expected);
-    assert_eq!(seqs(&read(store, mine, 0, usize::MAX, usize::MAX)), expected);
-    assert_eq!(seqs(&read(store, mine, 3, 2, usize::MAX)), [5, 6]);
+    assert_eq!(seqs(&read_whole(store, mine)), expected);
+    let from = 3;
+    let records_max = 2;
+    assert_eq!(seqs(&read(store, mine, from, records_max, usize::MAX)), [5, 6]);
     let asked = wait(|done| store.read_seqs(mine, (1..=13).rev().collect(), usize::MAX, done));
     let backwards: Vec<_> = expected.iter().rev().copied().collect();
     assert_eq!(seqs(&asked.expect("reads")), backwards);

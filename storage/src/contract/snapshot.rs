@@ -33,7 +33,7 @@ fn write_round(store: &dyn Store, writer: u8, seq: u64) {
         sample(handshakes(writer), seq, HANDSHAKE_LENGTH),
     ];
     let mut deletes = Vec::new();
-    // Rounds 4, 8, 12 and so on also delete an earlier envelope, so that the snapshots meet deletions too.
+    // Rounds 4, 8, 12 and so on also delete the envelope of two rounds earlier, so that snapshots meet deletions too.
     let deletes_envelope = is_deleted(seq.saturating_sub(2), seq);
     if deletes_envelope {
         let old = sample(envelopes(writer), seq - 2, ENVELOPE_LENGTH);
@@ -61,7 +61,8 @@ fn write_round(store: &dyn Store, writer: u8, seq: u64) {
     wait(|done| store.commit(partition, Generation::FIRST, batch, done)).expect("commits");
 }
 
-/// Checks that a copy holds a complete prefix of this writer's rounds: at least `before` of them, and at most `after`.
+/// Checks that a copy holds a complete prefix of this writer's rounds: at least `before`, the last round
+/// acknowledged before the snapshot, and at most `after`, the last that may have begun by then.
 fn check(copy: &dyn Store, writer: u8, before: u64, after: u64) {
     let all = |stream| seqs(&read(copy, stream, 0, usize::MAX, usize::MAX));
     // Each round appends one handshake and none is deleted, so their count is the number of the last round.

@@ -176,6 +176,8 @@ pub fn listings_are_complete_in_any_page_size(subject: &impl Subject) {
                 kind: Kind::INBOX,
                 ..queue(n)
             };
+            // Each queue gets record 5. Deleting up to `n` empties queues 5 and 6, and raises the head of queue 6,
+            // because a deleted number counts as used.
             let appends = vec![sample(queue(n), 5, 1), sample(inbox, 1, 1)];
             let mut part = part(
                 &format!("a:{n}"),
