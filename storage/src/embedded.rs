@@ -171,6 +171,7 @@ impl Embedded {
         };
         let log = SegmentLog::open(Arc::new(disk), &log_folder, store_id, control.clone(), options)?;
 
+        // A stream that was reset continues in the log under a new key.
         let renames = Renames::load(&*control).map_err(|e| format::io(folder, std::io::Error::other(e)))?;
         let eraser = Eraser::start(log.eraser(), control.clone()).map_err(|e| format::io(folder, e))?;
         Ok(Self {

@@ -124,7 +124,7 @@ pub(super) struct Cut {
 }
 
 /// Cuts the newest journal off at its first damaged byte, if it has one. This discards acknowledged commits, so it is only
-/// for a repair's copy of the database.
+/// for a repair's copy of the database. `store` is the store's id, with which each of its commit groups is marked.
 pub(super) fn cut_at_damage(folder: &Path, store: &[u8; 16]) -> Result<Option<Cut>, OpenError> {
     // This function rewrites no unacknowledged commit groups, so the scan may treat all as synced.
     let all_synced = u64::MAX;

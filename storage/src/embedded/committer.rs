@@ -184,7 +184,7 @@ impl Committer<'_> {
             }
 
             // A request to replace the database with its rewritten copy is never part of a commit group. It runs after
-            // the other requests are committed.
+            // the other requests are committed. Rewrites run one at a time, so there is at most one such request.
             let switch = taken
                 .iter()
                 .position(|request| matches!(request, Request::Switch(..)));
@@ -201,6 +201,7 @@ impl Committer<'_> {
                 done.give(switched.or(Err(StoreError::Damaged)));
             }
         }
+        // This syncs the `SYNCED` file, which records the last durable commit group.
         self.synced.close();
     }
 
@@ -340,6 +341,7 @@ impl Committer<'_> {
             Some(Err(error)) => {
                 tracing::error!(%error, "a commit failed");
                 crate::health::LAST_FAILURE.note(error);
+                // `Committer::outcome` finds out whether the write or the sync has failed.
                 Written::Broken
             }
             // Either fjall has panicked, which the panic hook has logged, or the database is closed.

@@ -87,8 +87,9 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
     let mut is_overdue = true;
     let mut interval = ERASE_INTERVAL;
     let mut last_pass = Instant::now();
-    let mut watch = WATCH;
-    let mut has_failed = false;
+    let mut space_check_interval = WATCH;
+    // `reclaim` keeps this flag, to log only the first failure in a row.
+    let mut has_reclaim_failed = false;
 
     loop {
         let pause = if is_overdue {
@@ -97,13 +98,14 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
             interval
         };
         let until_pass = pause.saturating_sub(last_pass.elapsed());
-        match intervals.recv_timeout(until_pass.min(watch)) {
+        match intervals.recv_timeout(until_pass.min(space_check_interval)) {
             Ok(new) => interval = new,
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) if last_pass.elapsed() < pause => {
                 let began = Instant::now();
-                reclaim(parts, &mut has_failed);
-                watch = WATCH.max(PACE.pause(began.elapsed()));
+                reclaim(parts, &mut has_reclaim_failed);
+                // Freeing space reads the whole database, so a slow attempt is followed by a longer pause.
+                space_check_interval = WATCH.max(PACE.pause(began.elapsed()));
             }
             Err(RecvTimeoutError::Timeout) => {
                 last_pass = Instant::now();
