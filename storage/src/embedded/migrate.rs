@@ -174,7 +174,8 @@ fn copy_control(old: &Old<'_>, folder: &Path) -> Result<(), OpenError> {
     copy_records(&old.tables, &snapshot, &new, None).map_err(|error| damaged(old.folder, &error))
 }
 
-/// Copies the control records and the directory from a snapshot, except the records of the realm `except`.
+/// Copies the control records and the directory from a snapshot, except the control records of the realm
+/// `except`. A repair uses that to leave out the log's manifest. Directory entries are always copied.
 pub(super) fn copy_records(
     from: &Tables,
     snapshot: &fjall::Snapshot,

@@ -94,9 +94,10 @@ impl FjallControl {
                 urgency: Urgency::Relief,
                 bytes: live,
             };
-            // Rewrite even if nothing was committed since the last time. Only erasure passes track the group number.
-            let rewritten_at = None;
-            self.rewrite_if_room(rewritten_at, |_tables| needs).map(drop)
+            // Rewrite even if nothing was committed since the last rewrite.
+            let skip_if_last_group_is = None;
+            self.rewrite_if_room(skip_if_last_group_is, |_tables| needs)
+                .map(drop)
         });
         if reclaimed.is_err() {
             // The space is still to be freed, so the next call must try again.
@@ -116,7 +117,7 @@ impl FjallControl {
         // Whether or not the rewrite has succeeded, stop recording changed keys, and remove the replaced database or
         // the unfinished copy.
         let cleaned = self.with_tables(|tables| {
-            let tables = self.open_in_place(tables)?;
+            let tables = self.require_usable(tables)?;
             *tables.changed() = None;
             remove_leftovers(&self.folder).map_err(io::Error::other)
         });
@@ -134,7 +135,7 @@ impl FjallControl {
         needs: impl FnOnce(&Tables) -> SpaceNeeded,
     ) -> io::Result<u64> {
         let (group, copy) = self.with_tables(|tables| {
-            let tables = self.open_in_place(tables)?;
+            let tables = self.require_usable(tables)?;
             let group = last_group(tables, &self.store)?;
             if Some(group) == rewritten_at {
                 return io::Result::Ok((group, None));
@@ -156,7 +157,7 @@ impl FjallControl {
     }
 
     /// Returns the database, unless it is closed or its folder has been moved.
-    fn open_in_place<'a>(&self, tables: Option<&'a Tables>) -> io::Result<&'a Tables> {
+    fn require_usable<'a>(&self, tables: Option<&'a Tables>) -> io::Result<&'a Tables> {
         match tables {
             Some(tables) if self.health().folder.is_in_place() => Ok(tables),
             _ => Err(io::Error::other("it is not open")),
@@ -266,8 +267,8 @@ impl Committer<'_> {
         // Moving the old database away is the commit point: `open_into` then finds no `db`, and renames the copy to it.
         // If the move fails, the old database must be reopened, so the error is returned only at the end.
         let renamed = fs::rename(self.folder.join(DB), self.folder.join(OLD));
-        // `opened` shows whether opening has worked. The result is meant for the requests of a failed commit group, and
-        // there are none here.
+        // `opened` shows whether opening has worked. The result says whether the last attempted commit group is
+        // durable, and no request is waiting for that here.
         let _ = self.open_into(&mut opened);
         if opened.is_none() {
             // If `open_into` found damage, it has set the state to `Failed`, which must stay.

@@ -61,6 +61,7 @@ pub(super) struct Tables {
 impl Tables {
     /// Opens or creates the database. fjall panics on some kinds of damage; the caller catches that.
     pub(super) fn open(folder: &Path) -> fjall::Result<Self> {
+        // Under a low limit on open files, fewer table files are kept open, to leave most descriptors to sockets.
         let open_files = getrlimit(Resource::Nofile).current;
         let cached_files =
             open_files.map_or(CACHED_FILES, |limit| CACHED_FILES.min(limit / DESCRIPTOR_DIVISOR));

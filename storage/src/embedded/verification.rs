@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
     let entered = format::enter_existing(folder)?;
 
+    // A predictable name does no harm, since `create` fails if the path exists.
     let name = format!("drover-verify-{:x}", getrandom::u64().unwrap_or_default());
     let create = |path: PathBuf| DirBuilder::new().mode(0o700).create(&path).map(|()| path);
     // In a container, the data volume may be the only writable place.
