@@ -183,10 +183,12 @@ impl Image {
             budget_bytes,
         } = append;
 
+        // `own_head` ignores the floor of the stream's kind, which reflects the numbers of other streams.
         if let Some(head) = self.own_head(stream).filter(|head| *head >= seq) {
             self.violations
                 .push(format!("{stream:?}: number {seq} appended after {head}"));
         }
+        // `addresses` keeps the ids of deleted records, whose content may be appended again.
         if matches!(stream.kind, Kind::ENVELOPES | Kind::HANDSHAKES)
             && let Some(first) = self.addresses.insert((stream, id), seq)
             && self.record(stream, first).is_some()
