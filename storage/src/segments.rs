@@ -294,6 +294,7 @@ impl Core {
     /// Creates a segment with a capacity of `room` bytes, and preallocates at least `needed` of them.
     fn create(&self, writer: usize, needed: u64, room: u64, purpose: Purpose) -> io::Result<Open> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        // Each commit repeats the salt. Clients do not know it, so the bytes of a record cannot pass for a commit.
         let mut salt = [0; 8];
         getrandom::fill(&mut salt).map_err(io::Error::other)?;
         let head = SegmentHead {
@@ -371,8 +372,8 @@ impl SegmentLog {
         let files = Arc::new(Files::new(disk, folder));
         let recovered = recover::recover(&files, &*control, store)?;
         let view = Arc::new(view::Shared::new(recovered.view));
-        // `found` has the number of each writer's last commit, or 0. Erasure needs to know whether any writer but the
-        // first was ever used, because segments may then be sealed out of order.
+        // `found` has the number of each writer's last commit, or 0. Batches spill over to other writers when the first
+        // is busy. Erasure needs to know whether that ever happened, because segments may then be sealed out of order.
         let has_spilled = recovered.found[1..].iter().any(|lsn| *lsn > 0);
         let core = Arc::new(Core {
             options,

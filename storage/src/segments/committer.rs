@@ -38,7 +38,7 @@ const IMPORTED_ENTRIES_MAX: usize = 1 << 15;
 /// segment size, because only sealed segments can be compacted.
 const EARLY_END_DIVISOR: u64 = 16;
 /// With this many segments waiting to be sealed, a writer waits before it starts another.
-const HOT_MAX: usize = 6;
+const SEALING_BACKLOG_MAX: usize = 6;
 /// How long a commit waits for sealing to catch up before it fails.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -132,6 +132,7 @@ impl Committer {
         }
 
         let result = if !batches.iter().all(is_empty) {
+            // `progress` lets the health check notice a commit that hangs.
             self.core.writers[self.writer].progress.begin();
             let result = self.write(&batches, commit_bytes, is_disk_full);
             self.core.writers[self.writer].progress.end();
@@ -196,7 +197,10 @@ impl Committer {
         let previous = Some(self.last_lsn);
         let salt = open.of.salt;
         self.encoder.reserve(bytes);
-        let mut contents = self.encoder.encode(&batches, Vec::new(), salt, previous, lsn, at);
+        let no_further_deletes = Vec::new();
+        let mut contents = self
+            .encoder
+            .encode(&batches, no_further_deletes, salt, previous, lsn, at);
         let length = at + self.encoder.bytes().len() as u64;
 
         // During a flood of writes, this bypasses the page cache with direct I/O.
@@ -239,6 +243,7 @@ impl Committer {
             core.maintenance
                 .was_deleted(std::mem::take(&mut contents.deletes));
         }
+        // One large batch can far exceed `COMMIT_BYTES_MAX`. The memory that it needed is not kept.
         if self.encoder.capacity() > 2 * COMMIT_BYTES_MAX {
             self.encoder = Encoder::default();
         } else {
@@ -250,6 +255,7 @@ impl Committer {
     /// Ensures that the open segment has `bytes` of preallocated space, switching to a new segment if necessary.
     fn make_room(&mut self, bytes: u64, purpose: Purpose, is_disk_full: bool) -> io::Result<()> {
         let core = self.core.clone();
+        // An import ends segments early, to keep their in-memory indexes small.
         let is_index_too_large = self.is_import_index_too_large();
         let fits = |open: &Open| {
             let is_worth_compacting =
@@ -328,7 +334,7 @@ impl Committer {
             }
         };
 
-        // The segment's in-memory index starts empty, and reuses the allocation of a sealed segment's if possible.
+        // The segment's in-memory index, `held`, starts empty. It reuses a sealed segment's allocation if possible.
         core.view.write().hot.push(Hot {
             of: new.of,
             writer: self.writer,
@@ -355,12 +361,14 @@ impl Committer {
             let is_frugal = core.is_importing.load(Ordering::Relaxed)
                 && begun.elapsed() < MAINTENANCE_TIMEOUT
                 && !core.maintenance.seal_failed.load(Ordering::Relaxed);
-            if ready_to_seal.is_empty() || (ready_to_seal.len() < HOT_MAX && !is_frugal) {
+            if ready_to_seal.is_empty() || (ready_to_seal.len() < SEALING_BACKLOG_MAX && !is_frugal) {
                 return Ok(());
             }
 
             let has_failed = core.maintenance.seal_failed.load(Ordering::Relaxed);
-            if ready_to_seal.len() >= HOT_MAX && (has_failed || begun.elapsed() > MAINTENANCE_TIMEOUT) {
+            if ready_to_seal.len() >= SEALING_BACKLOG_MAX
+                && (has_failed || begun.elapsed() > MAINTENANCE_TIMEOUT)
+            {
                 return Err(io::Error::other("segments can't be sealed"));
             }
 

@@ -126,8 +126,10 @@ pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
 
 /// Adds the deleted records to the `dead_bytes` of the sealed segments that hold them.
 pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<(), StoreError> {
+    // Each row locates the stream's entries in the index of one sealed segment.
     let route = reader.current_route(stream)?;
     for (sealed, row) in &route.rows {
+        // This also marks the ranges as counted.
         let dead = sealed.newly_dead(stream, ranges, row.first, row.last);
         let Some((first, _)) = dead.first() else { continue };
 
@@ -143,10 +145,10 @@ pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<
                 && location.entry.seq <= to
             {
                 if from <= location.entry.seq {
-                    // An empty record counts as one byte, because erasure rewrites only segments with dead bytes.
+                    // An empty record counts as one byte, because `Store::erase` skips segments without dead bytes.
                     bytes += u64::from(location.entry.bytes.max(1));
                 }
-                // This skips the live records before the range. A cursor never moves back, so later it does nothing.
+                // This skips the live records before the range. Within the range, the seek does nothing.
                 cursor.seek(from)?;
                 next = cursor.next()?;
             }
@@ -294,7 +296,8 @@ fn write_outputs(
     Ok(())
 }
 
-/// Copies a stream's live records to the rewriter.
+/// Copies a stream's live records to the rewriter. `rows` locate its entries in the indexes of the input segments.
+/// `route` covers all sealed segments, and supplies their deletions.
 fn copy(
     core: &Arc<Core>,
     stream: Stream,
@@ -326,7 +329,7 @@ fn copy(
             return Ok(());
         }
 
-        // A compaction frees space in the end, so it may use as much of the reserve as a deletion.
+        // A compaction frees space in the end, so it may use as much of the disk's reserve as a deletion.
         if !core.has_room(Purpose::Deletions) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }

@@ -96,8 +96,8 @@ impl Source {
                 *at += entries[*at..].partition_point(|e| e.seq < seq);
                 let is_in_memory = *at < entries.len();
                 let has_no_more_blocks = *next_block >= row.blocks();
-                // `row` describes the stream's entries in this segment. Until one is loaded, `next_seq` gets the first
-                // number from there, so nothing needs to be read yet.
+                // `row` describes the stream's entries in this segment. It has their first number, so no block needs
+                // to be read for a seek that stays at the start.
                 let is_before_row = *next_block == 0 && seq <= row.first;
                 if is_in_memory || has_no_more_blocks || is_before_row {
                     return Ok(());
@@ -112,7 +112,8 @@ impl Source {
                 }
 
                 // Find the last block that begins at or below `seq`. If the row's numbers have no gaps, `block_of`
-                // computes it. A block that was already passed means that `seq` is behind the source's position.
+                // computes it. If that block was already consumed, the search ends at the next one, so the source does
+                // not move back.
                 let (mut low, mut high) = match row.block_of(seq) {
                     Some(block) if block >= *next_block => (block, block),
                     _ => (*next_block, row.blocks()),
@@ -316,6 +317,7 @@ impl Cursor {
                         let from = (from - span.begin) as usize;
                         piece.slice(from..from + entry.bytes as usize)
                     }
+                    // A failed read gives no bytes, so the checksum below marks the record as damaged.
                     None => read(from, entry.end()).unwrap_or_default(),
                 };
                 if crc32c::crc32c(&bytes) == entry.crc {

@@ -167,6 +167,7 @@ fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreErro
         }
 
         let sealed = core.view.read().sealed.clone();
+        // A segment that is gone was rewritten by an ordinary compaction, which removes deleted records too.
         let Some(segment) = sealed.iter().find(|it| it.of.number == number).cloned() else {
             continue;
         };

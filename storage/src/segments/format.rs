@@ -257,7 +257,8 @@ impl Encoder {
     }
 
     /// Encodes the batches as one commit for offset `at` of its segment. The segment must stay below 4 GiB. `deletes` are
-    /// further deletions, given as ranges of sequence numbers. `previous` is the number of this writer's previous commit.
+    /// further deletions, given as ranges of sequence numbers. `salt` is the segment's. `lsn` is this commit's
+    /// number, and `previous` that of this writer's previous commit.
     pub(super) fn encode(
         &mut self,
         batches: &[&Batch],
@@ -409,8 +410,9 @@ fn encode_usage(out: &mut Vec<u8>, batches: &[&Batch], contents: &mut Contents) 
     }
 }
 
-/// Fills in the head and the trailer of an otherwise complete commit. `back` is this commit's number minus that of the
-/// writer's previous commit, or 0 if that is not recorded.
+/// Fills in the head and the trailer of an otherwise complete commit. `back` is this commit's `lsn` minus that of the
+/// writer's previous commit, by which recovery detects a missing one. It is 0 in a rewritten segment, or if it would
+/// overflow. The segment's secret `salt` keeps the bytes of a record from passing for a commit.
 fn encode_head_and_trailer(
     commit: &mut [u8],
     contents: &Contents,
@@ -464,7 +466,7 @@ impl Commit {
     }
 
     /// Parses the intact parts of the commit at `at`, and returns whether all of it was intact. `None` if its head or
-    /// metadata is damaged.
+    /// metadata is damaged or invalid.
     pub(super) fn parse_any(segment: &[u8], at: usize, salt: u64) -> Option<(Self, bool)> {
         let bytes = segment.get(at..)?;
         let mut rest = FieldReader(bytes);
@@ -477,7 +479,7 @@ impl Commit {
         let runs = rest.u32()?;
         let deletes = rest.u32()?;
         let usages = rest.u32()?;
-        // `back` is `lsn` minus the number of the writer's previous commit, or 0 if that is not recorded.
+        // `back` is `lsn` minus that of the writer's previous commit, or 0 in a rewritten segment or on overflow.
         let back = u64::from(rest.u32()?);
         let lsn = rest.u64()?;
         // Clients do not know the segment's random salt, so the bytes of a record cannot pass for a commit.

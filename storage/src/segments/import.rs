@@ -115,7 +115,8 @@ pub(crate) fn import(
         change.usage(&realm, next_lsn(), bytes);
     }
     if let Some(origin_first_seq) = origin.lost_from() {
-        // Like a copy, a log that has lost records must skip the sequence numbers that its origin may have used.
+        // The origin has lost records, whose numbers must not be reused. A store that is marked as a copy skips far
+        // past its origin's `first_seq` when it is first opened.
         change.copied(origin_first_seq);
     }
     let last = rewriter.finish().map_err(failed)?;

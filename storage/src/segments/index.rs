@@ -237,7 +237,8 @@ fn append_crc(out: &mut Vec<u8>, begin: usize) {
     out.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// Appends the blocks of every stream's entries, and adds the rows that point to them.
+/// Appends the blocks of every stream's entries, and adds the rows that point to them. `throttle` gets the start of
+/// each step and may pause, so that this thread does not keep a core from others for long.
 fn encode_entries(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>, throttle: &dyn Fn(Instant)) {
     let mut rested_at = 0;
     let mut began = Instant::now();

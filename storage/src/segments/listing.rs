@@ -89,6 +89,7 @@ impl Reader {
             self.remember(stream, generation, Route::of(rows)?, RouteUse::Listing);
 
             // The stream has no head if a compaction has removed it meanwhile.
+            // The listed head ignores the floor of the stream's kind.
             if let Some(head) = self.own_head(stream)? {
                 let from_seq = 0;
                 let entries_max = 1;

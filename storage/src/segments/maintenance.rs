@@ -259,7 +259,7 @@ fn perform(core: &Arc<Core>, task: Task) -> bool {
             }
             core.maintenance.seal_attempted.notify_all();
             if let Err(error) = sealed {
-                // The next start is the latest retry: a later `Seal` or `Compact` task tries again too.
+                // A later `Seal` or `Compact` task may try again before the next start.
                 tracing::error!(%error, "a segment could not be sealed; it is tried again at the next start");
             }
             sealed.is_ok()
@@ -336,6 +336,7 @@ pub(super) fn run_compaction(core: &Arc<Core>) {
         }
     }
 
+    // This rebuilds only the indexes that reads have found damaged, and returns a running total.
     let mut rebuilt_total = core.reader.rebuild_indexes();
     loop {
         let inputs = compact::candidates(core);

@@ -255,8 +255,8 @@ pub(super) struct Manifest {
     pub(super) is_copied: bool,
 }
 
-/// Reads the whole manifest. Numbers in keys are big-endian, so that the keys sort by them, and numbers in values are
-/// little-endian.
+/// Reads the whole manifest, whose entries the fields of `Manifest` describe. Numbers in keys are big-endian, so that
+/// the keys sort by them, and numbers in values are little-endian.
 pub(super) fn load(control: &dyn ManifestStore) -> Result<Manifest, StoreError> {
     let mut list = Manifest::default();
     for (key, value) in wait(|done| control.load(partition(), done))? {
@@ -274,7 +274,7 @@ pub(super) fn load(control: &dyn ManifestStore) -> Result<Manifest, StoreError> 
             list.writers
                 .insert(u32::from_be_bytes(writer), (newest_segment, last_lsn));
         } else if key == MIGRATED {
-            // The value is the cursor from which an interrupted import resumes.
+            // The value says how far an import has come, so that an interrupted one can resume.
             list.migrated = Some(value);
         } else if key == COPIED {
             list.is_copied = true;

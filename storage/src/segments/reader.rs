@@ -450,13 +450,13 @@ fn add_hot(
     }
 
     // The entries of the unsealed segments need not be copied if one sealed segment can answer the whole request. That
-    // is so if it holds all the wanted numbers without a gap, and all deletions lie below `from`. A later deletion
-    // could make the read skip records and continue into the unsealed segments.
+    // is so if it holds all the wanted numbers without a gap, and all deletions lie below `from`. A deletion of a
+    // higher number could make the read skip records and continue into the unsealed segments.
     if let Selection::From(from, count) = wanted
         && deleted.last() < Some(from)
     {
-        // `block_of` answers only for a row without gaps. The second test asks for one number more than is wanted,
-        // which at worst causes a needless copy.
+        // A row locates the stream's entries in a sealed segment, and `block_of` answers only if they have no gaps. The
+        // second test is stricter than necessary by one number, which at worst causes a needless copy.
         let has_all = |row: &Row| row.block_of(from).is_some() && row.last - from >= count as u64;
         if sources
             .iter()

@@ -187,12 +187,12 @@ impl Scanned {
         let folder = &*files.folder;
 
         let mut sealed = Vec::with_capacity(self.sealed.len());
-        for (of, summary) in std::mem::take(&mut self.sealed) {
+        for (version, summary) in std::mem::take(&mut self.sealed) {
             let summary = match summary {
                 Some(summary) => summary,
-                None => reindex(&files, &of)?,
+                None => reindex(&files, &version)?,
             };
-            sealed.push(Arc::new(Sealed::new(of, summary, files.clone())));
+            sealed.push(Arc::new(Sealed::new(version, summary, files.clone())));
         }
         let none_replaced = &[];
         self.view.switch(none_replaced, sealed);
@@ -232,6 +232,7 @@ impl Scanned {
             self.first_seq = manifest::beyond(self.first_seq, SystemTime::now());
             self.change.resume_at(self.first_seq);
         }
+        // These are partly written index files.
         for path in &self.leftovers {
             disk.remove(path).map_err(|e| io_error(path, e))?;
         }

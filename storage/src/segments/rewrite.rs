@@ -178,7 +178,7 @@ impl<'a> Rewriter<'a> {
     }
 }
 
-/// Creates a segment without preallocation: on a nearly full disk, writers may need that space.
+/// Creates a segment without preallocation: on a nearly full disk, the log's writer threads may need that space.
 fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<OpenSegment> {
     let mut salt = [0; 8];
     getrandom::fill(&mut salt).map_err(io::Error::other)?;
@@ -186,6 +186,7 @@ fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<OpenSegment
         kind: SegmentKind::Rewritten,
         store,
         number,
+        // No writer thread has this number.
         writer: REWRITTEN as u32,
         salt: u64::from_le_bytes(salt),
     };

@@ -132,7 +132,7 @@ pub(super) fn scan_log(
         unlisted.insert(number, path.clone());
     }
 
-    // Sealed segments are not read, so the manifest supplies each writer's newest segment and the last commit in it.
+    // Sealed segments are not read, so the manifest supplies each writer's newest segment and last commit (`found`).
     for (writer, (number, last_lsn)) in &listed.writers {
         let writer = *writer as usize;
         // Sealing records only valid writer numbers, so this test merely keeps the indexing from panicking.
@@ -287,7 +287,8 @@ impl Scanned {
                 continue;
             }
 
-            // The segment must continue from the last commit that was found for its writer so far.
+            // The segment must continue from the last commit that was found for its writer so far. `previous` is `None`
+            // if the distance to that commit was too large to record.
             let before = self.found[writer];
             // If an earlier segment of this writer ends in unparsable bytes, that damage is reported below, instead of
             // the missing commits.

@@ -115,6 +115,7 @@ impl LogSnapshot {
         for number in listed.keys() {
             let is_in_sealed = self.sealed.iter().any(|segment| segment.of.number == *number);
             let is_in_prefixes = || self.prefixes.iter().any(|prefix| prefix.of.number == *number);
+            // Unsealed segments need no entry. That of a prefix is kept only if it says sealed, and not removed.
             let is_copied = is_in_sealed || (is_sealed(*number) && is_in_prefixes());
             if !is_copied {
                 change.forget(*number);

@@ -94,6 +94,7 @@ impl Synced {
         let mut numbers = Vec::with_capacity(WRITERS_MAX);
         for (writer, entry) in bytes.chunks_exact(ENTRY_BYTES).enumerate() {
             let lsn = u64::from_le_bytes(entry[..8].try_into().unwrap_or_default());
+            // Encoding the number again verifies the entry's checksum.
             if entry != encode(lsn, writer, store) {
                 return Err(unusable("this file is damaged"));
             }

@@ -223,7 +223,8 @@ impl Verification<'_> {
         }
 
         // `is_torn` means that unparsable bytes follow the parsed commits, and `is_broken` that an intact commit
-        // follows those bytes. The log opens only if they are a writer's last commit, which was never acknowledged.
+        // follows those bytes. `can_open` means that the whole log has passed `scan_log`, which accepts unparsable
+        // bytes only as a writer's last, unacknowledged commit.
         if scan.is_torn && self.can_open {
             self.repairable(
                 path,

@@ -193,6 +193,7 @@ impl Core {
         }
 
         let mut assignments = self.assignments.lock().unwrap_or_else(PoisonError::into_inner);
+        // `parts` counts how often the realm occurs in unanswered batches.
         for realm in realms {
             if let Entry::Occupied(mut entry) = assignments.realms.entry(realm) {
                 entry.get_mut().parts -= 1;
@@ -215,6 +216,7 @@ impl Core {
             }
         }
 
+        // These batches met a full queue. An answer runs the requester's callback, so the lock is released first.
         drop(assignments);
         for done in refused {
             refuse(done);
