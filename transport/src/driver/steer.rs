@@ -10,9 +10,9 @@ use std::os::fd::AsRawFd;
 /// Installs a BPF program that distributes packets among the UDP sockets that are bound to the address of `socket`.
 /// There are `sockets` of them, numbered in the order of binding.
 ///
-/// If a packet's first bit is clear, its second and third byte are read as a big-endian number, which modulo `sockets`
-/// selects the socket. For any other packet the kernel chooses by the source address, as usual. This needs no
-/// privilege.
+/// A QUIC packet whose first bit is clear has a short header, in which the connection id begins at the second byte.
+/// The id's first two bytes are read as a big-endian number, which modulo `sockets` selects the socket. For any other
+/// packet the kernel chooses by the source address, as usual. This needs no privilege.
 pub(crate) fn by_prefix(socket: &UdpSocket, sockets: u32) -> io::Result<()> {
     let step = |code: u32, k, skip_if_true| libc::sock_filter {
         code: code as u16,

@@ -160,6 +160,7 @@ fn conn_index_of(ready: &Ready) -> Option<u32> {
 impl Driver for TokioUring {
     type Socket = u32;
 
+    /// Waits up to `timeout` for an event, and for at least `delay` in any case.
     fn wait(&mut self, delay: Duration, timeout: Option<Duration>) -> io::Result<()> {
         let began = Instant::now();
         self.events.begin_turn();
@@ -308,9 +309,9 @@ impl Driver for TokioUring {
         };
         let offered: usize = slices.iter().map(|slice| slice.len()).sum();
 
-        // A socket that has not switched to io_uring yet, or that carries MEDIA, is written here with a plain system
-        // call instead of by its send task. For MEDIA, `write_apart` keeps the kernel from merging writes, which would
-        // defeat the limit on unsent bytes.
+        // A socket that has not switched to io_uring yet, or that carries MEDIA (`keeps_unsent_short`), is written
+        // here with a plain system call instead of by its send task. For MEDIA, `write_apart` keeps the kernel from
+        // appending to an unsent TCP segment, which it does regardless of the limit on unsent bytes.
         let written = match (&*socket.stage.borrow(), socket.keeps_unsent_short.get()) {
             (Stage::Polled(stream), false) => Some((&**stream).write_vectored(slices)),
             (Stage::Polled(stream), true) => Some(tcp_state::write_apart(stream.as_raw_fd(), slices)),
@@ -327,7 +328,8 @@ impl Driver for TokioUring {
                 Err(error) => return Err(error),
             };
             if taken < offered {
-                // The loop now waits for `Ready::Writable`. Wake the task that reports it at this stage.
+                // The loop now waits for `Ready::Writable`. Wake the task that reports it. A polled socket has only a
+                // receive task, which watches both directions.
                 socket.blocked.set(true);
                 if socket.polled().is_some() {
                     socket.receive_wakeup.notify_one();

@@ -353,7 +353,7 @@ impl Driver for Uring {
     fn next(&mut self) -> Option<Ready> {
         loop {
             let Some(done) = self.ring.next() else {
-                // No completion is left. The turn's events end here, unless a UDP socket may have more packets.
+                // No completion is left. The `?` ends the turn's events, unless a UDP socket may have more packets.
                 self.receive_more_packets()?;
                 continue;
             };
@@ -362,6 +362,7 @@ impl Driver for Uring {
             let key = done.tag as u32;
             let ready = match what {
                 ACCEPT => {
+                    // If the multishot accept has ended, `accept` starts a new one after it has drained the backlog.
                     self.accepting &= done.has_more();
                     self.accepted.push_back(Ring::accepted(&done));
                     Some(Ready::Accept)

@@ -173,6 +173,7 @@ pub(super) async fn receive(socket: Rc<Socket>, events: Rc<Events>) {
     let stream = Rc::new(tokio_uring::net::TcpStream::from_std(stream));
     *socket.stage.borrow_mut() = Stage::OnRing(stream.clone());
     tokio_uring::spawn(send(socket.clone(), events.clone()));
+    // The poll that would have reported room has ended, so let the shard loop try its write again.
     if socket.blocked.replace(false) {
         events.report(Ready::Writable { conn_index });
     }
@@ -233,6 +234,7 @@ async fn receive_polled(socket: &Rc<Socket>, events: &Events) {
     if socket.switch_to_ring.get() {
         return;
     }
+    // The socket may have been closed or released before this task first ran.
     let Some(stream) = socket.polled() else { return };
     let interest = Interest::READABLE | Interest::WRITABLE;
     let Ok(stream) = register(stream, interest) else {
@@ -302,8 +304,8 @@ fn read_piece(mut stream: &TcpStream) -> io::Result<BytesMut> {
 async fn send(socket: Rc<Socket>, events: Rc<Events>) {
     let Some(stream) = socket.on_ring() else { return };
     loop {
-        // The loop writes MEDIA directly, but only after the copied output. Until that is written, room in the socket
-        // is of no use to the loop.
+        // The shard loop writes MEDIA directly, but not while this task is `writing` output from `outgoing`. Until that
+        // is done, room in the socket is of no use to the shard loop.
         if !socket.writing.get() && socket.needs_writable_poll.take() {
             match register(stream.clone(), Interest::WRITABLE) {
                 Ok(stream) => drop(stream.writable().await),
@@ -312,6 +314,7 @@ async fn send(socket: Rc<Socket>, events: Rc<Events>) {
             }
         }
 
+        // A write is also `blocked` by a full `outgoing`, which has room again once its bytes are taken.
         let bytes = mem::take(&mut *socket.outgoing.borrow_mut());
         if !socket.closed.get() && socket.blocked.replace(false) {
             events.report(Ready::Writable {
