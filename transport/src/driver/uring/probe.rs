@@ -95,9 +95,11 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     let client = reader.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()));
     let mut client = client.map_err(step("a client"))?;
 
+    // This checks only that a wake-up causes no error. If it were lost, the wait would time out and still succeed.
     waker.wake();
+    let batching_delay = Duration::ZERO;
     driver
-        .wait(Duration::ZERO, Some(PATIENCE))
+        .wait(batching_delay, Some(PATIENCE))
         .map_err(step("a wake-up"))?;
 
     // Migrate the socket. As on another shard, its connection gets a new index.

@@ -31,11 +31,11 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 /// The buffer group ID of the stream sockets' pool.
-const POOL: u16 = 0;
+const STREAM_POOL: u16 = 0;
 /// The size of a buffer of the stream sockets' pool.
 const BUFFER_BYTES: usize = 16_384;
 /// After a receive, the unused rest of its buffer is provided to the kernel again if it has at least this many bytes.
-const SPACE_BYTES_MIN: usize = 4_096;
+const REUSABLE_BYTES_MIN: usize = 4_096;
 /// The pool of receive buffers can grow to one buffer for this many slots in the table of registered files.
 /// The pool runs out only if as many sockets as it has buffers receive data in the same turn.
 const FILES_PER_BUFFER: usize = 8;
@@ -165,12 +165,9 @@ impl Ring {
             enter_flags: enter_flags.bits(),
             sizes,
         };
-        ring.add_pool(Pool::new(
-            files as usize / FILES_PER_BUFFER,
-            BUFFER_BYTES,
-            SPACE_BYTES_MIN,
-        )?)?;
-        ring.pools[usize::from(POOL)].grow(BUFFERS_MIN);
+        let pool_capacity = files as usize / FILES_PER_BUFFER;
+        ring.add_pool(Pool::new(pool_capacity, BUFFER_BYTES, REUSABLE_BYTES_MIN)?)?;
+        ring.pools[usize::from(STREAM_POOL)].grow(BUFFERS_MIN);
         Ok(ring)
     }
 
@@ -315,31 +312,35 @@ impl Ring {
 
     /// Starts a multishot receive into the pool, with one completion per read ([`Ring::received`]).
     pub(super) fn receive(&mut self, file: File, tag: Tag) {
-        self.push(opcode::RecvMulti::new(Fixed(file.0), POOL).build().user_data(tag));
+        self.push(
+            opcode::RecvMulti::new(Fixed(file.0), STREAM_POOL)
+                .build()
+                .user_data(tag),
+        );
     }
 
     /// Receives once into a buffer of the pool.
     pub(super) fn receive_once(&mut self, file: File, tag: Tag) {
         // Length 0 means the size of the buffer.
-        let receive = opcode::Recv::new(Fixed(file.0), std::ptr::null_mut(), 0).buf_group(POOL);
+        let receive = opcode::Recv::new(Fixed(file.0), std::ptr::null_mut(), 0).buf_group(STREAM_POOL);
         self.push(receive.build().flags(squeue::Flags::BUFFER_SELECT).user_data(tag));
     }
 
     /// Takes the data that a completed receive has delivered. `None` if it used no buffer, as after an error.
     pub(super) fn received(&mut self, done: &Done) -> Option<BytesMut> {
         let buffer = cqueue::buffer_select(done.flags)?;
-        Some(self.pools[usize::from(POOL)].take(buffer, done.result.max(0) as usize))
+        Some(self.pools[usize::from(STREAM_POOL)].take(buffer, done.result.max(0) as usize))
     }
 
     /// Returns the number of receive buffers for stream sockets, and how often one of them had to be allocated anew.
     pub(super) fn buffers(&self) -> (usize, u64) {
-        self.pools[usize::from(POOL)].counts()
+        self.pools[usize::from(STREAM_POOL)].counts()
     }
 
     /// Doubles the number of receive buffers for stream sockets, up to `most`.
     pub(super) fn grow_pool(&mut self, most: usize) {
         let (buffers, _) = self.buffers();
-        self.pools[usize::from(POOL)].grow((buffers * 2).min(most.max(buffers)));
+        self.pools[usize::from(STREAM_POOL)].grow((buffers * 2).min(most.max(buffers)));
     }
 
     /// Starts a one-shot poll for writability.
