@@ -206,12 +206,13 @@ impl Transport for LinkListener {
 
         let configs = keys::configs(&state.seeds, state.lease).map_err(io::Error::other)?;
         let socket = listen::bind_with(&self.listen, UdpSocket::bind)?;
+        // Larger buffers only lose fewer packets in a burst, so the links also work if these requests fail.
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let address = socket.local_addr()?;
 
-        // The longest time for which forwarded messages are held to form a batch. The factor is tuned to give 1.6 ms
-        // by default, so that this wait and the forwarding itself together add less than 2 ms to a frame's latency.
+        // The longest time for which forwarded messages are held to form a batch. It scales with the operator's setting
+        // for batching. The default gives 1.6 ms, so that forwarding then adds less than 2 ms to a frame's latency.
         let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
         let batch = Arc::new(batch::Batch::new(period_max));
 

@@ -116,7 +116,7 @@ struct Forwarded {
     output_limit: u64,
     /// Set while the owner waits for a [`Record::Written`], which is sent once the client's socket has taken all
     /// output.
-    is_watched: bool,
+    owner_awaits_written: bool,
     /// Until this time, pongs are not reported to the owning node. This limits the rate of such reports.
     pongs_quiet_until_ms: u64,
     /// Until this time, [`ClientEvent::Progress`] is not reported to the owning node, to limit the rate of reports.
@@ -172,12 +172,15 @@ impl Forwarded {
         while !rest.is_empty() {
             match Record::take(&mut rest).ok()? {
                 Record::Send { frames } => {
+                    // The flow-control window bounds this output, so the outbox's own limits need not.
                     self.output_bytes += frames.0.len() as u64;
                     clients.force(conn, outbound(frames));
                 }
                 Record::Media { frames } => clients.media(conn, &records.slice_ref(frames.0)),
                 Record::SendDatagram { frames } => {
                     let out = outbound(frames);
+                    // If the connection cannot carry this as a datagram, it is queued, or dropped if the outbox is
+                    // full. The owner does not count datagrams against the window, so `output_bytes` must not either.
                     if !clients.datagram(conn, &out.bytes) {
                         clients.send(conn, out);
                     }
@@ -196,7 +199,8 @@ impl Forwarded {
                 Record::Authenticated => clients.authenticated(conn),
                 Record::MessageLimit { bytes } => clients.message_limit(conn, bytes as usize),
                 Record::WatchWritten => {
-                    self.is_watched = true;
+                    // `flushed` answers with `Record::Written`, and must run even if no output is waiting.
+                    self.owner_awaits_written = true;
                     clients.flush_soon(conn);
                 }
                 Record::OpenStream { stream, name, frames } => {
@@ -209,6 +213,7 @@ impl Forwarded {
                     self.streams
                         .get_mut(&stream)?
                         .restart(conn, stream, outbound(frames), clients);
+                    // `flushed` passes on what is still queued, and credits the dropped bytes to the owner.
                     clients.flush_soon(conn);
                 }
                 Record::Close { how, reason, code } => match code {
@@ -247,7 +252,7 @@ pub(super) struct Accepting {
     /// id that the calling node gave it.
     callers: HashMap<Caller, (Writer, u64)>,
     /// The number of calls that have arrived, which makes each [`Caller`] unique.
-    calls: u64,
+    last_caller_id: u64,
     /// How many batches of notices, and how many calls, have arrived from other nodes since the last
     /// [`Forwarder::take_work`].
     work: u64,
@@ -265,13 +270,13 @@ impl Accepting {
             batch,
             due: None,
             callers: HashMap::new(),
-            calls: 0,
+            last_caller_id: 0,
             work: 0,
         }
     }
 
     /// Marks a connection as having records to send. Returns it together with this turn's commands.
-    fn mark_dirty(&mut self, conn: ConnId) -> Option<(&mut Forwarded, &mut Vec<Command>)> {
+    fn get_and_mark_dirty(&mut self, conn: ConnId) -> Option<(&mut Forwarded, &mut Vec<Command>)> {
         let client = self.clients.get_mut(conn)?;
         if !mem::replace(&mut client.is_dirty, true) {
             self.dirty.push(conn);
@@ -311,10 +316,10 @@ impl Accepting {
                 request,
                 writer,
             } => {
-                self.calls += 1;
-                // Another node's request counts towards the shard's load. `posted` counts the other notices per batch.
+                self.last_caller_id += 1;
+                // Each request adds to the shard's load, on top of the one unit that `Self::posted` counts per batch.
                 self.work += 1;
-                let caller = Caller(self.calls);
+                let caller = Caller(self.last_caller_id);
                 self.callers.insert(caller, (writer, id));
                 Some(PeerEvent::Called {
                     protocol,
@@ -350,12 +355,13 @@ impl Drop for Accepting {
 impl Forwarder for Accepting {
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding) {
         let thread = self.shard % self.state.threads.load(Relaxed);
-        let (pipe, outgoing) = Pipe::new(key_of_conn(conn), self.shard, thread);
+        let (pipe, records_to_owner) = Pipe::new(key_of_conn(conn), self.shard, thread);
+        let inbox_from_owner = pipe.inbox.clone();
         self.commands.push(Command::Forward {
             forwarding: Box::new(forwarding),
             window: WINDOW_BYTES,
-            inbox: pipe.inbox.clone(),
-            written: outgoing,
+            inbox: inbox_from_owner,
+            written: records_to_owner,
         });
         count(&self.state.counters.forwarded, 1);
 
@@ -367,7 +373,7 @@ impl Forwarder for Accepting {
             has_left: false,
             output_bytes: 0,
             output_limit: WINDOW_BYTES,
-            is_watched: false,
+            owner_awaits_written: false,
             pongs_quiet_until_ms: 0,
             progress_quiet_until_ms: 0,
             streams: HashMap::new(),
@@ -381,12 +387,15 @@ impl Forwarder for Accepting {
     }
 
     fn event(&mut self, now_ms: u64, conn: ConnId, event: ClientEvent, clients: &mut dyn Clients) -> Flow {
+        // This count only estimates the load, from which `Batch` decides how long to hold the commands.
         self.messages += 1;
-        let Some((client, commands)) = self.mark_dirty(conn) else {
+        let Some((client, commands)) = self.get_and_mark_dirty(conn) else {
             // The connection is not forwarded, so its input has nowhere to go.
             return Flow::Pause;
         };
 
+        // Only input that the owner must buffer counts against its window, in `input_bytes`. It may drop datagrams,
+        // and the other records just set a flag there.
         let pipe = &mut client.pipe;
         match event {
             ClientEvent::Message(message) => {
@@ -437,19 +446,20 @@ impl Forwarder for Accepting {
     }
 
     fn failed(&mut self, conn: ConnId, failure: Failure) {
-        if let Some((client, _)) = self.mark_dirty(conn) {
+        if let Some((client, _)) = self.get_and_mark_dirty(conn) {
             client.has_left = true;
             client.pipe.put(Record::Failed { failure });
         }
     }
 
     fn flushed(&mut self, conn: ConnId, clients: &mut dyn Clients) {
-        let (Some(backlog), Some((client, _))) = (clients.backlog(conn), self.mark_dirty(conn)) else {
+        let (Some(backlog), Some((client, _))) = (clients.backlog(conn), self.get_and_mark_dirty(conn))
+        else {
             return;
         };
 
         client.move_window(&backlog, WindowStep::Quarter);
-        if backlog.is_written && mem::take(&mut client.is_watched) {
+        if backlog.is_written && mem::take(&mut client.owner_awaits_written) {
             let bytes = client.output_bytes;
             client.pipe.put(Record::Written { bytes });
         }

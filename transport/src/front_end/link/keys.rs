@@ -37,8 +37,7 @@ const HANDSHAKE_BUFFER_BYTES: u64 = 16 << 10;
 const SEND_WINDOW_BYTES: u64 = 32 << 20;
 /// The most bytes of datagrams that may wait on one link, in each direction. Beyond that the oldest are dropped.
 const DATAGRAM_BUFFER_BYTES: usize = 4 << 20;
-/// How many packets a node may receive before it has to send an acknowledgement. Acknowledgements are kept rare because
-/// each costs both nodes a system call.
+/// How many packets a node may receive before it has to send an acknowledgement.
 const UNACKNOWLEDGED_PACKETS: u32 = 8;
 /// The smallest congestion window. It holds what a shard forwards in one turn, and several times
 /// [`UNACKNOWLEDGED_PACKETS`] packets, so that the link never waits for a delayed acknowledgement.
@@ -108,7 +107,7 @@ pub(super) fn configs(
 }
 
 /// The settings of the socket that all links share.
-pub(super) fn endpoint() -> Result<EndpointConfig, ConfigError> {
+pub(super) fn endpoint_config() -> Result<EndpointConfig, ConfigError> {
     let mut config = EndpointConfig::default();
     config.max_udp_payload_size(PACKET_BYTES_MAX)?;
     Ok(config)
@@ -116,6 +115,7 @@ pub(super) fn endpoint() -> Result<EndpointConfig, ConfigError> {
 
 /// The QUIC settings of one end, whose peer may open `streams` streams at first.
 fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
+    // Acknowledgements are kept rare, because each costs both nodes a system call.
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into());
 
@@ -137,7 +137,7 @@ fn transport(lease: Duration, streams: u32) -> Result<Arc<TransportConfig>, quin
         .congestion_controller_factory(Arc::new(Floor {
             inner: Arc::new(CubicConfig::default()),
             bytes: CONGESTION_WINDOW_BYTES_MIN,
-            // The minimum window applies in full, however long the queueing delay on the path becomes.
+            // The minimum keeps the link from stalling on a delayed acknowledgement, so no queueing delay lowers it.
             delay_max: Duration::MAX,
         }))
         .mtu_discovery_config(Some(discovery))

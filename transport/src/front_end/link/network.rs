@@ -99,7 +99,7 @@ pub(super) fn spawn(
             let (client, server) = inputs.configs;
             let tokio = Arc::new(quinn::TokioRuntime);
             let mut endpoint = Endpoint::new(
-                keys::endpoint().map_err(io::Error::other)?,
+                keys::endpoint_config().map_err(io::Error::other)?,
                 Some(server),
                 inputs.socket,
                 tokio,
@@ -123,7 +123,9 @@ pub(super) fn spawn(
             let mut running = Vec::new();
             for (network, commands) in threads.iter().zip(inputs.commands) {
                 let runtime = &network.runtime;
-                runtime.spawn(network.clone().post_notices(shards.clone(), inputs.multiplexer));
+                // Notices about connections forwarded to this node go to each shard's `Owning`, which has this index.
+                let owning_index = inputs.multiplexer;
+                runtime.spawn(network.clone().post_notices(shards.clone(), owning_index));
                 runtime.spawn(network.clone().follow_views());
                 // The command loop is spawned, so that it and the other tasks run in the order in which they are woken.
                 // `block_on` would poll it outside the runtime's queue of tasks.
@@ -395,6 +397,7 @@ impl Network {
             return Ok((connection, send, reader));
         }
 
+        // The peer's close code may say that this node, `from`, is no longer a member, or that its map is stale.
         self.tell_membership_of_close(from, &connection);
         Err(connection
             .close_reason()
@@ -419,8 +422,8 @@ impl Network {
         }
     }
 
-    /// Makes a link that this node has dialled available for forwarding and calls, and handles its replies and
-    /// datagrams until it ends.
+    /// Makes a link that this node has dialled available for forwarding and for requests (calls) to `node`, and handles
+    /// its replies and datagrams until it ends.
     async fn use_link(&self, node: NodeId, connection: &Connection, send: SendStream, mut reader: Reader) {
         let (peer, outgoing) = new_peer(connection);
         lock(&self.state.peers).insert((node, self.thread), peer.clone());
@@ -435,6 +438,7 @@ impl Network {
                 let (id, reply) = match Record::decode(&bytes) {
                     Ok(Record::Reply { id, body }) => (id, Some(bytes.slice_ref(body))),
                     Ok(Record::Declined { id, version }) => {
+                        // This node's cluster map may be stale. `version` is that of the declining node's map.
                         self.state.refresh(version);
                         (id, None)
                     }
@@ -444,8 +448,8 @@ impl Network {
             }
         };
 
-        // Replies are polled first, since the end of any branch fails the calls that are still unanswered. The side is
-        // `Accepting` because this link carries the clients that this node has accepted.
+        // Replies are polled first, since the end of any branch fails the calls that are still unanswered. `Accepting`
+        // refers to clients: a node forwards the clients that it has accepted over the links that it has dialled.
         tokio::select! {
             biased;
             () = replies => {}
@@ -520,6 +524,7 @@ impl Network {
         let Ok(Record::Hello { from, to, version }) = Record::decode(&reader.record().await?) else {
             return None;
         };
+        // `version` is that of the peer's cluster map. If it is newer, this node reads the map again to judge the peer.
         self.state.note_version(version);
 
         // Returns the close code if a view gives a reason to refuse the link: either the dialling node meant to reach

@@ -93,11 +93,12 @@ impl Guest {
             let bytes = records.split_to(length.ok().flatten().unwrap_or(0));
             match Record::decode(&bytes) {
                 Ok(Record::Datagram { .. }) => input.push_datagram(bytes),
-                // `Activity` reports a pong, unless this marker precedes it. It then reports another sign of life, such
-                // as part of a message.
+                // `Activity` reports a pong, or after this marker progress, such as part of a message. The marker is an
+                // empty `StreamTook`, which older releases ignore, whereas a new kind of record would end the stream.
                 Ok(record) if record == NO_PONG => input.expects_progress = true,
                 Ok(Record::Activity) if mem::take(&mut input.expects_progress) => input.due.progress = true,
                 Ok(Record::Activity) => input.due.activity = true,
+                // The client's input has ended, but unlike with `is_lost`, output can still reach it.
                 Ok(Record::Left) => input.due.left = true,
                 Ok(Record::Window { limit }) => {
                     self.output.limit = limit;
@@ -107,6 +108,7 @@ impl Guest {
                     self.output.written = bytes;
                     input.due.written = true;
                 }
+                // Each extra stream to the client, such as a group's, has a window of its own.
                 Ok(Record::StreamTook { stream, bytes }) => {
                     self.output.took(stream, bytes);
                     input.due.writable = true;

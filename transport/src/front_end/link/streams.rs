@@ -158,7 +158,7 @@ impl Stream {
         network: &Network,
         side: Side,
         inbox: &Arc<Inbox>,
-        written: UnboundedReceiver<Bytes>,
+        records_from_shard: UnboundedReceiver<Bytes>,
     ) {
         let Self {
             peer,
@@ -190,12 +190,14 @@ impl Stream {
             }
         };
         let write = async {
-            let took = |length| _ = inbox.unsent.fetch_sub(length, Relaxed);
-            write(&network.state, send, written, took).await;
+            // The shard drops media and datagrams while `unsent`, the bytes that quinn has yet to take, is too high.
+            let on_taken = |length| _ = inbox.unsent.fetch_sub(length, Relaxed);
+            write(&network.state, send, records_from_shard, on_taken).await;
             // Never complete this branch. When this node has finished writing, it goes on reading until the other node
             // ends its half too.
             future::pending().await
         };
+        // Only `read` can complete, so the order of polling does not decide which branch wins.
         tokio::select! {
             biased;
             () = read => {}
@@ -345,13 +347,14 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
                 .carry(&network, Side::Owning, &inbox, records_from_shard)
                 .await;
 
-            // Tell the shard that no more records will arrive.
+            // Tell the shard that no more records will arrive. The connection may have moved away from `shard`.
             let shard_to_notify = inbox.end();
             Side::Owning.notify_shard(&network, &inbox, shard_to_notify);
         }
         Ok(Record::Request { target, body }) => {
             if let Some(answer) = answer(&network, target, first.slice_ref(body)).await {
                 count(&state.counters.bytes_out, answer.len());
+                // This fails only if the caller has given up or the link is lost, and then nobody is left to tell.
                 let _ = send.write_chunk(answer).await;
             }
         }

@@ -144,6 +144,7 @@ impl Framing for RecordFraming {
         let body_bytes = length - HEAD_BYTES;
 
         Ok(Some(match Record::decode(&bytes) {
+            // A datagram holds an ordinary message, and differs only in that it could have been dropped on the way.
             Ok(Record::Message { .. } | Record::Datagram { .. }) => {
                 if self.bytes_max.is_some_and(|bytes_max| body_bytes > bytes_max) {
                     return Err(Failure::Oversize);
@@ -161,8 +162,10 @@ impl Framing for RecordFraming {
             Ok(Record::Ping { payload }) if payload.len() <= PING_BYTES_MAX => {
                 Item::Ping(payload.to_vec().into())
             }
+            // The client has sent the wrong kind of WebSocket message, whose content was dropped.
             Ok(Record::Text) => Item::Text,
             Ok(Record::Failed { failure }) => return Err(failure),
+            // `Guest::receive` has taken out the records that are not client input.
             _ => return Err(Failure::Protocol),
         }))
     }

@@ -135,8 +135,8 @@ impl Outgoing {
         outbox.advance(bytes);
         self.sent += bytes as u64;
 
-        // After `open`, the extra streams wait until the outbox is empty. Their messages may end up on the client's
-        // main stream, and must not overtake the outbox's there.
+        // After an extra stream is opened, all of them wait until the outbox is empty. If the client allows no new QUIC
+        // stream, the new one's messages use the main stream, and must not overtake the outbox's there.
         self.is_behind_outbox &= !outbox.is_empty();
         if self.totals.queued > 0 && !self.is_behind_outbox {
             for (number, stream) in &mut self.streams {
@@ -144,6 +144,7 @@ impl Outgoing {
             }
         }
 
+        // Also report what `Self::room` has sent since the last flush, which the shard loop has not counted yet.
         Flushed {
             bytes: bytes + std::mem::take(&mut self.sent_to_make_room),
             media_shed: 0,
