@@ -371,20 +371,22 @@ impl Gate {
 
         loop {
             let window_max = self.window_max(quic, now_ms);
+            // quinn-proto owns the congestion controller, so these two wrappers reach it through thread-locals.
             let (transmit, seen) =
                 observe(|| with_window_max(window_max, || quic.poll_transmit(now, segments, buffer)));
             // quinn-proto asks for the congestion window only if it has data to send. If it asked and built no packet,
             // the window or pacing holds that data back.
             self.is_blocked = transmit.is_none() && seen.has_asked_window;
             let bytes = transmit.as_ref().map_or(0, |transmit| transmit.size);
+            // `limit` measures the path's rate and how long output is blocked, so it is told even if nothing was sent.
             self.limit.sent(bytes, self.is_shut(), now_ms);
 
             if transmit.is_some() {
                 self.note_packets(quic, bytes, seen.has_asked_window, now_ms);
                 return transmit;
             }
-            // Renew nothing while output waits for the peer, or while stream data that quinn-proto was given has yet to
-            // leave in a packet.
+            // Hand over nothing more while the gate is shut (blocked, silent, or with too much unconfirmed), or while
+            // stream data that quinn-proto was given has yet to leave in a packet.
             if self.is_shut() || self.awaits_packet {
                 return None;
             }

@@ -190,6 +190,7 @@ impl Link {
             config,
             web: None,
             conn: None,
+            // These two serve to let another shard issue the link's connection ids, once it moves there.
             withheld: None,
             stand_in: None,
             serial,
@@ -263,7 +264,7 @@ impl Link {
 
     /// Sends a PING. The answer is reported as [`Input::Activity`].
     pub(crate) fn ping(&mut self) {
-        self.received_before_ping = Some(self.received_count());
+        self.received_before_ping = Some(self.acks_and_pings_received());
         self.quic.ping();
     }
 
@@ -272,7 +273,7 @@ impl Link {
         self.quic.ping();
     }
 
-    fn received_count(&self) -> u64 {
+    fn acks_and_pings_received(&self) -> u64 {
         let frames = self.quic.stats().frame_rx;
         frames.acks + frames.ping
     }
@@ -289,6 +290,7 @@ impl Link {
                     if let Some(cause) = &mut self.handshake_failure {
                         *cause = causes::of_handshake_error(&reason);
                     }
+                    // An orderly close first ends the input, like a TCP FIN. In any case the connection is then gone.
                     self.due.ended |= matches!(reason, ConnectionError::ApplicationClosed(_));
                     self.due.lost = true;
                     self.state = State::Gone;
@@ -321,9 +323,10 @@ impl Link {
             return Some(input);
         }
 
+        // QUIC has no pong, so any ACK or PING that arrives after `Self::ping` counts as its answer.
         if self
             .received_before_ping
-            .is_some_and(|before| self.received_count() > before)
+            .is_some_and(|before| self.acks_and_pings_received() > before)
         {
             self.received_before_ping = None;
             return Some(Input::Activity);

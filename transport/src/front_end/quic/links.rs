@@ -574,13 +574,15 @@ impl Links {
             self.ready.push_back(id);
         }
 
-        // A small send with a datagram suggests a call, in which ACKs can wait for the next datagram. That does not
-        // hold while the gate keeps output back until the peer acknowledges, since incoming packets are urgent then.
-        let is_shut = link.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
-        entry.is_in_call =
-            mem::take(&mut link.output.has_datagram) && (1..LARGE_BYTES).contains(&bytes) && !is_shut;
+        // A small send with a datagram suggests a call, in which the link need not send as soon as a packet arrives:
+        // its ACK can leave with the next datagram. But held-back output must leave as soon as the peer's ACK comes.
+        let output_awaits_ack = link.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
+        entry.is_in_call = mem::take(&mut link.output.has_datagram)
+            && (1..LARGE_BYTES).contains(&bytes)
+            && !output_awaits_ack;
 
-        // The link has had its turn, so its place in `queue` lapses and its count of new output starts again.
+        // The link has sent, so it no longer waits among those with output that is not urgent. `new_bytes` decides
+        // whether its next output may wait there.
         entry.is_queued = false;
         link.output.new_bytes = 0;
         // A link that has reached `SENDS_MAX` may have more packets, and goes on in the next turn.

@@ -115,6 +115,8 @@ impl Transport for QuicListener {
         // A name such as `localhost` may resolve to further addresses. Skip those that cannot be bound, since this
         // machine may not have them all.
         let other_addresses = listen::other_addresses(&self.listen, address).flat_map(bind);
+        // Each port needs a stateless reset key of its own that survives a restart. The secret behind those keys is
+        // kept in the state folder, and at first derived from the TLS key.
         let keyed = [(sockets, address)]
             .into_iter()
             .chain(other_addresses)
@@ -152,13 +154,16 @@ impl Transport for QuicListener {
             handshakes: ConnectionLimit::new(None),
             service: Arc::new(service),
             stats: (0..shards).map(|_| Stats::default()).collect(),
+            // These count the packets and events that each shard has yet to read from other shards.
             forwarded: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             config: Arc::new(self),
         });
 
         for (sockets, key) in bound {
             for (shard, udp) in sockets.into_iter().enumerate() {
-                let quic = relay.multiplexer(shard, |index| Quic::new(index, shard, shards));
+                let quic = relay.multiplexer(shard, |multiplexer_index| {
+                    Quic::new(multiplexer_index, shard, shards)
+                });
                 quic.links
                     .ports
                     .push(Port::new(profile.clone(), shard, udp, &key));

@@ -89,8 +89,8 @@ impl Sender {
                 return bytes;
             }
 
-            // On the control and media streams, a chunk may exceed the allowance by one short frame, so that the frame
-            // is not split.
+            // The control and media streams can carry MEDIA frames, whose second part must not wait for the next
+            // allowance. So their chunks may exceed the allowance by one such frame.
             let excess_max = if let Class::Groups = class {
                 0
             } else {
@@ -181,15 +181,15 @@ impl SharedChunk {
 struct Group {
     header: StreamHeader,
     /// The message that a new stream begins with.
-    first: Bytes,
+    opening_message: Bytes,
     sender: Sender,
     queue: StreamQueue,
 
     /// Each chunk with a `Lane::Essential` message, which the peer could not fetch again, holds a clone of this until
     /// the peer has acknowledged it. The stream is not restarted while such a clone exists.
-    essentials_sent: Fence,
+    unacked_essentials: Fence,
     /// Holds back the group's stream while earlier messages of the group are on the control stream.
-    fence: Fence,
+    unacked_on_control: Fence,
     /// The group is in `Output::active`.
     active: bool,
 }
@@ -205,7 +205,7 @@ impl Group {
     ) -> usize {
         // Messages that the group sent on the control stream, while it had no stream of its own, must not be overtaken.
         // Their chunks hold clones of the fence, and quinn-proto drops a chunk once it is acknowledged.
-        if Arc::strong_count(&self.fence) > 1 {
+        if Arc::strong_count(&self.unacked_on_control) > 1 {
             return 0;
         }
 
@@ -225,7 +225,7 @@ impl Group {
             if is_essential {
                 Bytes::from_owner(FencedChunk {
                     bytes: chunk,
-                    _fences: vec![self.essentials_sent.clone()],
+                    _fences: vec![self.unacked_essentials.clone()],
                 })
             } else {
                 chunk.into()
@@ -237,11 +237,11 @@ impl Group {
     /// recover it, such as a stored handshake message that is being replayed. The stream must not be reset meanwhile,
     /// since a reset would lose those messages or let later ones overtake them.
     fn is_sending_essentials(&self) -> bool {
-        Arc::strong_count(&self.essentials_sent) > 1
+        Arc::strong_count(&self.unacked_essentials) > 1
             || matches!(self.queue.front(), Some((_, Lane::Essential)))
     }
 
-    fn activate(&mut self, stream: StreamNumber, active: &mut VecDeque<StreamNumber>) {
+    fn schedule_write(&mut self, stream: StreamNumber, active: &mut VecDeque<StreamNumber>) {
         if !mem::replace(&mut self.active, true) {
             active.push_back(stream);
         }
@@ -250,8 +250,11 @@ impl Group {
     /// Notes that the group, which has no stream of its own now, queues a message for the control stream. To keep the
     /// order, a stream that the group gets later sends nothing until that message is acknowledged.
     fn raise_fence(&self, fences: &mut Vec<Fence>) {
-        if !fences.iter().any(|fence| Arc::ptr_eq(fence, &self.fence)) {
-            fences.push(self.fence.clone());
+        if !fences
+            .iter()
+            .any(|fence| Arc::ptr_eq(fence, &self.unacked_on_control))
+        {
+            fences.push(self.unacked_on_control.clone());
         }
     }
 }
@@ -284,7 +287,7 @@ pub(crate) struct Output {
     active: VecDeque<StreamNumber>,
     /// The size of all messages in the groups' queues, in outbox cost: their payload bytes plus a fixed amount per
     /// message.
-    pub(super) shared: usize,
+    pub(super) queued_cost: usize,
     /// The bytes that [`Self::room`] has passed to quinn-proto to make room in a queue. The next [`Self::write`] adds
     /// them to the byte count that it returns.
     written_for_room: usize,
@@ -378,22 +381,24 @@ impl Output {
 
         let group = self.groups.entry(stream).or_insert_with(|| Group {
             header: StreamHeader::Group(GroupId(name)),
-            first: Bytes::new(),
+            opening_message: Bytes::new(),
             sender: Sender::default(),
             queue: StreamQueue::default(),
-            essentials_sent: Fence::default(),
-            fence: Fence::default(),
+            unacked_essentials: Fence::default(),
+            unacked_on_control: Fence::default(),
             active: false,
         });
 
         // If the peer's limit allows no stream now, `send` opens one later, which must begin with this message too.
-        group.first = first.bytes.clone();
+        group.opening_message = first.bytes.clone();
         match group.sender.id {
             // A full queue refuses the message. The engine also sends the SUB_ACK on the control stream.
-            Some(_) => drop(group.queue.push(first, Lane::Essential, &mut self.shared)),
-            None => group.sender = Sender::open(quic, self.session, group.header, Some(&group.first)),
+            Some(_) => drop(group.queue.push(first, Lane::Essential, &mut self.queued_cost)),
+            None => {
+                group.sender = Sender::open(quic, self.session, group.header, Some(&group.opening_message))
+            }
         }
-        group.activate(stream, &mut self.active);
+        group.schedule_write(stream, &mut self.active);
     }
 
     /// The free capacity of a group stream's queue. If less than half is free, the groups' queues are flushed to
@@ -403,10 +408,10 @@ impl Output {
             .groups
             .get(&stream)
             .filter(|group| group.sender.id.is_some())?;
-        if !group.queue.room(self.shared).is_half() {
+        if !group.queue.room(self.queued_cost).is_half() {
             self.written_for_room += self.write_groups(quic);
         }
-        Some(self.groups[&stream].queue.room(self.shared))
+        Some(self.groups[&stream].queue.room(self.queued_cost))
     }
 
     /// Queues `out`, a batch (run) of messages, on the group's stream, or in `outbox` if the group has none. Returns
@@ -426,7 +431,7 @@ impl Output {
 
         // Only a live message may move the group off the control stream. A replay stays on the stream that it began on.
         if group.sender.id.is_none() && lane == Lane::Live {
-            group.sender = Sender::open(quic, self.session, group.header, Some(&group.first));
+            group.sender = Sender::open(quic, self.session, group.header, Some(&group.opening_message));
         }
         if group.sender.id.is_none() {
             // A stream that the group gets later must not overtake this message.
@@ -434,10 +439,10 @@ impl Output {
             return outbox.push(out);
         }
 
-        group.activate(stream, &mut self.active);
+        group.schedule_write(stream, &mut self.active);
 
         // With nothing waiting, the run can be the stream's next chunk as it is. Skipping the queue lets all
-        // subscribers share one converted buffer.
+        // subscribers share one copy in the stream's framing, which `last_run` caches.
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
         if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
             group.sender.unsent = last_run.of(out.bytes);
@@ -445,10 +450,10 @@ impl Output {
         }
 
         // The peer could not fetch a refused essential message again, so make room if less than half the queue is free.
-        if lane == Lane::Essential && !group.queue.room(self.shared).is_half() {
-            group.write(quic, &mut self.gate, &mut self.shared);
+        if lane == Lane::Essential && !group.queue.room(self.queued_cost).is_half() {
+            group.write(quic, &mut self.gate, &mut self.queued_cost);
         }
-        group.queue.push(out, lane, &mut self.shared)
+        group.queue.push(out, lane, &mut self.queued_cost)
     }
 
     /// Replaces a group's stream with a new one that begins with `first`, and drops its backlog except for the
@@ -477,15 +482,15 @@ impl Output {
         }
 
         mem::replace(&mut group.sender, fresh).reset(quic, self.session, RESET_NO_ERROR);
-        group.queue.restart(&mut self.shared);
-        group.first = first.bytes;
-        group.activate(stream, &mut self.active);
+        group.queue.restart(&mut self.queued_cost);
+        group.opening_message = first.bytes;
+        group.schedule_write(stream, &mut self.active);
 
         if falls_back {
             // Only essential messages are left. They must not be lost, so they may exceed the outbox's limit, and a
             // later stream of the group must not overtake them.
             group.raise_fence(&mut self.fences);
-            while let Some((bytes, _)) = group.queue.pop(&mut self.shared) {
+            while let Some((bytes, _)) = group.queue.pop(&mut self.queued_cost) {
                 outbox.force(Outbound {
                     cost: cost(bytes.len()) as u32,
                     messages: 1,
@@ -512,7 +517,7 @@ impl Output {
             return None;
         }
 
-        // Until the link has sent packets, this keeps it from waiting behind other connections.
+        // This keeps the link's next send from being put off behind those of other connections.
         self.has_datagram = true;
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
@@ -522,6 +527,7 @@ impl Output {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
             gate.limit_streams(downloads);
+            // Output whose arrival the peer has not confirmed is limited only during a call, which this frame prolongs.
             gate.limit.unconfirmed.note_media(now_ms);
         }
         gate.push(quic, datagram, now_ms);
@@ -553,6 +559,7 @@ impl Output {
     ) -> (usize, usize) {
         let mut shed = 0;
         if let Some(gate) = &mut self.gate {
+            // This drops the outbox's MEDIA frames that would be too old by the time they reach the network.
             shed += gate.limit.before_write(outbox, now_ms);
             if let Some(MediaStream { queue, .. }) = self.media.as_deref_mut()
                 && !queue.is_empty()
@@ -562,9 +569,10 @@ impl Output {
                 shed += queue.expire_media(gate.limit.departure_ms(now_ms));
             }
 
-            // The peer confirms earlier output by acknowledging a PING. After a probe timeout the streams have no
-            // allowance, so a PING also goes in place of their data, to find out when the path works again.
+            // The time until a PING is acknowledged shows whether earlier output is queueing in the network.
             gate.ask_for_confirmation(quic, now_ms);
+            // After a probe timeout the streams' allowances count as spent, since data would grow old in quinn-proto.
+            // A PING goes in its place, to find out when the path works again.
             if gate.is_spent() {
                 gate.probe_if_silent(quic);
             }
@@ -572,6 +580,7 @@ impl Output {
 
         let bytes = self.write(quic, outbox, framed, is_memory_short);
         if let Some(gate) = &mut self.gate {
+            // Note whether durable messages are stalled, in which case a later flush drops media in their favour.
             gate.limit.after_write(outbox, now_ms);
         }
         (bytes, shed)
@@ -588,7 +597,7 @@ impl Output {
     ) -> usize {
         // quinn-proto's send buffer grows with the congestion window, as a TCP send buffer does. A peer that
         // acknowledges nothing therefore ties up little memory. The buffer holds one window that is in flight, and one
-        // that is ready to follow.
+        // that is ready to follow, plus room for a burst of messages while the window is still small.
         let congestion_window = quic.congestion_state().window().min(self.send_window);
         let burst_bytes = if is_memory_short {
             SHORT_MEMORY_BURST_BYTES
@@ -622,12 +631,13 @@ impl Output {
                     })
                 }
             });
-        // A group's stream waits while a chunk holds a clone of its fence. Once the outbox is empty, all the groups'
-        // messages are in chunks, and later chunks need not hold the streams back.
+        // A group without a stream uses the outbox. To keep the order, a stream that it gets later waits until the
+        // chunks that hold its fence are acknowledged. Once the outbox is empty, later chunks need no fence.
         if outbox.is_empty() {
             self.fences.clear();
         }
 
+        // Also count what `Self::room` has written since the last call, which has not been reported yet.
         bytes += self.write_groups(quic) + mem::take(&mut self.written_for_room);
         self.new_bytes += bytes;
         bytes
@@ -639,7 +649,7 @@ impl Output {
             let Some(group) = self.groups.get_mut(stream) else {
                 return false;
             };
-            bytes += group.write(quic, &mut self.gate, &mut self.shared);
+            bytes += group.write(quic, &mut self.gate, &mut self.queued_cost);
             group.active = !group.sender.unsent.is_empty();
             group.active
         });
@@ -680,7 +690,7 @@ impl Output {
             sender.reset(quic, session, code);
         }
         self.groups.clear();
-        self.shared = 0;
+        self.queued_cost = 0;
     }
 }
 

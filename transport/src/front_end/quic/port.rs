@@ -113,10 +113,12 @@ impl Port {
 
         let shard_count = profile.stats.len();
         Self {
+            // Connections are spread over several quinn-proto endpoints, so that no hash table is slow to grow.
             endpoints: Endpoints::new(&config, &server, udp.can_probe_mtu(), shard, shard_count),
             profile,
             shard,
             udp,
+            // Packets may have arrived since the socket was bound.
             readable: true,
             received: VecDeque::new(),
             batch: Vec::new(),
@@ -271,7 +273,7 @@ impl Port {
         } = &*self.profile;
         let limit = &service.limit;
         let unauthenticated = limit.unauthenticated() + handshakes.taken();
-        // QUIC connections have no sockets of their own that would count against the limit on open files.
+        // `enter` also leaves file descriptors for the relay's established sockets, but QUIC connections need none.
         let admitted_sockets = 0;
         let half_open_permit = half_open.enter(incoming.remote_address().ip(), admitted_sockets);
         let is_crowded = half_open_permit.is_err()

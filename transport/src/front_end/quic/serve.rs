@@ -264,7 +264,7 @@ impl Quic {
             }
             Err(refusal) => {
                 let cause = context.metrics.refused(refusal, &service.limit, context.now_ms);
-                // This starts a search for dead connections, whose permits come free only in time for later clients.
+                // Start a search for dead connections. It takes time, so this client is refused all the same.
                 context.shards.make_room(&service.limit, context.now_ms);
                 (CloseCode::AtCapacity, cause)
             }
@@ -416,7 +416,7 @@ impl Multiplexer for Quic {
             (!link.quic.is_closed()).then(|| Flushed {
                 bytes,
                 media_shed,
-                queued_on_streams: link.output.shared,
+                queued_on_streams: link.output.queued_cost,
                 has_backlog: link.output.has_backlog(),
             })
         })?

@@ -183,11 +183,12 @@ impl Tuning {
     /// # Panics
     /// If `congestion` is a custom one that [`Congestion::register`] has not returned.
     pub fn transport(&self) -> TransportConfig {
-        let window = self.initial_window_bytes.into();
+        let initial_window = self.initial_window_bytes.into();
         let controller: Arc<dyn ControllerFactory + Send + Sync> = match self.congestion {
-            Congestion::Cubic => Arc::new(CubicConfig::default().initial_window(window).clone()),
-            Congestion::NewReno => Arc::new(NewRenoConfig::default().initial_window(window).clone()),
-            Congestion::Bbr => Arc::new(BoundedBbr(window)),
+            Congestion::Cubic => Arc::new(CubicConfig::default().initial_window(initial_window).clone()),
+            Congestion::NewReno => Arc::new(NewRenoConfig::default().initial_window(initial_window).clone()),
+            // quinn's BBR can grow its window without end, so the wrapper bounds it by what the path delivers.
+            Congestion::Bbr => Arc::new(BoundedBbr(initial_window)),
             custom @ (Congestion::Custom1
             | Congestion::Custom2
             | Congestion::Custom3
@@ -196,7 +197,7 @@ impl Tuning {
                 let (_, new_controller) = found.expect("the controller is registered");
                 Arc::new(Factory {
                     new_controller,
-                    initial_window_bytes: window,
+                    initial_window_bytes: initial_window,
                 })
             }
         };
@@ -220,9 +221,9 @@ impl Tuning {
         config
             .congestion_controller_factory(Arc::new(Floor {
                 inner: controller,
-                // A higher minimum would override the initial window.
-                bytes: u64::from(self.min_window_bytes).min(window),
-                // A longer queueing delay shows a narrow path, and lowers the minimum.
+                // A minimum congestion window keeps random loss from stalling a call. It is at most the initial one.
+                bytes: u64::from(self.min_window_bytes).min(initial_window),
+                // A queueing delay beyond this shows a narrow path, and lowers the minimum window.
                 delay_max: FLOOR_DELAY_MAX,
             }))
             .packet_threshold(self.packet_threshold)

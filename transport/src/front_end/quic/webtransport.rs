@@ -136,7 +136,7 @@ impl WebTransport {
             } else if let Some(request) = headers_frame(&self.buffer) {
                 // There is no session yet, since a frame begins with two varints, which the branch above would take.
                 self.session = self.respond(quic, stream, request).then_some(stream);
-                // A request that is no valid CONNECT is refused like one for a wrong path.
+                // Every refused request gets a 404, so the link reports each as `Input::UnknownPath`.
                 self.has_refused_path |= self.session.is_none();
                 self.clear_pending();
             } else if ended || wanted == 0 {
