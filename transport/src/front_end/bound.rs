@@ -95,6 +95,7 @@ impl Bound {
             io,
             policy: ConnectionPolicy::default(),
             front_ends: Mutex::new((0..shards).map(|_| FrontEnds::default()).collect()),
+            // The setting's name only labels the limit in the log of refused connections.
             limits: vec![
                 ConnectionLimit::new(options.max_connections).internal_set_by("WEALD_RELAY_MAX_CONNECTIONS"),
             ],
@@ -104,9 +105,9 @@ impl Bound {
             // No other process uses the store, unless `share_store` is called.
             is_shared: false,
             peers: None,
-            public: Arc::default(),
+            public: Arc::<PublicSite>::default(),
             certificates,
-            inherited: Arc::default(),
+            inherited: Arc::<InheritedSockets>::default(),
             routes: vec![Route::new("/relay", drover_engine::weald::PROTOCOL)],
             bulk: Vec::new(),
             options,

@@ -208,6 +208,7 @@ impl Read for HttpExchange {
         }
 
         let (Body::Sized(left) | Body::Chunked(left)) = &mut self.body;
+        // Read a bounded piece at a time, so that the rate limit can pause between pieces.
         let most = self.stream.get_ref().piece(*left);
         let read = (&mut self.stream).take(most as u64).read(buffer)?;
         // Uploaded bytes count twice against the rate limit, since they occupy the disk as well as the network.

@@ -119,6 +119,8 @@ impl Handshaker for FramedService {
             Handshake::Open { target, identity } => {
                 let mut opening = opening(source::of_address(attempt.peer.ip()), target, identity);
                 opening.age_ms = context.now_ms.saturating_sub(attempt.accepted_ms);
+                // The framing has put any reply in `framed.unsent`, and the connection has held its permit of the
+                // connection limit since it was admitted.
                 Outcome::Open {
                     protocol: self.protocol,
                     opening,

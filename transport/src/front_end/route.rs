@@ -200,9 +200,11 @@ impl Site {
                             http::source_or_peer(request.headers, peer, self.trusted_proxy_hops)
                         }
                     });
-                    route.admit(verdict, peer, self.certificates.is_some(), request.headers)
+                    let is_tls = self.certificates.is_some();
+                    route.admit(verdict, peer, is_tls, request.headers)
                 }
-                // Every listener serves its `pages`, or else 404. The public one tries the built-in pages first.
+                // `public_page` tries the built-in pages and then does what `public_page_or_404` does, which is to
+                // serve `self.pages`. The second name refers to their type, `PublicPages`, and not to the listener.
                 None if self.is_public => http::public_page(request, path, self.pages.as_deref()),
                 None => http::public_page_or_404(request, path, self.pages.as_deref()),
             }

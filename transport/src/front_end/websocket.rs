@@ -113,7 +113,10 @@ impl Admission for Site {
             .enter_from(client_address, shards.sockets())
             .map_err(|refusal| match refusal {
                 Refusal::HalfOpen => metrics.refused_half_open(context.now_ms),
-                Refusal::Descriptors => metrics.refused_open_files(1, context.now_ms),
+                Refusal::Descriptors => {
+                    let refused_sockets = 1;
+                    metrics.refused_open_files(refused_sockets, context.now_ms)
+                }
             })?;
 
         let tls = self.certificates.as_ref();

@@ -253,6 +253,7 @@ impl Handshake {
     ///
     /// An error carries no alert, because rustls's own is appended to `unsent`. Its cause is left in `failure`.
     fn advance(&mut self, cipher: &mut BytesMut, unsent: &mut Vec<u8>) -> Result<bool, Fatal> {
+        // If the connection ends early, this tells an abandoned handshake from a peer that never sent anything.
         self.has_input |= !cipher.is_empty();
 
         // Begin with the whole records that rustls has seen but not discarded yet.

@@ -159,7 +159,7 @@ impl Codec {
             unmask(payload, key);
 
             // An outbound header has no masking key, so it fits where the inbound one was. Forwarding then needs no copy.
-            // `head_before` therefore always succeeds. It writes a binary frame's header, even on a text route.
+            // `head_before` therefore always succeeds. `Inbound` requires a binary header, even on a text route.
             let head_at = ws::head_before(payload.len(), space).unwrap_or(head.head_bytes);
             bytes::Buf::advance(&mut frame, head_at);
             let message = Inbound::framed(frame.freeze(), head.head_bytes - head_at);

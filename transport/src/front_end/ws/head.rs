@@ -84,7 +84,7 @@ impl Head {
             return Err(Failure::Protocol);
         }
 
-        // `validate` has refused unmasked frames, so the key is always present.
+        // `validate` has refused unmasked frames, so `masked` is always true here and in every `Head`.
         let head_bytes = 2 + length_bytes + if masked { KEY_BYTES } else { 0 };
         if bytes.len() < head_bytes {
             return Ok(Parsed::Incomplete(head_bytes));
