@@ -269,14 +269,20 @@ impl<D: Driver> Turn<D> {
             }
             Outcome::Close(reply, cause) => self.io.close_after_flush(id, reply, cause),
             Outcome::Stopping => {
+                // A multiplexer can tell its peer why a channel closes even now, whereas a TCP socket is just closed.
                 if let Socket::Channel(channel) = conn.socket {
-                    sockets
-                        .of(channel)
-                        .closing(channel.id, CloseHow::Restart, CloseReason::Shutdown, None);
+                    let close_code = None;
+                    sockets.of(channel).closing(
+                        channel.id,
+                        CloseHow::Restart,
+                        CloseReason::Shutdown,
+                        close_code,
+                    );
                 }
                 self.io.end(id, self.io.why_draining());
             }
             Outcome::TakeOver(take_over) => {
+                // The socket leaves the loop, as for a file transfer. `migrate_out` releases it and calls `take_over`.
                 conn.framer.keep(&mut data);
                 conn.phase = Phase::Detaching(Box::new(take_over));
                 self.io.migrating.push_back(id);

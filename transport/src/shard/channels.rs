@@ -50,9 +50,10 @@ impl<D: Driver> Turn<D> {
 
         match input {
             Input::Data(data) => self.received(id.slot, data),
-            // Only an open connection has a protocol to take a message. Any other item stands for a malformed datagram,
-            // which is only counted against the connection's allowance.
+            // Only an open connection has a protocol to take a message.
             Input::Datagram(Item::Message(_)) if !is_open => {}
+            // A malformed datagram is not delivered, but like a valid one it uses up the connection's share of work
+            // in this turn, after which its input is postponed.
             Input::Datagram(item) => self.out_of_band(id, item),
             // Any packet shows the transport that the peer is alive. The protocol hears only of an answer to its ping
             // (`Activity`), and of a forwarded client that is sending or reading (`Progress`).
@@ -71,8 +72,8 @@ impl<D: Driver> Turn<D> {
             Input::Activity | Input::Progress | Input::Violation => {}
             // Blocked output may fit into the channel now.
             Input::Writable => self.io.mark_dirty(id),
-            // Earlier output may have reached a forwarded client's socket. The flush checks that and queues the event
-            // for the engine, before a later input can close the connection.
+            // Earlier output may have reached a forwarded client's socket. Flush at once to tell the engine, which
+            // would never learn of it if a later input closed the connection first.
             Input::Written => self.io.flush(id),
             Input::Ended => self.ended(id.slot),
             Input::Lost => self.lost(id.slot),

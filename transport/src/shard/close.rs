@@ -51,6 +51,7 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
         conn.phase = Phase::Lingering;
+        // Only a socket of its own is reset by unread input. A channel's multiplexer finishes the close itself.
         let Socket::Stream(socket) = conn.socket else {
             self.finish_closing(id);
             return;
@@ -129,10 +130,12 @@ impl<D: Driver> ShardIo<D> {
             conn.outbox.clear(keep_partial);
         }
 
+        // If the peer has sent a close frame first, the answer must echo that frame instead of giving `code`.
         let last = match conn.close_reply.take() {
             Some(close_reply) => Some(*close_reply),
             None => conn.framer.close_frame(how, code),
         };
+        // A multiplexer tells the peer of the close by its own means, so it needs the reason too.
         if let Socket::Channel(channel) = conn.socket {
             self.sockets.of(channel).closing(channel.id, how, reason, code);
         }
@@ -155,6 +158,7 @@ impl<D: Driver> ShardIo<D> {
     /// Starts a graceful close: writes the queued output, then `last`, and discards all further input.
     pub(crate) fn close_after_flush(&mut self, id: ConnId, last: Option<Bytes>, cause: Cause) {
         self.report_end(id, cause);
+        // Queue the MEDIA frames that were held back for batching, which only an open connection accepts.
         self.release_media(id);
         let Some(conn) = self.conns.get_mut(id) else {
             return;

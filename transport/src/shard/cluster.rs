@@ -192,10 +192,12 @@ impl<D: Driver> Turn<D> {
         matches!(cluster.view.owner(slot), Owner::Here(_))
     }
 
+    /// Handles a message from the cluster's membership, or about traffic with other nodes.
     pub(crate) fn cluster_event(&mut self, event: ClusterEvent) {
         match (event, &mut self.cluster) {
             (ClusterEvent::View(view, answers), Some(cluster)) => {
-                self.io.refuses_clients = !view.has_clients;
+                let may_serve_clients = view.has_clients;
+                self.io.refuses_clients = !may_serve_clients;
                 cluster.view = view;
                 cluster.unsettled.push(answers);
                 self.place();
@@ -203,9 +205,9 @@ impl<D: Driver> Turn<D> {
                 if self.io.refuses_clients {
                     // `place` may have queued events and effects for the connections. Handle those while they are open.
                     self.run_deferred();
-                    // Tell the clients that are connected directly to this node to reconnect. Only their connections
-                    // hold a permit from a connection limit here. A connection that another node has forwarded holds
-                    // its permit on that node.
+                    // Close the clients that are connected directly to this node, and tell them to reconnect. Only
+                    // their connections hold a permit from a connection limit here. A connection that another node has
+                    // forwarded holds its permit on that node.
                     self.strand_all(|conn| conn.permit.is_some());
                 }
             }
@@ -215,11 +217,13 @@ impl<D: Driver> Turn<D> {
             }
             (ClusterEvent::View(..) | ClusterEvent::Renew(_), None) => {}
             (ClusterEvent::Survey(answers), _) => answers.add(self.shard.busy_slots().iter()),
+            // The membership asks for the slots with voice or video calls so that it can avoid moving them.
             (ClusterEvent::Calls(answers), _) => {
                 let slots_with_media_calls = self.shard.internal_call_slots(self.io.now);
                 answers.add(slots_with_media_calls.iter())
             }
             (ClusterEvent::Forwarder(message), _) => self.post_to_forwarder(message),
+            // A request to another node could not be sent.
             (ClusterEvent::Unreachable(ticket), _) => {
                 let failed = Err(CallError::NotDelivered);
                 self.shard.replied(self.io.now, ticket, failed, &mut self.io);

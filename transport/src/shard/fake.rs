@@ -146,6 +146,7 @@ impl Shard {
                     fx.send(conn, framed(b"busy"));
                 }
             }
+            // Sends this many large messages. Those that do not fit wait in the session for `Event::Room`.
             ("flood", count) => {
                 if let Some(session) = self.sessions.get_mut(&conn) {
                     session.flood += count.parse::<u32>().unwrap();

@@ -116,6 +116,7 @@ impl<D: Driver> ShardIo<D> {
             // earlier output has arrived.
             let is_waiting = conn.blocked || limit.unconfirmed.is_holding();
             limit.sent(bytes, is_waiting, self.now.mono_ms);
+            // Note whether durable messages are stalled, in which case a later write drops media in their favour.
             limit.after_write(&conn.outbox, self.now.mono_ms);
             // The round-trip time matters only on a slow path and costs system calls, so it is read once, when the
             // socket first fills. If it is unknown, 0 leaves the minimum size of a write at its default.
@@ -125,7 +126,7 @@ impl<D: Driver> ShardIo<D> {
         }
         self.meters.sent(flush.id, bytes, self.now.mono_ms);
 
-        // Another write may follow. As before the first, a connection with MEDIA may be due a ping ahead of it, whose
+        // Put a ping ahead of the next round's write if one is due, which happens only on a connection with MEDIA. Its
         // pong confirms that the output so far has arrived.
         if !conn.blocked && !conn.outbox.is_empty() {
             conn.ask_for_confirmation(self.now.mono_ms);

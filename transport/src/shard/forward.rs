@@ -261,6 +261,7 @@ impl<D: Driver> Clients for ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id) else {
             return false;
         };
+        // The connection has more than its share of outbound memory queued. The caller offers the message again later.
         if conn.usage.throttled {
             return false;
         }

@@ -33,7 +33,7 @@ const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 #[derive(Clone, Copy)]
 enum Plaintext {
     /// It has just been received or decrypted.
-    New,
+    JustRead,
     /// The plaintext was taken from the connection's own buffer, so a remainder can be put back without a copy.
     Buffered,
 }
@@ -58,6 +58,8 @@ impl<D: Driver> Turn<D> {
         };
 
         if conn.discards_input() {
+            // Unread input would reset the socket, and the peer might miss the close's reason. Reading takes
+            // time from other connections, so less is read from one that has not upgraded.
             conn.dropped_bytes += data.len();
             // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
             let default_bytes_max = if conn.permit.is_some() {
@@ -85,10 +87,11 @@ impl<D: Driver> Turn<D> {
             if conn.tls.is_some() {
                 self.charged(id, |turn| turn.records(id, data));
             } else {
-                self.charged(id, |turn| turn.messages(id, data, Plaintext::New));
+                self.charged(id, |turn| turn.messages(id, data, Plaintext::JustRead));
             }
         } else {
             conn.keep(&mut data);
+            // A connection that is already postponed, paused or migrating is served when that state ends.
             if !conn.account.backlogged && conn.accepts_input() {
                 self.io.sockets.pause(conn.socket);
                 if conn.is_open() {
@@ -393,7 +396,8 @@ impl<D: Driver> Turn<D> {
                 return;
             };
             let discards_input = conn.discards_input();
-            let may_continue = conn.accepts_input() && !conn.account.backlogged;
+            let is_input_postponed = conn.account.backlogged;
+            let may_continue = conn.accepts_input() && !is_input_postponed;
             let Some(tls) = &mut conn.tls else { return };
             if !may_continue {
                 if !discards_input {
@@ -409,8 +413,7 @@ impl<D: Driver> Turn<D> {
             }
 
             match opened {
-                // The plaintext is `New` because it does not come from the framer's own buffer.
-                Ok(Step::Plain(plain)) => self.messages(id, plain, Plaintext::New),
+                Ok(Step::Plain(plain)) => self.messages(id, plain, Plaintext::JustRead),
                 // More ciphertext is needed, and `open` has buffered any incomplete record.
                 Ok(Step::Blocked) => {
                     if tls.has_unsent() {
@@ -451,7 +454,7 @@ impl<D: Driver> Turn<D> {
                     // The rest waits for the next turn. If it came from the framer's buffer, it goes back uncopied.
                     match origin {
                         Plaintext::Buffered => *conn.framer.buffered() = data,
-                        Plaintext::New => conn.framer.keep(&mut data),
+                        Plaintext::JustRead => conn.framer.keep(&mut data),
                     }
                     self.io.sockets.pause(conn.socket);
                     self.schedule.postpone(id, &mut conn.account);
@@ -486,6 +489,7 @@ impl<D: Driver> Turn<D> {
             let item = match conn.framer.next(&mut data) {
                 Ok(Some(item)) => item,
                 Ok(None) => {
+                    // This sends a TCP acknowledgement at once if the peer may be holding the rest back for one.
                     self.io.sockets.await_rest(conn.socket, &conn.framer);
                     return;
                 }
@@ -504,6 +508,7 @@ impl<D: Driver> Turn<D> {
                         self.used.refused();
                     }
                 }
+                // The framer keeps this piece of an unfinished message, and reports it only to have it counted.
                 Item::Part(_) => {}
                 Item::Text => {
                     let flow = self.deliver(id, ClientEvent::Text);
@@ -516,6 +521,7 @@ impl<D: Driver> Turn<D> {
                 // A pong needs no reply, so the protocol never pauses the connection for one.
                 Item::Pong => {
                     if let Some(number) = conn.framer.take_pong_number() {
+                        // Output that was waiting for this pong may now be written.
                         self.io.confirm_media(id, number);
                         // A numbered ping, which checks that output has arrived during a call, is sent ahead of the
                         // queued messages. `Activity` would tell the engine that the peer has read those messages, so

@@ -96,8 +96,8 @@ impl<D: Driver> ShardIo<D> {
         let now_ms = self.now.mono_ms;
 
         if has_written {
-            // TCP keep-alive does not run while data is unacknowledged, so a write starts a check of our own. A channel
-            // is checked from its authentication on, and before that the protocol's deadlines apply.
+            // TCP keep-alive does not run while data is unacknowledged, so a write starts a check of our own. Before
+            // authentication the protocol's deadlines suffice, and `check_channel` covers sockets other than TCP.
             if conn.authenticated
                 && matches!(conn.socket, Socket::Stream(_))
                 && !mem::replace(&mut life.watching, true)
@@ -108,6 +108,7 @@ impl<D: Driver> ShardIo<D> {
 
             life.written_ms = now_ms;
             // A full socket that takes bytes again shows that its peer reads, so the peer needs no probe for a while.
+            // The protocol is told too, with `ClientEvent::Progress`, so that its timeouts spare a slow reader.
             if life.was_blocked {
                 life.on_receive(now_ms);
                 life.probe_from_ms = now_ms + PROBE_AGAIN_MS;
@@ -172,6 +173,7 @@ impl<D: Driver> ShardIo<D> {
         let life = &mut conn.liveness;
         if life.sampling && unsent < life.unsent {
             life.on_receive(self.now.mono_ms);
+            // The protocol has timeouts of its own, and learns of this through `ClientEvent::Progress`.
             self.progressed.push_back(id);
         }
 
@@ -232,7 +234,7 @@ impl<D: Driver> ShardIo<D> {
         if now_ms < ask_ms {
             return Some(ask_ms);
         }
-        self.ask(id, half_ms);
+        self.drop_unless_ping_answered(id, half_ms);
         Some(now_ms + half_ms)
     }
 
@@ -254,7 +256,7 @@ impl<D: Driver> ShardIo<D> {
     }
 
     /// Pings the peer, and drops it unless something arrives in time.
-    fn ask(&mut self, id: ConnId, within_ms: u64) {
+    fn drop_unless_ping_answered(&mut self, id: ConnId, within_ms: u64) {
         self.own_ping(id);
         let Some(conn) = self.conns.get_mut(id) else {
             return;
@@ -324,7 +326,7 @@ impl<D: Driver> ShardIo<D> {
         }
 
         for (_, id) in silent.into_iter().take(PROBES_MAX) {
-            self.ask(id, PROBE_MS);
+            self.drop_unless_ping_answered(id, PROBE_MS);
             if let Some(conn) = self.conns.get_mut(id) {
                 conn.liveness.probe_from_ms = now_ms + PROBE_AGAIN_MS;
             }

@@ -67,9 +67,10 @@ impl<D: Driver> ShardIo<D> {
     /// Otherwise it goes into the media lane of the connection's outbox.
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
         if let Some(channel) = self.channel(id)
-            && let Some(shed) = self.channel_media(channel, id, &message)
+            && let Some(dropped_frames) = self.channel_media(channel, id, &message)
         {
-            self.metrics.media_shed.add(shed as u64);
+            // The multiplexer has taken the frame, and `channel_media` has counted it in `messages_out`.
+            self.metrics.media_shed.add(dropped_frames as u64);
             return;
         }
 

@@ -43,6 +43,7 @@ impl<D: Driver> Turn<D> {
     /// Sends a connection to the shard that the engine chose. If its handshake has asked to take the socket over from
     /// the loop, as for a file transfer, hands the socket over instead.
     pub(crate) fn migrate_out(&mut self, id: ConnId) {
+        // Copy the traffic meter before `remove` ends it. A socket that is taken over has none, and needs none.
         let meter = self
             .io
             .meters
@@ -61,6 +62,7 @@ impl<D: Driver> Turn<D> {
         let (stream, mut unhandled_input) = match self.io.sockets.release(conn.socket, shard) {
             Ok(released) => released,
             Err(error) => {
+                // Protocols move a connection during its login. A failed take-over is counted under that phase too.
                 self.io
                     .metrics
                     .causes
@@ -140,8 +142,8 @@ impl<D: Driver> Turn<D> {
             session: migrant.session,
         };
         self.shard.handle(self.io.now, arrived, &mut self.io);
-        // Only a client that is connected directly to this node holds a permit here. A connection that another node has
-        // forwarded stays.
+        // The node may have stopped taking clients while this one was between shards. As in `cluster_event`, that
+        // affects only those that are connected directly, which are the ones that hold a permit here.
         if self.io.refuses_clients && self.io.conns.get(id).is_some_and(|conn| conn.permit.is_some()) {
             self.strand(id, Cause::NodeNotServing);
         }

@@ -155,8 +155,8 @@ impl<D: Driver> Turn<D> {
                 LONG_TURN_SCALE.observe(&self.io.metrics.long_turn_cpu_us, used.as_micros() as u64);
             }
 
-            // The multiplexers count the work that they have done, in messages. Their packets gain from longer turns
-            // than other input, so they have a batching delay of their own.
+            // A multiplexer does in this loop what the kernel does for TCP, so waking for one packet is expensive. The
+            // multiplexers' work, counted in messages, can therefore call for a longer delay than other input does.
             let multiplexers = self.io.sockets.multiplexers.iter_mut();
             let work_done = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
             let multiplexer_delay = self.multiplexer_batching.next_delay(began, ended, work_done);
@@ -216,8 +216,13 @@ impl<D: Driver> Turn<D> {
 
     /// Time until the next timer or fair queue is due; `None` if there is none.
     fn timeout(&self, mono_ms: u64) -> Option<Duration> {
-        let acceptable = self.listeners.iter().any(|listener| listener.ready);
-        let accept = if acceptable { self.accepts_from_ms() } else { None };
+        // Accepting is due at once, unless it is suspended after an error or the node has yet to join its cluster.
+        let has_pending_accept = self.listeners.iter().any(|listener| listener.ready);
+        let accept = if has_pending_accept {
+            self.accepts_from_ms()
+        } else {
+            None
+        };
         let stop = if self.io.draining {
             self.stop.deadline_ms()
         } else {
@@ -278,7 +283,7 @@ impl<D: Driver> Turn<D> {
         self.check_lease();
         // Events caused by the last turn's writes come before new input.
         self.run_deferred();
-        self.read_events();
+        self.read_mailbox();
 
         // Backlogged connections are served before new input.
         let mut flush_at = FLUSH_MESSAGES;
@@ -290,8 +295,8 @@ impl<D: Driver> Turn<D> {
         while let Some(ready) = self.io.sockets.driver.next() {
             match ready {
                 Ready::Accept => {
-                    // The driver has accepted a connection. It accepts for all listeners that have no acceptor of their
-                    // own, so each of those is marked as ready.
+                    // A connection waits at the driver's own listening socket, for `self.accept` to fetch it. The
+                    // listener that stands for that socket is the one without an `acceptor`.
                     for listener in &mut self.listeners {
                         listener.ready |= listener.acceptor.is_none();
                     }
@@ -318,7 +323,7 @@ impl<D: Driver> Turn<D> {
             self.serve_queue(class);
         }
 
-        self.deadlines();
+        self.fire_timers_and_release_media();
         self.flush();
         self.report_settled();
         self.report_drained();
@@ -365,14 +370,14 @@ impl<D: Driver> Turn<D> {
     /// `at_messages` to the count at which to flush next.
     fn flush_if_due(&mut self, at_messages: &mut u64) {
         if self.io.turn_messages >= *at_messages {
-            self.read_events();
+            self.read_mailbox();
             self.flush();
             *at_messages = self.io.turn_messages + FLUSH_MESSAGES;
         }
     }
 
     /// Handles mailbox events for up to [`EVENTS_TIME`]. The rest stay in `events` for the next call.
-    fn read_events(&mut self) {
+    fn read_mailbox(&mut self) {
         if self.events.is_empty() {
             self.mailbox.take(EVENTS_MAX, &mut self.events);
             self.events.reverse();
@@ -465,6 +470,8 @@ impl<D: Driver> Turn<D> {
                     self.serve(id);
                 }
             } else if let Some(id) = self.io.progressed.pop_front() {
+                // The peer has read part of its waiting output. `deliver` tells the forwarder instead of the engine if
+                // another node serves the connection.
                 if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
                     self.deliver(id, ClientEvent::Progress);
                 }
@@ -479,7 +486,7 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Handles what is due: the transport's deadlines, held media, and the engine's timers.
-    fn deadlines(&mut self) {
+    fn fire_timers_and_release_media(&mut self) {
         let now = self.io.now;
         for _ in 0..DEADLINES_MAX {
             let Some((deadline, id)) = self.io.timers.due(now.mono_ms) else {
@@ -491,7 +498,7 @@ impl<D: Driver> Turn<D> {
             match (deadline, &conn.phase) {
                 (Deadline::Handshake, Phase::Handshake(_)) => {
                     let cause = conn.why_handshake_is_late();
-                    // Despite its name, this counts every late handshake, and not only a late request head.
+                    // This counts every late handshake. Its name, which is public, mentions only a late request head.
                     self.io.metrics.head_deadline.add(1);
                     self.io.end(id, cause);
                 }
@@ -500,9 +507,11 @@ impl<D: Driver> Turn<D> {
                 }
                 // The peer is gone, and the time for handling its remaining input has run out.
                 (Deadline::Lost, _) => self.io.end_after_peer(id),
+                // A ping that tests whether the peer is alive should have been answered by now.
                 (Deadline::Probe, _) => self.io.probe_expired(id),
                 (Deadline::Silence, _) => self.io.check_silence(id),
                 (Deadline::KeepAlive, _) => self.io.keep_alive(id),
+                // A ping waits in the kernel's send buffer, whose draining shows that the peer is alive.
                 (Deadline::Backlog, _) => self.io.sample_backlog(id),
                 (Deadline::RetryWrite, _) => self.io.retry_write(id),
                 // Timers are never cancelled, and the connection has left the phase that this one was for.

@@ -113,7 +113,7 @@ pub(crate) fn write<D: Driver>(
         // Nothing is written yet, so only a failure of the conversion is recorded.
         flush.taken = converted.map(|_| 0);
         scratch.parts.push(from..sealed);
-        // The counts are not added, because bytes that TLS has copied before encrypting them are in both.
+        // `sealed + copied` would count twice the bytes that TLS has copied before encrypting them.
         if sealed.max(copied) >= BATCH_SEALED_BYTES {
             break;
         }
@@ -187,13 +187,13 @@ pub(crate) fn write<D: Driver>(
 }
 
 /// Prepares a connection's queued output for the wire, if it cannot be written as it is, and removes it from the
-/// outbox. The output is either reframed into `buffer`, or encrypted into `cipher` at the offset `sealed`, which is
-/// then advanced. Returns the number of message bytes copied.
+/// outbox. The output is either reframed into `buffer`, or encrypted into `ciphertext` at `offset`, which must be
+/// below `BATCH_SEALED_BYTES` and is then advanced. Returns the number of message bytes copied.
 fn convert<S>(
     conn: &mut Conn<S>,
     buffer: &mut Vec<u8>,
-    cipher: &mut Vec<u8>,
-    sealed: &mut usize,
+    ciphertext: &mut Vec<u8>,
+    offset: &mut usize,
 ) -> Result<usize, Lost> {
     let bytes_max = conn.portion_bytes();
     // A connection that needs reframing never uses TLS. `SEAL_BYTES_MAX` bounds what it buffers after a short write.
@@ -208,13 +208,13 @@ fn convert<S>(
         // Finished records go first: TLS's own, or the rest of a short write. They are moved and not copied.
         Some(tls) if tls.has_unsent() => *buffer = tls.take_unsent(),
         Some(tls) if tls.is_established() && !conn.outbox.is_empty() && bytes_max > 0 => {
-            cipher.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
-            let wire = &mut cipher[*sealed..][..SEAL_BYTES_MAX];
+            ciphertext.resize(BATCH_SEALED_BYTES + SEAL_BYTES_MAX, 0);
+            let wire = &mut ciphertext[*offset..][..SEAL_BYTES_MAX];
             let done = tls
                 .seal(portion(conn.outbox.pieces(), bytes_max), wire)
                 .map_err(|_| Lost)?;
             conn.advance_outbox(done.plain);
-            *sealed += done.wire;
+            *offset += done.wire;
             return Ok(done.copied);
         }
         _ => {}
