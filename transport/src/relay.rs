@@ -350,19 +350,20 @@ impl Bound {
         let shards = self.shards();
         let causes = Arc::new(CauseLog::default());
         let metrics = Vec::from_iter((0..shards).map(|_| Arc::new(Metrics::new(causes.clone()))));
-        // No more routes can be added, so the public listener's site can be assembled.
+        // No more routes can be added, so finish setting up the routes and pages of the public listener.
         self.finish(&metrics);
         let mut by_shard = std::mem::take(self.front_ends());
         let options = &self.options;
         let certificates = self.public_certificates();
 
-        // Both sums of the connection limits are `None` if any one of them is unlimited.
+        // A limit's ceiling is the most connections that it allows. Both sums of the ceilings are `None` if any limit
+        // has none, and the socket table is then sized by the limit on open files.
         let connections_max = self
             .limits
             .iter()
             .try_fold(0, |sum, limit| limit.ceiling()?.checked_add(sum));
         // A driver's socket table cannot grow later, so it is sized for the highest values to which `set_ceiling` may
-        // raise the connection limits while the relay runs.
+        // raise the connection limits while the relay runs. Doubling trades the table's size against that headroom.
         let raised = |ceiling: u64| ceiling.saturating_mul(2).max(RAISED_CEILING_MIN);
         let ceilings_max: Option<Vec<u64>> = self
             .limits
@@ -370,7 +371,7 @@ impl Bound {
             .map(|limit| limit.ceiling().map(raised))
             .collect();
         let raised_connections_max = ceilings_max.iter().flatten().copied().reduce(u64::saturating_add);
-        let sockets = half_open::sockets_at_once(raised_connections_max);
+        let socket_table_size = half_open::sockets_at_once(raised_connections_max);
         // Only the io_uring driver has a socket table of fixed size, so with the others a limit can be raised freely.
         let ceilings_max = if self.io.name == "uring" {
             ceilings_max
@@ -381,22 +382,24 @@ impl Bound {
         let mut driver_inputs = Vec::new();
         let mut mailboxes = Vec::new();
         for front_ends in &mut by_shard {
-            let (inputs, waker) =
-                DriverInputs::new(self.io.name, front_ends.driver_socket.take(), shards, sockets)?;
+            let (inputs, waker) = DriverInputs::new(
+                self.io.name,
+                front_ends.driver_socket.take(),
+                shards,
+                socket_table_size,
+            )?;
             driver_inputs.push(inputs);
             mailboxes.push(Arc::new(Mailbox::new(waker)));
         }
 
+        // Clients behind a proxy share its address, so half-open sockets are not limited per address then.
+        let behind_proxy = options.trusted_proxy_hops > 0;
         let shared = Arc::new(Shared {
             mailboxes: mailboxes.into(),
             store: options.store.clone(),
             commits: Arc::default(),
             offload: Offload::start()?,
-            half_open_limit: HalfOpenLimit::new(
-                connections_max,
-                options.trusted_proxy_hops > 0,
-                self.sockets_max,
-            ),
+            half_open_limit: HalfOpenLimit::new(connections_max, behind_proxy, self.sockets_max),
             // The first limit is the relay's own, `RelayOptions::max_connections`.
             connection_limit: self.limits[0].clone(),
             limits: self.limits,
@@ -405,7 +408,7 @@ impl Bound {
             policy: self.policy,
             peers: self.peers,
         });
-        let challenges = Arc::new(Challenges::new().map_err(io::Error::other)?);
+        let auth_challenges = Arc::new(Challenges::new().map_err(io::Error::other)?);
         let stop = Stop::new(driver_inputs.len());
         let mut relay = Relay {
             address: self.address,
@@ -434,7 +437,7 @@ impl Bound {
                 shared: relay.shared.clone(),
                 front_ends,
                 protocols: self.protocols.clone(),
-                challenges: challenges.clone(),
+                challenges: auth_challenges.clone(),
                 stop: relay.stop.clone(),
                 metrics,
                 engine_metrics,

@@ -88,10 +88,11 @@ impl HalfOpenLimit {
         address: Option<IpAddr>,
         admitted: u64,
     ) -> Result<HalfOpenPermit, Refusal> {
+        // `site` makes all IPv6 addresses of one /64 count as one address.
         let share = match self.share.zip(address) {
-            Some((share, address)) => Some(
+            Some((per_address_max, address)) => Some(
                 self.addresses
-                    .take(crate::limits::source::site(address), share)
+                    .take(crate::limits::source::site(address), per_address_max)
                     .ok_or(Refusal::HalfOpen)?,
             ),
             None => None,

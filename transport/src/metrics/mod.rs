@@ -305,6 +305,7 @@ impl Snapshot {
             (&mut self.deferred_long, deferred_long),
             (&mut self.deferred_idle, deferred_idle),
         ] {
+            // This wraps as `Counter` itself does. No sum is expected to: a shard lowers only gauges that it raised.
             *sum = sum.wrapping_add(counter.get());
         }
 

@@ -76,6 +76,7 @@ impl Fallback {
                 }
                 Ok(Some(Item::Close(echo.freeze())))
             }
+            // tungstenite has consumed a fragment that does not end its message, and asks for more input.
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
             Err(Error::Utf8(_)) => {
                 *invalid_utf8 = true;
