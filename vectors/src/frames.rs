@@ -464,8 +464,8 @@ impl Shape {
                 if let Some(Json::String(name)) = object.get("text") {
                     return Ok(Shape::Text(name.clone()));
                 }
-                // `{"bytes": ""}` is the empty byte string. With a name it is an ordinary field, except that a
-                // signature over it covers the bytes without their CBOR header.
+                // `{"bytes": ""}` is the empty byte string. With a name it is an ordinary field here. That
+                // spelling matters only as a signature's `over`, where it sets `Sign::raw`.
                 if let Some(Json::String(name)) = object.get("bytes") {
                     return Ok(if name.is_empty() {
                         Shape::Empty

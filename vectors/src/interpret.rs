@@ -109,13 +109,15 @@ impl<'r> Interpreter<'r> {
         }
     }
 
+    /// Runs one step on the connection named `step.who`. The part of that name before any dot is the actor, who may
+    /// have several connections.
     async fn step(&mut self, step: &Step) -> Result<(), Stop> {
         let who = step.who.as_str();
         match &step.what {
             What::Opens {
                 groups,
                 version,
-                until,
+                until: last_stage,
                 form,
             } => {
                 let form = form.unwrap_or(self.form);
@@ -129,7 +131,7 @@ impl<'r> Interpreter<'r> {
                     None if self.scope.is_outsider(step.actor()) => json!(["group(main)", "group(root2)"]),
                     None => json!(["group(main)", "group(root)"]),
                 };
-                self.open(who, step.actor(), &groups, *version, *until).await
+                self.open(who, step.actor(), &groups, *version, *last_stage).await
             }
             What::Sends { message, form } => self.send(who, message, form.unwrap_or(self.form)).await,
             What::Gets { frame } => self.expect_frame(who, frame).await,
@@ -374,6 +376,7 @@ impl<'r> Interpreter<'r> {
     /// Sends a request that is always answered. Its answer must be the next message, which shows that nothing else was
     /// pending.
     async fn fence(&mut self, who: &str) -> Result<(), Stop> {
+        // The state of the whole test run is needed only to describe an unexpected message.
         let run = self.scope.run;
         let link = self.link(who)?;
         let (ask, fields, answer) = if link.ready {
@@ -388,9 +391,9 @@ impl<'r> Interpreter<'r> {
 
         let what = format!("the answer to a fence ({answer})");
         let item = link.message(&what).await?;
-        let none = Map::new();
+        let no_field_patterns = Map::new();
         if Schema::get()
-            .matches(answer, &none, form, &item, &mut self.scope)?
+            .matches(answer, &no_field_patterns, form, &item, &mut self.scope)?
             .is_ok()
         {
             return Ok(());

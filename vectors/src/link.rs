@@ -137,6 +137,7 @@ impl Link {
         Ok(match received {
             Received::Binary(bytes) => match Item::decode(&bytes) {
                 Ok(item) => {
+                    // An envelope's hash is its content address. `address` returns `None` for any frame but a PUSH.
                     if let Some((computed_hash, stated_hash)) = Schema::get().address(self.form, &item)
                         && computed_hash != stated_hash
                     {

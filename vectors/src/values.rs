@@ -196,12 +196,14 @@ impl<'r> Scope<'r> {
         if let Json::Object(object) = pattern {
             let arguments: Vec<(&str, &Json)> =
                 object.iter().map(|(key, value)| (key.as_str(), value)).collect();
+            // These patterns rely on sorted keys, which the loader of the scripts ensures.
             match arguments[..] {
                 [("any", _)] => return Ok(Ok(())),
                 [("save", Json::String(name))] => {
                     self.saved.insert(name.clone(), got.clone());
                     return Ok(Ok(()));
                 }
+                // `if` is a pattern that the item must fit, and not a condition for saving it.
                 [("if", of), ("save", Json::String(name))] => {
                     self.saved.insert(name.clone(), got.clone());
                     return self.matches(of, got);

@@ -13,14 +13,14 @@ const PIPELINED: u64 = 100;
 
 impl Interpreter<'_> {
     /// Sends a frame repeatedly until the relay refuses it. The relay's limit may differ from the specification's, but
-    /// exactly that many frames must be accepted. If the limit resets at each full minute (`aligned`), up to twice as
-    /// many may be. A refusal that is encoded as a CBOR array must state the limit; one encoded as a map cannot.
+    /// it must accept exactly as many frames as its own limit, or up to twice as many if that resets at each full
+    /// minute (`aligned`). A refusal that is encoded as a CBOR array must state the limit; one encoded as a map cannot.
     pub(super) async fn exhaust(&mut self, who: &str, exhausts: &Exhausts) -> Result<(), Stop> {
         let mut sent = 0;
         let mut refused = 0;
         let mut limit = None;
-        // The relay answers in the connection's form. That differs from the script's form, in which the repeated frame
-        // is sent, only if the script chose another form for the connection's CONNECT.
+        // The relay answers in the connection's wire form (arrays or maps), which its CONNECT chose and which may
+        // differ from the script's. Some answers, such as SUB_ACK, exist in one form only.
         let form = self.link(who)?.form;
         let answered = match &exhausts.answer {
             Some(frame) => Schema::get().is_sent(&frame.name, form)?,
@@ -34,7 +34,7 @@ impl Interpreter<'_> {
                 return fail(format!("{sent} were accepted and none refused"));
             }
             // Frames without answers fill no queue at the relay, so large batches are safe. Each such batch ends with
-            // an ACCESS_QUERY, so larger batches also mean fewer queries.
+            // an ACCESS_QUERY, so doubling the total with each batch keeps those queries few.
             let batch = if answered {
                 PIPELINED.min(specified_limit + 1)
             } else {

@@ -24,6 +24,7 @@ impl Interpreter<'_> {
             return Err(Bad("no workspace".into()).into());
         };
         let head = workspace.head.lock().expect("the lock is not poisoned").clone();
+        // The script can expect this as `$head_digest` in a refusal's detail.
         self.scope
             .saved
             .insert("head_digest".into(), Item::Bytes(head.digest.clone()));
@@ -38,6 +39,7 @@ impl Interpreter<'_> {
         self.link(who)?.send_frame("ACCESS_PUBLISH", &set, form).await?;
         match refused {
             Some((code, detail)) => {
+                // This pattern demands exactly 0: the scripts publish sets that waiting would not make acceptable.
                 let retry_after_s = json!(0);
                 self.refused(who, code, &retry_after_s, detail).await?;
                 // One more round trip shows that the refusal left the connection open and that nothing else was sent.
@@ -59,6 +61,7 @@ impl Interpreter<'_> {
         set.insert("version".into(), Item::Uint(number(&head.set, "version")? + 1));
         set.insert("prev_hash".into(), Item::Bytes(head.digest.clone()));
         set.insert("issued_at".into(), Item::Uint(self.scope.run.now_ms()));
+        // `pending` lists the lost devices of one recovery, and must be empty when an authorizer publishes.
         set.insert("pending".into(), Item::Array(Vec::new()));
         if let Some(Item::Array(parts)) = set.get_mut("quorum") {
             // A quorum is `[threshold, keys, signatures]`, and the signatures applied only to the previous set.
@@ -97,7 +100,7 @@ impl Interpreter<'_> {
             set.insert(field.clone(), self.scope.item(json)?);
         }
         if let Some(confirm) = change.get("confirm") {
-            self.confirm(&mut set, confirm)?;
+            self.add_quorum_signatures(&mut set, confirm)?;
         }
         // A script may have set `sig` itself, to test a bad signature.
         if !set.contains_key("sig") {
@@ -107,7 +110,7 @@ impl Interpreter<'_> {
     }
 
     /// Adds the quorum's signatures that confirm a replacement device. The set's own signature does not cover them.
-    fn confirm(&self, set: &mut Fields, confirm: &Json) -> Result<(), Bad> {
+    fn add_quorum_signatures(&self, set: &mut Fields, confirm: &Json) -> Result<(), Bad> {
         let replacement = self.scope.bytes(confirm["device"].as_str().unwrap_or_default())?;
         let message = blake3(&[b"weald recovery-confirm v1", &digest(set)?, &replacement]);
         let mut sigs = Vec::new();
