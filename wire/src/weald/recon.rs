@@ -336,6 +336,7 @@ impl Reply {
             let parts = RANGES_MAX
                 .saturating_sub(self.ranges.len() + ranges_left)
                 .clamp(1, SPLIT_FACTOR);
+            // This reads only sequence numbers, which never have to be loaded.
             let bounds = bucket_bounds(items, local.clone(), parts, upper);
             if bounds.len() > 1 {
                 return Some(bounds);
@@ -343,7 +344,7 @@ impl Reply {
 
             // The range cannot be split, so send the list of its ids if that stays within the limits for one range and
             // for the whole message. Otherwise send its fingerprint. If the fingerprint is not known yet, the caller
-            // has to compute it.
+            // has to compute it, for the one bucket in `bounds`, which is `[upper]`.
             let fits = count <= IDS_MAX && self.long_list_ids + count <= LONG_LIST_IDS_MAX;
             if !fits {
                 let Some(own) = own else {

@@ -120,10 +120,11 @@ impl ListAnswering {
             }
             Stage::Differ => {
                 let mine = self.scan.positions(items, lower..upper);
-                // Where a RECON payload would list the ids of a short range, a list of fingerprints cannot, so all its
-                // items are pushed. The same goes for items that share one sequence number, which cannot be split.
+                // Unlike the array form, the map form cannot list ids, so all the items of a short range are pushed.
+                // The same goes for items that share one sequence number, which cannot be split.
                 if mine.len() <= IDLIST_ITEMS || items.seq(mine.start) == items.seq(mine.end - 1) {
-                    let pushes_left = self.sends - self.answer.owed.len();
+                    let pushes_max = self.sends;
+                    let pushes_left = pushes_max - self.answer.owed.len();
                     let count = mine.len().min(pushes_left);
                     let owed = copy(items, mine.start..mine.start + count)?;
                     self.answer.owed.extend(owed);

@@ -79,7 +79,7 @@ impl<'a> AuthState<'a> {
             ("read_only", reason) => WriteMode::ReadOnly { reason },
             _ => return Err(Code::MalformedHeader.into()),
         };
-        // The only levels are 0, which accepts plaintext, and 1, which refuses it.
+        // `min_enc` is the least encryption that envelopes must have: 0 accepts plaintext, and 1 refuses it.
         if min_enc > 1 {
             return Err(Code::MalformedHeader.into());
         }

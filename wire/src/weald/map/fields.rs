@@ -54,6 +54,7 @@ impl<'a, const N: usize> Fields<'a, N> {
         let mut last = None;
         for _ in 0..r.map()? {
             let key = match r.uint() {
+                // The reader reports a negative integer, text, a map or a tag as `UnsupportedMajor` instead.
                 Err(cbor::Error::WrongType) => return Err(refusal.into()),
                 key => key?,
             };

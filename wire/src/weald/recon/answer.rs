@@ -218,13 +218,13 @@ impl Answering {
                 if has_more_buckets {
                     return Some(());
                 }
-                // `Response::reopen` rewrites only the last bucket. The earlier ones are fingerprints too, so the
-                // client notices any items that it lacks there.
+                // `Done` needs a fingerprint only for the reply's last range, which is this bucket. The earlier
+                // buckets are fingerprints already, so the client notices any items that it lacks there.
                 Stage::Done(Some(own))
             }
             Stage::Done(own) => {
-                // If the peer lacks items in this range, record the relay's fingerprint. `Response::reopen` puts it
-                // into the answer if some of those items cannot be pushed.
+                // If the peer lacks items in this range, record the relay's fingerprint and its index in the reply.
+                // If some of them cannot be pushed, `Response::reopen` puts it there, so that the peer asks again.
                 if self.has_missing
                     && let Some(span) = self.missing.open.last_mut()
                 {

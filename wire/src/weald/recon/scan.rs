@@ -151,7 +151,7 @@ impl ScanBudget {
             let run = items.run(rest.start)?;
 
             // A scan resumes at a sequence number, so it must not stop between items with the same number, even if that
-            // exceeds the budget.
+            // exceeds the budget. This assumes that the source keeps any such items in one run, as a slice does.
             let last = self.left.min(rest.len()).min(run.len()) - 1;
             let same_seq = |item: &&Item| item_seq(item) == item_seq(&run[last]);
             let count = last + run[last..].iter().take_while(same_seq).count();
