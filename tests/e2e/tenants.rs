@@ -373,7 +373,12 @@ async fn a_tenant_leaves_the_last_connections_to_its_neighbours() {
     await_connections(13);
     open.push(connect(&relay, &team).await.unwrap());
 
-    // Another device of the team gets in, in place of one of the first device's connections.
-    let _colleagues = connect(&relay, &(team.0, colleague)).await.unwrap();
+    // Another device of the team gets in, in place of one of the first device's connections. Since it names a new group,
+    // its login is checked twice.
+    let hello = Hello::groups([team.0, GroupId([9; 32])]);
+    let _colleagues = Connection::connect(&relay.endpoint(), &colleague, &hello)
+        .await
+        .unwrap();
     assert_eq!(next(&mut open[0]).await, Err(Code::RateLimited));
+    open[1].sync().await.unwrap();
 }

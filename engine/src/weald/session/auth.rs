@@ -412,8 +412,11 @@ impl Weald {
         };
 
         // A device in the access set first claims the named groups that have no owner. `groups_claimed` then calls this
-        // function again.
+        // function again, which must not make room within the workspace's share a second time.
         if admission == Admission::InSet && !claimed {
+            if let Some(admitting) = &mut session.admitting {
+                admitting.is_over_share = false;
+            }
             let unknown = realm.unclaimed(&session.named, &self.env.directory, self.env.now.mono_ms);
             if !unknown.is_empty() {
                 self.claim_groups(conn, realm_idx, unknown, fx);
