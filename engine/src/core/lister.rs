@@ -115,7 +115,8 @@ impl<Name, Cursor> Lister<Name, Cursor> {
         self.after = after;
         self.remote = remote;
         self.local += shares;
-        // The answered store request counts in `local` as one unanswered request, like a share, so it ends like one.
+
+        // `local` has also counted the store's request for this page, which has now been answered.
         self.share_done(now);
     }
 

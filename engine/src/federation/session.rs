@@ -237,7 +237,7 @@ impl Hub {
         };
         self.reply_after(conn, batch, Reply::Welcome(welcome.to_string()));
 
-        // From here on, a change to the directory of agents makes a copy of it due to this edge.
+        // From here on, this edge is owed a new copy of the directory of agents whenever that changes.
         self.reset_directory_state(id);
         self.arm_timer(conn);
     }

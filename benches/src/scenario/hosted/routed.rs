@@ -109,6 +109,7 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
         Ok::<_, Error>(run)
     };
 
+    // Each round gets the options with its own number, from which its random seed is derived.
     for args in (0..args.runs).map(|round| args.later(round)) {
         let round_robin = run_once(&args, false)?;
         let mut routed = run_once(&args, true)?;

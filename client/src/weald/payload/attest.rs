@@ -58,7 +58,7 @@ pub enum Warning {
     /// An agent writes, but is missing from the attestations of the device that issued its certificate. The message to
     /// the user should name both the agent and the device.
     UnproxiedAgent {
-        /// The agent.
+        /// The agent that writes without being attested.
         agent: PublicKey,
         /// The device that issued the agent's certificate.
         issuer: PublicKey,
