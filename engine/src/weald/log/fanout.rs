@@ -137,7 +137,8 @@ pub(crate) fn deliver_handshake(
         if subscriber.replaying || subscriber.conn == handshake.publisher {
             continue;
         }
-        // Nothing may be sent while an owed notice does not fit, or while a HANDSHAKE is held.
+        // Envelopes must not overtake what this subscriber is still owed: a notice that it has missed some, or a HANDSHAKE
+    // for which its outbox had no room.
         let may_send = notify_downgrade(subscriber, id, stream, fx);
         if may_send && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx) {
             frames += 1;
@@ -230,7 +231,8 @@ fn push_range(
     fx: &mut dyn Effects,
 ) -> usize {
     let stream = run.group.stream_number();
-    // Nothing may be sent while an owed notice does not fit, or while a HANDSHAKE is held.
+    // Envelopes must not overtake what this subscriber is still owed: a notice that it has missed some, or a HANDSHAKE
+    // for which its outbox had no room.
     let may_send = notify_downgrade(subscriber, group, stream, fx);
     if !may_send {
         return 0;
