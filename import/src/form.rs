@@ -119,7 +119,6 @@ pub(crate) fn recognise(file: &File) -> Result<Option<Format>> {
             "this dump is in the custom or tar format of pg_dump. Make it plain: pg_restore --file dump.sql FILE",
         ))
     } else if starts(&[b"db.dump\0", b"./db.dump\0", b"blobs.tar\0", b"./blobs.tar\0"]) {
-        // The scripts for self-hosting `wealdrelay` back it up as a tar file with these two members.
         Err(Error::file(
             "this holds db.dump and blobs.tar. Unpack blobs.tar into the blob folder, and import the output of: \
              pg_restore --file - db.dump",

@@ -103,7 +103,6 @@ impl Batch {
         envelope.encode(&mut self.encoded);
         import::envelope(&envelope, &self.encoded).write(&mut self.items);
         self.entries.push(Entry {
-            // Big-endian halves sort in the same order as the id's bytes, but compare faster.
             group: std::array::from_fn(|at| u128::from_be_bytes(envelope.group.0.as_chunks().0[at])),
             seq: envelope.seq,
             row: row.place.number,

@@ -283,7 +283,7 @@ impl Rows {
             table.id
         };
         key.push(sorted_as as u8);
-        // In `table.order`, the prefix `#` marks a column that sorts as a `u64`, and `<` one that sorts as a time.
+        // In `table.order`, the prefix `#` marks a column that sorts as a `u64`, and `<` a time, newest first.
         for &column in table.order {
             if let Some(column) = column.strip_prefix('#') {
                 key.extend(row.cast(column)?.to_be_bytes());

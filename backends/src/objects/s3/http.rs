@@ -19,8 +19,8 @@ use std::time::{Duration, SystemTime};
 /// The most retries of a request while serving clients. The number is low so that an outage is reported quickly, and
 /// the clients retry anyway.
 const RETRIES_SHORT: u32 = 2;
-/// The most retries of a request in a command-line tool, such as a backup. The pauses between them add up to about 50
-/// s, so the tool outlasts throttling of that length.
+/// The most retries of a request in a command-line tool, such as a backup. The pauses between them add up to about
+/// 50 s, so the tool outlasts throttling of that length.
 const RETRIES_LONG: u32 = 15;
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
