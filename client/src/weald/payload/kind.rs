@@ -30,7 +30,7 @@ kinds! {
     DOC_SNAPSHOT = 0x0002, "doc.snapshot";
     /// A message of a channel.
     CHAT_MESSAGE = 0x0010, "chat.message";
-    /// A change to a ticket in Weald's issue tracker. The body is the ticket's whole file, and not a delta.
+    /// The whole content of the file that describes one of the application's tickets.
     TICKET_OP = 0x0011, "ticket.op";
     /// A device's entry in the roster; body [`RosterEntry`](super::RosterEntry).
     ROSTER_UPDATE = 0x0020, "roster.update";
@@ -42,7 +42,7 @@ kinds! {
     MEDIA_REF = 0x0030, "media.ref";
     /// A proposed patch.
     GIT_PATCH = 0x0040, "git.patch";
-    /// The CI or review status of a patch that was proposed with `git.patch`.
+    /// What became of a patch that was proposed with `git.patch`.
     GIT_STATUS = 0x0041, "git.status";
     /// A deletion.
     TOMBSTONE = 0x0050, "tombstone";
@@ -50,7 +50,7 @@ kinds! {
     GROUPINFO_PUBLISH = 0x0060, "groupinfo.publish";
     /// An epoch secret and GroupInfo, sealed for recovery; body [`RecoveryWrap`](super::RecoveryWrap).
     RECOVERY_WRAP = 0x0061, "recovery.wrap";
-    /// The secrets of a group's earlier MLS epochs, so that a device that joins by itself can read the group's history.
+    /// The secrets of an open group's earlier MLS epochs.
     HISTORY_PUBLISH = 0x0062, "history.publish";
     /// Which tags identify the current recovery wraps (group secrets encrypted to a recovery key).
     RECOVERY_DIRECTORY = 0x0063, "recovery.directory";
