@@ -137,8 +137,8 @@ pub(crate) fn deliver_handshake(
         if subscriber.replaying || subscriber.conn == handshake.publisher {
             continue;
         }
-        // Envelopes must not overtake what this subscriber is still owed: a notice that it has missed some, or a HANDSHAKE
-    // for which its outbox had no room.
+        // This HANDSHAKE must not overtake what the subscriber is still owed: a notice that it has missed envelopes, or
+        // an earlier HANDSHAKE for which its outbox had no room.
         let may_send = notify_downgrade(subscriber, id, stream, fx);
         if may_send && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx) {
             frames += 1;

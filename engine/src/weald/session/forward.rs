@@ -134,8 +134,8 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
     session.state = State::Admitting;
     session.device = Some(device);
     session.version = forwarded.version;
-    session.map = forwarded.map; // whether frames are encoded as CBOR maps
-    session.answers_oversize = forwarded.answers_oversize; // whether an oversized message gets an ERROR
+    session.map = forwarded.map;
+    session.answers_oversize = forwarded.answers_oversize;
     session.named = decode_groups(forwarded.groups)?;
     // No connection is read during the admission checks. `become_ready` resumes this one.
     session.paused = true;

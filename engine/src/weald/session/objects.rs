@@ -98,7 +98,7 @@ pub(super) fn blob(
     };
 
     let group_idx = incoming.authorize(&group, groups).map_err(|refusal| match kind {
-        // For these two kinds, the protocol answers `denied` both for an unknown group and for another workspace's.
+        // For these two kinds, the error code does not reveal whether the group is unknown or another workspace's.
         // The other kinds keep the code that `authorize` has chosen.
         Kind::Control(_) | Kind::Resolution(_) => Refusal::denied(refusal.cause),
         _ => refusal,

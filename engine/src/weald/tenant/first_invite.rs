@@ -115,8 +115,6 @@ fn replacement(mut batch: ControlBatch, realm: &Realm, old: Token, is_first: boo
             .directory
             .retain(|(key, _)| key.kind != DirectoryKind::Realm);
     }
-    // The collector may have deleted an expired invite and released its token. Removing a missing record is harmless,
-    // but removing a token that has another owner by now would have the commit refused.
     if realm.invites.contains_key(&old) {
         batch.directory.push((token_key(&old), None));
     }
