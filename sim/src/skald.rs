@@ -68,7 +68,7 @@ impl Namespaces {
         config.messages_per_minute = u64::MAX;
         config.queue_max = host.rng.skewed(2, 200) as usize;
         config.gc_interval_ms = host.rng.skewed(5_000, 100_000);
-        host.secret(PUSH_TOKEN); // the run fails if a log line contains the token
+        host.secret(PUSH_TOKEN);
 
         let peers: Vec<_> = (0..host.plan.workspaces * PEERS)
             .map(|peer| {

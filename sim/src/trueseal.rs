@@ -117,7 +117,6 @@ impl World {
             let pause_us = 0;
             host.act_in(client, pause_us);
         }
-        // The run fails if the address appears in a log line.
         host.secret(CLIENT_ADDRESS);
         Self {
             model: Model::new(config.clone(), host),

@@ -272,7 +272,6 @@ impl Environment for DatabaseLink {
         &self,
         request: Request,
     ) -> Pin<Box<dyn Future<Output = Result<Response, ExecutionError>> + Send>> {
-        // A relay process that has been killed sends nothing.
         if self.is_dead.load(Relaxed) {
             return Box::pin(std::future::pending());
         }

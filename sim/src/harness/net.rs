@@ -161,20 +161,17 @@ impl Net {
             shard,
             id,
             phase: Phase::Open,
-            // The client believes the connection to be open.
             held: true,
             outbox: Outbox::default(),
             input_in_transit: VecDeque::new(),
             last_arrival_us: 0,
             inbox: VecDeque::new(),
             paused: false,
-            // The engine does not wait for room in the outbox yet.
             watched: false,
             dirty: false,
             socket: BytesMut::new(),
             socket_max: self.socket_max,
             partial: BytesMut::new(),
-            // The client reads its socket.
             reading: true,
             is_read_scheduled: false,
             message_bytes_left: 0,

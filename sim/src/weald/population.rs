@@ -49,7 +49,6 @@ impl Population<'_, '_> {
     /// Creates the clients of one workspace.
     fn draw(&mut self) {
         let plan = self.out.host.plan.clone();
-        // The run fails if a log line shows this many leading bytes of a group id or an invite token.
         for group in &self.groups {
             self.out.hide(&group.0, GROUP_LEAK_BYTES);
             self.out.state.groups.insert(*group, self.workspace);
