@@ -119,8 +119,8 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     Ok(())
 }
 
-/// Warns if `copy`, a snapshot or a repaired store, is on tmpfs or a container's overlay. There is no warning if the
-/// data folder is on the same kind of file system, since the copy is then no less durable than the original.
+/// Warns if `copy` (a snapshot, a repaired store or an archive) is on tmpfs or a container's overlay. There is no
+/// warning if the data folder is on the same kind of file system.
 pub(crate) fn warn_if_temporary(config: &Config, copy: &Path) {
     let kind = |path: &Path| rustix::fs::statfs(path).ok().map(|system| system.f_type);
     // TMPFS_MAGIC and OVERLAYFS_SUPER_MAGIC.

@@ -23,8 +23,8 @@ pub(super) fn refuse_the_backup_key(config: &Config, to: &Location) -> Result<()
 /// Checks what an export to `to` would overwrite. If `to` holds an earlier archive of the same store or workspace,
 /// returns its label. Fails if anything else is there, unless `takes_over` is set.
 ///
-/// If the export is an increment, `follows` is the label of its predecessor. The export may then also replace an
-/// increment that directly follows the same predecessor.
+/// If the export is an increment, `follows` is the label of the archive that it builds on. The export may then also
+/// replace another increment that directly follows that archive.
 pub(super) fn replaced_archive(
     access: &Access<'_>,
     subject: &Subject,
@@ -59,7 +59,7 @@ pub(super) fn replaced_archive(
             }
             Ok(Some(label))
         }
-        // An increment of the same predecessor belongs to this chain even if it does not name this store as its owner,
+        // An increment of the same archive belongs to this chain even if it does not name this store as its owner,
         // as when an earlier release wrote it. Only the label of an archive that the store owns is returned.
         Ok(label) if follows.is_some_and(|before| label.follows.as_ref() == Some(&before.id)) => Ok(None),
         _ if takes_over => Ok(None),

@@ -17,7 +17,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// How long the relay may take to answer a request. It answers only after it has run all import steps in the request.
+/// How long the relay may take to answer a request.
 const PATIENCE: Duration = Duration::from_secs(3600);
 /// How long the import command caches the relay's answer that it has no clients.
 const IDLE_FOR: Duration = Duration::from_millis(100);

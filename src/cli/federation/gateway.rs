@@ -62,7 +62,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let mut options = settings::edge(config)?;
     options.agents = agents;
     // A command may be longer than the envelope that it becomes, because a JSON escape such as \u00e9 is up to three
-    // times as long as its character. The fourth share leaves room for the command's own fields and white space.
+    // times as long as its character.
     let command_bytes_max = 4 * options.envelope_bytes_max as usize;
 
     let http = config

@@ -161,7 +161,7 @@ impl Sender<'_> {
                 .append(true)
                 .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
                 .open(&path);
-            // The watch slows writes down while the relay has clients. The folder tells it whether they share a disk.
+            // The watch slows writes down while the relay has clients. It needs the folder to check the free space.
             let folder = || path.with_file_name("");
             file = opened.ok().map(|file| self.watch.file(file, folder()));
         }
