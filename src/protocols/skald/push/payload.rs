@@ -85,7 +85,7 @@ impl Notification {
             return json!({"message": {"token": self.device.token, "android": {"priority": "high"}, "data": data}});
         }
 
-        // Skald's protocol fixes these values. Both kinds of notification show the same alert.
+        // Both kinds of notification show the same alert.
         let mut aps =
             json!({"alert": {"title": "Skald", "body": "Action required"}, "badge": 1, "sound": "default"});
         if self.content.is_some() {

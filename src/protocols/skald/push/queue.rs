@@ -129,7 +129,8 @@ impl Queue {
 
     /// Removes and returns a waiting job to make room for a new job of the namespace `arriving`. It takes the job
     /// that is due last in the namespace with the most waiting jobs, if that namespace has at least two more than
-    /// `arriving` or the job waits for a retry. `None` means that the new job is to be dropped instead.
+    /// `arriving`. With `is_patient` it also takes that job if it waits for a retry. `None` means that the new job is
+    /// to be dropped instead.
     fn displace_for(&mut self, arriving: &NamespaceId, now: Instant) -> Option<Job> {
         let largest = *self.waiting.largest()?;
         let (&last, _) = self.waiting.line(&largest)?.last_key_value()?;

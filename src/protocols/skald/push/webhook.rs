@@ -51,7 +51,7 @@ impl Webhook {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "check DROVER_SKALD_PUSH_WEBHOOK_SECRET",
             _ => "",
         };
-        // The statuses that are final for APNs and FCM have no agreed meaning for a webhook, so all are retried.
+        // A webhook's refusal is retried even if its status would be final for APNs and FCM.
         let no_error_name = "";
         Err(Fault::refusal(&response, no_error_name, advice).transient())
     }
