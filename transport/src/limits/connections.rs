@@ -14,8 +14,8 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// The number of partitions of [`Shares`], each with its own lock. A lock is taken only when a connection opens, logs in
-/// or closes.
+/// The number of partitions of [`Shares`], each with its own lock. A lock is taken only when a connection opens, logs
+/// in or closes.
 const PARTS: usize = 16;
 
 /// The shortest time between two searches for dead connections while a limit is reached.

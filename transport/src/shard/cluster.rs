@@ -29,7 +29,7 @@ pub(crate) enum ClusterEvent {
     Renew(u64),
     /// Asks for the slots that are in use on this shard, for example because one of their realms has a connection.
     Survey(Arc<Answers>),
-    /// Asks for the slots in which a realm on this shard has a voice call.
+    /// Asks for the slots in which a realm on this shard has a voice or video call.
     Calls(Arc<Answers>),
     /// A message for the shard's forwarder, which carries connections and requests to other nodes.
     Forwarder(Box<dyn Any + Send>),

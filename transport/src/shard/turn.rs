@@ -411,7 +411,7 @@ impl<D: Driver> Turn<D> {
                 }
                 ShardEvent::Cluster(event) => self.cluster_event(event),
                 ShardEvent::Inspect(inspection) => self.inspect(*inspection),
-                // This connection limit is reached, so look for dead connections that count against it.
+                // This connection limit has few permits left, so look for dead connections that count against it.
                 ShardEvent::Probe(limit) => self.io.probe(&limit),
                 // This event only wakes the loop, which checks for a stop after every turn.
                 ShardEvent::CheckStop => {}
@@ -470,8 +470,8 @@ impl<D: Driver> Turn<D> {
                     self.serve(id);
                 }
             } else if let Some(id) = self.io.progressed.pop_front() {
-                // The peer has read part of its waiting output. `deliver` tells the forwarder instead of the engine if
-                // another node serves the connection.
+                // The peer has sent part of a message or has read waiting output. `deliver` tells the forwarder instead
+                // of the engine if another node serves the connection.
                 if self.io.conns.get(id).is_some_and(|conn| conn.is_open()) {
                     self.deliver(id, ClientEvent::Progress);
                 }
