@@ -33,6 +33,11 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use tokio::sync::oneshot;
 
+/// The most bytes that one append counts against the queue of writes, which therefore takes about 250 appends of any
+/// size. A shard sends one batch at a time, which it has already limited and divided between its workspaces. Refusing
+/// a large batch would free no memory, and would fail all those workspaces because of the one that sent the most.
+const APPEND_COUNTED_BYTES_MAX: usize = 1 << 20;
+
 /// The store. It runs on threads of its own. Dropping it answers every request and then leaves the cluster.
 pub struct Scylla {
     db: Arc<Database>,
@@ -266,15 +271,15 @@ impl Store for Scylla {
         let count = parts.len();
         let lanes = parts.iter().map(|part| Lane::Log(part.realm.clone())).collect();
 
-        // The batch's size does not count against the queue. A shard sends one batch at a time, limits the batch's
-        // size, and shares that size out among its workspaces. Refusing the batch would free no memory, and would fail
-        // the messages of all those workspaces because of the one that sent the most.
-        let bytes = 0;
+        let appends = parts.iter().flat_map(|part| &part.appends);
+        let bytes: usize = appends.map(|append| append.bytes.len()).sum();
+        let counted_bytes = bytes.min(APPEND_COUNTED_BYTES_MAX);
 
         let done: Done<_> =
             Box::new(move |result| done(result.unwrap_or_else(|error| vec![Err(error); count])));
-        self.queue
-            .write(lanes, bytes, done, async move { Ok(db.log.append(&parts).await) });
+        self.queue.write(lanes, counted_bytes, done, async move {
+            Ok(db.log.append(&parts).await)
+        });
     }
 
     fn head(&self, stream: Stream, done: Done<Option<u64>>) {

@@ -6,7 +6,7 @@ use drover_backends::scylla::{ConnectError, Options, Scylla};
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
 use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
-use drover_storage::stream::{Delete, Part};
+use drover_storage::stream::{Append, Delete, Part};
 use drover_storage::{Generation, Health, Partition, Store};
 use drover_test_features::wait::until;
 use std::time::{Duration, Instant};
@@ -231,6 +231,38 @@ fn a_slow_database_fills_a_bounded_queue() {
     proxy.cut();
     drop(store);
     assert_eq!(answers.try_iter().filter(Result::is_err).count(), 300 - refused);
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_CQL"]
+fn the_full_batches_of_eight_shards_all_wait_for_a_slow_database() {
+    let (_keyspace, proxy, store) = proxied();
+    proxy.fail(&[1; 32], Fault::Stall);
+    let record = one(1, 1, 1 << 20);
+    let appends = (1..=64).map(|seq| Append {
+        seq,
+        ..record.appends[0].clone()
+    });
+    let batch = Part {
+        appends: appends.collect(),
+        ..record.clone()
+    };
+
+    let (sender, answers) = std::sync::mpsc::channel();
+    for _ in 0..8 {
+        let sender = sender.clone();
+        store.append(
+            vec![batch.clone()],
+            Box::new(move |outcomes| _ = sender.send(outcomes[0])),
+        );
+    }
+    let refused = answers
+        .try_iter()
+        .filter(|outcome| *outcome == Err(NotCommitted))
+        .count();
+
+    proxy.cut();
+    assert_eq!(refused, 0);
 }
 
 #[test]

@@ -13,10 +13,10 @@ use tokio::sync::{Semaphore, watch};
 /// The most reads that may wait, and the most writes. Further requests are refused.
 ///
 /// One workspace cannot reach this bound. It has one control commit at a time, and its shard lets only a few dozen of
-/// its reads and a few hundred of its claims into the queue. A shard's append batch counts as one request.
+/// its reads and a few hundred of its claims into the queue. A shard has one batch of appends there.
 const REQUESTS_MAX: u32 = 16_384;
-/// A control commit counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That
-/// bounds waiting payloads at 256 MiB.
+/// A write counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That bounds the
+/// counted payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
 /// The most reads that run at once. The rest of the capacity of the database driver's session stays free for writes.
 ///
