@@ -94,13 +94,29 @@ impl<P: Copy + PartialEq> Calls<P> {
         who: Participant<P>,
         calls_max: usize,
     ) -> Result<(), JoinRefused> {
+        self.internal_join(mono_ms, call_id, group, who, calls_max, |_| true)
+    }
+
+    /// Like [`Self::join`], but opens a call only if `leaves_enough` agrees. That function is given the number of calls
+    /// that would stay free, and runs under the table's lock, so no other shard can take them meanwhile. If it does not
+    /// agree, the error is [`JoinRefused::TableFull`].
+    #[doc(hidden)]
+    pub fn internal_join(
+        &mut self,
+        mono_ms: u64,
+        call_id: CallId,
+        group: GroupId,
+        who: Participant<P>,
+        calls_max: usize,
+        leaves_enough: impl FnOnce(usize) -> bool,
+    ) -> Result<(), JoinRefused> {
         let calls = &self.calls;
         let may_open = |open: usize| {
             let held = calls
                 .values()
                 .filter(|call| call.has(who.id) && !call.life.is_dropped())
                 .count();
-            if open >= calls_max {
+            if open >= calls_max || !leaves_enough(calls_max - open - 1) {
                 Err(JoinRefused::TableFull)
             } else if held >= (calls_max / 4).max(1) {
                 Err(JoinRefused::ShareTaken)

@@ -100,19 +100,6 @@ impl CallTable {
         self.calls().len()
     }
 
-    /// Drops idle calls, as a join does, and returns how many of the process's `calls_max` calls would remain after
-    /// opening `call_id`. Returns `None` if that call cannot be opened, because its id is in use or no call remains.
-    #[doc(hidden)]
-    pub fn internal_left_after(&self, mono_ms: u64, call_id: CallId, calls_max: usize) -> Option<usize> {
-        let mut calls = self.calls();
-        calls.retain(|_, entry| !entry.life.drop_if_idle(mono_ms));
-
-        if calls.contains_key(&call_id) {
-            return None;
-        }
-        calls_max.checked_sub(calls.len() + 1)
-    }
-
     /// Does the part of joining a call that concerns all shards, under one lock: drops idle calls and looks up
     /// `call_id`. If the id is free, calls `may_open` with the number of open calls, and opens the call unless that
     /// returns an error.

@@ -87,7 +87,7 @@ impl Realtime {
         }
 
         debug_assert!(matches!(call.kind, OFFER | ANSWER));
-        self.require_room_for_call(member, call.call_id, calls_max, env)?;
+        let held = self.require_room_for_call(member, call.call_id, env)?;
 
         // Having rate limit counters for MEDIA marks the connection as one that may be in a call. Only such a
         // connection is removed from its calls when it ends.
@@ -96,8 +96,26 @@ impl Realtime {
             id: conn,
             hears: member.session.version >= CALL_VERSION,
         };
-        // The workspace has room. `join` checks the limits of the whole relay, of this call and of this connection.
-        if let Err(refused) = self.calls.join(mono_ms, call.call_id, call.group, who, calls_max) {
+
+        // A workspace's share of the relay's calls depends on how many it leaves free for the others. The only workspace
+        // of a relay may use them all.
+        let has_neighbours = env.directory.has_neighbours(&member.realm.id);
+        let mut is_share_taken = false;
+        let leaves_enough = |free: usize| {
+            is_share_taken = has_neighbours && !may_take_more(held, free as u64);
+            !is_share_taken
+        };
+
+        // Joining also checks the limits of the whole relay, of this call and of this connection.
+        let joined =
+            self.calls
+                .internal_join(mono_ms, call.call_id, call.group, who, calls_max, leaves_enough);
+        if is_share_taken {
+            env.reached(member.realm.index, Limit::Calls);
+            let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
+            return Err(refusal.after(JOIN_RETRY_S));
+        }
+        if let Err(refused) = joined {
             let is_connection_at_limit = refused == drover_media::JoinRefused::ShareTaken;
             if is_connection_at_limit {
                 env.metrics.calls_share_refused.add(1);
@@ -113,48 +131,23 @@ impl Realtime {
         Ok(())
     }
 
-    /// Refuses to open a call beyond the workspace's own limit, or beyond its share of the relay's `calls_max`. A call
-    /// that is open can always be joined, and is never ended to make room for another.
-    fn require_room_for_call(
-        &self,
-        member: &Member<'_>,
-        call_id: CallId,
-        calls_max: usize,
-        env: &Env,
-    ) -> Result<(), Refusal> {
+    /// Refuses to open a call beyond the workspace's own limit, and otherwise returns how many calls the workspace has.
+    /// A call that is open can always be joined, and is never ended to make room for another.
+    fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<u64, Refusal> {
         let realm = &*member.realm;
-        let mono_ms = env.now.mono_ms;
-        let own_calls = || member.meter.active_calls(&self.calls, mono_ms);
-        if own_calls().any(|open| open == call_id) {
-            return Ok(());
-        }
+        let own_calls = || member.meter.active_calls(&self.calls, env.now.mono_ms);
         let held = own_calls().count() as u64;
 
         if let Some(limit) = realm.terms.calls.or(env.directory.defaults().calls)
             && held >= limit
+            && !own_calls().any(|open| open == call_id)
         {
             env.reached(realm.index, Limit::WorkspaceCalls);
             return Err(
                 Refusal::number(Code::RateLimited, limit, Cause::WorkspaceCallLimit).after(JOIN_RETRY_S),
             );
         }
-
-        // If nobody could open this call, `Calls::join` refuses it, with a cause that says why.
-        let Some(free_after_opening) = env
-            .directory
-            .calls()
-            .internal_left_after(mono_ms, call_id, calls_max)
-        else {
-            return Ok(());
-        };
-        // A workspace's share depends on how many calls it leaves free for the others. The only workspace of a relay
-        // may use them all.
-        if !may_take_more(held, free_after_opening as u64) && env.directory.has_neighbours(&realm.id) {
-            env.reached(realm.index, Limit::Calls);
-            let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
-            return Err(refusal.after(JOIN_RETRY_S));
-        }
-        Ok(())
+        Ok(held)
     }
 
     /// Forwards a CALL to the group's other subscribers, whether or not they are in a call. An offer also wakes absent devices.
