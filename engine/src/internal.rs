@@ -1,6 +1,7 @@
 //! What Drover's other crates need of the engine. It is no part of the public interface, and may change in any release.
 
 pub use crate::cause::{Cause, Topic};
+pub use crate::core::paged::PagedVec;
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::core::refused::{ConnPhase, RefusedRequest};
 pub use crate::skald::records::namespace_of;

@@ -1,6 +1,7 @@
 //! Sessions by connection.
 
 use super::ConnId;
+use super::paged::PagedVec;
 
 /// A table of sessions, indexed by [`ConnId::slot`]. A stale id, of an earlier connection with the same index, finds nothing.
 ///
@@ -9,23 +10,22 @@ use super::ConnId;
 #[derive(Debug)]
 pub struct Connections<S> {
     /// Each session with the generation of its connection.
-    entries: Vec<Option<(u32, Box<S>)>>,
+    entries: PagedVec<Option<(u32, Box<S>)>>,
 }
 
 impl<S> Default for Connections<S> {
     fn default() -> Self {
-        Self { entries: Vec::new() }
+        Self {
+            entries: PagedVec::default(),
+        }
     }
 }
 
 impl<S> Connections<S> {
     /// Adds the session of a new connection.
     pub fn insert(&mut self, conn: ConnId, session: impl Into<Box<S>>) {
-        let at = conn.slot as usize;
-        if self.entries.len() <= at {
-            self.entries.resize_with(at + 1, || None);
-        }
-        self.entries[at] = Some((conn.generation, session.into()));
+        let entry = Some((conn.generation, session.into()));
+        self.entries.set(conn.slot as usize, entry);
     }
 
     /// The connection's session.
@@ -49,7 +49,7 @@ impl<S> Connections<S> {
 
     /// All sessions, by index.
     pub fn iter(&self) -> impl Iterator<Item = (ConnId, &S)> {
-        (0..).zip(&self.entries).filter_map(|(index, entry)| {
+        (0..).zip(self.entries.iter()).filter_map(|(index, entry)| {
             let (generation, session) = entry.as_ref()?;
             let conn = ConnId {
                 slot: index,

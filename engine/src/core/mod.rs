@@ -6,6 +6,7 @@
 //! | [`event`], [`effects`], [`store`] | what comes into a shard, what goes out, and what it asks of a store |
 //! | [`Mail`], [`Migration`] | a message or a session on its way to another shard |
 //! | [`Connections`], [`outbox`] | sessions by connection, and a connection's outbound queue |
+//! | `paged` | a vector that grows without a pause |
 //! | [`streams`] | further streams of a connection, and their queues |
 //! | [`Replies`] | answers held in request order until their commit is durable |
 //! | [`Commits`] | group commit: one batch in flight while the next one fills |
@@ -37,6 +38,7 @@ pub mod invariant;
 pub(crate) mod lister;
 mod mail;
 pub mod outbox;
+pub(crate) mod paged;
 mod placement;
 mod realms;
 pub(crate) mod refusal_log;

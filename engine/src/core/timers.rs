@@ -1,22 +1,30 @@
 //! Deadlines on the monotonic clock.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeSet;
 
 /// A queue of deadlines. They are never cancelled: the owner of a key ignores one that no longer applies.
 #[derive(Debug)]
-pub struct Timers<K>(BinaryHeap<Reverse<(u64, K)>>);
+pub struct Timers<K> {
+    /// Each deadline with its key, and a serial number that keeps equal ones apart. Unlike a heap, a tree grows
+    /// without copying all its entries, which would hold up a shard with many connections.
+    deadlines: BTreeSet<(u64, K, u32)>,
+    next_serial: u32,
+}
 
 impl<K: Ord> Default for Timers<K> {
     fn default() -> Self {
-        Self(BinaryHeap::new())
+        Self {
+            deadlines: BTreeSet::new(),
+            next_serial: 0,
+        }
     }
 }
 
 impl<K: Ord> Timers<K> {
     /// Adds a deadline.
     pub fn add(&mut self, at_ms: u64, key: K) {
-        self.0.push(Reverse((at_ms, key)));
+        self.deadlines.insert((at_ms, key, self.next_serial));
+        self.next_serial = self.next_serial.wrapping_add(1);
     }
 
     /// Adds a deadline for `key`, unless it has one at or before `at_ms` already. The key's owner stores its current
@@ -31,7 +39,7 @@ impl<K: Ord> Timers<K> {
 
     /// The earliest deadline.
     pub fn next_ms(&self) -> Option<u64> {
-        self.0.peek().map(|Reverse((at_ms, _))| *at_ms)
+        self.deadlines.first().map(|(at_ms, ..)| *at_ms)
     }
 
     /// Removes the earliest deadline if it is due.
@@ -39,7 +47,8 @@ impl<K: Ord> Timers<K> {
         if self.next_ms()? > now_ms {
             return None;
         }
-        self.0.pop().map(|Reverse(due)| due)
+        let (at_ms, key, _) = self.deadlines.pop_first()?;
+        Some((at_ms, key))
     }
 }
 
@@ -57,5 +66,15 @@ mod tests {
         assert_eq!(timers.pop_due(10), Some((10, 'a')));
         assert_eq!(timers.pop_due(99), Some((20, 'a')));
         assert_eq!(timers.next_ms(), None);
+    }
+
+    #[test]
+    fn equal_deadlines_all_fire_in_the_order_of_their_keys() {
+        let mut timers = Timers::default();
+        for key in ['b', 'a', 'b'] {
+            timers.add(10, key);
+        }
+        let due = std::iter::from_fn(|| timers.pop_due(10));
+        assert!(due.eq([(10, 'a'), (10, 'b'), (10, 'b')]));
     }
 }

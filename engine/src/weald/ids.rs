@@ -3,6 +3,7 @@
 //! An index is a position in this shard's memory. It is never stored, and means nothing on another shard.
 
 use crate::core::Protocol;
+use crate::core::paged::PagedVec;
 use crate::core::streams::StreamNumber;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
@@ -70,14 +71,14 @@ impl GroupIdx {
 /// A vector indexed by `I`. It never shrinks, so an index stays valid.
 #[derive(Debug)]
 pub(crate) struct Table<I, T> {
-    items: Vec<T>,
+    items: PagedVec<T>,
     index: PhantomData<I>,
 }
 
 impl<I, T> Default for Table<I, T> {
     fn default() -> Self {
         Self {
-            items: Vec::new(),
+            items: PagedVec::default(),
             index: PhantomData,
         }
     }
@@ -99,18 +100,18 @@ impl<I: Idx, T> Table<I, T> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (I, &T)> {
-        (0..).map(I::from_position).zip(&self.items)
+        (0..).map(I::from_position).zip(self.items.iter())
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (I, &mut T)> {
         self.iter_mut_from(0)
     }
 
-    /// Iterates over the items from `position` on. Panics if `position` is greater than the table's length.
+    /// Iterates over the items from `position` on.
     pub(super) fn iter_mut_from(&mut self, position: usize) -> impl Iterator<Item = (I, &mut T)> {
         (position..)
             .map(I::from_position)
-            .zip(&mut self.items[position..])
+            .zip(self.items.iter_mut_from(position))
     }
 }
 

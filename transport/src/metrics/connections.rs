@@ -3,6 +3,7 @@
 
 use drover_engine::ConnId;
 use drover_engine::core::Protocol;
+use drover_engine::internal::PagedVec;
 use drover_storage::RealmId;
 
 /// Rates are averages over this time. It is a power of two, so that finding the current window, which every count
@@ -205,13 +206,11 @@ impl Meter {
 /// The traffic meters of a shard's connections, by each connection's index. Updates for an index at which no connection
 /// has opened yet are ignored.
 #[derive(Default)]
-pub(crate) struct Meters(pub(crate) Vec<Meter>);
+pub(crate) struct Meters(pub(crate) PagedVec<Meter>);
 
 impl Meters {
     pub(crate) fn insert(&mut self, id: ConnId, meter: Meter) {
-        let at = id.slot as usize;
-        self.0.resize(self.0.len().max(at + 1), Meter::default());
-        self.0[at] = meter;
+        self.0.set(id.slot as usize, meter);
     }
 
     /// Takes the connection out of all reports.
@@ -257,7 +256,9 @@ mod tests {
     };
 
     fn meters() -> Meters {
-        Meters(vec![Meter::new(Carrier::Quic, 0)])
+        let mut meters = Meters::default();
+        meters.insert(ID, Meter::new(Carrier::Quic, 0));
+        meters
     }
 
     #[test]

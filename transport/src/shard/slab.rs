@@ -1,6 +1,7 @@
 //! A shard's connection table: a slab whose IDs carry a generation, so that a stale ID does not match a reused index.
 
 use drover_engine::ConnId;
+use drover_engine::internal::PagedVec;
 
 struct Entry<T> {
     generation: u32,
@@ -10,14 +11,14 @@ struct Entry<T> {
 
 /// A table of values that are found by their [`ConnId`].
 pub(crate) struct Slab<T> {
-    entries: Vec<Entry<T>>,
+    entries: PagedVec<Entry<T>>,
     free: Vec<u32>,
 }
 
 impl<T> Slab<T> {
     pub(crate) fn new() -> Self {
         Self {
-            entries: Vec::new(),
+            entries: PagedVec::default(),
             free: Vec::new(),
         }
     }

@@ -1,8 +1,6 @@
 //! The transport's own deadlines. Timers are never cancelled: one that no longer applies is ignored when it expires.
 
 use drover_engine::ConnId;
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 
 /// The kinds of deadline that the transport sets for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,25 +29,21 @@ pub(crate) enum Deadline {
 
 /// The transport's own deadlines, earliest first.
 #[derive(Default)]
-pub(crate) struct Timers(BinaryHeap<Reverse<(u64, Deadline, ConnId)>>);
+pub(crate) struct Timers(drover_engine::core::Timers<(Deadline, ConnId)>);
 
 impl Timers {
     pub(crate) fn start(&mut self, deadline: Deadline, at_ms: u64, conn: ConnId) {
-        self.0.push(Reverse((at_ms, deadline, conn)));
+        self.0.add(at_ms, (deadline, conn));
     }
 
     /// The earliest moment at which something may be due.
     pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.0.peek().map(|Reverse((at_ms, ..))| *at_ms)
+        self.0.next_ms()
     }
 
     /// Removes and returns one expired deadline.
     pub(crate) fn due(&mut self, now_ms: u64) -> Option<(Deadline, ConnId)> {
-        if self.next_ms()? > now_ms {
-            return None;
-        }
-        let Reverse((_, deadline, conn)) = self.0.pop()?;
-        Some((deadline, conn))
+        self.0.pop_due(now_ms).map(|(_, due)| due)
     }
 }
 
