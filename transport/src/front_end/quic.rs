@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `listener`, `tuning`, `window_floor`, `bbr` | what the binary configures |
 //! | `udp`, `endpoints`, `port` | one shard's socket and endpoints of a listener; admission of handshakes |
+//! | `openings` | tells the packets that open connections from the others, which are served first |
 //! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
@@ -30,7 +31,10 @@ mod links;
 mod listener;
 mod listing;
 mod mapping;
+mod openings;
 mod output;
+#[cfg(test)]
+mod overload_tests;
 pub(crate) mod pacing;
 pub(crate) mod padding;
 mod port;

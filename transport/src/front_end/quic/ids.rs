@@ -27,7 +27,7 @@ const ID_BYTES: usize = 8;
 const ENDPOINT_BYTE: usize = 2;
 /// The number of [endpoints](super::endpoints) that a shard has on one port. It is a power of two, so that an
 /// endpoint's index takes whole bits of a connection id.
-pub(super) const ENDPOINTS: usize = 16;
+pub(super) const ENDPOINTS: usize = 64;
 
 /// A keyed hash that maps connection ids and client addresses to a shard's endpoints. The key is random, so that the
 /// endpoint's index does not show as bits that all ids of one connection have in common. An observer could use those to

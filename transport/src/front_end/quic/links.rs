@@ -4,7 +4,9 @@
 //! [ids](super::ids) that bring its packets to the owner's socket. The home forwards those that still have the first id, one
 //! batch per turn. Where the kernel does not steer by id, all ids are the home's, and it forwards every packet.
 
+use super::ids::ENDPOINTS;
 use super::link::Link;
+use super::openings::is_opening;
 use super::port::{Port, Route};
 use super::stats::Count;
 use super::udp::{LARGE_BYTES, Packet};
@@ -38,7 +40,7 @@ const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
 const SEND_TIME: Duration = Duration::from_micros(1500);
 /// The most connection timers that are run in one turn.
 const TIMERS_MAX: usize = 256;
-/// Time per port and turn for starting handshakes.
+/// Time per port and turn for routing openings, and again for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
 /// The most endpoint events that a connection holds back until it is known which shard will issue its connection ids.
 /// A handshake causes two or three. Beyond this maximum, the accepting shard issues the ids instead of the realm's.
@@ -51,7 +53,7 @@ const ANSWER_MS: u64 = 20;
 /// Identifies a QUIC connection on every shard: by its port, the shard that accepted it (`home`), and its handle in
 /// that shard's endpoint. A stand-in, which is a second handle for the connection in another shard's endpoint, has
 /// a `LinkId` of its own, with that other shard as `home`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId {
     pub(super) port: u16,
     home: u16,
@@ -127,13 +129,37 @@ impl Entry {
     }
 }
 
+/// The entries of a shard's links, in one hash table for each [endpoint](super::endpoints). Like the endpoints' own
+/// tables, a single one would take too long to grow.
+struct Entries([HashMap<LinkId, Entry>; ENDPOINTS]);
+
+impl Default for Entries {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| HashMap::new()))
+    }
+}
+
+impl Entries {
+    fn table_of(&mut self, id: LinkId) -> &mut HashMap<LinkId, Entry> {
+        &mut self.0[id.handle as usize % ENDPOINTS]
+    }
+
+    fn get_mut(&mut self, id: LinkId) -> Option<&mut Entry> {
+        self.table_of(id).get_mut(&id)
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&LinkId, &Entry)> {
+        self.0.iter().flatten()
+    }
+}
+
 /// The QUIC connections of a shard.
 #[derive(Default)]
 pub(crate) struct Links {
     /// The index of this shard.
     pub(super) me: usize,
     pub(super) ports: Vec<Port>,
-    entries: HashMap<LinkId, Entry>,
+    entries: Entries,
     timers: BTreeSet<(u64, LinkId)>,
     /// The links that may have input.
     pub(crate) ready: VecDeque<LinkId>,
@@ -176,14 +202,13 @@ impl Links {
 
     /// Whether work is left for the next turn.
     pub(crate) fn has_pending_work(&self) -> bool {
-        let is_busy = |port: &Port| port.readable || !port.received.is_empty() || !port.waiting.is_empty();
         let lists = [&self.ready, &self.dirty, &self.postponed, &self.queue];
-        lists.iter().any(|list| !list.is_empty()) || self.ports.iter().any(is_busy)
+        lists.iter().any(|list| !list.is_empty()) || self.ports.iter().any(Port::is_busy)
     }
 
     /// Whether a peer has yet to receive its last messages or its close code.
     pub(crate) fn is_closing(&self) -> bool {
-        self.entries.values().any(|entry| entry.link.is_closing())
+        self.entries.iter().any(|(_, entry)| entry.link.is_closing())
     }
 
     /// Works on a link, which then sends at the end of the turn. A panic ends that link and nothing else.
@@ -200,7 +225,7 @@ impl Links {
         may_wait: bool,
         work: impl FnOnce(&mut Link) -> R,
     ) -> Option<R> {
-        let entry = self.entries.get_mut(&id).filter(|entry| !entry.link.broken)?;
+        let entry = self.entries.get_mut(id).filter(|entry| !entry.link.broken)?;
         if may_wait && entry.is_in_call && !entry.dirty {
             let at_ms = entry.timer_ms.unwrap_or(u64::MAX).min(self.now_ms + ANSWER_MS);
             entry.set_timer(id, Some(at_ms), &mut self.timers);
@@ -218,7 +243,7 @@ impl Links {
     /// Returns a link for access to its fields. Unlike `with`, this does not schedule the link to send, and it also
     /// returns a link that a panic has broken.
     pub(super) fn get(&mut self, id: LinkId) -> Option<&mut Link> {
-        self.entries.get_mut(&id).map(|entry| &mut *entry.link)
+        self.entries.get_mut(id).map(|entry| &mut *entry.link)
     }
 
     /// Marks a link as broken after a panic, so that it is not used again. Its peer gets a stateless reset at its next packet.
@@ -242,7 +267,7 @@ impl Links {
 
     pub(crate) fn insert(&mut self, id: LinkId, link: Box<Link>) {
         self.ports[usize::from(id.port)].stats().connections.add(1);
-        self.entries.insert(
+        self.entries.table_of(id).insert(
             id,
             Entry {
                 link,
@@ -257,7 +282,7 @@ impl Links {
 
     /// Takes a link off this shard.
     pub(crate) fn release(&mut self, id: LinkId) -> Option<Box<Link>> {
-        let entry = self.entries.remove(&id)?;
+        let entry = self.entries.table_of(id).remove(&id)?;
         self.ports[usize::from(id.port)].stats().connections.sub(1);
         if let Some(at_ms) = entry.timer_ms {
             self.timers.remove(&(at_ms, id));
@@ -348,8 +373,18 @@ impl Links {
         was_readable
     }
 
+    /// Routes a packet that a port has received, unless it is an [opening](super::openings). Those wait for
+    /// [`Self::accept`].
+    pub(super) fn route_or_put_off(&mut self, now: Instant, port: usize, packet: Packet) {
+        if is_opening(&packet.data) {
+            self.ports[port].put_off(packet);
+        } else {
+            self.route(now, port, packet);
+        }
+    }
+
     /// Passes a packet to its connection, here or on another shard.
-    pub(super) fn route(&mut self, now: Instant, port: usize, packet: Packet) {
+    fn route(&mut self, now: Instant, port: usize, packet: Packet) {
         let home = self.ports[port].home_of(&packet);
         let is_small = packet.data.len() < LARGE_BYTES;
         let (shard, message) = if home != self.me {
@@ -415,8 +450,18 @@ impl Links {
         }
     }
 
-    /// Starts the handshakes that are queued on a port. After `ACCEPT_TIME`, the rest are left for the next turn.
+    /// Routes a port's [openings](super::openings), and then starts its waiting handshakes. Each of the two steps gets
+    /// [`ACCEPT_TIME`], and leaves the rest for the next turn.
     pub(super) fn accept(&mut self, port: usize) {
+        let mut until = None;
+        while let Some(opening) = self.ports[port].openings.pop_front() {
+            let now = Instant::now();
+            self.route(now, port, opening);
+            if now > *until.get_or_insert(now + ACCEPT_TIME) {
+                break;
+            }
+        }
+
         let mut until = None;
         while !self.ports[port].waiting.is_empty() {
             let now = Instant::now();
@@ -443,7 +488,9 @@ impl Links {
                 return;
             };
             self.timers.pop_first();
-            self.entries.entry(id).and_modify(|entry| entry.timer_ms = None);
+            if let Some(entry) = self.entries.get_mut(id) {
+                entry.timer_ms = None;
+            }
             self.with(id, |link| link.quic.handle_timeout(Instant::now()));
             self.ready.push_back(id);
         }
@@ -486,24 +533,23 @@ impl Links {
         while Instant::now() < until
             && let Some(id) = self.postponed.pop_front()
         {
-            if self.entries.get(&id).is_some_and(|entry| entry.dirty) {
+            if self.entries.get_mut(id).is_some_and(|entry| entry.dirty) {
                 self.transmit_or_fail(id, sender.as_deref_mut());
             }
         }
 
         for _ in 0..self.dirty.len() {
             let Some(id) = self.dirty.pop_front() else { break };
-            let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.dirty) else {
+            let Some(entry) = self.entries.get_mut(id).filter(|entry| entry.dirty) else {
                 continue;
             };
 
-            let is_open = !entry.link.quic.is_closed();
-            if is_open && entry.link.output.may_wait() {
+            if !entry.link.quic.is_closed() && entry.link.output.may_wait() {
                 entry.dirty = false;
                 if !mem::replace(&mut entry.is_queued, true) {
                     self.queue.push_back(id);
                 }
-            } else if is_open && entry.link.output.is_small() && Instant::now() >= until {
+            } else if entry.link.output.is_small() && Instant::now() >= until {
                 self.postponed.push_back(id);
             } else {
                 self.transmit_or_fail(id, sender.as_deref_mut());
@@ -518,7 +564,7 @@ impl Links {
         let began = Instant::now();
         let time = (began - self.queue_left_at.unwrap_or(began)).clamp(QUEUE_TIME_MIN, QUEUE_TIME_MAX);
         while let Some(id) = self.queue.pop_front() {
-            if let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.is_queued) {
+            if let Some(entry) = self.entries.get_mut(id).filter(|entry| entry.is_queued) {
                 // Mark the connection as dirty, so that `with` does not add it to the `dirty` list while it sends.
                 entry.dirty = true;
                 self.transmit_or_fail(id, sender.as_deref_mut());
@@ -548,7 +594,7 @@ impl Links {
         }
 
         // A link that has panicked is on the `ready` list, and is forgotten when that list is next polled.
-        let Some(entry) = self.entries.get_mut(&id).filter(|entry| !entry.link.broken) else {
+        let Some(entry) = self.entries.get_mut(id).filter(|entry| !entry.link.broken) else {
             return;
         };
         let link = &mut entry.link;
@@ -603,16 +649,17 @@ impl Links {
 
     /// Closes every connection at once, with the code that tells its peer to reconnect. Called when the shard exits.
     pub(crate) fn close_all(&mut self) {
-        self.dirty.append(&mut self.postponed);
         for id in self.ids() {
             self.with(id, |link| {
                 link.close_now(Instant::now(), CloseCode::Draining.code())
             });
+            // No turn follows, so the link must not be postponed.
+            self.transmit_or_fail(id, None);
         }
     }
 
     /// The ids of all links.
     pub(super) fn ids(&self) -> Vec<LinkId> {
-        self.entries.keys().copied().collect()
+        self.entries.iter().map(|(id, _)| *id).collect()
     }
 }

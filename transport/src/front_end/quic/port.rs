@@ -13,7 +13,7 @@ use crate::driver::{Burst, PacketSender};
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use aws_lc_rs::hmac;
-use drover_engine::internal::Cause;
+use drover_engine::internal::{Cause, PagedVec};
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::{
     ConnectionEvent, ConnectionHandle, DatagramEvent, EndpointConfig, Incoming, ServerConfig, Side, Transmit,
@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// With this many handshakes in progress, every new client must first prove its address with a QUIC Retry. The number
 /// is half of 256, the fewest half-open connections that `HalfOpenLimit` ever allows one address. Packets that spoof an
@@ -37,6 +37,8 @@ const WAITING_BYTES_MAX: u64 = 8 << 10;
 /// The most packets that the driver has received and that may wait for a later turn. The socket's own buffer holds
 /// about as many.
 const RECEIVED_MAX: usize = 4096;
+/// The most [openings](super::openings) that may wait. Further ones are dropped, and their clients repeat them.
+pub(super) const OPENINGS_MAX: usize = 8192;
 /// The UDP sends that are collected for the driver are submitted once there are this many.
 const BATCH_SENDS: usize = 128;
 /// The collected UDP sends are submitted once they have this many bytes, even if they are fewer than `BATCH_SENDS`, so
@@ -44,7 +46,7 @@ const BATCH_SENDS: usize = 128;
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Where the packets of a connection handle go.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Route {
     pub(super) link: LinkId,
     /// The shard that serves the QUIC connection `link`.
@@ -70,13 +72,15 @@ pub(crate) struct Port {
     pub(super) readable: bool,
     /// Packets that are not routed yet.
     pub(super) received: VecDeque<Packet>,
+    /// The [openings](super::openings) that were taken out of `received`, oldest first.
+    pub(super) openings: VecDeque<Packet>,
     /// The UDP sends that wait for [`Self::send_batch`].
     batch: Vec<Transmit>,
     /// The contents of the sends in `batch`, back to back.
     batch_bytes: Vec<u8>,
     pub(super) endpoints: Endpoints,
     /// The link and shard that each connection's packets go to, indexed by its `ConnectionHandle`.
-    pub(super) routes: Vec<Route>,
+    pub(super) routes: PagedVec<Route>,
     /// The handshakes that wait for [`Self::accept`], oldest first.
     pub(super) waiting: VecDeque<WaitingHandshake>,
     /// The causes of the handshakes that have failed in this turn. They are reported, and removed, at the end of the
@@ -121,9 +125,10 @@ impl Port {
             // Packets may have arrived since the socket was bound.
             readable: true,
             received: VecDeque::new(),
+            openings: VecDeque::new(),
             batch: Vec::new(),
             batch_bytes: Vec::new(),
-            routes: Vec::new(),
+            routes: PagedVec::default(),
             waiting: VecDeque::new(),
             failed_handshakes: Vec::new(),
             tls,
@@ -147,6 +152,20 @@ impl Port {
             self.stats()[Count::PacketsDropped].add((self.received.len() - RECEIVED_MAX) as u64);
             self.received.truncate(RECEIVED_MAX);
         }
+    }
+
+    /// Queues an [opening](super::openings), or drops it if too many wait.
+    pub(super) fn put_off(&mut self, opening: Packet) {
+        if self.openings.len() < OPENINGS_MAX {
+            self.openings.push_back(opening);
+        } else {
+            self.stats()[Count::PacketsDropped].add(1);
+        }
+    }
+
+    /// Whether packets or handshakes wait to be handled.
+    pub(super) fn is_busy(&self) -> bool {
+        self.readable || !self.received.is_empty() || !self.openings.is_empty() || !self.waiting.is_empty()
     }
 
     /// The shard whose endpoint must handle a packet. After the handshake, the connection id names it. A handshake
@@ -226,8 +245,7 @@ impl Port {
             link: id,
             owner: self.shard as u16,
         };
-        self.routes.resize(self.routes.len().max(handle.0 + 1), route);
-        self.routes[handle.0] = route;
+        self.routes.set(handle.0, route);
     }
 
     /// Reserves a handle under which this shard's endpoint can serve a connection that another shard accepted. See
@@ -294,9 +312,7 @@ impl Port {
         let any_source = "";
         let (Ok(half_open_permit), Ok(handshake_permit)) = (half_open_permit, handshakes.enter(any_source))
         else {
-            self.stats()[Count::HandshakesRefused].add(1);
-            self.failed_handshakes.push(Cause::TooManyHandshakes);
-            return Some(self.endpoints.of(&incoming).refuse(incoming, buffer));
+            return Some(self.refuse(incoming, buffer));
         };
         self.waiting.push_back(WaitingHandshake {
             incoming,
@@ -308,7 +324,14 @@ impl Port {
         None
     }
 
-    /// Starts the oldest waiting handshake with the certificate in `tls`. `None` if it fails.
+    /// Returns the CONNECTION_REFUSED that turns a client away because too many handshakes are in progress.
+    fn refuse(&mut self, incoming: Incoming, buffer: &mut Vec<u8>) -> Transmit {
+        self.stats()[Count::HandshakesRefused].add(1);
+        self.failed_handshakes.push(Cause::TooManyHandshakes);
+        self.endpoints.of(&incoming).refuse(incoming, buffer)
+    }
+
+    /// Starts the oldest waiting handshake with the certificate in `tls`. `None` if it fails or is refused.
     pub(super) fn accept(
         &mut self,
         now: Instant,
@@ -321,6 +344,17 @@ impl Port {
             began,
             first_datagram_bytes,
         } = self.waiting.pop_front()?;
+        let buffer = &mut Vec::new();
+
+        // A client that has waited for half of its time would probably miss its deadline after the relay has paid for
+        // its handshake. In a long queue that would happen to one client after another, and none would get in.
+        let time_allowed = Duration::from_millis(self.profile.config.handshake_timeout_ms);
+        if now - began > time_allowed / 2 {
+            let refusal = self.refuse(incoming, buffer);
+            self.send(&refusal, buffer);
+            return None;
+        }
+
         let config = &self.profile.config;
         if !Arc::ptr_eq(&tls, &self.tls) {
             Arc::make_mut(&mut self.server).crypto = crypto(config, &tls);
@@ -345,7 +379,6 @@ impl Port {
             trace = Some(started);
         }
 
-        let buffer = &mut Vec::new();
         match self.endpoints.accept(incoming, now, buffer, server) {
             Ok((handle, quic)) => {
                 let mut link = Link::new(quic, config.clone(), serial, began);

@@ -166,7 +166,7 @@ impl Quic {
             // reported. Datagrams and stream data thus reach the engine in the order in which they arrived.
             while let Some(packet) = links.ports[reading.port].received.pop_front() {
                 let more = packet.more;
-                links.route(reading.at, reading.port, packet);
+                links.route_or_put_off(reading.at, reading.port, packet);
                 if !more {
                     break;
                 }

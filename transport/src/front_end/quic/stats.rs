@@ -24,7 +24,7 @@ macro_rules! counters {
 counters! {
     Handshakes "handshakes" "TLS handshakes started.",
     Retries "retries" "Retry packets sent to validate an address.",
-    HandshakesRefused "handshakes_refused" "Handshakes refused at the handshake limit.",
+    HandshakesRefused "handshakes_refused" "Handshakes refused at the handshake limit, or after waiting too long to be started.",
     WebTransport "webtransport_connections" "Connections that negotiated HTTP/3.",
     PacketsReceived "packets_received" "UDP packets received.",
     PacketsSent "packets_sent" "UDP packets sent.",
