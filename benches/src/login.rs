@@ -85,18 +85,25 @@ impl<'a> Logins<'a> {
     }
 
     /// Closes these connections and logs their devices in again, all at once. A device that is turned away keeps trying.
+    /// `load` gets the messages that arrive before the connections close.
     pub(crate) fn all_again(
         net: &mut Net,
         numbers: &[usize],
         describe: &'a dyn Fn(usize) -> Device<'a>,
+        load: &mut impl Load,
     ) -> Result<Self, Error> {
         // Preparing a handshake takes far longer than sending it, so all are prepared before the old connections
-        // close. The relay then meets the closes and the new handshakes in one burst.
-        let mut replaced = Vec::new();
+        // close. The relay then meets the closes and the new handshakes in one burst. The preparation takes
+        // seconds, in which the connected devices have to go on answering the relay.
+        let mut prepared = Vec::new();
         for &number in numbers {
-            replaced.push(net.open(number, describe(number).target)?);
+            prepared.push((number, net.prepare(number, describe(number).target)?));
+            net.turn(Some(Duration::ZERO), load)?;
         }
-        drop(replaced);
+        for (number, link) in prepared {
+            let replaced = net.install(number, describe(number).target, link)?;
+            drop(replaced);
+        }
 
         let mut logins = Self {
             is_persistent: true,
@@ -139,14 +146,20 @@ impl<'a> Logins<'a> {
             return Err(self.last_failure.take().unwrap_or(silence));
         }
 
-        while let Some(number) = self.next_due() {
+        // A new attempt is as much work as a step of a handshake. One in each turn leaves time for the other
+        // connections, and none begins while older handshakes wait, since those have the earlier deadlines.
+        let mut due_ns = due_ns.min(net.now_ns() + TICK_NS);
+        if !net.has_waiting_handshakes()
+            && let Some(number) = self.next_due()
+        {
             let device = (self.describe)(number);
             self.begin_attempt(number);
             net.open(number, device.target)?;
             net.send(number, &connect_frame(&device.named))?;
+            // More attempts may be due, so this turn must not wait.
+            due_ns = 0;
         }
 
-        let due_ns = due_ns.min(net.now_ns() + TICK_NS);
         net.turn_until(due_ns, &mut LoginsAndLoad { logins: self, load })
     }
 

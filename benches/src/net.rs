@@ -9,14 +9,16 @@ use crate::link::udp::Udp;
 use crate::link::{Link, Target};
 use crate::peer::{Peer, upgrade_request, upgraded};
 use crate::wsframe::{self, Inbound};
+use bytes::BytesMut;
 use drover_wire::id::GroupId;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
+use quinn_proto::EcnCodepoint;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -29,6 +31,9 @@ const READ_BYTES: usize = 256 << 10;
 const CARRY_BYTES_MAX: usize = drover_wire::weald::frame::FRAME_BYTES_MAX + 16;
 /// Sockets reported by one wait.
 const EVENTS_MAX: usize = 1024;
+/// The time that one turn spends on QUIC handshakes. Real clients each have a processor of their own. Here they share
+/// one thread, on which thousands of handshakes would keep all other clients from answering the relay for seconds.
+const HANDSHAKE_TIME: Duration = Duration::from_millis(1);
 
 /// A workload that drives the connections of a [`Net`].
 pub(crate) trait Load {
@@ -52,6 +57,15 @@ struct Ready {
     number: usize,
     /// Whether to read the connection. Otherwise it is only flushed.
     is_readable: bool,
+}
+
+/// A packet that has arrived on a shared socket.
+struct Packet {
+    /// The number of the connection that it is addressed to.
+    number: usize,
+    from: SocketAddr,
+    ecn: Option<EcnCodepoint>,
+    data: BytesMut,
 }
 
 /// One connection of the loop, with its buffers.
@@ -89,6 +103,8 @@ pub(crate) struct Net {
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The connections to serve in this turn.
     ready: Vec<Ready>,
+    /// The packets of QUIC connections in their handshake, oldest first. See [`HANDSHAKE_TIME`].
+    handshake_packets: VecDeque<Packet>,
     messages: u64,
 }
 
@@ -113,6 +129,7 @@ impl Net {
             timer,
             deadlines: BinaryHeap::new(),
             ready: Vec::new(),
+            handshake_packets: VecDeque::new(),
             messages: 0,
             events: Events::with_capacity(EVENTS_MAX),
             conns: Vec::new(),
@@ -136,7 +153,22 @@ impl Net {
     /// `number` is the next free one, or that of a connection to replace. The replaced link is returned, and closes when
     /// it is dropped.
     pub(crate) fn open(&mut self, number: usize, target: &Target) -> Result<Option<Link>, Error> {
-        let link = target.connect_sharing(|relay| self.seat(number, relay))?;
+        let link = self.prepare(number, target)?;
+        self.install(number, target, link)
+    }
+
+    /// The first half of [`Self::open`], which takes most of its time. A connection with this number is not disturbed.
+    pub(crate) fn prepare(&mut self, number: usize, target: &Target) -> Result<Link, Error> {
+        target.connect_sharing(|relay| self.seat(number, relay))
+    }
+
+    /// The second half of [`Self::open`], for the `link` that [`Self::prepare`] has returned.
+    pub(crate) fn install(
+        &mut self,
+        number: usize,
+        target: &Target,
+        link: Link,
+    ) -> Result<Option<Link>, Error> {
         let mut conn = Conn::new(link, Vec::new());
         if !matches!(conn.link, Link::Quic(_)) {
             conn.link.register(&self.poll, number)?;
@@ -188,6 +220,11 @@ impl Net {
         self.messages
     }
 
+    /// Whether the last turn has left packets of handshakes for the next.
+    pub(crate) fn has_waiting_handshakes(&self) -> bool {
+        !self.handshake_packets.is_empty()
+    }
+
     /// Nanoseconds since the loop was made.
     pub(crate) fn now_ns(&self) -> u64 {
         self.epoch.elapsed().as_nanos() as u64
@@ -221,10 +258,12 @@ impl Net {
     pub(crate) fn turn(&mut self, timeout: Option<Duration>, load: &mut impl Load) -> Result<(), Error> {
         crate::interruption::check()?;
 
-        let next = self
-            .deadlines
-            .peek()
-            .map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()));
+        let next = if self.has_waiting_handshakes() {
+            Some(Duration::ZERO)
+        } else {
+            let next_deadline = self.deadlines.peek();
+            next_deadline.map(|Reverse((at, _))| at.saturating_duration_since(Instant::now()))
+        };
         match self
             .poll
             .poll(&mut self.events, timeout.into_iter().chain(next).min())
@@ -238,11 +277,24 @@ impl Net {
         for event in self.events.iter().filter(|event| event.token() != TIMER) {
             let Token(token) = event.token();
             match token.checked_sub(FIRST_SHARED) {
-                Some(udp_socket) => read_shared(&self.shared[udp_socket], &mut self.conns, &mut self.ready)?,
+                Some(udp_socket) => read_shared(
+                    &self.shared[udp_socket],
+                    &mut self.conns,
+                    &mut self.ready,
+                    &mut self.handshake_packets,
+                )?,
                 None => self.ready.push(Ready {
                     number: token,
                     is_readable: event.is_readable() || event.is_read_closed(),
                 }),
+            }
+        }
+
+        let began = Instant::now();
+        while let Some(packet) = self.handshake_packets.pop_front() {
+            packet.deliver(Instant::now(), &mut self.conns, &mut self.ready);
+            if began.elapsed() > HANDSHAKE_TIME {
+                break;
             }
         }
 
@@ -335,26 +387,51 @@ impl Net {
     }
 }
 
-/// Gives the packets of a shared socket to their connections, and lists those as ready to be read.
-fn read_shared(udp: &Udp, conns: &mut [Conn], ready: &mut Vec<Ready>) -> Result<(), Error> {
+/// Delivers the packets of a shared socket. Those of connections in their handshake go to `handshake_packets` instead.
+fn read_shared(
+    udp: &Udp,
+    conns: &mut [Conn],
+    ready: &mut Vec<Ready>,
+    handshake_packets: &mut VecDeque<Packet>,
+) -> Result<(), Error> {
     let now = Instant::now();
-    let received = udp.receive(|from, ecn, packet| {
-        if let Some(number) = shared::addressee(&packet)
-            && let Some(Link::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link)
-        {
-            quic.deliver(now, from, ecn, packet);
-            let is_listed = ready
-                .last()
-                .is_some_and(|last| last.number == number && last.is_readable);
-            if !is_listed {
-                ready.push(Ready {
-                    number,
-                    is_readable: true,
-                });
-            }
+    let received = udp.receive(|from, ecn, data| {
+        let Some(number) = shared::addressee(&data) else {
+            return;
+        };
+        let packet = Packet {
+            number,
+            from,
+            ecn,
+            data,
+        };
+        match conns.get(number).map(|conn| &conn.link) {
+            Some(Link::Quic(quic)) if quic.is_handshaking() => handshake_packets.push_back(packet),
+            _ => packet.deliver(now, conns, ready),
         }
     });
     received.doing("receive")
+}
+
+impl Packet {
+    /// Gives the packet to its connection, and lists that as ready to be read.
+    fn deliver(self, now: Instant, conns: &mut [Conn], ready: &mut Vec<Ready>) {
+        let number = self.number;
+        let Some(Link::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link) else {
+            return;
+        };
+        quic.deliver(now, self.from, self.ecn, self.data);
+
+        let is_listed = ready
+            .last()
+            .is_some_and(|last| last.number == number && last.is_readable);
+        if !is_listed {
+            ready.push(Ready {
+                number,
+                is_readable: true,
+            });
+        }
+    }
 }
 
 impl Conn {

@@ -214,6 +214,11 @@ impl Quic {
         self.features.contains(Features::GROUP_STREAMS)
     }
 
+    /// Whether the TLS handshake is still in progress.
+    pub(crate) fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking()
+    }
+
     /// When the next timer fires; now if frames are waiting to be read.
     pub(super) fn deadline(&mut self) -> Option<Instant> {
         if self.inbound.is_empty() {

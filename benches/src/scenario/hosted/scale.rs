@@ -204,8 +204,8 @@ impl Tier {
         let numbers = Vec::from_iter((DEVICES - 1..members.len()).step_by(DEVICES));
 
         let window = Window::open(bench.server.as_ref())?;
-        let mut logins = Logins::all_again(&mut traffic.net, &numbers, &describe)?;
         let mut arrivals = Arrivals::new();
+        let mut logins = Logins::all_again(&mut traffic.net, &numbers, &describe, &mut arrivals)?;
         let mut pace = Pace::from(traffic.net.now_ns());
         while !logins.is_done() {
             traffic.send_due(&mut pace, &mut arrivals, |number| !logins.is_under_way(number))?;
