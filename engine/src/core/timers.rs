@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 /// A queue of deadlines. They are never cancelled: the owner of a key ignores one that no longer applies.
 #[derive(Debug)]
-pub struct Timers<K> {
+pub struct Timers<K>(Queue<K>);
+
+#[derive(Debug)]
+struct Queue<K> {
     /// Each deadline with its key, and a serial number that keeps equal ones apart. Unlike a heap, a tree grows
     /// without copying all its entries, which would hold up a shard with many connections.
     deadlines: BTreeSet<(u64, K, u32)>,
@@ -13,18 +16,19 @@ pub struct Timers<K> {
 
 impl<K: Ord> Default for Timers<K> {
     fn default() -> Self {
-        Self {
+        Self(Queue {
             deadlines: BTreeSet::new(),
             next_serial: 0,
-        }
+        })
     }
 }
 
 impl<K: Ord> Timers<K> {
     /// Adds a deadline.
     pub fn add(&mut self, at_ms: u64, key: K) {
-        self.deadlines.insert((at_ms, key, self.next_serial));
-        self.next_serial = self.next_serial.wrapping_add(1);
+        let queue = &mut self.0;
+        queue.deadlines.insert((at_ms, key, queue.next_serial));
+        queue.next_serial = queue.next_serial.wrapping_add(1);
     }
 
     /// Adds a deadline for `key`, unless it has one at or before `at_ms` already. The key's owner stores its current
@@ -39,7 +43,7 @@ impl<K: Ord> Timers<K> {
 
     /// The earliest deadline.
     pub fn next_ms(&self) -> Option<u64> {
-        self.deadlines.first().map(|(at_ms, ..)| *at_ms)
+        self.0.deadlines.first().map(|(at_ms, ..)| *at_ms)
     }
 
     /// Removes the earliest deadline if it is due.
@@ -47,7 +51,7 @@ impl<K: Ord> Timers<K> {
         if self.next_ms()? > now_ms {
             return None;
         }
-        let (at_ms, key, _) = self.deadlines.pop_first()?;
+        let (at_ms, key, _) = self.0.deadlines.pop_first()?;
         Some((at_ms, key))
     }
 }
