@@ -3,15 +3,15 @@
 //! Each of them costs as much as several packets of an open connection, and thousands arrive at once when clients
 //! reconnect. In a common queue they would delay the acknowledgements of connected clients. The relay would then repeat
 //! what it has sent to those, fall further behind, and finally take them for dead. So a [port](super::port) keeps these
-//! packets in a queue of their own.
+//! packets in a queue of their own. That is no defence against a flood, whose sender can shape its packets at will.
 
 use drover_wire::quic::varint;
 
 /// The bits of a packet's first byte that give the form of its header and the type of a long one (RFC 9000, section 17.2).
 const FORM_AND_TYPE: u8 = 0xb0;
-const LONG_FORM: u8 = 0x80;
-/// The value of [`FORM_AND_TYPE`] in an Initial packet, whose type is 0.
-const INITIAL: u8 = LONG_FORM;
+/// The values of those bits in an Initial packet and in a Handshake packet.
+const INITIAL: u8 = 0x80;
+const HANDSHAKE: u8 = 0xa0;
 /// A long header begins with its first byte and a version of four bytes.
 const IDS_AT: usize = 5;
 
@@ -20,20 +20,16 @@ const IDS_AT: usize = 5;
 /// A client's second flight also begins with an Initial packet, but goes on with the Handshake packet that completes
 /// TLS. It must keep its place among the other packets, because quinn-proto discards application data that overtakes it.
 pub(super) fn is_opening(datagram: &[u8]) -> bool {
-    if !is_initial(datagram) {
+    if !begins_with(datagram, INITIAL) {
         return false;
     }
-    match after_initial(datagram) {
-        Some(next @ [first, ..]) if first & LONG_FORM != 0 => is_initial(next),
-        // The packet fills the datagram, is followed by padding, or is malformed.
-        _ => true,
-    }
+    after_initial(datagram).is_none_or(|rest| !begins_with(rest, HANDSHAKE))
 }
 
-fn is_initial(packet: &[u8]) -> bool {
-    packet
+fn begins_with(packets: &[u8], form_and_type: u8) -> bool {
+    packets
         .first()
-        .is_some_and(|first| first & FORM_AND_TYPE == INITIAL)
+        .is_some_and(|first| first & FORM_AND_TYPE == form_and_type)
 }
 
 /// What follows the Initial packet at the start of `datagram`. `None` if that packet is cut short.
@@ -72,11 +68,13 @@ mod tests {
     #[test]
     fn an_initial_packet_is_an_opening_unless_a_handshake_packet_follows() {
         let handshake = [0xe1, 0, 0, 0, 1];
+        let early_data = [0xd1, 0, 0, 0, 1];
         let followed_by = |rest: &[u8]| [&initial(), rest].concat();
 
         assert!(is_opening(&initial()));
         assert!(is_opening(&followed_by(&[0; 900])));
         assert!(is_opening(&followed_by(&initial())));
+        assert!(is_opening(&followed_by(&early_data)));
         assert!(!is_opening(&followed_by(&handshake)));
 
         assert!(!is_opening(&handshake));
