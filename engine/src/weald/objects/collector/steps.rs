@@ -214,7 +214,7 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
         .iter()
         .filter(|(_, invite)| invite.state == InviteState::Live && invite.expires_ms <= wall_ms)
         .take(SWEPT_PER_COMMIT);
-    let spent: Vec<(Token, Invite)> = ended
+    let mut spent: Vec<(Token, Invite)> = ended
         .map(|(token, invite)| {
             let invite = Invite {
                 state: InviteState::Spent,
@@ -229,6 +229,9 @@ fn invites(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     if spent.is_empty() {
         return None;
     }
+    // Each invite's bundles are deleted in a commit of their own. A simulation is repeatable only if those commits do
+    // not come in the hash table's random order.
+    spent.sort_unstable_by_key(|(token, _)| *token);
 
     let counts = Collected {
         invites_expired: spent.len() as u64,
