@@ -258,8 +258,12 @@ impl Log {
         load.drop_to_send = Some(drop_frame);
         net.nudge(dropper, &mut load)?;
         let started = Instant::now();
-        // If the DROP times out, no error is raised, and the measured window includes the rest of the DROP.
-        while load.deleted.is_none() && started.elapsed() < DROP_TIMEOUT {
+        while load.deleted.is_none() {
+            if started.elapsed() > DROP_TIMEOUT {
+                return Err(Error::Unexpected(format!(
+                    "a DROP did not end within {DROP_TIMEOUT:?}"
+                )));
+            }
             steady::turn(&mut net, &mut load)?;
         }
 

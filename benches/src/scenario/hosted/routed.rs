@@ -72,12 +72,11 @@ fn add(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
     let mut tenants = in_parallel(count, FOUNDERS, |number| {
         create_tenant(&bench, &hostname(number), size(number))
     })?;
-    // If a node's list cannot be fetched, its workspaces get no `entries` in the routed run. They then connect to
-    // `bench.target`, which is the first node.
-    let lists = nodes.map(|node| {
-        node.request("GET", "/hostnames?node=self", "")
-            .unwrap_or_default()
-    });
+    let mut lists = Vec::new();
+    for node in nodes {
+        let list = node.request("GET", "/hostnames?node=self", "");
+        lists.push(list.ok_or_else(|| Error::Unexpected("a node did not list its hostnames".into()))?);
+    }
 
     let mut run_once = |args: &Options, is_routed: bool| {
         for (number, Tenant { entries, .. }) in tenants.iter_mut().enumerate() {
