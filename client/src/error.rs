@@ -114,7 +114,7 @@ pub enum Error {
     WebSocket(#[source] Arc<tungstenite::Error>),
     /// The relay selected a protocol version that this client does not accept: `version/below_client_floor`. The
     /// connection was closed to prevent a downgrade.
-    #[error("relay speaks protocol version {selected}, below the floor {floor}{advice}", advice = self.advice_after_text())]
+    #[error("relay speaks protocol version {selected}, {problem}{advice}", problem = version_problem(*.selected, *.floor), advice = self.advice_after_text())]
     BelowClientFloor {
         /// The protocol version that the relay selected.
         selected: u16,
@@ -162,6 +162,15 @@ pub enum Error {
     File(#[source] Arc<io::Error>),
 }
 
+/// Says why the client does not accept the `selected` version. One that is not below the `floor` is too high.
+fn version_problem(selected: u16, floor: u16) -> String {
+    if selected < floor {
+        format!("below the floor {floor}")
+    } else {
+        "which this client did not offer".into()
+    }
+}
+
 impl Error {
     /// What the user can do about this error.
     fn advice(&self) -> Option<&'static str> {
@@ -178,9 +187,13 @@ impl Error {
             }
             Error::Lost => Some("connect again and repeat the request, which may have taken effect"),
             Error::Timeout => Some("check the address, the network and the relay's load"),
-            Error::BelowClientFloor { .. } => Some(advice::for_code(Code::BelowClientFloor)),
+            Error::BelowClientFloor { selected, floor } if selected < floor => {
+                Some(advice::for_code(Code::BelowClientFloor))
+            }
             Error::PlaintextAllowed => Some("ask the operator to set WEALD_RELAY_MIN_ENC=mls"),
-            Error::Protocol(_) => Some("check that the address leads to a relay of this protocol"),
+            Error::BelowClientFloor { .. } | Error::Protocol(_) => {
+                Some("check that the address leads to a relay of this protocol")
+            }
             Error::SetConflict { .. } => Some("get that set from its publisher, adopt it, and try again"),
             Error::ClockSkew { .. } => {
                 Some("correct this machine's clock, or have the operator correct the relay's")

@@ -222,6 +222,12 @@ async fn a_relay_below_the_floor_is_left_for_good() {
             .unwrap();
         assert_eq!(error.code(), Some(Code::BelowClientFloor), "{advertised}");
         assert!(!error.is_transient());
+        let text = error.to_string();
+        assert_eq!(
+            text.contains("below the floor"),
+            advertised < floor.into(),
+            "{text}"
+        );
     }
     relay.lock().advertise_version = 0;
     let (alice, _) = client(&relay);
