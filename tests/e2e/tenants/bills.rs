@@ -133,7 +133,7 @@ async fn a_months_bill_equals_what_the_clients_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_download_is_billed_while_it_is_open() {
+async fn a_download_is_billed_while_it_is_open_and_ends_with_a_suspension() {
     const BYTES: usize = 40 << 20;
     let relay = Relay::start(&[TOKEN]);
     let team = found(&relay).await;
@@ -161,6 +161,13 @@ async fn a_download_is_billed_while_it_is_open() {
     std::io::Read::read_exact(&mut open, &mut vec![0; 4 << 20]).unwrap();
     until(|| show(&relay)["usage"]["bytes_out"].as_u64() >= Some(3 << 20));
     assert!(show(&relay)["usage"]["bytes_out"].as_u64() < Some(BYTES as u64));
+
+    // The relay checks a running download every few seconds. These small reads keep it running for far longer.
+    patch(&relay, json!({ "state": "suspended" }));
+    until(|| {
+        let _ = std::io::Read::read(&mut open, &mut [0; 16 << 10]);
+        show(&relay)["failures"].to_string().contains("transfer_barred")
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -321,13 +321,13 @@ impl BulkService for Endpoints {
             && head.method == "GET"
         {
             let workspace = place.as_ref().and_then(|place| place.workspace.clone());
-            let mut meter = Moved::new(&media, &name, workspace);
+            let mut meter = Moved::new(&media, &name, workspace.clone());
             let mut checked = Instant::now();
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
                     let is_upload = false;
                     if self.is_barred(&name, is_upload) {
-                        exchange.internal_refuse(Cause::TransferBarred, None);
+                        exchange.internal_refuse(Cause::TransferBarred, workspace);
                         return Err(ErrorKind::PermissionDenied.into());
                     }
                     checked = Instant::now();
