@@ -238,15 +238,15 @@ async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
     let Findings { files, bytes, hits } = search(relay.data.path(), SENTINEL.as_bytes())?;
     writeln!(
         out,
-        "8. What the relay could see: one group as 32 opaque bytes, the sizes and times of its envelopes, hashes"
+        "8. What the relay could see: one group as 32 opaque bytes, the sizes and times of its envelopes, five"
     )?;
     writeln!(
         out,
-        "   of six devices' keys, one invite's token. What it could not: a search of its whole store ({files} files,"
+        "   devices' public keys, two recovery keys, one invite's token. What it could not: a search of its"
     )?;
     writeln!(
         out,
-        "   {bytes} bytes) for the text of message 1 finds it {hits} times."
+        "   whole store ({files} files, {bytes} bytes) for the text of message 1 finds it {hits} times."
     )?;
     anyhow::ensure!(hits == 0, "the store holds plaintext");
     for client in [laptop_client, phone_client, replacement_client] {
