@@ -82,12 +82,14 @@ impl<T> PagedVec<T> {
 impl<T> Index<usize> for PagedVec<T> {
     type Output = T;
 
+    #[inline]
     fn index(&self, index: usize) -> &T {
         &self.pages[index / PAGE_ENTRIES][index % PAGE_ENTRIES]
     }
 }
 
 impl<T> IndexMut<usize> for PagedVec<T> {
+    #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
         &mut self.pages[index / PAGE_ENTRIES][index % PAGE_ENTRIES]
     }

@@ -118,12 +118,14 @@ impl<I: Idx, T> Table<I, T> {
 impl<I: Idx, T> Index<I> for Table<I, T> {
     type Output = T;
 
+    #[inline]
     fn index(&self, index: I) -> &T {
         &self.items[index.position()]
     }
 }
 
 impl<I: Idx, T> IndexMut<I> for Table<I, T> {
+    #[inline]
     fn index_mut(&mut self, index: I) -> &mut T {
         &mut self.items[index.position()]
     }

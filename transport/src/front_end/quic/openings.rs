@@ -19,6 +19,7 @@ const IDS_AT: usize = 5;
 ///
 /// A client's second flight also begins with an Initial packet, but goes on with the Handshake packet that completes
 /// TLS. It must keep its place among the other packets, because quinn-proto discards application data that overtakes it.
+#[inline]
 pub(super) fn is_opening(datagram: &[u8]) -> bool {
     if !begins_with(datagram, INITIAL) {
         return false;
