@@ -22,7 +22,7 @@ use drover_engine::weald::bootstrap::Minted;
 use drover_engine::weald::collector::Collected;
 use drover_engine::weald::inspect::RealmReport;
 use drover_engine::weald::metrics::{LimitMetrics, Metrics as EngineMetrics};
-use drover_engine::weald::tenant::{Limit, Refused};
+use drover_engine::weald::tenant::{Limit, Refused, Tenant};
 use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::folder::Space;
 use drover_storage::{RealmId, Store};
@@ -32,7 +32,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::oneshot;
 
 /// How long the blob folder may take to answer a probe, and a shard to answer the operator.
@@ -348,6 +348,20 @@ impl Running {
         self.post(TIMEOUT, mail)
             .await
             .unwrap_or(Err(Refused::Unavailable))
+    }
+
+    /// The state, limits and usage of a workspace that this node serves.
+    ///
+    /// # Errors
+    /// See [`Refused`].
+    pub(crate) async fn show(&self, realm: &RealmId) -> Result<Tenant, Refused> {
+        let began = Instant::now();
+        match self.ask(realm, Request::Show).await {
+            // The last step of a deletion fails the requests that are reading the workspace just then. A second request
+            // learns that it is gone. After a timeout, a second one would only double the wait.
+            Err(Refused::Unavailable) if began.elapsed() < TIMEOUT => self.ask(realm, Request::Show).await,
+            shown => shown,
+        }
     }
 
     /// Sends a message to a shard, and waits up to `patience` for the reply. The closure `mail` is given the reply

@@ -9,7 +9,7 @@ use drover_client::wire::id::{GroupId, Hash};
 use drover_client::{Connection, Dialer, Endpoint, Error, Hello, Identity, SealedEnvelope, Transport};
 use drover_test_support::http;
 use drover_test_support::relay::{Banner, Relay};
-use drover_test_support::wait::{soon, until};
+use drover_test_support::wait::{Wait, soon, until};
 use serde_json::{Value, json};
 
 const TOKEN: (&str, &str) = ("WEALD_RELAY_OPERATOR_TOKEN", "operator-secret-0123456789abcdef");
@@ -381,4 +381,33 @@ async fn a_tenant_leaves_the_last_connections_to_its_neighbours() {
         .unwrap();
     assert_eq!(next(&mut open[0]).await, Err(Code::RateLimited));
     open[1].sync().await.unwrap();
+}
+
+#[test]
+fn workspaces_can_be_listed_and_shown_while_a_deletion_ends() {
+    let relay = Relay::start(&[TOKEN]);
+    let address = relay.private_address();
+    // The moment that matters is short, so it takes many deletions to meet it.
+    for _ in 0..20 {
+        create(&relay, "team");
+        std::thread::scope(|scope| {
+            for target in [
+                TEAM,
+                TEAM,
+                "/workspaces?limit=5",
+                "/workspaces?limit=5",
+                "/workspaces",
+            ] {
+                let address = &address;
+                scope.spawn(move || {
+                    Wait::BUSY.until(|| {
+                        let (status, text) = http(address, "GET", target, "");
+                        assert!(status == 200 || status == 404, "{target}: {status} {text}");
+                        status == 404 || !text.contains("\"team\"")
+                    })
+                });
+            }
+            assert_eq!(http(&address, "DELETE", TEAM, "").0, 202);
+        });
+    }
 }

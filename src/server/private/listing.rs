@@ -15,7 +15,7 @@ use axum::http::{Method, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use drover_engine::core::Destination;
-use drover_engine::internal::{Request, Row, workspace_id};
+use drover_engine::internal::{Row, workspace_id};
 use drover_engine::weald::tenant::{Refused, Tenant};
 use drover_storage::RealmId;
 use drover_storage::cluster::{NodeId, Owner, Slot, SlotSet};
@@ -72,16 +72,26 @@ impl Detail for Summary {
     async fn local(running: &Running, realms: Vec<RealmId>) -> anyhow::Result<Vec<Self>> {
         let mut all = Vec::with_capacity(realms.len());
         for realms in realms.chunks(ROWS_MAX) {
-            let rows = Vec::from_iter(
-                realms
-                    .iter()
-                    .map(|realm| Row::of(&running.directory, realm.clone())),
-            );
-            let rows = rows::read(running, rows::ask_shards(running, rows).await?).await?;
-            all.extend(Self::of_all(&rows)?);
+            let mut summaries = Self::of_all(&read_rows(running, realms).await?);
+            if summaries.is_err() {
+                // A workspace looks damaged from the last commit of its deletion until its shard has heard of that
+                // commit. A second reading asks the shard first, and so comes after that.
+                summaries = Self::of_all(&read_rows(running, realms).await?);
+            }
+            all.extend(summaries?);
         }
         Ok(all)
     }
+}
+
+/// Collects the figures of these workspaces from the cache, their shards and the store.
+async fn read_rows(running: &Running, realms: &[RealmId]) -> anyhow::Result<Vec<Row>> {
+    let rows = Vec::from_iter(
+        realms
+            .iter()
+            .map(|realm| Row::of(&running.directory, realm.clone())),
+    );
+    rows::read(running, rows::ask_shards(running, rows).await?).await
 }
 
 /// The detail is the workspace's whole JSON document, as built by [`document`].
@@ -90,7 +100,7 @@ impl Detail for Value {
 
     async fn local(running: &Running, realms: Vec<RealmId>) -> anyhow::Result<Vec<Self>> {
         let asked = stream::iter(realms).map(|realm| async move {
-            match running.ask(&realm, Request::Show).await {
+            match running.show(&realm).await {
                 Err(Refused::Gone) => Ok(None),
                 shown => anyhow::Ok(Some(document(running, &realm, &shown?))),
             }

@@ -117,7 +117,7 @@ async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) ->
 async fn show(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
     let running = &surface.running;
     let realm = existing(running, &name).await?;
-    document(running, running.ask(&realm, Request::Show).await)
+    document(running, running.show(&realm).await)
 }
 
 async fn log(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
@@ -141,7 +141,7 @@ async fn create(
         Mint::Minted(banner) => Ok((StatusCode::CREATED, body.reply(banner.to_json()))),
         Mint::Existed => {
             body.ignore("limits");
-            let shown = surface.running.ask(&realm, Request::Show).await;
+            let shown = surface.running.show(&realm).await;
             match shown.map(|tenant| tenant.state()) {
                 Ok(tenant::State::Deleting) | Err(Refused::Gone) => Err(refusal(Refused::Deleting)),
                 _ => Ok((StatusCode::OK, body.reply(json!({ "existed": true })))),
