@@ -240,9 +240,10 @@ async fn readiness_tells_of_the_ringer() {
     let (server, _) = start(folder.path(), &[token]).await;
     assert_eq!(json(&get(&server, "/readyz", Some(TOKEN)).await)["push"], "off");
     stop(server).await;
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/v1/wake", free.local_addr().unwrap());
-    drop(free);
+    // A socket that is bound but does not listen refuses connections, and keeps other tests' servers off its port.
+    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+    refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let url = format!("http://{}/v1/wake", refusing.local_addr().unwrap());
     let push = [
         token,
         ("WEALD_RELAY_PUSH", "on"),
