@@ -126,11 +126,8 @@ fn check_config_refuses_what_serving_refuses() {
 /// Exit code 69 marks a failure that may be temporary.
 #[test]
 fn nobody_to_ask_is_69_and_an_unhealthy_relay_1() {
-    let port = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
-    let nobody = [("WEALD_RELAY_OBSERVABILITY_LISTEN", port.to_string())];
+    let address = drover_test_support::relay::free_address();
+    let nobody = [("WEALD_RELAY_OBSERVABILITY_LISTEN", address)];
     let nobody = nobody.each_ref().map(|(name, value)| (*name, value.as_str()));
     assert_eq!(drover(&["healthcheck"], &nobody).0, 1);
     assert_eq!(drover(&["status"], &nobody).0, 69);

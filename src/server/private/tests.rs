@@ -240,10 +240,7 @@ async fn readiness_tells_of_the_ringer() {
     let (server, _) = start(folder.path(), &[token]).await;
     assert_eq!(json(&get(&server, "/readyz", Some(TOKEN)).await)["push"], "off");
     stop(server).await;
-    // A socket that is bound but does not listen refuses connections, and keeps other tests' servers off its port.
-    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
-    refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let url = format!("http://{}/v1/wake", refusing.local_addr().unwrap());
+    let url = format!("http://{}/v1/wake", drover_test_support::relay::free_address());
     let push = [
         token,
         ("WEALD_RELAY_PUSH", "on"),

@@ -247,10 +247,7 @@ async fn a_hanging_ringer_holds_up_eight_and_no_more() {
 /// A request without a response marks the push gateway unreachable; any response marks it reachable again.
 #[tokio::test(flavor = "multi_thread")]
 async fn silence_is_told_from_refusal() {
-    // A socket that is bound but does not listen refuses connections, and keeps other tests' servers off its port.
-    let refusing = tokio::net::TcpSocket::new_v4().unwrap();
-    refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = refusing.local_addr().unwrap();
+    let address = drover_test_support::relay::free_address();
     let (ringer, _, _posting) = start(&format!("http://{address}/v1/wake"), true, DEADLINE);
     assert!(ringer.is_reachable(), "before any attempt");
     ringer.push(vec![wake(1, Category::Message)]);
