@@ -6,7 +6,7 @@ import { encode as encodeTls } from "ts-mls/codec/tlsEncoder.js";
 import { decodeVarLenData, varLenDataEncoder } from "ts-mls/codec/variableLength.js";
 import { decryptSenderData } from "ts-mls/privateMessage.js";
 import { EMPTY, equal, fromUtf8, hex, unhex, utf8, type Bytes } from "../bytes.js";
-import { Cipher, suite, type Identity } from "../crypto.js";
+import { Cipher, random, suite, type Identity } from "../crypto.js";
 import { malformed } from "../error.js";
 import { asArray, asBytes, decode, encode } from "../relay/cbor.js";
 import { openWelcome } from "./welcome.js";
@@ -150,8 +150,14 @@ export class Group {
 
   /** Makes a commit, which also states who the hosts are afterwards. It counts only once the relay has ordered it. */
   async commit(change: Change, hosts: string[]): Promise<{ group: Group; message: Bytes; welcome?: Bytes }> {
+    // When the committer is left alone, ts-mls uses a commit secret of zeros, so a removed device could derive the next
+    // epoch. Nobody else has to derive that epoch, and a random init secret makes it just as unpredictable.
+    const isLeftAlone =
+      change === "refresh" ? this.members.length === 1 : "remove" in change && this.members.length === 2;
+    const keySchedule = { ...this.state.keySchedule, ...(isLeftAlone ? { initSecret: random(32) } : {}) };
+
     const { newState, commit, welcome } = await mls.createCommit(
-      { state: this.state, cipherSuite: await suite() },
+      { state: { ...this.state, keySchedule }, cipherSuite: await suite() },
       { extraProposals: proposalsFor(change), ratchetTreeExtension: true, authenticatedData: encode(hosts.map(unhex)) },
     );
 

@@ -24,8 +24,12 @@ export async function receiveHandshake(device: Device, message: Bytes): Promise<
   const own = state.ownCommit;
   if (own && equal(message, own.message)) {
     const next = group.advanceTo(Group.decode(own.mls));
-    if (next.members.length === group.members.length) state.wantsNewKeys = false;
-    else state.accessStaleSince = next.epoch;
+    if (next.members.length === group.members.length) {
+      state.wantsNewKeys = false;
+      state.hasSafeKeys = true;
+    } else {
+      state.accessStaleSince = next.epoch;
+    }
     if (own.welcome) state.welcomes.push(own.welcome);
     enterEpoch(device, group, next, own.hosts);
   } else {

@@ -25,7 +25,8 @@ export class Outbox {
   constructor(private readonly device: Device) {}
 
   get hasWork(): boolean {
-    const { drafts, sealed, ownCommit, removals } = this.device.state;
+    const { drafts, sealed, ownCommit, removals, hasSafeKeys } = this.device.state;
+    if (!hasSafeKeys) return sealed.length > 0;
     // Drafts wait for an own removal, so that the removed device cannot read them.
     return sealed.length > 0 || (drafts.length > 0 && !ownCommit && removals.length === 0);
   }

@@ -48,6 +48,8 @@ export interface State {
   /** The members that this device has been asked to remove. */
   removals: string[];
   wantsNewKeys: boolean;
+  /** Missing in a state of release 0.3.0, whose keys a removed device may know, until this device has replaced them. */
+  hasSafeKeys?: true;
   /** This device's commit for the current epoch, until the relay's order shows whether it has won. */
   ownCommit?: OwnCommit | undefined;
   /** The epoch of an own change of the members that the relay's access set does not reflect yet. */
@@ -93,6 +95,7 @@ export function newState(
     invites: [],
     removals: [],
     wantsNewKeys: false,
+    hasSafeKeys: true,
     welcomes: [],
   };
 }
@@ -107,5 +110,6 @@ export function deserialize(text: string): State {
   if (state.format !== FORMAT) {
     throw new RoomError("store-failed", "This device was saved by a newer version of the library. Update it.");
   }
-  return state as State;
+  const saved = state as State;
+  return { ...saved, wantsNewKeys: saved.wantsNewKeys || !saved.hasSafeKeys };
 }
