@@ -53,7 +53,7 @@ async fn run() -> Result<()> {
     // The relay has admitted the device, but the device has none of the group's keys yet. The inviter sends them in an
     // MLS Welcome.
     invite.ask_to_join(&mut client, name, &device, &provider).await?;
-    println!("* waiting for the device that invited you");
+    println!("* waiting for a host to let you in");
     let mut backlog = Vec::new();
     let welcome = loop {
         let event = events.next().await?;

@@ -6,7 +6,7 @@ use std::collections::hash_map::{Entry, HashMap};
 
 use drover_client::clock::now_ms;
 use drover_client::payload::chain::{AuthorChain, Evidence, Link, OwnChain, Verdict};
-use drover_client::payload::{Kind, Payload};
+use drover_client::payload::{Body, ChainReset, Kind, Payload};
 use drover_client::wire::cbor::{Reader, Writer};
 use drover_client::wire::id::{GroupId, Hash, PublicKey};
 use drover_client::{Event, Identity, SealedEnvelope, terminal};
@@ -24,8 +24,10 @@ use crate::provider::{DeviceSigner, Provider};
 /// For how many past epochs the keys are kept, so that a message that was delayed or overtaken by a commit can still be
 /// read. The web client does the same.
 const PAST_EPOCHS: usize = 8;
-const PAST_MESSAGES: u32 = 100;
 const SKIPPED_MESSAGES_MAX: u32 = 10_000;
+
+/// Messages are padded to a multiple of this size, so that all short texts look alike to the relay.
+const PADDING_BYTES: usize = 512;
 
 pub(crate) struct Room {
     id: GroupId,
@@ -52,10 +54,10 @@ impl Room {
             return Err("the inviter sent no Welcome".into());
         };
         let config = MlsGroupJoinConfig::builder()
-            .padding_size(256)
+            .padding_size(PADDING_BYTES)
             .max_past_epochs(PAST_EPOCHS)
             .sender_ratchet_configuration(SenderRatchetConfiguration::new(
-                PAST_MESSAGES,
+                SKIPPED_MESSAGES_MAX,
                 SKIPPED_MESSAGES_MAX,
             ))
             .build();
@@ -198,7 +200,15 @@ impl Room {
             }
             Entry::Vacant(new) => new.insert(AuthorChain::new()),
         };
-        chain.observe(Link::of(payload, hash))
+
+        // An author that takes back envelopes which it has sealed skips their counters, and says so in a reset.
+        let link = Link::of(payload, hash);
+        match ChainReset::decode(&payload.body) {
+            Ok(reset) if payload.kind == Kind::CHAIN_RESET && reset.resumes_at > 0 => {
+                chain.observe_reset(link, &reset)
+            }
+            _ => chain.observe(link),
+        }
     }
 
     fn apply_commit(&mut self, message: &[u8]) -> Result<()> {
