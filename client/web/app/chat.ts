@@ -110,7 +110,7 @@ function update(row: HTMLElement, entry: Entry): void {
 
   const text = describe(entry);
   if (row.lastChild?.textContent === text) return;
-  row.className = entry.type === "joined" || entry.type === "removed" ? "notice" : "warning";
+  row.className = ["joined", "removed", "readmitted"].includes(entry.type) ? "notice" : "warning";
   row.hidden = entry.type === "gap" && entry.missing === 0;
   row.replaceChildren(create("bdi", "", entry.name), text);
 }
@@ -122,13 +122,20 @@ function describe(entry: Exclude<Entry, Message>): string {
       return " joined";
     case "removed":
       return " was removed";
+    case "readmitted":
+      return " was let back in by a host, with a new key";
+    case "split-view": {
+      const start = entry.device ? " seems to be shown" : "The others seem to be shown";
+      return `${start} another history than you. The relay may be withholding messages or a removal. Compare your safety codes.`;
+    }
     case "gap": {
       const count = entry.missing === 1 ? "a message" : `${entry.missing} messages`;
-      return ` sent ${count} here that the relay has not delivered. Reload to ask for it again.`;
+      return ` sent ${count} here that you have not received. Reload to ask the relay again.`;
     }
     case "fork":
       return ` signed a message that contradicts earlier ones, so do not rely on it: “${entry.text ?? ""}”`;
     case "unreadable":
+      if (entry.device) return " sent a message that cannot be shown.";
       return "The relay delivered something that cannot be decrypted. Compare your safety code with the others.";
   }
 }
@@ -144,13 +151,18 @@ function fileView(room: Room, file: Attachment): HTMLElement {
     if (isPicture) view.replaceChildren(Object.assign(create("img", ""), { src: url, alt: file.name }));
     else Object.assign(create("a", ""), { href: url, download: file.name }).click();
   };
-  button.onclick = () => attempt(load);
+  const failure = create("p", "quiet");
+  const showFailure = (error: unknown) => {
+    failure.textContent = messageOf(error);
+    view.append(failure);
+  };
+  button.onclick = () => load().then(() => failure.remove(), showFailure);
 
   // A relay allows 50 requests for files a minute, so a picture is fetched only when it comes into view.
   const observer = new IntersectionObserver((entries) => {
     if (!entries.some((entry) => entry.isIntersecting)) return;
     observer.disconnect();
-    load().catch((error: unknown) => view.append(create("p", "quiet", messageOf(error))));
+    void load().catch(showFailure);
   });
   if (isPicture && file.size <= PICTURE_BYTES_MAX) observer.observe(view);
   return view;

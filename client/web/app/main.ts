@@ -65,14 +65,13 @@ function showRoom(room: Room, id: string): void {
 
 function showStatus(room: Room): () => void {
   const tones = { online: "good", connecting: "warn", waiting: "warn", removed: "bad", closed: "bad" };
-  const waiting = "Your invite is accepted. You get in as soon as the device that invited you is online.";
   const badge = byId("status");
   badge.hidden = false;
 
   return () => {
     setText("status", room.status);
     badge.className = `badge ${tones[room.status]}`;
-    setText("problem", room.problem?.message ?? (room.status === "waiting" ? waiting : ""));
+    setText("problem", room.problem?.message ?? "");
     byId("problem").classList.toggle("warn", tones[room.status] !== "bad");
   };
 }

@@ -1,6 +1,6 @@
-// The list of members, and the dialogs for inviting and removing one.
+// The list of members, and what a host does with it: inviting, removing and readmitting.
 
-import type { Member, Room } from "../src/index.js";
+import type { Member, OpenInvite, Readmission, Room } from "../src/index.js";
 import { attempt, avatarOf, byId, create, nameOf, setText } from "./dom.js";
 
 /** Sets the list up, and returns the function that brings it up to date. */
@@ -22,7 +22,7 @@ export function showPeople(room: Room): () => void {
 
   let shown = "";
   return () => {
-    const { members } = room;
+    const { members, invites, readmissions } = room;
     const isHost =
       members.some((member) => member.device === room.device && member.isHost) && room.status !== "removed";
     invite.hidden = !isHost;
@@ -30,10 +30,12 @@ export function showPeople(room: Room): () => void {
     setText("safety-code", room.safetyCode);
 
     // The rows are replaced only when they differ, because that takes the keyboard's focus away from them.
-    const current = JSON.stringify([members, isHost]);
+    const current = JSON.stringify([members, invites, readmissions, isHost]);
     if (current === shown) return;
     shown = current;
     byId("members").replaceChildren(...members.map((member) => memberRow(room, member, isHost)));
+    byId("invites").replaceChildren(...invites.map((open) => inviteRow(room, open)));
+    byId("readmissions").replaceChildren(...readmissions.map((request) => readmissionRow(room, request)));
   };
 }
 
@@ -52,6 +54,41 @@ function memberRow(room: Room, member: Member, mayRemove: boolean): HTMLElement 
     row.append(remove);
   }
   return row;
+}
+
+function inviteRow(room: Room, invite: OpenInvite): HTMLElement {
+  const issuer = room.members.find(({ device }) => device === invite.issuer)?.name ?? "";
+  const until = new Date(invite.expiresAt).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+  const facts = create("span", "key quiet", "by ", create("bdi", "", issuer), ` · until ${until}`);
+
+  const cancel = create("button", "", "Cancel");
+  cancel.ariaLabel = `Cancel the invite that is valid until ${until}`;
+  cancel.onclick = () => attempt(() => room.cancelInvite(invite.id));
+  return create("li", "bar", create("span", "gap", invite.host ? "Invite for a host" : "Invite", facts), cancel);
+}
+
+function readmissionRow(room: Room, request: Readmission): HTMLElement {
+  const text = create("span", "gap", nameOf(request), " asks to be let back in.");
+  const review = create("button", "primary", "Review");
+  review.onclick = () => confirmReadmission(room, request);
+  return create("li", "bar", text, review);
+}
+
+function confirmReadmission(room: Room, request: Readmission): void {
+  const dialog = byId("readmission", HTMLDialogElement);
+  byId("readmission-title").replaceChildren("Let ", create("bdi", "", request.name), " back in?");
+  setText("readmission-code", request.code);
+
+  const names = room.members.filter(({ device }) => request.removes.includes(device)).map(({ name }) => name);
+  setText(
+    "readmission-removes",
+    names.length > 0 ? `This also removes ${names.join(", ")}, as that device has seen happen.` : "",
+  );
+  dialog.returnValue = "";
+  dialog.onclose = () => {
+    if (dialog.returnValue === "readmit") attempt(() => room.readmit(request.device));
+  };
+  dialog.showModal();
 }
 
 async function showInvite(room: Room, host: boolean): Promise<void> {

@@ -25,10 +25,10 @@ export function unshared(bytes: Bytes): Uint8Array<ArrayBuffer> {
 }
 
 export function base64url(bytes: Bytes): string {
-  return btoa(String.fromCharCode(...bytes))
-    .replaceAll("+", "-")
-    .replaceAll("/", "_")
-    .replaceAll("=", "");
+  // A function takes only so many arguments, so long inputs are converted in pieces.
+  let symbols = "";
+  for (let at = 0; at < bytes.length; at += 4096) symbols += String.fromCharCode(...bytes.subarray(at, at + 4096));
+  return btoa(symbols).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }
 
 export function fromBase64url(text: string): Bytes {

@@ -28,6 +28,11 @@ export function hash(...parts: Bytes[]): Bytes {
   return blake3(concat(...parts));
 }
 
+/** Derives a key for one purpose from a secret, with BLAKE3. */
+export function deriveKey(purpose: string, secret: Bytes): Bytes {
+  return blake3(secret, { context: utf8(`drover room v1 ${purpose}`) });
+}
+
 /** An Ed25519 key pair. */
 export class Identity {
   private constructor(
@@ -41,6 +46,11 @@ export class Identity {
     const privateKey = await crypto.subtle.importKey("pkcs8", unshared(encoded), "Ed25519", true, ["sign"]);
     const { x = "" } = await crypto.subtle.exportKey("jwk", privateKey);
     return new Identity(seed, fromBase64url(x), privateKey);
+  }
+
+  /** The seed of the HPKE key pair with which others encrypt for this device alone. */
+  get sealSeed(): Bytes {
+    return deriveKey("device seal", this.seed);
   }
 
   async sign(message: Bytes): Promise<Bytes> {
@@ -65,6 +75,16 @@ export class Cipher {
     return new Uint8Array(await crypto.subtle.encrypt(algorithm, this.key, unshared(plaintext)));
   }
 
+  /** Encrypts under a random nonce, which the result begins with. */
+  async seal(plaintext: Bytes): Promise<Bytes> {
+    const nonce = random(NONCE_BYTES);
+    return concat(nonce, await this.encrypt(nonce, plaintext));
+  }
+
+  open(sealed: Bytes): Promise<Bytes> {
+    return this.decrypt(sealed.slice(0, NONCE_BYTES), sealed.slice(NONCE_BYTES));
+  }
+
   async decrypt(nonce: Bytes, ciphertext: Bytes): Promise<Bytes> {
     const algorithm = { name: "AES-GCM", iv: unshared(nonce) };
     return new Uint8Array(await crypto.subtle.decrypt(algorithm, this.key, unshared(ciphertext)));
@@ -76,11 +96,10 @@ export async function hpkePublicKey(seed: Bytes): Promise<Bytes> {
   return hpke.exportPublicKey((await hpke.deriveKeyPair(seed)).publicKey);
 }
 
-/** Encrypts with HPKE for the key pair of this seed. The result begins with the encapsulated key. */
-export async function hpkeSeal(seed: Bytes, info: string, plaintext: Bytes): Promise<Bytes> {
+/** Encrypts with HPKE. The result begins with the encapsulated key. */
+export async function hpkeSeal(publicKey: Bytes, info: string, plaintext: Bytes): Promise<Bytes> {
   const { hpke } = await suite();
-  const { publicKey } = await hpke.deriveKeyPair(seed);
-  const { enc, ct } = await hpke.seal(publicKey, plaintext, utf8(info), EMPTY);
+  const { enc, ct } = await hpke.seal(await hpke.importPublicKey(publicKey), plaintext, utf8(info), EMPTY);
   return concat(enc, ct);
 }
 

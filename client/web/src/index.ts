@@ -4,6 +4,15 @@ export { RoomError, type ErrorCode } from "./error.js";
 export type { ConnectOptions, Transport } from "./relay/transport.js";
 export type { Call, CallFrame, CallStats } from "./room/call.js";
 export type { Attachment, Entry, Gap, Message, Notice } from "./room/history.js";
-export { Room, type Invite, type JoinOptions, type Member, type OpenOptions, type Status } from "./room/room.js";
+export type { Status } from "./room/progress.js";
+export {
+  Room,
+  type Invite,
+  type JoinOptions,
+  type Member,
+  type OpenInvite,
+  type OpenOptions,
+  type Readmission,
+} from "./room/room.js";
 export { browserStore } from "./store/browser.js";
 export type { Store } from "./store/store.js";

@@ -75,7 +75,7 @@ test("a removed device cannot decrypt later envelopes or calls, and cannot write
     privateMessage: { ...message.privateMessage, epoch: BigInt(before.epoch) },
   });
 
-  for (const group of [keys.group, (await keys.group.applyCommit(commit, keys.state.hosts)).group]) {
+  for (const group of [keys.group, (await keys.group.applyCommit(commit, keys.state.hosts)).group as Group]) {
     await assert.rejects(group.decrypt(after.ct, after.epoch));
     await assert.rejects(group.decrypt(relabelled, before.epoch));
     await assert.rejects((await group.exportCipher("call signal")).decrypt(signal.slice(0, 12), signal.slice(12)));

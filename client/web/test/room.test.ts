@@ -5,8 +5,10 @@ import { appendFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { hex } from "../src/bytes.js";
 import { Room, type Store } from "../src/index.js";
-import { encodeFrame, Tag } from "../src/relay/frames.js";
+import { asBytes } from "../src/relay/cbor.js";
+import { encodeFrame, Tag, type Frame } from "../src/relay/frames.js";
 import { PAST_EPOCHS } from "../src/room/group.js";
 import { names, SLOW, texts, until, warnings, World } from "./support.js";
 
@@ -77,20 +79,26 @@ test("a device catches up over several pages and more epochs than it keeps keys 
   assert.deepEqual(warnings(bob), []);
 });
 
-test("a message whose acknowledgement is lost is sent again, and arrives once", SLOW, async (t) => {
+test("a message whose frame or acknowledgement is lost arrives once", SLOW, async (t) => {
   const world = await World.start(t);
   const proxy = await world.proxy();
   const alice = await world.found("Alice");
   const bob = await world.add(alice, "Bob", { relay: proxy.url });
+  await bob.send("line 0");
 
-  let acknowledgements = 0;
-  proxy.toClient = (frame) => {
-    if (frame.tag === Tag.SEND_ACK && ++acknowledgements === 2) proxy.cut();
-    return [frame];
+  const cutAtFirst = (tag: number) => {
+    let isCut = false;
+    return (frame: Frame) => {
+      if (frame.tag !== tag || isCut) return [frame];
+      isCut = true;
+      proxy.cut();
+      return [];
+    };
   };
-  await Promise.all(numbered("line", 3).map((text) => bob.send(text)));
+  proxy.toRelay = cutAtFirst(Tag.SEND);
+  proxy.toClient = cutAtFirst(Tag.SEND_ACK);
+  await Promise.all(["line 1", "line 2"].map((text) => bob.send(text)));
   await until("Alice has the last", () => texts(alice).includes("line 2"));
-  assert.equal(acknowledgements, 4);
   assert.deepEqual(texts(alice), numbered("line", 3));
 });
 
@@ -104,14 +112,16 @@ test("hosts that commit at once end in the same epoch, with both changes made", 
   await until("Bob knows Dave", () => names(bob).length === 4);
 
   // Neither commit reaches the relay until both have been made for the same epoch.
-  let commits = 0;
+  const commits = new Set<string>();
   proxy.toRelay = async (frame) => {
-    if (frame.tag === Tag.HANDSHAKE && ++commits === 1) await until("the other commit is made", () => commits > 1);
+    if (frame.tag !== Tag.HANDSHAKE) return [frame];
+    commits.add(hex(asBytes(frame.fields[2])));
+    await until("the other commit is made", () => commits.size > 1);
     return [frame];
   };
   await Promise.all([alice.remove(carol.device), bob.remove(dave.device)]);
   await until("they agree", () => alice.safetyCode === bob.safetyCode);
-  assert.equal(commits, 3);
+  assert.equal(commits.size, 3);
   assert.deepEqual(names(alice), ["Alice", "Bob"]);
 
   await bob.send("still here");

@@ -40,6 +40,12 @@ export function warnings(room: Room): string[] {
   return room.history.map((entry) => entry.type).filter((type) => ["gap", "fork", "unreadable"].includes(type));
 }
 
+/** Waits until the rooms are online with the same keys. */
+export function agree(...rooms: Room[]): Promise<void> {
+  const agrees = (room: Room) => room.status === "online" && room.safetyCode === rooms[0]?.safetyCode;
+  return until("the devices have the same keys", () => rooms.every(agrees));
+}
+
 /** A relay, and the devices and proxies around it. All of them end with the test. */
 export class World {
   private readonly cleanups: (() => unknown)[] = [];
@@ -79,7 +85,10 @@ export class World {
   async add(host: Room, name: string, options: Partial<JoinOptions> & { host?: boolean } = {}): Promise<Room> {
     const invite = await host.invite({ host: options.host ?? false });
     const room = await this.redeem(name, { ...invite, relay: this.relay.url, ...options });
-    await room.ready();
+
+    // A newcomer replaces its keys a few seconds later. Doing that now keeps the commit out of the rest of the test.
+    await room.refreshKeys();
+    await agree(host, room);
     return room;
   }
 

@@ -20,6 +20,9 @@ const PING: Frame = { tag: Tag.WAKE, fields: [5, []] };
 /** A connection that is silent for one interval is pinged, and is given up after a second one. */
 const SILENCE_MS = 10_000;
 
+/** No path is taken to be slower than this, which is 64 kbit/s. */
+const BYTES_PER_MS_MIN = 8;
+
 /** The longest that a MEDIA frame waits for others to share a packet with. */
 const GATHER_MS_MAX = 100;
 
@@ -41,12 +44,20 @@ export class Connection {
   /** How many of this device's key packages the relay held at authentication. */
   keyPackages = 0;
   roundTripMs = 0;
+  /** The key with which this connection has authenticated, once it has. */
+  identity: Identity | undefined;
 
   private channel!: Channel;
   private uplink!: Uplink;
   private readonly requests: Request[] = [];
   private watchdog: ReturnType<typeof setInterval> | undefined;
   private hasHeard = true;
+  /** When a frame last arrived, or a request was made while none was open. */
+  private quietSince = 0;
+  /** The size of the frames that were sent since all requests were last answered. */
+  private unansweredBytes = 0;
+  /** What turns `performance.now()` into the relay's time, once the relay has told its time. */
+  private relayClockOffsetMs: number | undefined;
   private hasUnconfirmedMedia = false;
   /** MEDIA frames that wait to share a packet. */
   private readonly gathered: Bytes[] = [];
@@ -65,8 +76,30 @@ export class Connection {
     return connection;
   }
 
+  /** Runs `work` on a connection of its own. */
+  static async during<T>(relay: string, options: ConnectOptions, work: (connection: Connection) => Promise<T>) {
+    const connection = await Connection.open(relay, options);
+    try {
+      return await work(connection);
+    } finally {
+      connection.close();
+    }
+  }
+
   get transport(): Transport {
     return this.channel.transport;
+  }
+
+  /** For how long the relay has owed an answer and been silent, beyond the time that the requests need to reach it. */
+  get overdueMs(): number {
+    if (this.requests.length === 0) return 0;
+    return performance.now() - this.quietSince - 2 * this.roundTripMs - this.unansweredBytes / BYTES_PER_MS_MIN;
+  }
+
+  /** How far the relay's clock is ahead of this device's. */
+  get clockSkewMs(): number {
+    if (this.relayClockOffsetMs === undefined) return 0;
+    return Math.round(performance.now() + this.relayClockOffsetMs - Date.now());
   }
 
   async authenticate(device: Identity, group: Bytes): Promise<void> {
@@ -78,6 +111,7 @@ export class Connection {
     const signature = await device.sign(asBytes(challenge, CHALLENGE_BYTES));
     const [keyPackages] = await this.request({ tag: Tag.AUTH, fields: [device.publicKey, signature] }, Tag.AUTH_ACK);
     this.keyPackages = asUint(keyPackages);
+    this.identity = device;
   }
 
   /** Sends a frame and returns the fields of its answer. */
@@ -85,8 +119,9 @@ export class Connection {
     this.confirmMedia();
     return new Promise((resolve, reject) => {
       if (this.failure) throw this.failure;
+      if (this.requests.length === 0) this.quietSince = performance.now();
       this.requests.push({ answerTag, resolve, reject });
-      this.channel.send(encodeFrame(frame));
+      this.send(frame);
     });
   }
 
@@ -100,7 +135,7 @@ export class Connection {
   async post(frame: Frame): Promise<void> {
     if (this.failure) throw this.failure;
     this.confirmMedia();
-    this.channel.send(encodeFrame(frame));
+    this.send(frame);
     await this.ping();
   }
 
@@ -121,6 +156,11 @@ export class Connection {
     return true;
   }
 
+  /** Pings the relay unless it owes an answer anyway, so that `overdueMs` soon shows whether the path still works. */
+  check(): void {
+    if (this.requests.length === 0) this.ping().catch(() => undefined);
+  }
+
   close(failure = unreachable(this.relay)): void {
     if (this.failure) return;
     this.failure = failure;
@@ -128,6 +168,12 @@ export class Connection {
     this.channel.close();
     for (const request of this.requests.splice(0)) request.reject(failure);
     this.onClose();
+  }
+
+  private send(frame: Frame): void {
+    const bytes = encodeFrame(frame);
+    this.unansweredBytes += bytes.length;
+    this.channel.send(bytes);
   }
 
   private async ping(): Promise<void> {
@@ -161,15 +207,17 @@ export class Connection {
 
   private checkSilence(): void {
     if (!this.hasHeard && this.requests.length > 0) this.close();
-    if (this.requests.length === 0) this.ping().catch(() => undefined);
+    this.check();
     this.hasHeard = false;
   }
 
   private receive(bytes: Bytes): void {
     if (this.failure) return;
     this.hasHeard = true;
+    this.quietSince = performance.now();
     try {
       this.dispatch(decodeFrame(bytes));
+      if (this.requests.length === 0) this.unansweredBytes = 0;
     } catch (error) {
       this.close(asRoomError(error));
     }
@@ -181,6 +229,7 @@ export class Connection {
       this.onEvent(frame);
     } else if (frame.tag === Tag.CONNECT_ACK) {
       if (frame.fields[0] !== PROTOCOL_VERSION) throw malformed("an older version of the protocol");
+      this.relayClockOffsetMs = asUint(frame.fields[1]) - performance.now();
     } else if (frame.tag === Tag.ERROR) {
       request?.reject(refusal(frame.fields));
       // A ping's own answer is still to come, so the ping keeps its place.

@@ -3,7 +3,7 @@
 import { argon2idAsync } from "@noble/hashes/argon2.js";
 import { hex, unhex, utf8, type Bytes } from "../bytes.js";
 import { hash, random, type Identity } from "../crypto.js";
-import { asArray, asBytes, decode, encode, type Value } from "./cbor.js";
+import { asArray, asBytes, asUint, decode, encode, type Value } from "./cbor.js";
 
 const CODE_ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const CODE_SYMBOLS = 12;
@@ -76,14 +76,16 @@ export async function encodeInvite(invite: InviteRecord, issuer: Identity): Prom
 }
 
 /**
- * What a joiner needs of an invite. A relay's first invite has no bundle. The signature is not checked, because the
+ * What a joiner or a host needs of an invite. A relay's first invite has no bundle. The signature is not checked, because the
  * joiner does not know whose it should be: it is the proof inside the bundle that vouches for the group.
  */
-export function decodeInvite(bytes: Bytes): { group: Bytes; codeHash: Bytes; bundle: Bytes | undefined } {
-  const [, group, , , , , codeHash, , , , bundles] = asArray(decode(bytes), 12);
+export function decodeInvite(bytes: Bytes) {
+  const [, group, issuer, , expiresAt, , codeHash, , , , bundles] = asArray(decode(bytes), 12);
   const [first] = asArray(bundles);
   return {
     group: asBytes(group, 32),
+    issuer: hex(asBytes(issuer, 32)),
+    expiresAt: asUint(expiresAt),
     codeHash: asBytes(codeHash, 32),
     bundle: first === undefined ? undefined : asBytes(asArray(first, 3)[2]),
   };

@@ -76,17 +76,18 @@ interface Membership {
 
 export class Calls {
   private readonly id: Bytes;
-  private readonly signals = new Signals("call signal");
+  private readonly signals: Signals;
   private readonly participants = new Map<string, Participant>();
   private own: Membership | undefined;
   /** When the last signal was confirmed. While one is on its way, no other is due, since it might name another key. */
-  private signalledAt = 0;
+  private signalledAt = -Infinity;
   private owesGreeting = false;
 
   constructor(
     private readonly device: Device,
     private readonly liveConnection: () => Connection | undefined,
   ) {
+    this.signals = new Signals(device, "call signal");
     // A room has one call with a fixed id, so two members who start it at once meet each other.
     this.id = hash(utf8("drover room v1 call id"), device.state.group).slice(0, 16);
   }
@@ -127,7 +128,7 @@ export class Calls {
 
   /** Forgets those who have gone, and repeats this device's signal if that is due. */
   async tick(connection: Connection): Promise<void> {
-    const now = Date.now();
+    const now = performance.now();
     for (const [member, { heardAt }] of this.participants) {
       if (now - heardAt < SILENCE_MS && this.device.group?.member(member)) continue;
       this.participants.delete(member);
@@ -150,7 +151,7 @@ export class Calls {
     if (kind === Signal.BYE) {
       this.participants.delete(signal.member);
     } else if (known && equal(known.salt, asBytes(salt))) {
-      known.heardAt = Date.now();
+      known.heardAt = performance.now();
       return;
     } else {
       this.owesGreeting = true;
@@ -158,7 +159,7 @@ export class Calls {
         stream: asBytes(stream, 4),
         salt: asBytes(salt, 16),
         cipher: await mediaCipher(group, asBytes(key), asBytes(salt)),
-        heardAt: Date.now(),
+        heardAt: performance.now(),
         seen: new Set(),
         first: 0,
         highest: 0,
@@ -177,7 +178,7 @@ export class Calls {
     if (from.seen.has(seq) || seq <= from.highest - WINDOW_FRAMES) return;
     from.first = from.seen.size === 0 ? seq : Math.min(from.first, seq);
     from.highest = Math.max(from.highest, seq);
-    from.heardAt = Date.now();
+    from.heardAt = performance.now();
     from.seen.add(seq);
     for (const old of from.seen) {
       if (old <= from.highest - WINDOW_FRAMES) from.seen.delete(old);
@@ -207,11 +208,12 @@ export class Calls {
       await connection.post({ tag: Tag.CALL, fields: [this.id, state.group, group.epoch, kind, sealed] });
       own.key = { connection, epoch: group.epoch, salt, cipher };
     } finally {
-      this.signalledAt = Date.now();
+      this.signalledAt = performance.now();
     }
   }
 
   private send(own: Membership, data: Bytes): void {
+    if (!ArrayBuffer.isView(data)) throw new RoomError("invalid", "A call's frame must be a Uint8Array.");
     if (data.length + TAG_BYTES > FRAME_BYTES_MAX)
       throw new RoomError("invalid", "A call's frame may have 1000 bytes.");
     if (own !== this.own) return;

@@ -9,13 +9,26 @@ export interface Position {
   previous: Bytes;
 }
 
+/** A link of a chain: its counter, and the hash of its envelope. */
+export interface Head {
+  ctr: number;
+  hash: Bytes;
+}
+
 export interface Chain {
   /** Where the author's next payload belongs. */
   next: Position;
   /** The relay's number of the envelope before that. */
   seq: number;
   holes: Hole[];
+  /** The counters that the author's latest reset has withdrawn. */
+  withdrawn?: { first: number; last: number };
+  /** The history's entries for those of the withdrawn messages that had arrived, and that the author sends again. */
+  repeats?: number[];
 }
+
+/** Payloads after the end of a chain, which somebody has vouched for. The fields are those of a `Hole`. */
+export type Tail = Pick<Hole, "last" | "afterSeq" | "epoch" | "entryId">;
 
 /** A range of counters that were skipped. */
 export interface Hole {
@@ -38,9 +51,11 @@ export interface Link extends Position {
   epoch: number;
   /** Whether `previous` is an envelope from before this device joined. */
   followsEarlier: boolean;
+  /** The counter after that of `previous`. It is below `ctr` if the link is a reset, which withdraws those between. */
+  follows: number;
 }
 
-export type Verdict = { is: "next" | "fork" } | { is: "after-gap" | "late"; hole: Hole };
+export type Verdict = { is: "next" | "fork" | "withdrawn" } | { is: "after-gap" | "late"; hole: Hole };
 
 /** The chain of an author who has not written yet. */
 export function emptyChain(seq: number): Chain {
@@ -52,17 +67,21 @@ export function observe(chains: Record<string, Chain>, author: string, link: Lin
   // An author who was there before this device may continue from any envelope of that time.
   const isFirstSeen = !chains[author];
   const chain = (chains[author] ??= emptyChain(0));
-  if (isFirstSeen && link.followsEarlier) chain.next = link;
+  if (isFirstSeen && link.followsEarlier) chain.next = { ctr: link.follows, previous: link.previous };
 
   const { next, seq } = chain;
   if (link.ctr < next.ctr) return fill(chain, link);
   chain.next = { ctr: link.ctr + 1, previous: link.hash };
   chain.seq = link.seq;
+  if (link.follows < link.ctr) {
+    chain.withdrawn = { first: link.follows, last: link.ctr - 1 };
+    if (link.follows <= next.ctr) return { is: "next" };
+  }
   if (link.ctr === next.ctr) return { is: equal(link.previous, next.previous) ? "next" : "fork" };
 
   const hole: Hole = {
     first: next.ctr,
-    last: link.ctr - 1,
+    last: link.follows - 1,
     filled: [],
     isOpen: isFirstSeen,
     afterSeq: seq,
@@ -75,6 +94,8 @@ export function observe(chains: Record<string, Chain>, author: string, link: Lin
 
 function fill(chain: Chain, link: Link): Verdict {
   const hole = chain.holes.find(({ first, last }) => first <= link.ctr && link.ctr <= last);
+  const { withdrawn } = chain;
+  if (withdrawn && withdrawn.first <= link.ctr && link.ctr <= withdrawn.last) return { is: "withdrawn" };
   if (!hole || hole.filled.includes(link.ctr)) return { is: "fork" };
 
   hole.filled.push(link.ctr);
@@ -89,4 +110,14 @@ function fill(chain: Chain, link: Link): Verdict {
 /** How many payloads are known to be missing. */
 export function missingIn(hole: Hole): number {
   return hole.isOpen ? 1 : hole.last - hole.first + 1 - hole.filled.length;
+}
+
+/** How many payloads of a tail are still missing. Without a chain, only the last is known to be for this device. */
+export function missingAfter(chain: Chain | undefined, tail: Tail): number {
+  return chain ? Math.max(0, tail.last + 1 - chain.next.ctr) : 1;
+}
+
+/** The last link before a position, if there is one. */
+export function headOf({ ctr, previous }: Position): Head | undefined {
+  return ctr === 0 ? undefined : { ctr: ctr - 1, hash: previous };
 }

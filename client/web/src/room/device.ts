@@ -5,19 +5,29 @@ import { hex } from "../bytes.js";
 import { Identity } from "../crypto.js";
 import { RoomError } from "../error.js";
 import type { Store } from "../store/store.js";
-import { missingIn, type Hole } from "./chain.js";
+import { Monitor } from "./attestation.js";
+import { missingAfter, missingIn, type Hole } from "./chain.js";
+import { Chore } from "./chore.js";
 import { Group } from "./group.js";
-import type { Entry } from "./history.js";
+import type { Entry, Notice } from "./history.js";
+import { Ledger, type LedgerRecord } from "./ledger.js";
+import type { Report } from "./report.js";
 import { deserialize, serialize, type State } from "./state.js";
 
-/** The journal holds the history's entries, and the hashes of the envelopes from before this device joined. */
-type JournalRecord = Entry | { type: "earlier"; hash: string };
+/** The journal holds the history's entries and the ledger. */
+type JournalRecord = Entry | LedgerRecord;
+
+/** Clocks that differ by more than this cause a warning. A signal that is older may have been replayed by the relay. */
+export const CLOCK_SKEW_MS_MAX = 5 * 60 * 1000;
 
 type WithoutId<T> = T extends Entry ? Omit<T, "id"> : never;
 
 export class Device {
   /** The device's public key in hex. */
-  readonly key: string;
+  key!: string;
+  identity!: Identity;
+  /** The keys that this device had before it was readmitted, newest first. */
+  formerIdentities: Identity[] = [];
   /** The MLS group, once this device is a member. */
   group: Group | undefined;
   readonly history: Entry[] = [];
@@ -26,7 +36,15 @@ export class Device {
   /** Called after anything has changed, with the entries that have just been saved. */
   onChange: (added: Entry[]) => void = () => undefined;
 
-  private readonly earlier = new Set<string>();
+  readonly ledger = new Ledger((record) => this.unsaved.push(record));
+  readonly monitor = new Monitor();
+  /** The reports in the handshake log by their hashes, with `undefined` for those that are not valid. */
+  readonly reports = new Map<string, Report | undefined>();
+  /** For a host: to compare the relay's access set, and its invites, with what they should be. */
+  readonly chores = { access: new Chore(), invites: new Chore() };
+  /** How far the relay's clock was ahead of this device's, when they were last compared. */
+  clockSkewMs = 0;
+
   private unsaved: JournalRecord[] = [];
   private savedGroup: Group | undefined;
   private lastChange: Promise<unknown> = Promise.resolve();
@@ -34,10 +52,8 @@ export class Device {
 
   private constructor(
     private readonly store: Store,
-    readonly identity: Identity,
     readonly state: State,
   ) {
-    this.key = hex(identity.publicKey);
     this.group = state.mls && Group.decode(state.mls);
     this.savedGroup = this.group;
   }
@@ -60,11 +76,42 @@ export class Device {
 
   /** A device on a store that is open already. */
   static async of(store: Store, state: State): Promise<Device> {
-    return new Device(store, await Identity.fromSeed(state.seed), state);
+    const device = new Device(store, state);
+    await device.loadIdentities();
+    return device;
+  }
+
+  /** Derives the device's keys from the seeds in its state. */
+  async loadIdentities(): Promise<void> {
+    const { seed, formerSeeds } = this.state;
+    this.formerIdentities = await Promise.all(formerSeeds.map((former) => Identity.fromSeed(former)));
+    this.identity = await Identity.fromSeed(seed);
+    this.key = hex(this.identity.publicKey);
+  }
+
+  /** Whether a key is this device's, or has been. */
+  isOwn(key: string): boolean {
+    return key === this.key || this.formerIdentities.some(({ publicKey }) => hex(publicKey) === key);
+  }
+
+  /** Whether the current epoch's keys are fit to encrypt with: they are the room's, and no removed device has them. */
+  get mayWrite(): boolean {
+    const { rejoining, renewAt, removals, isRemoved } = this.state;
+    return this.group !== undefined && !isRemoved && !rejoining && renewAt !== undefined && removals.length === 0;
   }
 
   get isHost(): boolean {
     return this.state.hosts.includes(this.key);
+  }
+
+  get hasWrongClock(): boolean {
+    return Math.abs(this.clockSkewMs) > CLOCK_SKEW_MS_MAX;
+  }
+
+  noteClockSkew(skewMs: number): void {
+    const hadWrongClock = this.hasWrongClock;
+    this.clockSkewMs = skewMs;
+    if (this.hasWrongClock !== hadWrongClock) this.notify();
   }
 
   get holes(): Hole[] {
@@ -96,20 +143,20 @@ export class Device {
     return entry;
   }
 
-  rememberEarlier(envelopeHash: string): void {
-    if (this.earlier.has(envelopeHash)) return;
-    this.earlier.add(envelopeHash);
-    this.unsaved.push({ type: "earlier", hash: envelopeHash });
-  }
-
-  isEarlier(envelopeHash: string): boolean {
-    return this.earlier.has(envelopeHash);
+  /** Adds a notice about a member to the history, or one about nobody. */
+  appendNotice(type: Notice["type"], about = { device: "", name: "" }): void {
+    this.append({ type, device: about.device, name: about.name, at: Date.now() });
   }
 
   /** Tells the listener and those who wait that something has changed, in the state or beside it. */
   notify(added: Entry[] = []): void {
-    for (const waiter of [...this.waiters]) waiter();
+    this.recheck();
     this.onChange(added);
+  }
+
+  /** Has those who wait look at their conditions again, some of which depend on the time. */
+  recheck(): void {
+    for (const waiter of [...this.waiters]) waiter();
   }
 
   /** Waits until `condition` holds, and returns whether it did within the time. Fails if the device stops first. */
@@ -160,11 +207,14 @@ export class Device {
     // The journal is never rewritten, so the fields that change later are taken from the state.
     const pending = new Set([...this.state.drafts, ...this.state.sealed].map(({ id }) => id));
     const missing = new Map(this.holes.map((hole) => [hole.entryId, missingIn(hole)]));
+    for (const [author, tail] of Object.entries(this.state.awaited)) {
+      missing.set(tail.entryId, missingAfter(this.state.chains[author], tail));
+    }
 
     for (const record of journal) {
       if (record.type === "message") record.pending = pending.has(record.id);
       if (record.type === "gap") record.missing = missing.get(record.id) ?? 0;
-      if (record.type === "earlier") this.earlier.add(record.hash);
+      if (record.type === "earlier") this.ledger.replay(record);
       else this.history.push(record);
     }
   }

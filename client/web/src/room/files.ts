@@ -23,7 +23,14 @@ const CLAIM_ATTEMPTS_MAX = 10;
 /** A key encrypts only one file, so the nonce can be constant. */
 const NONCE = new Uint8Array(NONCE_BYTES);
 
-export async function upload(connection: Connection, state: State, file: File): Promise<Attachment> {
+/** The way to a room's files. Without `origins`, the relay may name any web address for them. */
+export interface FileAccess {
+  connection: Connection;
+  state: State;
+  origins: string[] | undefined;
+}
+
+export async function upload({ connection, state, origins }: FileAccess, file: File): Promise<Attachment> {
   if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB. Choose a smaller one.");
   const key = random(32);
   const cipher = await Cipher.fromKey(key);
@@ -32,19 +39,23 @@ export async function upload(connection: Connection, state: State, file: File): 
 
   const { form, fields } = await ask(connection, Request.PUT, [EMPTY, state.group, address, ciphertext.length]);
   if (form !== Answer.UPLOAD) throw malformed("no address for the upload");
-  await transfer(fields[0], { method: "PUT", body: unshared(ciphertext) }, async (response) => response.body?.cancel());
+  await transfer(urlIn(fields[0], origins), { method: "PUT", body: unshared(ciphertext) }, async (response) =>
+    response.body?.cancel(),
+  );
 
   await claim(connection, state, address);
   return { name: file.name, type: file.type, size: file.size, hash: hex(address), key: hex(key) };
 }
 
-export async function download(connection: Connection, state: State, file: Attachment): Promise<Bytes> {
+export async function download({ connection, state, origins }: FileAccess, file: Attachment): Promise<Bytes> {
   if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB, which is too large.");
   const address = unhex(file.hash);
   const { form, fields } = await ask(connection, Request.GET, [EMPTY, state.group, address]);
-  if (form !== Answer.DOWNLOAD) throw new RoomError("refused", "The relay no longer has this file. Ask for it again.");
+  if (form !== Answer.DOWNLOAD) throw lost();
 
-  const ciphertext = await transfer(fields[0], {}, (response) => readUpTo(response, file.size + TAG_BYTES));
+  const ciphertext = await transfer(urlIn(fields[0], origins), {}, (response) =>
+    readUpTo(response, file.size + TAG_BYTES),
+  );
   const damaged = new RoomError("protocol", "This file arrived damaged. Ask for it again.");
   if (!equal(hash(ciphertext), address)) throw damaged;
   const cipher = await Cipher.fromKey(unhex(file.key));
@@ -84,16 +95,33 @@ async function ask(connection: Connection, request: number, fields: Value[]) {
   return { form: asUint(form), fields: asArray(answer) };
 }
 
-async function transfer<T>(address: Value | undefined, init: RequestInit, read: (response: Response) => Promise<T>) {
-  const url = fromUtf8(asBytes(address));
-  if (!/^https?:\/\//.test(url)) throw malformed("a file's address that is not a web address");
+function lost(): RoomError {
+  return new RoomError("refused", "This file is lost: the relay no longer has it. Ask its sender for it again.");
+}
 
+function urlIn(address: Value | undefined, origins: string[] | undefined): string {
+  const url = fromUtf8(asBytes(address));
+  if (!/^https?:\/\//.test(url) || !URL.canParse(url)) throw malformed("a file's address that is not a web address");
+
+  const { origin } = new URL(url);
+  if (origins && !origins.includes(origin)) {
+    throw new RoomError(
+      "protocol",
+      `The relay keeps its files at ${origin}, which the option fileOrigins does not list.`,
+    );
+  }
+  return url;
+}
+
+async function transfer<T>(url: string, init: RequestInit, read: (response: Response) => Promise<T>) {
   try {
     const signal = AbortSignal.timeout(TRANSFER_TIMEOUT_MS);
     const response = await fetch(url, { ...init, signal, credentials: "omit", redirect: "error" });
+    if (response.status === 404 && !init.method) throw lost();
     if (!response.ok) throw new Error(`HTTP status ${response.status}`);
     return await read(response);
   } catch (cause) {
+    if (cause instanceof RoomError) throw cause;
     const message =
       "The file could not be transferred. Try again. If it keeps failing, check the relay's DROVER_PUBLIC_URL.";
     throw new RoomError("unreachable", message, { cause });

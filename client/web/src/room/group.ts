@@ -1,29 +1,29 @@
-// The MLS group, on ts-mls. A `Group` never changes: each operation returns its successor, which the caller must save.
+// The room's MLS group. A `Group` never changes: each operation returns its successor, which the caller must save.
 
 import * as mls from "ts-mls";
-import { addHistoricalReceiverData } from "ts-mls/clientState.js";
-import { encode as encodeTls } from "ts-mls/codec/tlsEncoder.js";
-import { decodeVarLenData, varLenDataEncoder } from "ts-mls/codec/variableLength.js";
-import { decryptSenderData } from "ts-mls/privateMessage.js";
-import { EMPTY, equal, fromUtf8, hex, unhex, utf8, type Bytes } from "../bytes.js";
-import { Cipher, random, suite, type Identity } from "../crypto.js";
+import { EMPTY, equal, hex, unhex, type Bytes } from "../bytes.js";
+import { Cipher, Identity, suite } from "../crypto.js";
 import { malformed } from "../error.js";
+import { applyCommit, createCommit, proposalsOf } from "../mls/commit.js";
+import { decodeKeyPackage, hasEarlierRelease, leavesOf, withProfile } from "../mls/leaf.js";
+import type { KeyPackageSecrets, Leaf } from "../mls/leaf.js";
+import { decodeMessage, decodePrivateMessage, KEY_RETENTION, keysOfEpoch, openMessage } from "../mls/message.js";
+import { openWelcome } from "../mls/welcome.js";
 import { asArray, asBytes, decode, encode } from "../relay/cbor.js";
-import { openWelcome } from "./welcome.js";
 
-/** Keys are kept this long for messages that crossed a commit or were delayed. */
+export { newKeyPackage } from "../mls/leaf.js";
+
+/** The keys of this many epochs are kept, for messages that crossed a commit or were delayed. */
 export const PAST_EPOCHS = 8;
-const PAST_MESSAGES = 100;
-const SKIPPED_MESSAGES_MAX = 10_000;
 
-export const NAME_LENGTH_MAX = 64;
+/** A message is padded to a multiple of this size, and to at least two of them, so all short texts look alike. */
+const PADDING_BYTES = 256;
+
+/** At most what MLS adds to a plaintext before it pads it: a length and a signature. */
+const FRAMING_BYTES = 70;
 
 const CONFIG: mls.ClientConfig = {
-  keyRetentionConfig: {
-    retainKeysForEpochs: PAST_EPOCHS,
-    retainKeysForGenerations: PAST_MESSAGES,
-    maximumForwardRatchetSteps: SKIPPED_MESSAGES_MAX,
-  },
+  keyRetentionConfig: KEY_RETENTION,
   lifetimeConfig: mls.defaultLifetimeConfig,
   keyPackageEqualityConfig: mls.defaultKeyPackageEqualityConfig,
   paddingConfig: mls.defaultPaddingConfig,
@@ -34,40 +34,21 @@ const CONFIG: mls.ClientConfig = {
   },
 };
 
-export interface Leaf {
-  index: number;
-  device: string;
-  name: string;
-}
-
-/** A key package as an MLS message, with its private keys. */
-export interface KeyPackageSecrets {
-  message: Bytes;
-  privateKeys: mls.PrivateKeyPackage;
-}
-
 /** A commit adds a member, removes one, or only replaces the committer's keys. */
 export type Change = { add: Bytes } | { remove: Leaf } | "refresh";
 
-export async function newKeyPackage(device: Identity, name: string): Promise<KeyPackageSecrets> {
-  const cs = await suite();
-  const { publicPackage, privatePackage } = await mls.generateKeyPackageWithKey(
-    { credentialType: "basic", identity: device.publicKey },
-    { versions: ["mls10"], ciphersuites: [cs.name], extensions: [], proposals: [], credentials: ["basic"] },
-    // The package does not expire, because members whose clocks differ must agree on whether a commit is valid.
-    mls.defaultLifetime,
-    [],
-    { signKey: device.seed, publicKey: device.publicKey },
-    cs,
-    [{ extensionType: "application_id", extensionData: encodeTls(varLenDataEncoder)(utf8(name)) }],
-  );
-  const message = mls.encodeMlsMessage({ version: "mls10", wireformat: "mls_key_package", keyPackage: publicPackage });
-  return { message, privateKeys: privatePackage };
+export interface Decrypted {
+  group: Group;
+  sender: Leaf;
+  /** Missing if the key for this message has been used before. */
+  plaintext: Bytes | undefined;
 }
 
-/** The device that a key package claims to be from. Its signature is checked when it is committed. */
-export function ownerOf(keyPackage: Bytes): string {
-  return hex(decodeKeyPackage(keyPackage).leafNode.signaturePublicKey);
+export interface Applied {
+  /** Missing for a commit from this device's own leaf that replaces its keys. Only the maker has the new ones. */
+  group: Group | undefined;
+  hosts: string[];
+  sender: string;
 }
 
 export class Group {
@@ -105,9 +86,19 @@ export class Group {
     return Number(this.state.groupContext.epoch);
   }
 
+  /** The earlier epochs whose messages can still be decrypted. */
+  get pastEpochs(): number[] {
+    return [...this.state.historicalReceiverData.keys()].map(Number);
+  }
+
   /** A value that is equal on two devices exactly if they are in the same epoch of the same group. */
   get authenticator(): Bytes {
     return this.state.keySchedule.epochAuthenticator;
+  }
+
+  /** Whether a member may still run release 0.3.0. */
+  get hasEarlierRelease(): boolean {
+    return hasEarlierRelease(this.state.ratchetTree);
   }
 
   member(device: string): Leaf | undefined {
@@ -123,89 +114,92 @@ export class Group {
   }
 
   async encrypt(plaintext: Bytes): Promise<{ group: Group; ciphertext: Bytes }> {
-    const { newState, privateMessage } = await mls.createApplicationMessage(this.state, plaintext, await suite());
+    const blocks = Math.max(2, Math.ceil((plaintext.length + FRAMING_BYTES) / PADDING_BYTES));
+    const paddingConfig = { kind: "padUntilLength", padUntilLength: blocks * PADDING_BYTES } as const;
+    const state = { ...this.state, clientConfig: { ...CONFIG, paddingConfig } };
+
+    const { newState, privateMessage } = await mls.createApplicationMessage(state, plaintext, await suite());
     const ciphertext = mls.encodeMlsMessage({ version: "mls10", wireformat: "mls_private_message", privateMessage });
-    return { group: new Group(newState), ciphertext };
+    return { group: new Group({ ...newState, clientConfig: CONFIG }), ciphertext };
   }
 
-  /** Returns `undefined` for a message that is this device's own, or that it has decrypted before. */
-  async decrypt(
-    ciphertext: Bytes,
-    epoch: number,
-  ): Promise<{ group: Group; sender: string; plaintext: Bytes } | undefined> {
-    const message = decodePrivateMessage(ciphertext, "application", epoch);
-    const sender = await this.senderOf(message);
-    if (sender.index === this.state.privatePath.leafIndex) return undefined;
+  async decrypt(ciphertext: Bytes, epoch: number): Promise<Decrypted> {
+    const { state } = this;
+    const past = state.historicalReceiverData;
+    const keys = epoch === this.epoch ? keysOfEpoch(state) : past.get(BigInt(epoch));
+    if (!keys) throw malformed("a message from an epoch whose keys this device lacks");
 
-    try {
-      const result = await mls.processPrivateMessage(this.state, message, mls.emptyPskIndex, await suite());
-      if (result.kind !== "applicationMessage") throw malformed("an envelope without an application message");
-      return { group: new Group(result.newState), sender: sender.device, plaintext: result.message };
-    } catch (error) {
-      // Only this text tells a key that has been used up from other failures.
-      if (error instanceof Error && error.message === "Desired gen in the past") return undefined;
-      throw error;
-    }
+    const opened = await openMessage(decodePrivateMessage(ciphertext, "application"), keys);
+    const sender = leavesOf(keys.ratchetTree).find(({ index }) => index === opened.sender) as Leaf;
+    if (!opened.verified) return { group: this, sender, plaintext: undefined };
+    const { secretTree } = opened.verified;
+    const { content } = opened.verified.content;
+    if (content.contentType !== "application") throw malformed("an envelope without an application message");
+
+    const used =
+      epoch === this.epoch
+        ? { secretTree }
+        : { historicalReceiverData: new Map(past).set(BigInt(epoch), { ...keys, secretTree }) };
+    return { group: new Group({ ...state, ...used }), sender, plaintext: content.applicationData };
   }
 
-  /** Makes a commit, which also states who the hosts are afterwards. It counts only once the relay has ordered it. */
+  /**
+   * Makes a commit, which also states who the hosts are afterwards. It counts only once the relay has ordered it, and
+   * `advanceTo` then enters its epoch.
+   */
   async commit(change: Change, hosts: string[]): Promise<{ group: Group; message: Bytes; welcome?: Bytes }> {
-    // When the committer is left alone, ts-mls uses a commit secret of zeros, so a removed device could derive the next
-    // epoch. Nobody else has to derive that epoch, and a random init secret makes it just as unpredictable.
-    const isLeftAlone =
-      change === "refresh" ? this.members.length === 1 : "remove" in change && this.members.length === 2;
-    const keySchedule = { ...this.state.keySchedule, ...(isLeftAlone ? { initSecret: random(32) } : {}) };
-
-    const { newState, commit, welcome } = await mls.createCommit(
-      { state: { ...this.state, keySchedule }, cipherSuite: await suite() },
-      { extraProposals: proposalsFor(change), ratchetTreeExtension: true, authenticatedData: encode(hosts.map(unhex)) },
-    );
-
-    const made = { group: new Group(newState), message: mls.encodeMlsMessage(commit) };
-    if (!welcome) return made;
-    return { ...made, welcome: mls.encodeMlsMessage({ version: "mls10", wireformat: "mls_welcome", welcome }) };
+    const replacesLeaf = change === "refresh" || "remove" in change;
+    const before = replacesLeaf ? await this.stateWithProfile() : this.state;
+    const { state, ...made } = await createCommit(before, proposalsFor(change), encode(hosts.map(unhex)));
+    return { ...made, group: new Group(state) };
   }
 
-  /** Enters the epoch of an own commit. The keys that were used up while the commit was on its way stay used up. */
-  advanceTo(committed: Group): Group {
-    const [historicalReceiverData] = addHistoricalReceiverData(this.state);
-    return new Group({ ...committed.state, historicalReceiverData });
+  /** Enters the epoch of another group, and takes along the keys of this one's earlier epochs. */
+  advanceTo(next: Group): Group {
+    const all = new Map(this.state.historicalReceiverData).set(BigInt(this.epoch), keysOfEpoch(this.state));
+    const historicalReceiverData = new Map([...all].filter(([epoch]) => epoch < next.epoch));
+    return new Group({ ...next.state, historicalReceiverData });
   }
 
-  /** Applies another member's commit. Throws unless it is for this epoch and keeps the room's rule. */
-  async applyCommit(bytes: Bytes, hosts: string[]): Promise<{ group: Group; hosts: string[] }> {
-    const message = decodePrivateMessage(bytes, "commit", this.epoch);
-    const sender = await this.senderOf(message);
+  /** Deletes the keys of past epochs. */
+  forget(epochs: number[]): Group {
+    const historicalReceiverData = new Map(this.state.historicalReceiverData);
+    for (const epoch of epochs) historicalReceiverData.delete(BigInt(epoch));
+    return new Group({ ...this.state, historicalReceiverData });
+  }
+
+  /** Applies a commit that this device has not made. Throws unless it is for this epoch and keeps the room's rule. */
+  async applyCommit(bytes: Bytes, hosts: string[]): Promise<Applied> {
+    const { state } = this;
+    const message = decodePrivateMessage(bytes, "commit");
     const newHosts = asArray(decode(message.authenticatedData)).map((key) => hex(asBytes(key, 32)));
+    const { sender: index, verified } = await openMessage(message, keysOfEpoch(state));
+    if (verified?.content.content.contentType !== "commit") throw malformed("a commit that cannot be read");
+    const { commit } = verified.content.content;
+    const { device: sender } = this.members.find((member) => member.index === index) as Leaf;
 
     // The rule is that only a host changes members or hosts, and that nobody swaps their device key for another.
-    const isHost = hosts.includes(sender.device);
-    const judge: mls.IncomingMessageCallback = (incoming) => {
-      const isAllowed = ({ proposal }: mls.ProposalWithSender) =>
-        isHost && (proposal.proposalType === "add" || proposal.proposalType === "remove");
-      return incoming.kind === "commit" && incoming.proposals.every(isAllowed) ? "accept" : "reject";
-    };
-    const result = await mls.processPrivateMessage(this.state, message, mls.emptyPskIndex, await suite(), judge);
+    const proposals = proposalsOf(commit);
+    const isAllowed = hosts.includes(sender)
+      ? proposals.every(({ proposalType }) => proposalType === "add" || proposalType === "remove")
+      : proposals.length === 0 && newHosts.join() === hosts.join();
+    const keepsIdentity = !commit.path || hex(commit.path.leafNode.signaturePublicKey) === sender;
+    if (!isAllowed || !keepsIdentity) throw malformed("a commit that its sender may not make");
 
-    const group = new Group(result.newState);
-    const isAccepted = result.kind === "newState" && result.actionTaken === "accept";
-    const keepsIdentity = group.member(sender.device)?.index === sender.index;
-    const keepsHosts = newHosts.join() === hosts.join();
-    if (!isAccepted || !keepsIdentity || !(isHost || keepsHosts))
-      throw malformed("a commit that its sender may not make");
-    return { group, hosts: newHosts };
+    if (commit.path && index === state.privatePath.leafIndex) return { group: undefined, hosts: newHosts, sender };
+    const next = new Group(await applyCommit(state, verified.content, index));
+    return { group: this.advanceTo(next), hosts: newHosts, sender };
   }
 
-  /** The member that a message names as its sender. ts-mls checks that member's signature, but does not return it. */
-  private async senderOf(message: mls.PrivateMessage): Promise<Leaf> {
-    const current = { senderDataSecret: this.state.keySchedule.senderDataSecret, ratchetTree: this.state.ratchetTree };
-    const epoch = Number(message.epoch) === this.epoch ? current : this.state.historicalReceiverData.get(message.epoch);
-    if (!epoch) throw malformed("a message from an epoch whose keys this device lacks");
+  /** A leaf that release 0.3.0 has made gets its profile with the next commit that replaces it. */
+  private async stateWithProfile(): Promise<mls.ClientState> {
+    const { state } = this;
+    const position = 2 * state.privatePath.leafIndex;
+    const node = state.ratchetTree[position];
+    if (node?.nodeType !== "leaf") return state;
 
-    const senderData = await decryptSenderData(message, epoch.senderDataSecret, await suite());
-    const sender = leavesOf(epoch.ratchetTree).find(({ index }) => index === senderData?.leafIndex);
-    if (!sender) throw malformed("a message from an unknown sender");
-    return sender;
+    const leaf = await withProfile(node.leaf, await Identity.fromSeed(state.signaturePrivateKey));
+    return { ...state, ratchetTree: state.ratchetTree.with(position, { nodeType: "leaf", leaf }) };
   }
 }
 
@@ -213,45 +207,4 @@ function proposalsFor(change: Change): mls.Proposal[] {
   if (change === "refresh") return [];
   if ("add" in change) return [{ proposalType: "add", add: { keyPackage: decodeKeyPackage(change.add) } }];
   return [{ proposalType: "remove", remove: { removed: change.remove.index } }];
-}
-
-function leavesOf(tree: mls.RatchetTree): Leaf[] {
-  return tree.flatMap((node, position) => {
-    if (node?.nodeType !== "leaf") return [];
-    const extension = node.leaf.extensions.find(({ extensionType }) => extensionType === "application_id");
-    return { index: position / 2, device: hex(node.leaf.signaturePublicKey), name: nameIn(extension?.extensionData) };
-  });
-}
-
-/** Another client chose these bytes, so they may be anything. */
-function nameIn(extension = EMPTY): string {
-  try {
-    return fromUtf8(decodeVarLenData(extension, 0)?.[0] ?? EMPTY).slice(0, NAME_LENGTH_MAX);
-  } catch {
-    return "";
-  }
-}
-
-function decodeMessage(bytes: Bytes): mls.MLSMessage {
-  const [message, length] = mls.decodeMlsMessage(bytes, 0) ?? [];
-  if (!message || length !== bytes.length) throw malformed("bytes that are not an MLS message");
-  return message;
-}
-
-function decodeKeyPackage(bytes: Bytes): mls.KeyPackage {
-  const message = decodeMessage(bytes);
-  if (message.wireformat !== "mls_key_package") throw malformed("a message that should be a key package");
-  return message.keyPackage;
-}
-
-/** Rooms use only encrypted messages from members, which rules out joining by an external commit. */
-function decodePrivateMessage(bytes: Bytes, contentType: mls.ContentTypeName, epoch: number): mls.PrivateMessage {
-  const message = decodeMessage(bytes);
-  if (message.wireformat !== "mls_private_message") throw malformed("an MLS message that is not encrypted");
-
-  const { privateMessage } = message;
-  if (privateMessage.contentType !== contentType || privateMessage.epoch !== BigInt(epoch)) {
-    throw malformed("an MLS message of the wrong type or epoch");
-  }
-  return privateMessage;
 }

@@ -3,7 +3,7 @@
 interface Common {
   /** The entry's position in this device's history. Other devices number their entries differently. */
   readonly id: number;
-  /** The key of the device that the entry is from or about, in hex. It is empty for an `unreadable` notice. */
+  /** The key of the device that the entry is from or about, in hex. It is empty if a warning names nobody. */
   readonly device: string;
   /** The name which that device has chosen for itself. Names are not unique. */
   readonly name: string;
@@ -22,7 +22,7 @@ export interface Message extends Common {
   pending: boolean;
 }
 
-/** Messages that their author has sent, but that the relay has not delivered. */
+/** Messages that their author has sent, but that this device has not got. Its attestations count as messages here. */
 export interface Gap extends Common {
   readonly type: "gap";
   /** How many are missing at least. It falls to 0 if they arrive after all. */
@@ -30,11 +30,15 @@ export interface Gap extends Common {
 }
 
 /**
- * A change of the members, or a warning. `unreadable` means that the relay delivered something that this device cannot
- * decrypt. `fork` means that a member has signed a message that contradicts its earlier ones, and holds its text.
+ * A change of the members, or a warning.
+ *
+ * - `readmitted`: a host has let a member back in, which now has this key in place of its earlier one.
+ * - `unreadable`: the relay delivered something that this device cannot decrypt.
+ * - `fork`: a member has signed a message that contradicts its earlier ones. The notice holds its text.
+ * - `split-view`: the relay seems to show this member, or everybody else, another history than it shows this device.
  */
 export interface Notice extends Common {
-  readonly type: "joined" | "removed" | "unreadable" | "fork";
+  readonly type: "joined" | "removed" | "readmitted" | "unreadable" | "fork" | "split-view";
   readonly text?: string;
 }
 

@@ -1,130 +1,174 @@
-// What a handshake message or an envelope does to a device. Both functions run inside `Device.change`.
+// What an envelope does to a device. This runs inside `Device.change`.
 //
-// The relay, and every device that it admits, can put anything into either log. So bad input is passed over, in the same
+// The relay, and every device that it admits, can put anything into the log. So bad input is passed over, in the same
 // way by every member, and never stops the room.
 
-import { equal, hex, unhex, type Bytes } from "../bytes.js";
-import type { Envelope } from "../relay/frames.js";
-import { emptyChain, missingIn, observe } from "./chain.js";
+import { equal, hex, unhex } from "../bytes.js";
+import type { Leaf } from "../mls/leaf.js";
+import { encodeEnvelope, type Envelope } from "../relay/frames.js";
+import { missingIn, observe } from "./chain.js";
 import type { Device } from "./device.js";
-import { Group, PAST_EPOCHS, type Leaf } from "./group.js";
-import { InviteKeys } from "./invite.js";
-import { decodeContent, verifyPayload, type Payload } from "./payload.js";
+import { reachEpoch } from "./epochs.js";
+import type { Group } from "./group.js";
+import { expectCounter, expectLink, receiveAttestation, updateTail } from "./heads.js";
+import type { Entry, Message } from "./history.js";
+import { receiveInviteNote } from "./invites.js";
+import { acknowledge, hashOf } from "./outbox.js";
+import { decodeAttestation, decodeContent, decodeReset, isContent, Kind, verifyPayload } from "./payload.js";
+import type { Content, Payload } from "./payload.js";
+import { fallOutOfStep } from "./rejoin.js";
+import { provenPredecessors } from "./report.js";
 
-export async function receiveHandshake(device: Device, message: Bytes): Promise<void> {
-  const { group, state } = device;
-  if (!group) return receiveWelcome(device, message);
-
-  for (const invite of state.invites) {
-    const guest = new InviteKeys(invite.secret, state.group).readKnock(message);
-    if (guest && Date.now() < invite.expiresAt) invite.guest ??= guest;
-  }
-
-  // The first valid commit for an epoch wins, and all members see the same order. Later ones fail to apply.
-  const own = state.ownCommit;
-  if (own && equal(message, own.message)) {
-    const next = group.advanceTo(Group.decode(own.mls));
-    if (next.members.length === group.members.length) {
-      state.wantsNewKeys = false;
-      state.hasSafeKeys = true;
-    } else {
-      state.accessStaleSince = next.epoch;
-    }
-    if (own.welcome) state.welcomes.push(own.welcome);
-    enterEpoch(device, group, next, own.hosts);
-  } else {
-    const applied = await group.applyCommit(message, state.hosts).catch(() => undefined);
-    if (applied) enterEpoch(device, group, applied.group, applied.hosts);
-  }
-}
-
-async function receiveWelcome(device: Device, message: Bytes): Promise<void> {
-  const { state } = device;
-  if (!state.joining) return;
-  const found = new InviteKeys(state.joining.secret, state.group).readWelcome(message);
-  if (!found) return;
-
-  // If two devices used one link, this Welcome may be the other one's.
-  const group = await Group.join(state.group, found.welcome, state.joining.keyPackage).catch(() => undefined);
-  const self = group?.member(device.key);
-  if (!group || !self) return;
-
-  device.group = group;
-  state.joining = undefined;
-  state.hosts = found.hosts;
-  state.firstEpoch = group.epoch;
-  appendNotice(device, "joined", self);
-
-  // Commits and messages of the new epoch may have come before the Welcome, so both logs are read from the start.
-  state.nextHandshake = 0;
-}
-
-function enterEpoch(device: Device, before: Group, after: Group, hosts: string[]): void {
-  const { state } = device;
-  for (const member of after.members.filter(({ device }) => !before.member(device))) {
-    state.chains[member.device] ??= emptyChain(state.cursor);
-    appendNotice(device, "joined", member);
-  }
-  for (const member of before.members.filter(({ device }) => !after.member(device))) {
-    appendNotice(device, "removed", member);
-  }
-
-  device.group = after;
-  state.hosts = hosts;
-  state.isRemoved = !after.member(device.key);
-
-  // If an own commit has lost, the wish behind it is still in these lists, and leads to a new one.
-  state.ownCommit = undefined;
-  state.removals = state.removals.filter((key) => after.member(key));
-  state.invites = state.invites.filter(({ guest }) => !guest || !after.member(guest));
-}
+/** An author withdraws at most one batch of envelopes, so its repeats are among this many of the latest entries. */
+const REPEATS_SEARCH_ENTRIES = 1000;
 
 export async function receiveEnvelope(device: Device, envelope: Envelope): Promise<void> {
-  const { group, state } = device;
+  const { group, state, ledger } = device;
   if (!group || !equal(envelope.group, state.group)) return;
-  if (envelope.epoch < state.firstEpoch) return device.rememberEarlier(hex(envelope.hash));
-  if (envelope.epoch < group.epoch - PAST_EPOCHS) return;
+  const hash = hex(envelope.hash);
+  const { seq, epoch } = envelope;
 
-  try {
-    const opened = await group.decrypt(envelope.ct, envelope.epoch);
-    if (!opened) return;
-    device.group = opened.group;
+  const own = state.sealed.find((sealed) => hashOf(sealed) === hash);
+  if (own) return acknowledge(device, own, seq);
+  const kind = ledger.kindOf(hash);
+  if (kind === "read") return ledger.note(hash, kind, seq);
+  if (epoch < state.firstEpoch) return ledger.note(hash, "earlier", seq);
 
-    // A removed device still has the keys of earlier epochs, and a hostile relay would carry what it writes with them.
-    const author = group.member(opened.sender);
-    if (!author) return;
-    const context = { group: state.group, epoch: envelope.epoch, author: unhex(author.device) };
-    appendPayload(device, author, await verifyPayload(opened.plaintext, context), envelope);
-  } catch {
-    // This may be junk. It is also how it looks when the relay withholds a commit, or shows members different ones.
-    if (envelope.seq <= state.cursor || state.warnedInEpoch === group.epoch) return;
-    state.warnedInEpoch = group.epoch;
-    device.append({ type: "unreadable", device: "", name: "", at: Date.now() });
+  const opened = await openEnvelope(device, group, envelope).catch(() => undefined);
+  if (opened?.payload) {
+    // Attestations would soon outweigh the messages, and their authors put them back themselves.
+    const isWorthACopy = opened.payload.kind !== Kind.HEAD_ATTEST || device.isOwn(opened.sender.device);
+    ledger.note(hash, "read", seq, isWorthACopy ? encodeEnvelope({ ...envelope, seq: 0 }) : undefined);
+    reachEpoch(device, epoch);
+    return receivePayload(device, group, opened.sender, opened.payload, envelope);
   }
+
+  // Release 0.3.0 may have read or written this envelope without noting it.
+  if (epoch <= (state.unrecorded?.epoch ?? -1) && (opened || epoch < group.epoch))
+    return ledger.note(hash, "read", seq);
+  ledger.note(hash, "unread", seq);
+  if (kind) return;
+
+  // This may be junk. It is also how it looks when the relay withholds a commit, or when the room has split.
+  state.owesReport ||= device.isHost;
+  if (state.warnedInEpoch === group.epoch) return;
+  state.warnedInEpoch = group.epoch;
+  device.appendNotice("unreadable");
 }
 
-function appendPayload(device: Device, author: Leaf, payload: Payload, { hash, seq, epoch }: Envelope): void {
-  const { ctr, previous } = payload;
-  const link = { ctr, previous, hash, seq, epoch, followsEarlier: device.isEarlier(hex(previous)) };
-  const verdict = observe(device.state.chains, author.device, link, device.history.length);
-  const about = { device: author.device, name: author.name, at: Date.now() };
-  const content = decodeContent(payload);
+/** The payload is missing if another envelope has used up this one's key. */
+async function openEnvelope(device: Device, group: Group, { ct, epoch }: Envelope) {
+  const { group: after, sender, plaintext } = await group.decrypt(ct, epoch);
+  if (!plaintext) return { sender, payload: undefined };
 
-  if (verdict.is === "fork") {
-    device.append({ type: "fork", ...about, text: content?.text ?? "" });
+  device.group = after;
+  const context = { group: device.state.group, epoch, author: unhex(sender.device) };
+  return { sender, payload: await verifyPayload(plaintext, context) };
+}
+
+async function receivePayload(device: Device, group: Group, author: Leaf, payload: Payload, envelope: Envelope) {
+  const { state } = device;
+  if (device.isOwn(author.device)) return receiveFromCopy(device, author, payload, envelope);
+
+  // A removed device still has the keys of earlier epochs, and a hostile relay would carry what it writes with them.
+  // An honest message that has crossed the removal looks the same, so it leaves a gap.
+  const removedIn = state.removed[author.device] ?? (group.member(author.device) ? Infinity : 0);
+  if (removedIn <= state.readEpoch) {
+    if (isContent(payload.kind)) expectCounter(device, group, author.device, payload.ctr, author.name);
     return;
   }
-  if (verdict.is === "after-gap") device.append({ type: "gap", ...about, missing: missingIn(verdict.hole) });
-  if (verdict.is === "late") {
-    const gap = device.history[verdict.hole.entryId];
-    if (gap?.type === "gap") gap.missing = missingIn(verdict.hole);
-  }
 
-  if (!content) return;
-  const late = verdict.is === "late" ? ({ late: true } as const) : {};
-  device.append({ type: "message", ...about, ...content, ...late, at: payload.sentAt, pending: false });
+  if (state.hosts.includes(author.device)) {
+    state.hostEpochs[author.device] = Math.max(state.hostEpochs[author.device] ?? 0, envelope.epoch);
+  }
+  if (author.profile && payload.kind !== Kind.HEAD_ATTEST) device.monitor.wrote(author.device, Date.now());
+
+  try {
+    const verdict = appendToChain(device, author, payload, envelope);
+    if (verdict === "fork" || verdict === "withdrawn") return;
+    if (isContent(payload.kind)) return appendMessage(device, author, payload, verdict === "late");
+    await receiveNote(device, group, author, payload, envelope.epoch);
+  } catch {
+    // A member has signed a body that is malformed. It counts in the chain, and has no other effect.
+  }
 }
 
-function appendNotice(device: Device, type: "joined" | "removed", member: Leaf): void {
-  device.append({ type, device: member.device, name: member.name, at: Date.now() });
+/** Acts on a payload that is not for people to read. */
+async function receiveNote(device: Device, group: Group, author: Leaf, payload: Payload, epoch: number) {
+  const { kind, body } = payload;
+  if (kind === Kind.HEAD_ATTEST) {
+    await receiveAttestation(device, group, author.device, epoch, decodeAttestation(device.state.group, body));
+  } else if (kind === Kind.CHAIN_RESET) {
+    // A readmitted device begins its new chain by saying where the chain of its earlier key has ended.
+    const { last, resumesAt } = decodeReset(body);
+    const [predecessor] = await provenPredecessors(device.state.group, author);
+    const wasThere = (device.state.joinedIn[author.device] ?? 0) > device.state.firstEpoch;
+    if (resumesAt === 0 && last && predecessor && wasThere) expectLink(device, group, predecessor, last, author.name);
+  } else {
+    await receiveInviteNote(device, author.device, payload);
+  }
+}
+
+function appendToChain(device: Device, author: Leaf, payload: Payload, { hash, seq, epoch }: Envelope) {
+  const { state, history, ledger } = device;
+  const { ctr, previous } = payload;
+  const reset = payload.kind === Kind.CHAIN_RESET ? decodeReset(payload.body) : undefined;
+  const isReset = reset?.resumesAt === ctr;
+  const follows = isReset ? Math.min(ctr, (reset.last?.ctr ?? -1) + 1) : ctr;
+  const withdrawnButRead = (state.chains[author.device]?.next.ctr ?? 0) - follows;
+
+  const link = { ctr, previous, hash, seq, epoch, follows, followsEarlier: ledger.kindOf(hex(previous)) === "earlier" };
+  const verdict = observe(state.chains, author.device, link, history.length);
+  const about = { device: author.device, name: author.name, at: Date.now() };
+  if (verdict.is === "fork") device.append({ type: "fork", ...about, text: decodeContent(payload)?.text ?? "" });
+  if (verdict.is === "after-gap") device.append({ type: "gap", ...about, missing: missingIn(verdict.hole) });
+  if (verdict.is === "late") {
+    const gap = history[verdict.hole.entryId];
+    if (gap?.type === "gap") gap.missing = missingIn(verdict.hole);
+  }
+  updateTail(device, author.device);
+
+  const chain = state.chains[author.device];
+  if (chain && isReset && withdrawnButRead > 0) {
+    const isByAuthor = (entry: Entry) => entry.type === "message" && entry.device === author.device;
+    const latest = history.slice(-REPEATS_SEARCH_ENTRIES).filter(isByAuthor);
+    chain.repeats = latest.slice(-withdrawnButRead).map(({ id }) => id);
+  }
+  return verdict.is;
+}
+
+function appendMessage(device: Device, author: Leaf, payload: Payload, isLate: boolean): void {
+  const content = decodeContent(payload);
+  if (!content) return device.appendNotice("unreadable", author);
+
+  const repeats = device.state.chains[author.device]?.repeats ?? [];
+  const repeated = repeats.findIndex((id) => isSame(device.history[id] as Message, content, payload.sentAt));
+  if (repeated >= 0) return void repeats.splice(repeated, 1);
+
+  const about = { device: author.device, name: author.name, at: payload.sentAt };
+  device.append({ type: "message", ...about, ...content, ...(isLate ? { late: true } : {}), pending: false });
+}
+
+/** Deals with a payload that has this device's signature, but that this copy of the device has not written. */
+async function receiveFromCopy(device: Device, author: Leaf, payload: Payload, { hash }: Envelope): Promise<void> {
+  const { state, history } = device;
+  if (author.device !== device.key) return;
+  await fallOutOfStep(device, "copy");
+  if (payload.ctr >= state.ownChain.ctr) state.ownChain = { ctr: payload.ctr + 1, previous: hash };
+
+  // If this store is a restored one, its later self may have sent a draft, and has written messages that it lacks.
+  const content = decodeContent(payload);
+  if (!content) return;
+  const sent = state.drafts.find(({ id }) => isSame(history[id] as Message, content, payload.sentAt));
+  if (sent) {
+    state.drafts = state.drafts.filter((draft) => draft !== sent);
+    (history[sent.id] as Message).pending = false;
+  } else {
+    const about = { device: author.device, name: author.name, at: payload.sentAt };
+    device.append({ type: "message", ...about, ...content, pending: false });
+  }
+}
+
+function isSame(message: Message, content: Content, sentAt: number): boolean {
+  return message.at === sentAt && message.text === content.text && message.file?.hash === content.file?.hash;
 }

@@ -5,13 +5,10 @@
 
 import { blake3 } from "@noble/hashes/blake3.js";
 import { base64url, equal, fromBase64url, hex, unhex, utf8, type Bytes } from "../bytes.js";
-import { hpkeOpen, hpkePublicKey, hpkeSeal } from "../crypto.js";
+import { deriveKey, hpkeOpen, hpkePublicKey, hpkeSeal } from "../crypto.js";
 import { malformed, RoomError } from "../error.js";
 import { asArray, asBytes, decode, encode } from "../relay/cbor.js";
-
-/** The first field of the two handshake messages that are not MLS messages. */
-const KNOCK = 1;
-const WELCOME = 2;
+import { Handshake } from "./handshake.js";
 
 const SECRET_SYMBOLS = 43;
 
@@ -54,16 +51,16 @@ export class InviteKeys {
     secret: Bytes,
     private readonly group: Bytes,
   ) {
-    this.sealSeed = blake3(secret, { context: utf8("drover room v1 invite seal") });
-    this.proofKey = blake3(secret, { context: utf8("drover room v1 invite proof") });
+    this.sealSeed = deriveKey("invite seal", secret);
+    this.proofKey = deriveKey("invite proof", secret);
   }
 
   publicKey(): Promise<Bytes> {
     return hpkePublicKey(this.sealSeed);
   }
 
-  sealBundle(retentionSeed: Bytes): Promise<Bytes> {
-    return hpkeSeal(this.sealSeed, "bundle", encode([retentionSeed, this.proof("bundle", retentionSeed)]));
+  async sealBundle(retentionSeed: Bytes): Promise<Bytes> {
+    return hpkeSeal(await this.publicKey(), "bundle", encode([retentionSeed, this.proof("bundle", retentionSeed)]));
   }
 
   /** Returns the retention seed. Anybody can seal to the public key, so it is the proof that vouches for the group. */
@@ -75,8 +72,8 @@ export class InviteKeys {
   }
 
   /** A key package is sealed because it holds the member's name. */
-  sealKeyPackage(keyPackage: Bytes): Promise<Bytes> {
-    return hpkeSeal(this.sealSeed, "key package", keyPackage);
+  async sealKeyPackage(keyPackage: Bytes): Promise<Bytes> {
+    return hpkeSeal(await this.publicKey(), "key package", keyPackage);
   }
 
   openKeyPackage(sealed: Bytes): Promise<Bytes> {
@@ -85,23 +82,23 @@ export class InviteKeys {
 
   /** The message by which a device shows that it holds the link. */
   knock(device: Bytes): Bytes {
-    return encode([KNOCK, device, this.proof("knock", device)]);
+    return encode([Handshake.KNOCK, device, this.proof("knock", device)]);
   }
 
   /** The device that is knocking, if this message is a knock for this invite. */
   readKnock(message: Bytes): string | undefined {
-    const device = this.provenBody(message, KNOCK, "knock");
+    const device = this.provenBody(message, Handshake.KNOCK, "knock");
     return device?.length === 32 ? hex(device) : undefined;
   }
 
   /** Wraps an MLS Welcome, so that the guest can tell it from one into a group of the relay's making. */
   wrapWelcome(welcome: Bytes, hosts: string[]): Bytes {
     const body = encode([welcome, hosts.map(unhex)]);
-    return encode([WELCOME, body, this.proof("welcome", body)]);
+    return encode([Handshake.WELCOME, body, this.proof("welcome", body)]);
   }
 
   readWelcome(message: Bytes): { welcome: Bytes; hosts: string[] } | undefined {
-    const body = this.provenBody(message, WELCOME, "welcome");
+    const body = this.provenBody(message, Handshake.WELCOME, "welcome");
     if (!body) return undefined;
     const [welcome, hosts] = asArray(decode(body), 2);
     return { welcome: asBytes(welcome), hosts: asArray(hosts).map((key) => hex(asBytes(key, 32))) };

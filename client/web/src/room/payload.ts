@@ -3,12 +3,20 @@
 import { equal, hex, unhex, type Bytes } from "../bytes.js";
 import { verify, type Identity } from "../crypto.js";
 import { malformed } from "../error.js";
-import { asBytes, asMap, asText, asUint, decode, encode, numbered } from "../relay/cbor.js";
+import { asArray, asBytes, asMap, asText, asUint, decode, encode, numbered } from "../relay/cbor.js";
 import { ENC_MLS, ENVELOPE_VERSION } from "../relay/frames.js";
-import type { Position } from "./chain.js";
+import type { Head, Position } from "./chain.js";
 import type { Attachment } from "./history.js";
+import type { Body } from "./state.js";
 
-export const Kind = { CHAT_MESSAGE: 0x10, MEDIA_REF: 0x30 } as const;
+export const Kind = {
+  CHAT_MESSAGE: 0x10,
+  MEDIA_REF: 0x30,
+  HEAD_ATTEST: 0x70,
+  CHAIN_RESET: 0x72,
+  INVITE_SHARED: 0xd001,
+  INVITE_CANCELLED: 0xd002,
+} as const;
 
 const Field = { KIND: 2, CTR: 5, PREVIOUS: 6, SENT_AT: 7, BODY: 8, SIGNATURE: 9 } as const;
 
@@ -71,10 +79,15 @@ export interface Content {
   file?: Attachment;
 }
 
-export function encodeContent({ text, file }: Content): { kind: number; body: Bytes } {
+export function encodeContent({ text, file }: Content): Body {
   if (!file) return { kind: Kind.CHAT_MESSAGE, body: encode(numbered(text)) };
   const body = encode(numbered(unhex(file.hash), unhex(file.key), file.name, file.type, file.size));
   return { kind: Kind.MEDIA_REF, body };
+}
+
+/** Whether a payload of this kind is a message for people. */
+export function isContent(kind: number): boolean {
+  return kind === Kind.CHAT_MESSAGE || kind === Kind.MEDIA_REF;
 }
 
 /** Returns `undefined` for a kind that this library does not show, and for a body that it cannot read. */
@@ -95,4 +108,33 @@ export function decodeContent({ kind, body }: Payload): Content | undefined {
   } catch {
     return undefined;
   }
+}
+
+/** `heads` has the latest link that the attester has seen of each author. */
+export function encodeAttestation(group: Bytes, heads: Map<string, Head>): Body {
+  const authors = [...heads].map(([author, { ctr, hash }]) => numbered(unhex(author), ctr, hash));
+  return { kind: Kind.HEAD_ATTEST, body: encode(numbered([numbered(group, authors)])) };
+}
+
+export function decodeAttestation(group: Bytes, body: Bytes): Map<string, Head> {
+  const groups = asArray(asMap(decode(body)).get(1)).map(asMap);
+  const authors = asArray(groups.find((fields) => equal(asBytes(fields.get(1)), group))?.get(2) ?? []).map(asMap);
+  return new Map(
+    authors.map((fields) => [
+      hex(asBytes(fields.get(1), 32)),
+      { ctr: asUint(fields.get(2)), hash: asBytes(fields.get(3), 32) },
+    ]),
+  );
+}
+
+/** Declares that the chain goes on at `resumesAt`, and that `last` is the last link before it that counts. */
+export function encodeReset(last: Head, resumesAt: number): Body {
+  return { kind: Kind.CHAIN_RESET, body: encode(numbered(last.ctr, last.hash, resumesAt, Date.now())) };
+}
+
+/** A hash of zeros stands for no last link. A reset that resumes at 0 is about the chain of its author's earlier key. */
+export function decodeReset(body: Bytes): { last: Head | undefined; resumesAt: number } {
+  const fields = asMap(decode(body));
+  const last = { ctr: asUint(fields.get(1)), hash: asBytes(fields.get(2), 32) };
+  return { last: last.hash.some((byte) => byte !== 0) ? last : undefined, resumesAt: asUint(fields.get(3)) };
 }

@@ -19,12 +19,14 @@ const CLAIM_S_MAX = 120;
 const BEAT_MS_MIN = 1200;
 
 export class Presence {
-  private readonly signals = new Signals("presence");
+  private readonly signals: Signals;
   private readonly presentUntil = new Map<string, number>();
   private lastBeat: { connection: Connection; epoch: number; at: number } | undefined;
   private owesGreeting = false;
 
-  constructor(private readonly device: Device) {}
+  constructor(private readonly device: Device) {
+    this.signals = new Signals(device, "presence");
+  }
 
   isPresent(member: string): boolean {
     return this.presentUntil.has(member);
@@ -32,7 +34,7 @@ export class Presence {
 
   /** Forgets the claims that have run out, and repeats this device's own if that is due. */
   async tick(connection: Connection): Promise<void> {
-    const now = Date.now();
+    const now = performance.now();
     for (const [member, until] of this.presentUntil) {
       if (until > now) continue;
       this.presentUntil.delete(member);
@@ -67,7 +69,7 @@ export class Presence {
       this.presentUntil.delete(signal.member);
     } else {
       this.owesGreeting ||= !this.isPresent(signal.member);
-      this.presentUntil.set(signal.member, Date.now() + 1000 * Math.min(asUint(seconds), CLAIM_S_MAX));
+      this.presentUntil.set(signal.member, performance.now() + 1000 * Math.min(asUint(seconds), CLAIM_S_MAX));
     }
     this.device.notify();
   }

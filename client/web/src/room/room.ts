@@ -2,20 +2,24 @@
 
 import { equal, hex } from "../bytes.js";
 import { RoomError } from "../error.js";
+import { NAME_LENGTH_MAX } from "../mls/leaf.js";
 import { Connection } from "../relay/connection.js";
 import { formatCode, parseCode } from "../relay/records.js";
 import { unreachable, type ConnectOptions, type Transport } from "../relay/transport.js";
 import type { Store } from "../store/store.js";
 import type { Call, CallFrame } from "./call.js";
 import { Device } from "./device.js";
-import { newDevice, takeSeat } from "./enrol.js";
-import { download, upload } from "./files.js";
-import { NAME_LENGTH_MAX } from "./group.js";
+import { newDevice, removed, takeSeat } from "./enrol.js";
+import { adoptEarlierState } from "./epochs.js";
+import { download, upload, type FileAccess } from "./files.js";
 import type { Attachment, Entry, Message } from "./history.js";
 import { originOf, parseLink } from "./invite.js";
-import { issueInvite } from "./membership.js";
+import { cancelInvite, issueInvite } from "./invites.js";
 import type { Content } from "./payload.js";
-import { removed, Session } from "./session.js";
+import { Progress, type Status } from "./progress.js";
+import { codeOf } from "./rejoin.js";
+import { Session } from "./session.js";
+import { consent, openRequests } from "./split.js";
 
 /** An operation that needs the relay waits this long for a connection. */
 const OFFLINE_WAIT_MS = 10_000;
@@ -27,6 +31,8 @@ export interface OpenOptions extends ConnectOptions {
   store: Store;
   /** The relay's address, if it is not the one in the invite's link. */
   relay?: string | undefined;
+  /** The only origins that files may be sent to and fetched from. By default, the relay may name any web address. */
+  fileOrigins?: string[] | undefined;
 }
 
 export interface JoinOptions extends OpenOptions {
@@ -44,6 +50,28 @@ export interface Invite {
   expiresAt: number;
 }
 
+/** An invite that can still be used. */
+export interface OpenInvite {
+  id: string;
+  /** The key of the host that has made it. */
+  issuer: string;
+  /** Whether its guest becomes a host. */
+  host: boolean;
+  /** Unix milliseconds. */
+  expiresAt: number;
+}
+
+/** A member's request to be let back in. */
+export interface Readmission {
+  /** The key that the device will have. */
+  device: string;
+  name: string;
+  /** The code that the asking device shows. A stolen copy of it shows another. */
+  code: string;
+  /** The keys of members that it knows to have been removed. Letting it in removes them. */
+  removes: string[];
+}
+
 export interface Member {
   /** The device's public key in hex, which is its identity. */
   device: string;
@@ -54,19 +82,17 @@ export interface Member {
   isInCall: boolean;
 }
 
-/** `waiting` lasts until the inviter's device has let this one in. `removed` and `closed` are final. */
-export type Status = "connecting" | "waiting" | "online" | "removed" | "closed";
-
 interface Events {
   /** Another member's message has been saved. It is reported once, and in its author's order unless it is `late`. */
   message: (message: Message) => unknown;
-  /** The status, the problem, the members or the history may have changed. */
+  /** The status, the problem, the members, the invites, the readmissions or the history may have changed. */
   change: () => unknown;
 }
 
 /** An end-to-end encrypted room. It stays connected by itself until it is closed. */
 export class Room {
   private readonly session: Session;
+  private readonly progress: Progress;
   private readonly listeners: { [Name in keyof Events]: Set<Events[Name]> } = { message: new Set(), change: new Set() };
   private closing: Promise<void> | undefined;
   private isChangeDue = false;
@@ -74,9 +100,12 @@ export class Room {
   private constructor(
     private readonly self: Device,
     private readonly store: Store,
+    private readonly fileOrigins: string[] | undefined,
     options: ConnectOptions,
   ) {
+    adoptEarlierState(self);
     this.session = new Session(self, options);
+    this.progress = new Progress(self, this.session);
     self.onChange = (added) => this.changed(added);
     if (self.state.isRemoved) self.stop(removed());
     void this.session.run();
@@ -101,7 +130,8 @@ export class Room {
       }
       if (saved?.state.seat) saved.state.seat.code = code;
       return (
-        saved ?? connected(link.relay, options, (connection) => newDevice(connection, options.store, link, code, name))
+        saved ??
+        Connection.during(link.relay, options, (connection) => newDevice(connection, options.store, link, code, name))
       );
     });
   }
@@ -116,12 +146,14 @@ export class Room {
 
   private static async start(options: OpenOptions, choose: (saved: Device | undefined) => Promise<Device>) {
     const { store } = options;
+    const fileOrigins = options.fileOrigins?.map(originOf);
     const saved = await Device.load(store);
     try {
       const device = await choose(saved);
       if (options.relay) device.state.relay = originOf(options.relay);
-      if (device.state.seat) await connected(device.state.relay, options, (connection) => takeSeat(device, connection));
-      return new Room(device, store, options);
+      if (device.state.seat)
+        await Connection.during(device.state.relay, options, (connection) => takeSeat(device, connection));
+      return new Room(device, store, fileOrigins, options);
     } catch (error) {
       // The relay has turned this new device away, so it must not occupy the store.
       if (error instanceof RoomError && ["wrong-code", "invite-used"].includes(error.code)) await store.clear();
@@ -130,21 +162,18 @@ export class Room {
     }
   }
 
-  /** This device's public key in hex. */
+  /** This device's public key in hex. It changes when the device is readmitted. */
   get device(): string {
     return this.self.key;
   }
 
   get status(): Status {
-    const { failure, group } = this.self;
-    if (failure) return failure.code === "removed" ? "removed" : "closed";
-    if (!this.session.live) return "connecting";
-    return group ? "online" : "waiting";
+    return this.progress.status;
   }
 
-  /** Why the room has stopped, or else what currently keeps it from connecting or sending. It keeps trying. */
+  /** Why the room has stopped, or what it or a call is waiting for, or else a warning. Unless it has stopped, it keeps trying. */
   get problem(): RoomError | undefined {
-    return this.self.failure ?? this.session.problem;
+    return this.progress.problem;
   }
 
   /** The members of the MLS group, including this device. The relay has no say in this list. */
@@ -157,6 +186,25 @@ export class Room {
       isHost: state.hosts.includes(device),
       isOnline: isOnline && (device === key || this.session.presence.isPresent(device)),
       isInCall: this.session.calls.includes(device),
+    }));
+  }
+
+  /** For a host: the open invites of all hosts. */
+  get invites(): OpenInvite[] {
+    const { key, state } = this.self;
+    return state.invites
+      .filter(({ expiresAt }) => Date.now() < expiresAt)
+      .map(({ token, issuer = key, makesHost, expiresAt }) => ({ id: hex(token), issuer, host: makesHost, expiresAt }));
+  }
+
+  /** For a host: the members that cannot go on, and ask to be let back in. */
+  get readmissions(): Readmission[] {
+    const { group, key } = this.self;
+    return openRequests(this.self).map(({ request, removed }) => ({
+      device: request.successor,
+      name: request.name,
+      code: codeOf(request.successor),
+      removes: removed.filter((member) => member !== key && group?.member(member)),
     }));
   }
 
@@ -178,32 +226,54 @@ export class Room {
 
   /** Waits until this device is a member, connected and up to date. */
   async ready(): Promise<void> {
-    await this.self.until(() => this.status === "online");
+    await this.progress.until("the room's latest messages", () => this.status === "online");
   }
 
   /** Saves a message and sends it. Resolves when the relay has stored it, however long this device is offline. */
-  send(text: string): Promise<Message> {
+  async send(text: string): Promise<Message> {
+    // JavaScript lets a caller pass anything, which would arrive as an empty text.
+    if (typeof text !== "string") throw new RoomError("invalid", "A message must be a string. Send bytes as a file.");
     return this.post({ text });
   }
 
   /** Encrypts and uploads a file of at most 50 MiB, and then sends it like a message. */
   async sendFile(file: File): Promise<Message> {
-    return this.post({ text: "", file: await upload(await this.connection(), this.self.state, file) });
+    const isFile =
+      typeof (file as Partial<File> | undefined)?.name === "string" && typeof file.arrayBuffer === "function";
+    if (!isFile) throw new RoomError("invalid", "Only a File can be sent. Wrap bytes in one, with a name.");
+
+    const uploading = upload(await this.fileAccess(), file);
+    return this.post({ text: "", file: await this.progress.during("a file to be sent", uploading) });
   }
 
   /** Fetches, checks and decrypts a message's file. */
   async download(file: Attachment): Promise<Uint8Array> {
-    return download(await this.connection(), this.self.state, file);
+    return this.progress.during("a file to arrive", download(await this.fileAccess(), file));
   }
 
-  /** Makes an invite for one device, valid for a week. The guest gets in while this device is online. */
+  /** Makes an invite for one device, valid for a week. The guest gets in while any host is online. */
   async invite({ host = false }: { host?: boolean } = {}): Promise<Invite> {
-    const connection = await this.connection();
+    const connection = await this.writableConnection();
     this.requireHost();
-    return issueInvite(this.self, connection, host);
+    const invite = await this.progress.during("the relay to store an invite", issueInvite(this.self, connection, host));
+    await this.progress.until("the relay to pass an invite on to the other hosts", () => this.hasSentNotes);
+    return invite;
   }
 
-  /** Removes a member. Resolves when the room has new keys and the relay has shut the device out. */
+  /** Cancels an invite, given its link or its id. Resolves when the relay has revoked it. */
+  async cancelInvite(linkOrId: string): Promise<void> {
+    const { self } = this;
+    await self.change(() => {
+      this.requireHost();
+      cancelInvite(self, linkOrId);
+    });
+    await this.progress.until(
+      "the relay to revoke an invite",
+      () => this.hasSentNotes && !self.chores.invites.isPending,
+    );
+  }
+
+  /** Removes a member, and cancels its invites. Resolves when the room has new keys and the relay has shut the device out. */
   async remove(device: string): Promise<void> {
     const { self } = this;
     const { state } = self;
@@ -213,20 +283,44 @@ export class Room {
       if (!self.group?.member(device)) throw new RoomError("invalid", "This device is not a member of the room.");
       state.removals.push(device);
     });
-    await self.until(() => !state.removals.includes(device) && state.accessStaleSince === undefined);
+    await this.progress.until(
+      "the relay to carry out a removal",
+      () => !state.removals.includes(device) && this.isRelayInformed,
+    );
   }
 
-  /** Replaces this device's encryption keys in the group, which starts a new epoch. */
+  /** Lets a device of `readmissions` back in. Resolves when its earlier key, and so any other copy of it, is shut out. */
+  async readmit(device: string): Promise<void> {
+    const { self } = this;
+    const { state } = self;
+    await self.change(() => {
+      this.requireHost();
+      consent(self, device);
+    });
+
+    const isDecided = () =>
+      self.group?.member(device) !== undefined || !state.consents.some(({ successor }) => successor === device);
+    await this.progress.until("the relay to carry out a readmission", isDecided);
+    if (!self.group?.member(device)) {
+      throw new RoomError("invalid", "This device has been removed meanwhile, or another copy of it has been let in.");
+    }
+    const isDone = () =>
+      !state.rejoining && state.removals.length === 0 && state.welcomes.length === 0 && this.isRelayInformed;
+    await this.progress.until("the relay to carry out a readmission", isDone);
+  }
+
+  /** Replaces this device's encryption keys in the group, which starts a new epoch. The library also does so by itself. */
   async refreshKeys(): Promise<void> {
     const { self } = this;
     await this.ready();
     await self.change(() => (self.state.wantsNewKeys = true));
-    await self.until(() => !self.state.wantsNewKeys);
+    await this.progress.until("the relay to pass on new keys", () => !self.state.wantsNewKeys);
   }
 
   /** Joins the room's call, or starts it. `onFrame` receives the frames of the others. */
   async joinCall(onFrame: (frame: CallFrame) => void): Promise<Call> {
-    return this.session.calls.join(await this.connection(), onFrame);
+    const joining = this.session.calls.join(await this.writableConnection(), onFrame);
+    return this.progress.during("the relay to open the call", joining);
   }
 
   /** Reconnects over another transport, or with `undefined` over the best one. A call continues. */
@@ -243,7 +337,7 @@ export class Room {
 
   private async shutDown(): Promise<void> {
     const { session, self } = this;
-    const connection = session.live;
+    const connection = session.writable;
     if (connection && !self.failure) {
       const timer = setTimeout(() => session.disconnect(), FAREWELL_MS);
       await Promise.allSettled([session.calls.leave(), session.presence.leave(connection)]);
@@ -257,18 +351,38 @@ export class Room {
 
   private async post(content: Content): Promise<Message> {
     const message = await this.session.outbox.add(content);
-    await this.self.until(() => !message.pending);
+    await this.progress.until("the relay to store a message", () => !message.pending);
     return message;
   }
 
-  private async connection(): Promise<Connection> {
-    await this.self.until(() => this.status === "online", OFFLINE_WAIT_MS);
-    const connection = this.session.live;
-    if (!connection) throw this.problem ?? unreachable(this.self.state.relay);
-    if (this.self.group) return connection;
-    throw new RoomError("refused", "The device that invited you has not let you in yet. Wait for it.", {
-      retryable: true,
-    });
+  private get hasSentNotes(): boolean {
+    const { notes, sealed } = this.self.state;
+    return notes.length === 0 && !sealed.some(({ note }) => note);
+  }
+
+  /** Whether the relay's access set and invites agree with the members. */
+  private get isRelayInformed(): boolean {
+    const { access, invites } = this.self.chores;
+    return !access.isPending && !invites.isPending;
+  }
+
+  private async fileAccess(): Promise<FileAccess> {
+    const { self, session } = this;
+    const connection = await this.connection(() => (self.group ? session.live : undefined));
+    return { connection, state: self.state, origins: this.fileOrigins };
+  }
+
+  private writableConnection(): Promise<Connection> {
+    return this.connection(() => this.session.writable);
+  }
+
+  /** Waits a while for a connection that is fit for a request, and otherwise fails with the reason. */
+  private async connection(fit: () => Connection | undefined): Promise<Connection> {
+    await this.progress.until("a connection", () => fit() !== undefined && !this.session.isStalled, OFFLINE_WAIT_MS);
+    const connection = fit();
+    if (connection) return connection;
+    if (this.status !== "waiting" || this.self.group) throw this.problem ?? unreachable(this.self.state.relay);
+    throw new RoomError("refused", "No host has let this device in yet. Wait for one.", { retryable: true });
   }
 
   private requireHost(): void {
@@ -282,7 +396,7 @@ export class Room {
     if (self.failure) this.session.disconnect();
 
     for (const entry of added) {
-      if (entry.type !== "message" || entry.device === self.key) continue;
+      if (entry.type !== "message" || self.isOwn(entry.device)) continue;
       for (const listener of listeners.message) queueMicrotask(() => listener(entry));
     }
 
@@ -292,15 +406,5 @@ export class Room {
       this.isChangeDue = false;
       for (const listener of listeners.change) queueMicrotask(listener);
     });
-  }
-}
-
-/** Runs `work` on a connection of its own. */
-async function connected<T>(relay: string, options: ConnectOptions, work: (connection: Connection) => Promise<T>) {
-  const connection = await Connection.open(relay, options);
-  try {
-    return await work(connection);
-  } finally {
-    connection.close();
   }
 }

@@ -1,13 +1,14 @@
 // The short-lived messages of presence and calls: signed by a device, and encrypted for the current epoch.
 
-import { concat, hex, type Bytes } from "../bytes.js";
-import { NONCE_BYTES, random, verify, type Identity } from "../crypto.js";
+import { hex, type Bytes } from "../bytes.js";
+import { verify, type Identity } from "../crypto.js";
 import { asArray, asBytes, asUint, decode, encode, type Value } from "../relay/cbor.js";
 import { signed } from "../relay/records.js";
+import { CLOCK_SKEW_MS_MAX, type Device } from "./device.js";
 import type { Group } from "./group.js";
 
-/** A signal whose time is further from this device's clock may have been recorded and replayed by the relay. */
-const CLOCK_SKEW_MS_MAX = 5 * 60 * 1000;
+/** A device whose clock is further than this from the relay's dates its signals by the relay's. */
+const OWN_CLOCK_SKEW_MS_MAX = 60_000;
 
 /** The positions of two fields that presence and call signals have in common. */
 const MEMBER = 1;
@@ -17,31 +18,39 @@ export class Signals {
   private lastSentAt = 0;
   private readonly lastSeenAt = new Map<string, number>();
 
-  constructor(private readonly purpose: "presence" | "call signal") {}
+  constructor(
+    private readonly device: Device,
+    private readonly purpose: "presence" | "call signal",
+  ) {}
 
   /** The time for the next signal, which is later than that of every earlier one. */
   nextTime(): number {
-    this.lastSentAt = Math.max(this.lastSentAt + 1, Date.now());
+    const { clockSkewMs } = this.device;
+    const now = Date.now() + (Math.abs(clockSkewMs) > OWN_CLOCK_SKEW_MS_MAX ? clockSkewMs : 0);
+    this.lastSentAt = Math.max(this.lastSentAt + 1, now);
     return this.lastSentAt;
   }
 
   async seal(group: Group, identity: Identity, fields: Value[]): Promise<Bytes> {
-    const nonce = random(NONCE_BYTES);
     const cipher = await group.exportCipher(this.purpose);
-    return concat(nonce, await cipher.encrypt(nonce, encode(await signed(identity, fields))));
+    return cipher.seal(encode(await signed(identity, fields)));
   }
 
   /** Returns `undefined` unless the signal is a member's, and newer than that member's last one. */
   async open(group: Group, sealed: Bytes): Promise<{ member: string; fields: Value[] } | undefined> {
     const cipher = await group.exportCipher(this.purpose);
-    const fields = asArray(decode(await cipher.decrypt(sealed.slice(0, NONCE_BYTES), sealed.slice(NONCE_BYTES))));
+    const fields = asArray(decode(await cipher.open(sealed)));
     const signature = asBytes(fields.pop(), 64);
     const key = asBytes(fields[MEMBER], 32);
     const member = hex(key);
     if (!group.member(member) || !(await verify(key, encode(fields), signature))) return undefined;
 
+    // Either clock may be the wrong one. A relay that lies about the time in order to replay a signal causes a warning.
     const at = asUint(fields[TIME]);
-    if (Math.abs(at - Date.now()) > CLOCK_SKEW_MS_MAX || at <= (this.lastSeenAt.get(member) ?? 0)) return undefined;
+    const isNow = [0, this.device.clockSkewMs].some(
+      (skewMs) => Math.abs(at - Date.now() - skewMs) <= CLOCK_SKEW_MS_MAX,
+    );
+    if (!isNow || at <= (this.lastSeenAt.get(member) ?? 0)) return undefined;
     this.lastSeenAt.set(member, at);
     return { member, fields };
   }

@@ -3,8 +3,13 @@
 import { RoomError } from "../error.js";
 import type { Store } from "./store.js";
 
-/** A page that is being reloaded gives up its lock a moment after its successor has started. */
-const LOCK_WAIT_MS = 1500;
+/** A page that is being reloaded gives up its lock after its successor has started, and a slow one much later. */
+const LOCK_WAIT_MS = 20_000;
+const CLOSING_WAIT_MS = 1500;
+
+/** What a page asks whoever has the store open, and what that one answers unless it is about to go. */
+const QUESTION = "in use?";
+const ANSWER = "in use";
 
 const STATE = "state";
 const JOURNAL = "journal";
@@ -55,14 +60,39 @@ export function browserStore(name: string): Store {
 }
 
 /** Takes a lock, and returns the function that releases it. */
-function lock(name: string): Promise<() => void> {
-  return new Promise((resolve, reject) => {
+async function lock(name: string): Promise<() => void> {
+  const channel = new BroadcastChannel(name);
+  const waiting = new AbortController();
+  const giveUp = () => waiting.abort();
+  let timer = setTimeout(giveUp, LOCK_WAIT_MS);
+
+  // Waiting for a page that stays open would be in vain. The short delay is for one that is closing its room.
+  channel.onmessage = ({ data }) => {
+    if (data !== ANSWER) return;
+    clearTimeout(timer);
+    timer = setTimeout(giveUp, CLOSING_WAIT_MS);
+  };
+  channel.postMessage(QUESTION);
+
+  const release = await new Promise<() => void>((resolve, reject) => {
     const hold = () => new Promise<void>((release) => resolve(release));
-    navigator.locks.request(name, { signal: AbortSignal.timeout(LOCK_WAIT_MS) }, hold).catch((cause: unknown) => {
+    navigator.locks.request(name, { signal: waiting.signal }, hold).catch((cause: unknown) => {
+      channel.close();
       const message = "This device is open in another tab or window. Use that one, or close it and try again.";
       reject(new RoomError("store-in-use", message, { cause, retryable: true }));
     });
-  });
+  }).finally(() => clearTimeout(timer));
+
+  const stopAnswering = () => channel.close();
+  channel.onmessage = ({ data }) => {
+    if (data === QUESTION) channel.postMessage(ANSWER);
+  };
+  addEventListener("pagehide", stopAnswering);
+  return () => {
+    removeEventListener("pagehide", stopAnswering);
+    stopAnswering();
+    release();
+  };
 }
 
 function openDatabase(name: string): Promise<IDBDatabase> {

@@ -16,7 +16,7 @@ const OWNER_ONLY = 0o600;
 /** The flag of macOS and the BSDs that locks a file while opening it. */
 const O_EXLOCK = 0x20;
 
-/** A store in the file at `path` and one beside it. Restoring an older copy of them forks the device's chain. */
+/** A store in the file at `path` and one beside it. After a restore of older ones, a host must readmit the device. */
 export function fileStore(path: string): Store {
   let journal: FileHandle | undefined;
   let journalBytes = 0;

@@ -1,0 +1,295 @@
+// Makes and applies commits (RFC 9420, section 12.4), by calling the steps that ts-mls exports.
+//
+// This file stands in for `createCommit` and `processPrivateMessage` of ts-mls 1.6.4. Those derive a wrong commit
+// secret from two kinds of path, and accept some paths and leaves that the RFC forbids. test/openmls.test.ts compares
+// the result with OpenMLS.
+
+import * as mls from "ts-mls";
+import type { AuthenticatedContent } from "ts-mls/authenticatedContent.js";
+import {
+  applyProposals,
+  nextEpochContext,
+  throwIfDefined,
+  validateLeafNodeUpdateOrCommit,
+  type ApplyProposalsResult,
+} from "ts-mls/clientState.js";
+import { applyUpdatePathSecret, createGroupInfoWithRatchetTree } from "ts-mls/createCommit.js";
+import { deriveSecret } from "ts-mls/crypto/kdf.js";
+import { createConfirmationTag, createContentCommitSignature } from "ts-mls/framedContent.js";
+import { makeKeyPackageRef } from "ts-mls/keyPackage.js";
+import { initializeEpoch, type EpochSecrets } from "ts-mls/keySchedule.js";
+import { protect } from "ts-mls/messageProtection.js";
+import { filteredDirectPathAndCopathResolution, getHpkePublicKey } from "ts-mls/ratchetTree.js";
+import { createSecretTree } from "ts-mls/secretTree.js";
+import { treeHashRoot } from "ts-mls/treeHash.js";
+import { leafToNodeIndex, leafWidth, root, toLeafIndex, type NodeIndex } from "ts-mls/treemath.js";
+import { applyUpdatePath, createUpdatePath, type UpdatePath } from "ts-mls/updatePath.js";
+import { encryptGroupInfo, encryptGroupSecrets } from "ts-mls/welcome.js";
+import { equal, hex, type Bytes } from "../bytes.js";
+import { random, suite } from "../crypto.js";
+import { malformed } from "../error.js";
+import { checkLeaf, hasEarlierRelease } from "./leaf.js";
+
+const FORMAT = "mls_private_message";
+
+/** The commit secret of a commit without a path, and the secret of no pre-shared keys. */
+const ZEROS = new Uint8Array(32);
+
+/** What a commit makes of the tree and of this device's keys in it. */
+export interface Outcome {
+  tree: mls.RatchetTree;
+  privateKeys: Record<number, Bytes>;
+  commitSecret: Bytes;
+}
+
+export interface OwnCommit {
+  state: mls.ClientState;
+  message: Bytes;
+  welcome?: Bytes;
+}
+
+/** Commits one addition, one removal or no proposal. Only the first has no path. */
+export async function createCommit(state: mls.ClientState, proposals: mls.Proposal[], aad: Bytes): Promise<OwnCommit> {
+  const cs = await suite();
+  const self = state.privatePath.leafIndex;
+  const listed = proposals.map((proposal) => ({ proposalOrRefType: "proposal", proposal }) as const);
+  const { tree, needsUpdatePath } = await applyChecked(state, { proposals: listed, path: undefined }, self);
+  if (!needsUpdatePath) {
+    const outcome = { tree, privateKeys: state.privatePath.privateKeys, commitSecret: ZEROS };
+    return sealCommit(state, { proposals: listed, path: undefined }, outcome, aad);
+  }
+
+  const { groupContext, signaturePrivateKey } = state;
+  const made = await createUpdatePath(tree, toLeafIndex(self), groupContext, signaturePrivateKey, cs);
+  const [newTree, path, pathSecrets, leafKey] = made;
+  const privateKeys = { ...state.privatePath.privateKeys, [2 * self]: await cs.hpke.exportPrivateKey(leafKey) };
+
+  // A committer that is left alone has no parent nodes. Its commit secret follows from its new leaf's random secret,
+  // which ts-mls does not return. Nobody else derives that epoch, so other random bytes serve as well.
+  const [lowest] = pathSecrets;
+  const nodes = pathSecrets.map(({ nodeIndex }) => nodeIndex);
+  const outcome = lowest
+    ? await climb(newTree, privateKeys, nodes, lowest.secret)
+    : { tree: newTree, privateKeys, commitSecret: random(32) };
+  return sealCommit(state, { proposals: listed, path }, outcome, aad);
+}
+
+/** Signs and encrypts a commit, and makes the Welcome for the members that it adds. */
+export async function sealCommit(
+  state: mls.ClientState,
+  commit: mls.Commit,
+  outcome: Outcome,
+  aad: Bytes,
+): Promise<OwnCommit> {
+  const cs = await suite();
+  const { groupContext, keySchedule, secretTree, signaturePrivateKey, clientConfig } = state;
+  const { leafIndex } = state.privatePath;
+  const sender = { senderType: "member", leafIndex } as const;
+  const { framedContent, signature } = await createContentCommitSignature(
+    groupContext,
+    FORMAT,
+    commit,
+    sender,
+    aad,
+    signaturePrivateKey,
+    cs.signature,
+  );
+  const next = await nextEpoch(state, framedContent, signature, outcome);
+
+  const auth = { contentType: "commit", signature, confirmationTag: next.state.confirmationTag } as const;
+  const { privateMessage } = await protect(
+    keySchedule.senderDataSecret,
+    aad,
+    groupContext,
+    secretTree,
+    { ...framedContent, auth },
+    leafIndex,
+    clientConfig.paddingConfig,
+    cs,
+  );
+  const made = {
+    state: next.state,
+    message: mls.encodeMlsMessage({ version: "mls10", wireformat: FORMAT, privateMessage }),
+  };
+
+  const added = addedBy(commit);
+  return added.length === 0 ? made : { ...made, welcome: await welcomeFor(added, next.state, next.secrets) };
+}
+
+/**
+ * Applies a commit whose signature has been checked. If it removes this device, the result has the tree without it and
+ * is otherwise the old epoch, because the new one's secrets are out of reach.
+ */
+export async function applyCommit(
+  state: mls.ClientState,
+  { content, auth }: AuthenticatedContent,
+  sender: number,
+): Promise<mls.ClientState> {
+  if (content.contentType !== "commit" || auth.contentType !== "commit") throw malformed("a commit without content");
+  const cs = await suite();
+  const { commit } = content;
+  const { path } = commit;
+  const applied = await applyChecked(state, commit, sender);
+  if (applied.needsUpdatePath && !path) throw malformed("a commit without its path");
+
+  const tree = path ? await applyUpdatePath(applied.tree, toLeafIndex(sender), path, cs.hash) : applied.tree;
+  const isRemoved = proposalsOf(commit).some(
+    (proposal) => proposal.proposalType === "remove" && proposal.remove.removed === state.privatePath.leafIndex,
+  );
+  if (isRemoved) return { ...state, ratchetTree: tree, groupActiveState: { kind: "removedFromGroup" } };
+
+  const outcome = path
+    ? await openPath(state, tree, sender, path, addedLeaves(applied))
+    : { tree, privateKeys: state.privatePath.privateKeys, commitSecret: ZEROS };
+  const next = await nextEpoch(state, content, auth.signature, outcome);
+  if (!equal(next.state.confirmationTag, auth.confirmationTag)) throw malformed("a commit that is not confirmed");
+  return next.state;
+}
+
+/** The proposals that a commit lists. Rooms have no standalone proposals, so a reference to one is an error. */
+export function proposalsOf(commit: mls.Commit): mls.Proposal[] {
+  return commit.proposals.map((entry) => {
+    if (entry.proposalOrRefType !== "proposal") throw malformed("a commit that refers to a proposal");
+    return entry.proposal;
+  });
+}
+
+function addedBy(commit: mls.Commit): mls.KeyPackage[] {
+  return proposalsOf(commit).flatMap((proposal) => (proposal.proposalType === "add" ? proposal.add.keyPackage : []));
+}
+
+function addedLeaves({ additionalResult }: ApplyProposalsResult): NodeIndex[] {
+  if (additionalResult.kind !== "memberCommit") return [];
+  return additionalResult.addedLeafNodes.map(([leaf]) => leafToNodeIndex(leaf));
+}
+
+/** Checks the leaves and keys that a commit brings, and applies its proposals. */
+async function applyChecked(state: mls.ClientState, commit: mls.Commit, sender: number): Promise<ApplyProposalsResult> {
+  const cs = await suite();
+  const { groupContext, clientConfig } = state;
+  const { path } = commit;
+  const added = addedBy(commit);
+  for (const { leafNode } of added) checkLeaf(leafNode, groupContext);
+  if (path) {
+    checkLeaf(path.leafNode, groupContext);
+    const { authService } = clientConfig;
+    throwIfDefined(
+      await validateLeafNodeUpdateOrCommit(path.leafNode, sender, groupContext, authService, cs.signature),
+    );
+  }
+
+  const checksLifetimes = false;
+  const { proposals } = commit;
+  const applied = await applyProposals(state, proposals, toLeafIndex(sender), mls.emptyPskIndex, checksLifetimes, cs);
+
+  // ts-mls would let a repeated key in, and then refuse every later commit because of it.
+  const keys = [
+    ...applied.tree.flatMap((node) => (node ? [getHpkePublicKey(node)] : [])),
+    ...added.map(({ initKey }) => initKey),
+    ...(path ? [path.leafNode, ...path.nodes].map(({ hpkePublicKey }) => hpkePublicKey) : []),
+  ];
+  if (new Set(keys.map(hex)).size !== keys.length) throw malformed("a commit that repeats a key");
+
+  // Every later commit with a path has to encrypt to these keys, so one that is unusable would block them all.
+  const newKeys = keys
+    .slice(applied.tree.filter(Boolean).length)
+    .concat(added.map(({ leafNode }) => leafNode.hpkePublicKey));
+  for (const key of newKeys) await cs.hpke.seal(await cs.hpke.importPublicKey(key), ZEROS, ZEROS);
+  return applied;
+}
+
+/** Decrypts the path secret that is meant for this device, and derives what follows from it. */
+async function openPath(
+  state: mls.ClientState,
+  tree: mls.RatchetTree,
+  sender: number,
+  path: UpdatePath,
+  added: NodeIndex[],
+): Promise<Outcome> {
+  const cs = await suite();
+  const { groupContext, privatePath } = state;
+  const treeHash = await treeHashRoot(tree, cs.hash);
+  const context = { ...groupContext, epoch: groupContext.epoch + 1n, treeHash };
+  const found = await applyUpdatePathSecret(tree, privatePath, toLeafIndex(sender), context, path, added, cs);
+
+  const levels = filteredDirectPathAndCopathResolution(toLeafIndex(sender), tree);
+  const nodes = levels.map(({ nodeIndex }) => nodeIndex);
+  return climb(tree, privatePath.privateKeys, nodes.slice(nodes.indexOf(found.nodeIndex)), found.pathSecret);
+}
+
+/** Derives the keys of a path's nodes, lowest first, and then the commit secret (RFC 9420, section 7.4). */
+async function climb(
+  tree: mls.RatchetTree,
+  keysBefore: Record<number, Bytes>,
+  nodes: number[],
+  lowestSecret: Bytes,
+): Promise<Outcome> {
+  const { hpke, kdf } = await suite();
+  const privateKeys = { ...keysBefore };
+  let secret = lowestSecret;
+  for (const index of nodes) {
+    const { privateKey, publicKey } = await hpke.deriveKeyPair(await deriveSecret(secret, "node", kdf));
+    const node = tree[index];
+    if (!node || !equal(getHpkePublicKey(node), await hpke.exportPublicKey(publicKey))) {
+      throw malformed("a path whose keys do not follow from its secrets");
+    }
+    privateKeys[index] = await hpke.exportPrivateKey(privateKey);
+    secret = await deriveSecret(secret, "path", kdf);
+  }
+
+  // A path ends below the root if the other half of the tree is empty. Release 0.3.0 then derives one step more than
+  // the RFC. That weakens nothing, so while such a device is in the room, everybody does as it does.
+  const endsBelowRoot = nodes.at(-1) !== root(leafWidth(tree.length));
+  if (endsBelowRoot && hasEarlierRelease(tree)) secret = await deriveSecret(secret, "path", kdf);
+  return { tree, privateKeys, commitSecret: secret };
+}
+
+/** Runs the key schedule. The keys of the past epochs are left to the caller. */
+async function nextEpoch(
+  state: mls.ClientState,
+  content: mls.FramedContent,
+  signature: Bytes,
+  { tree, privateKeys, commitSecret }: Outcome,
+): Promise<{ state: mls.ClientState; secrets: EpochSecrets }> {
+  if (content.contentType !== "commit") throw malformed("a commit without content");
+  const cs = await suite();
+  const treeHash = await treeHashRoot(tree, cs.hash);
+  const { groupContext: before, confirmationTag: tagBefore } = state;
+  const groupContext = await nextEpochContext(before, FORMAT, content, signature, treeHash, tagBefore, cs.hash);
+  const secrets = await initializeEpoch(state.keySchedule.initSecret, commitSecret, groupContext, ZEROS, cs.kdf);
+  const { keySchedule } = secrets;
+
+  const keysInUse = Object.entries(privateKeys).filter(([index]) => tree[Number(index)]);
+  const next = {
+    ...state,
+    groupContext,
+    keySchedule,
+    ratchetTree: tree,
+    secretTree: await createSecretTree(leafWidth(tree.length), secrets.encryptionSecret, cs.kdf),
+    privatePath: { leafIndex: state.privatePath.leafIndex, privateKeys: Object.fromEntries(keysInUse) },
+    confirmationTag: await createConfirmationTag(
+      keySchedule.confirmationKey,
+      groupContext.confirmedTranscriptHash,
+      cs.hash,
+    ),
+    historicalReceiverData: new Map(),
+  };
+  return { state: next, secrets };
+}
+
+async function welcomeFor(added: mls.KeyPackage[], next: mls.ClientState, secrets: EpochSecrets): Promise<Bytes> {
+  const cs = await suite();
+  const { groupContext, confirmationTag, ratchetTree } = next;
+  const info = await createGroupInfoWithRatchetTree(groupContext, confirmationTag, next, ratchetTree, [], cs);
+  const encryptedGroupInfo = await encryptGroupInfo(info, secrets.welcomeSecret, cs);
+
+  const sealFor = async (keyPackage: mls.KeyPackage) => {
+    const key = await cs.hpke.importPublicKey(keyPackage.initKey);
+    const groupSecrets = { joinerSecret: secrets.joinerSecret, pathSecret: undefined, psks: [] };
+    const { enc, ct } = await encryptGroupSecrets(key, encryptedGroupInfo, groupSecrets, cs.hpke);
+    const newMember = await makeKeyPackageRef(keyPackage, cs.hash);
+    return { newMember, encryptedGroupSecrets: { kemOutput: enc, ciphertext: ct } };
+  };
+  const welcome = { cipherSuite: cs.name, secrets: await Promise.all(added.map(sealFor)), encryptedGroupInfo };
+  return mls.encodeMlsMessage({ version: "mls10", wireformat: "mls_welcome", welcome });
+}

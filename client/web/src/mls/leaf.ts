@@ -1,0 +1,165 @@
+// What a member's leaf says about it, the key package that carries a new leaf, and the rules for a valid one.
+
+import * as mls from "ts-mls";
+import { encode as encodeTls } from "ts-mls/codec/tlsEncoder.js";
+import { decodeVarLenData, varLenDataEncoder } from "ts-mls/codec/variableLength.js";
+import { EMPTY, fromUtf8, hex, utf8, type Bytes } from "../bytes.js";
+import { hpkePublicKey, suite, type Identity } from "../crypto.js";
+import { malformed } from "../error.js";
+import { asArray, asBytes, decode, encode } from "../relay/cbor.js";
+import { decodeMessage } from "./message.js";
+
+export const NAME_LENGTH_MAX = 64;
+
+/** The type of the leaf extension that holds a `Profile`, from MLS's range for private use. */
+const PROFILE = 0xf0d1;
+
+/** Of the extension types that the RFC defines, this is the only one that belongs in a leaf. */
+const NAME = "application_id";
+
+/** A key that a device had before it was readmitted, and that key's signature over the present one. */
+export interface Predecessor {
+  key: Bytes;
+  signature: Bytes;
+}
+
+/** A device that has a profile sends attestations, and can be told the secret of another host's invite. */
+export interface Profile {
+  /** The HPKE key for what only this device may read. */
+  sealKey: Bytes;
+  /** The device's own claims, newest first. `provenPredecessors` checks them. */
+  predecessors: Predecessor[];
+}
+
+export interface Leaf {
+  index: number;
+  device: string;
+  name: string;
+  profile: Profile | undefined;
+}
+
+/** A key package as an MLS message, with its private keys. */
+export interface KeyPackageSecrets {
+  message: Bytes;
+  privateKeys: mls.PrivateKeyPackage;
+}
+
+export async function newKeyPackage(
+  device: Identity,
+  name: string,
+  predecessors: Predecessor[] = [],
+): Promise<KeyPackageSecrets> {
+  const cs = await suite();
+  const { publicPackage, privatePackage } = await mls.generateKeyPackageWithKey(
+    { credentialType: "basic", identity: device.publicKey },
+    { versions: ["mls10"], ciphersuites: [cs.name], extensions: [PROFILE], proposals: [], credentials: ["basic"] },
+    // The package does not expire, because members whose clocks differ must agree on whether a commit is valid.
+    mls.defaultLifetime,
+    [],
+    { signKey: device.seed, publicKey: device.publicKey },
+    cs,
+    [
+      { extensionType: NAME, extensionData: encodeTls(varLenDataEncoder)(utf8(name)) },
+      await profileExtension(device, predecessors),
+    ],
+  );
+  const message = mls.encodeMlsMessage({ version: "mls10", wireformat: "mls_key_package", keyPackage: publicPackage });
+  return { message, privateKeys: privatePackage };
+}
+
+export function decodeKeyPackage(bytes: Bytes): mls.KeyPackage {
+  const message = decodeMessage(bytes);
+  if (message.wireformat !== "mls_key_package") throw malformed("a message that should be a key package");
+  return message.keyPackage;
+}
+
+/** The device that a key package claims to be from. Its signature is checked when it is committed. */
+export function ownerOf(keyPackage: Bytes): Omit<Leaf, "index"> {
+  return describe(decodeKeyPackage(keyPackage).leafNode);
+}
+
+const leavesByTree = new WeakMap<mls.RatchetTree, Leaf[]>();
+
+/** The members in a tree. Every message asks for them, so they are decoded only once for each tree. */
+export function leavesOf(tree: mls.RatchetTree): Leaf[] {
+  let leaves = leavesByTree.get(tree);
+  leaves ??= tree.flatMap((node, position) =>
+    node?.nodeType === "leaf" ? { index: position / 2, ...describe(node.leaf) } : [],
+  );
+  leavesByTree.set(tree, leaves);
+  return leaves;
+}
+
+/** Whether a device that runs release 0.3.0 may be in the tree. Its leaf lists one cipher suite and no extension. */
+export function hasEarlierRelease(tree: mls.RatchetTree): boolean {
+  return tree.some((node) => {
+    if (node?.nodeType !== "leaf") return false;
+    const { ciphersuites, extensions } = node.leaf.capabilities;
+    return ciphersuites.length === 1 && extensions.length === 0;
+  });
+}
+
+/** Adds a profile to a device's own leaf, if it lacks one. The commit that replaces the leaf signs it. */
+export async function withProfile(leaf: mls.LeafNode, device: Identity): Promise<mls.LeafNode> {
+  if (leaf.extensions.some(({ extensionType }) => extensionType === PROFILE)) return leaf;
+  return {
+    ...leaf,
+    capabilities: { ...leaf.capabilities, extensions: [PROFILE] },
+    extensions: [...leaf.extensions, await profileExtension(device, [])],
+  };
+}
+
+/** Makes those checks of a new leaf in RFC 9420, sections 7.2, 7.3 and 13, that ts-mls leaves out. */
+export function checkLeaf({ capabilities, credential, extensions }: mls.LeafNode, context: mls.GroupContext): void {
+  const supportsGroup =
+    capabilities.versions.includes(context.version) &&
+    capabilities.ciphersuites.includes(context.cipherSuite) &&
+    capabilities.credentials.includes(credential.credentialType);
+  if (!supportsGroup) throw malformed("a leaf that does not support its own group");
+
+  const types = extensions.map(({ extensionType }) => extensionType);
+  const belongsInLeaf = (type: mls.ExtensionType) => type === NAME || typeof type === "number";
+  if (new Set(types).size !== types.length || !types.every(belongsInLeaf)) {
+    throw malformed("a leaf with a repeated or misplaced extension");
+  }
+}
+
+export function encodePredecessors(predecessors: Predecessor[]): Bytes[][] {
+  return predecessors.map(({ key, signature }) => [key, signature]);
+}
+
+export function decodePredecessors(list: ReturnType<typeof asArray>): Predecessor[] {
+  return list.map((entry) => {
+    const [key, signature] = asArray(entry, 2);
+    return { key: asBytes(key, 32), signature: asBytes(signature, 64) };
+  });
+}
+
+async function profileExtension(device: Identity, predecessors: Predecessor[]): Promise<mls.Extension> {
+  const sealKey = await hpkePublicKey(device.sealSeed);
+  return { extensionType: PROFILE, extensionData: encode([sealKey, encodePredecessors(predecessors)]) };
+}
+
+function describe({ signaturePublicKey, extensions }: mls.LeafNode): Omit<Leaf, "index"> {
+  const data = (type: mls.ExtensionType) =>
+    extensions.find(({ extensionType }) => extensionType === type)?.extensionData;
+  return { device: hex(signaturePublicKey), name: nameIn(data(NAME)), profile: profileIn(data(PROFILE)) };
+}
+
+/** Another client chose these bytes, so they may be anything. */
+function nameIn(extension = EMPTY): string {
+  try {
+    return fromUtf8(decodeVarLenData(extension, 0)?.[0] ?? EMPTY).slice(0, NAME_LENGTH_MAX);
+  } catch {
+    return "";
+  }
+}
+
+function profileIn(extension = EMPTY): Profile | undefined {
+  try {
+    const [sealKey, predecessors] = asArray(decode(extension));
+    return { sealKey: asBytes(sealKey, 32), predecessors: decodePredecessors(asArray(predecessors)) };
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,251 @@
+// Moves a device from epoch to epoch, by commits and Welcomes, and decides how long keys live. The functions that
+// change the device run inside `Device.change`.
+
+import { equal, hex, utf8, type Bytes } from "../bytes.js";
+import { hash } from "../crypto.js";
+import { emptyChain } from "./chain.js";
+import type { Device } from "./device.js";
+import { Group, PAST_EPOCHS } from "./group.js";
+import { InviteKeys } from "./invite.js";
+import { fallOutOfStep, takeNewKey } from "./rejoin.js";
+import { provenPredecessors, readReadmission } from "./report.js";
+
+const DAY_MS = 24 * 3600 * 1000;
+
+/** A past epoch's keys are deleted this long after this device has read that epoch to its end. */
+export const PAST_EPOCH_LIFE_MS = 14 * DAY_MS;
+
+/**
+ * A device replaces its keys after one to two of these times: first after joining, and then regularly. Every commit is
+ * replayed to every connection for good, so they must stay rare. The random part keeps members from all committing at once.
+ */
+const FIRST_RENEWAL_MS = 5000;
+const RENEWAL_MS = 30 * DAY_MS;
+
+/** Two sides of a split recognise it if they are at most this many epochs apart. */
+export const EPOCH_IDS_MAX = 256;
+
+/** After another host's commit, that host gets this long to publish the access set before this one checks it. */
+const ACCESS_DELAY_MS = 2000;
+
+/** Starts the group of a new room. */
+export function found(device: Device, group: Group): void {
+  const { state } = device;
+  device.group = group;
+  state.hosts = [device.key];
+  state.epochIds = [idOf(group)];
+  state.renewAt = after(RENEWAL_MS);
+}
+
+/** Fills in what a state lacks if release 0.3.0 was the last to use it. */
+export function adoptEarlierState(device: Device): void {
+  const { group, state, history, ledger } = device;
+  if (!group) return;
+  const { ctr, previous } = state.ownChain;
+  const knowsOwnChain = ctr <= (state.unrecorded?.ctr ?? 0) || state.sealed.length > 0 || ledger.kindOf(hex(previous));
+  if (state.epochIds.at(-1) === idOf(group) && knowsOwnChain) return;
+
+  state.epochIds = [idOf(group)];
+  state.readEpoch = group.epoch;
+  state.unrecorded = { epoch: group.epoch, ctr };
+  // That release could leave a removed device able to follow the keys.
+  state.renewAt = undefined;
+  for (const entry of history) {
+    if (entry.type === "removed") state.removed[entry.device] ??= 0;
+  }
+}
+
+export function isRenewalDue({ group, state }: Device): boolean {
+  if (!group) return false;
+  const { renewAt = 0, wantsNewKeys } = state;
+  // A date beyond the longest wait was set by a clock that has been corrected since.
+  return wantsNewKeys || Date.now() >= renewAt || renewAt - Date.now() > 2 * RENEWAL_MS + DAY_MS;
+}
+
+/** Applies a commit for the current epoch, if it is valid. The first valid one wins, and all members see one order. */
+export async function receiveCommit(device: Device, group: Group, message: Bytes): Promise<void> {
+  const { state } = device;
+  const own = state.ownCommit;
+  if (own && equal(message, own.message)) {
+    const next = group.advanceTo(Group.decode(own.mls));
+    const hasNewKeys = next.members.length <= group.members.length && next.member(device.key)?.profile;
+    if (hasNewKeys) {
+      state.wantsNewKeys = false;
+      state.renewAt = after(RENEWAL_MS);
+    }
+    if (next.members.length !== group.members.length) state.accessStaleSince = next.epoch;
+    if (own.welcome) state.welcomes.push(own.welcome);
+    return enterEpoch(device, group, next, own.hosts, device.key);
+  }
+
+  const applied = await group.applyCommit(message, state.hosts).catch(() => undefined);
+  if (applied?.sender === device.key) await fallOutOfStep(device, "copy");
+  if (applied?.group) return enterEpoch(device, group, applied.group, applied.hosts, applied.sender);
+  if (applied && state.rejoining) state.rejoining.canFollow = false;
+}
+
+/** Lets a guest into the group, if the message is its Welcome. Returns whether it was. */
+export async function receiveWelcome(device: Device, message: Bytes): Promise<boolean> {
+  const { state } = device;
+  const found = state.joining && new InviteKeys(state.joining.secret, state.group).readWelcome(message);
+  if (!state.joining || !found) return false;
+
+  // If two devices used one link, this Welcome may be the other one's.
+  const group = await Group.join(state.group, found.welcome, state.joining.keyPackage).catch(() => undefined);
+  const self = group?.member(device.key);
+  if (!group || !self) return false;
+
+  state.joining = undefined;
+  state.firstEpoch = group.epoch;
+  beginWith(device, group, found.hosts);
+  device.appendNotice("joined", self);
+  return true;
+}
+
+/** Lets a device that is out of step back into the group, if the message is a host's Welcome. Returns whether it was. */
+export async function receiveReadmission(device: Device, before: Group, message: Bytes): Promise<boolean> {
+  const { state } = device;
+  const { rejoining } = state;
+  const found = rejoining && (await readReadmission(state, message));
+  if (!rejoining || !found) return false;
+  const joined = await Group.join(state.group, found.welcome, rejoining.keyPackage).catch(() => undefined);
+  const signer = joined?.member(found.signer);
+  if (!joined || !signer) return false;
+
+  // The relay could make a group too, so the Welcome must come from a host that this device knows.
+  const signerKeys = [signer.device, ...(await provenPredecessors(state.group, signer))];
+  if (!signerKeys.some((key) => isTrustedHost(device, key))) return false;
+
+  await takeNewKey(device, rejoining);
+  state.firstEpoch = Math.min(state.firstEpoch, joined.epoch);
+  beginWith(device, before.advanceTo(joined), found.hosts);
+  await noteChanges(device, before, joined);
+
+  // If the room has gone on from before a removal, the removed device is a member again, and must go once more.
+  const formerKeys = device.formerIdentities.map(({ publicKey }) => hex(publicKey));
+  const gone = [...found.removed, ...formerKeys, ...state.removals.splice(0), ...Object.keys(state.removed)];
+  for (const key of gone) learnOfRemoval(device, key);
+  for (const [key, epoch] of Object.entries(state.removed)) state.removed[key] = Math.min(epoch, joined.epoch);
+  return true;
+}
+
+/** Whether a key is that of a host that has not been removed, as far as this device knows. */
+export function isTrustedHost({ state }: Device, key: string): boolean {
+  return state.hosts.includes(key) && !state.removals.includes(key);
+}
+
+/** Notes that a device must never be a member again. If it is one, any host now removes it. */
+export function learnOfRemoval({ group, state, key: ownKey }: Device, key: string): void {
+  Reflect.deleteProperty(state.strays, key);
+  if (!group?.member(key)) state.removed[key] ??= 0;
+  else if (key !== ownKey && !state.removals.includes(key)) state.removals.push(key);
+}
+
+/** Notes that the reading of envelopes has reached an epoch, and deletes the keys that are then too far behind. */
+export function reachEpoch(device: Device, epoch: number): void {
+  const { group, state } = device;
+  if (epoch <= state.readEpoch) return;
+  state.readEpoch = epoch;
+  forget(device, group?.pastEpochs.filter((past) => past < epoch - PAST_EPOCHS) ?? []);
+}
+
+/** The past epochs whose keys have had their time. */
+export function expiredEpochs({ state }: Device): number[] {
+  const isExpired = ([, leftAt]: [string, number]) => Date.now() - leftAt >= PAST_EPOCH_LIFE_MS;
+  return Object.entries(state.leftAt)
+    .filter(isExpired)
+    .map(([epoch]) => Number(epoch));
+}
+
+/** Call this only when the device is up to date, so that an absence costs it no message. */
+export function expireKeys(device: Device): void {
+  const { group, state } = device;
+  if (!group) return;
+  reachEpoch(device, group.epoch);
+  forget(device, expiredEpochs(device));
+
+  const past = device.group?.pastEpochs ?? [];
+  state.leftAt = Object.fromEntries(past.map((epoch) => [epoch, state.leftAt[epoch] ?? Date.now()]));
+}
+
+function forget(device: Device, epochs: number[]): void {
+  if (epochs.length > 0) device.group = device.group?.forget(epochs);
+}
+
+/** Takes up the group of a Welcome. */
+function beginWith(device: Device, group: Group, hosts: string[]): void {
+  const { state } = device;
+  device.group = group;
+  state.hosts = hosts;
+  state.epochIds = [idOf(group)];
+  state.readEpoch = Math.min(state.readEpoch, group.epoch);
+  state.hostEpochs = Object.fromEntries(hosts.map((host) => [host, group.epoch]));
+
+  // The commit that adds a member brings no new secret, and the key package has been lying on the relay. If the room
+  // has a host on release 0.3.0, a removed device may even know the keys, so they are replaced before the first message.
+  state.renewAt = group.hasEarlierRelease ? undefined : after(FIRST_RENEWAL_MS);
+}
+
+async function enterEpoch(device: Device, before: Group, next: Group, hosts: string[], committer: string) {
+  const { state, chores } = device;
+  const wasHost = (key: string) => state.hosts.includes(key);
+  const leaving = before.members.filter((member) => !next.member(member.device)).map((member) => member.device);
+  if (leaving.some(wasHost)) chores.invites.request();
+  if (leaving.length > 0 || next.members.length !== before.members.length || hosts.join() !== state.hosts.join()) {
+    chores.access.request(committer === device.key ? 0 : ACCESS_DELAY_MS);
+  }
+  if (wasHost(committer)) state.hostEpochs[committer] = next.epoch;
+
+  device.group = next;
+  state.hosts = hosts;
+  state.isRemoved = !next.member(device.key);
+  state.epochIds = [...state.epochIds, idOf(next)].slice(-EPOCH_IDS_MAX);
+  for (const key of leaving) state.removed[key] ??= before.epoch + 1;
+  for (const member of next.members) {
+    if (!before.member(member.device)) state.chains[member.device] ??= emptyChain(state.cursor);
+  }
+  await noteChanges(device, before, next);
+
+  // If an own commit has lost, the wish behind it is still in the state, and leads to a new one.
+  state.ownCommit = undefined;
+  state.removals = state.removals.filter((key) => next.member(key));
+}
+
+/** Writes who has come and gone into the history, and has the earlier keys of a readmitted device removed. */
+async function noteChanges(device: Device, before: Group, next: Group): Promise<void> {
+  const { state } = device;
+  for (const member of next.members.filter(({ device }) => !before.member(device))) {
+    const predecessors = await provenPredecessors(state.group, member);
+    device.appendNotice(predecessors.length > 0 ? "readmitted" : "joined", member);
+    state.joinedIn[member.device] = next.epoch;
+    Reflect.deleteProperty(state.strays, member.device);
+    for (const key of predecessors) learnOfRemoval(device, key);
+    if (member.device in state.removed) learnOfRemoval(device, member.device);
+  }
+
+  for (const member of before.members.filter(({ device }) => !next.member(device))) {
+    Reflect.deleteProperty(state.joinedIn, member.device);
+    Reflect.deleteProperty(state.hostEpochs, member.device);
+    if (member.device === device.key || !(await hasSuccessor(device, next, member.device))) {
+      device.appendNotice("removed", member);
+    }
+  }
+}
+
+async function hasSuccessor({ state }: Device, group: Group, key: string): Promise<boolean> {
+  for (const member of group.members) {
+    const claimsIt = member.profile?.predecessors.some((predecessor) => hex(predecessor.key) === key);
+    if (claimsIt && (await provenPredecessors(state.group, member)).includes(key)) return true;
+  }
+  return false;
+}
+
+/** A name for an epoch that is the same on two devices exactly if they have the same keys in it. */
+function idOf(group: Group): string {
+  return hex(hash(utf8("drover room v1 epoch id"), group.authenticator).slice(0, 8));
+}
+
+/** A random time between one and two waits from now. */
+function after(waitMs: number): number {
+  return Math.round(Date.now() + waitMs * (1 + Math.random()));
+}

@@ -1,0 +1,174 @@
+// The two handshake messages with which a room heals: a device's report of where it stands, and a host's Welcome for a
+// device that it lets back in (docs/protocol/rooms.md).
+//
+// They pass between devices that share no epoch any more. So they are signed with device keys, and hidden from the relay
+// with a key that everybody has who was ever invited.
+
+import { equal, hex, unhex, utf8, type Bytes } from "../bytes.js";
+import { Cipher, deriveKey, verify, type Identity } from "../crypto.js";
+import { decodePredecessors, encodePredecessors, ownerOf, type Leaf, type Predecessor } from "../mls/leaf.js";
+import { asArray, asBytes, asUint, decode, encode, type Value } from "../relay/cbor.js";
+import { signed } from "../relay/records.js";
+import type { Device } from "./device.js";
+import type { Group } from "./group.js";
+import { Handshake } from "./handshake.js";
+import type { State } from "./state.js";
+
+/** A device remembers this many of its earlier keys, and no more of another's are checked. */
+export const PREDECESSORS_MAX = 4;
+
+/** A report lists this many of the latest removals. */
+const REMOVALS_MAX = 1000;
+
+export interface Report {
+  signer: string;
+  /** The signer's earlier keys. */
+  predecessors: string[];
+  /** The signer's epoch, and the ids of that one and those before it, oldest first. */
+  epoch: number;
+  epochIds: string[];
+  /** The members whose addition the signer has seen. */
+  newcomers: Newcomer[];
+  hosts: string[];
+  removed: string[];
+  /** Set if the signer cannot go on, and asks to be let back in. */
+  request?: Request;
+}
+
+export interface Newcomer {
+  device: string;
+  epoch: number;
+  predecessors: string[];
+}
+
+export interface Request {
+  keyPackage: Bytes;
+  /** The key and the name in the package. */
+  successor: string;
+  name: string;
+  /** The keys that have signed over to it. The first is the report's signer. */
+  predecessors: string[];
+}
+
+/** Has an earlier key vouch that `successor` is the same device. */
+export async function signOver(group: Bytes, earlier: Identity, successor: Bytes): Promise<Predecessor> {
+  return { key: earlier.publicKey, signature: await earlier.sign(succession(group, successor)) };
+}
+
+/** Those of the earlier keys in a leaf that have really signed over to it. */
+export function provenPredecessors(group: Bytes, { device, profile }: Omit<Leaf, "index">): Promise<string[]> {
+  return proven(group, device, profile?.predecessors ?? []);
+}
+
+/** Makes this device's report. With a key package, it asks for readmission. */
+export async function writeReport(device: Device, group: Group, keyPackage: Bytes | null): Promise<Bytes> {
+  const { state } = device;
+  const newcomers = [];
+  for (const member of group.members) {
+    const epoch = state.joinedIn[member.device];
+    if (epoch === undefined) continue;
+    newcomers.push([unhex(member.device), epoch, (await provenPredecessors(state.group, member)).map(unhex)]);
+  }
+
+  return seal(device, Handshake.REPORT, [
+    encodePredecessors(group.member(device.key)?.profile?.predecessors ?? []),
+    group.epoch,
+    state.epochIds.map(unhex),
+    newcomers,
+    state.hosts.map(unhex),
+    removedKeys(device),
+    keyPackage,
+  ]);
+}
+
+/** Returns `undefined` unless the message is a report for this room with valid signatures. */
+export async function readReport(state: State, message: Bytes): Promise<Report | undefined> {
+  try {
+    const { signer, fields } = await open(state, Handshake.REPORT, message);
+    const [predecessors, epoch, epochIds, newcomers, hosts, removed, keyPackage] = fields;
+    const report = {
+      signer,
+      predecessors: await proven(state.group, signer, decodePredecessors(asArray(predecessors))),
+      epoch: asUint(epoch),
+      epochIds: asArray(epochIds).map((id) => hex(asBytes(id))),
+      newcomers: asArray(newcomers).map(readNewcomer),
+      hosts: keysIn(hosts),
+      removed: keysIn(removed).slice(-REMOVALS_MAX),
+    };
+    if (keyPackage === null) return report;
+
+    const owner = ownerOf(asBytes(keyPackage));
+    const keys = await provenPredecessors(state.group, owner);
+    const request = { keyPackage: asBytes(keyPackage), successor: owner.device, name: owner.name, predecessors: keys };
+    return keys[0] === signer ? { ...report, request } : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+export function writeReadmission(device: Device, welcome: Bytes, hosts: string[]): Promise<Bytes> {
+  return seal(device, Handshake.READMISSION, [welcome, hosts.map(unhex), removedKeys(device)]);
+}
+
+export async function readReadmission(state: State, message: Bytes) {
+  try {
+    const { signer, fields } = await open(state, Handshake.READMISSION, message);
+    const [welcome, hosts, removed] = fields;
+    return { signer, welcome: asBytes(welcome), hosts: keysIn(hosts), removed: keysIn(removed) };
+  } catch {
+    return undefined;
+  }
+}
+
+/** A device's own earlier keys are left out, because the other side may know it only by one of them. */
+function removedKeys(device: Device): Bytes[] {
+  const { removed, removals } = device.state;
+  const keys = [...Object.keys(removed), ...removals].filter((key) => !device.isOwn(key));
+  return keys.slice(-REMOVALS_MAX).map(unhex);
+}
+
+function readNewcomer(entry: Value): Newcomer {
+  const [device, epoch, predecessors] = asArray(entry, 3);
+  return { device: hex(asBytes(device, 32)), epoch: asUint(epoch), predecessors: keysIn(predecessors) };
+}
+
+function keysIn(list: Value | undefined): string[] {
+  return asArray(list).map((key) => hex(asBytes(key, 32)));
+}
+
+function succession(group: Bytes, successor: Bytes): Bytes {
+  return encode([utf8("drover room v1 successor"), group, successor]);
+}
+
+async function proven(group: Bytes, successor: string, claims: Predecessor[]): Promise<string[]> {
+  const keys = [];
+  for (const { key, signature } of claims.slice(0, PREDECESSORS_MAX)) {
+    const isValid = await verify(key, succession(group, unhex(successor)), signature).catch(() => false);
+    if (isValid && hex(key) !== successor) keys.push(hex(key));
+  }
+  return keys;
+}
+
+const LABEL = utf8("drover room v1 healing");
+
+function cipherOf(state: State): Promise<Cipher> {
+  return Cipher.fromKey(deriveKey("healing", state.retentionSeed));
+}
+
+async function seal({ identity, state }: Device, kind: number, fields: Value[]): Promise<Bytes> {
+  const statement = await signed(identity, [LABEL, state.group, kind, identity.publicKey, fields]);
+  return encode([kind, await (await cipherOf(state)).seal(encode(statement))]);
+}
+
+async function open(state: State, kind: number, message: Bytes): Promise<{ signer: string; fields: Value[] }> {
+  const [, sealed] = asArray(decode(message), 2);
+  const statement = asArray(decode(await (await cipherOf(state)).open(asBytes(sealed))), 6);
+  const [label, group, statedKind, key, fields, signature] = statement;
+
+  const signer = asBytes(key, 32);
+  const isForThis = equal(asBytes(label), LABEL) && equal(asBytes(group), state.group) && statedKind === kind;
+  if (!isForThis || !(await verify(signer, encode(statement.slice(0, -1)), asBytes(signature, 64)))) {
+    throw new Error("the statement is not signed for this room");
+  }
+  return { signer: hex(signer), fields: asArray(fields) };
+}

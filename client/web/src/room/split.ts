@@ -1,0 +1,183 @@
+// Recognises that a room has split, decides which side goes on, and lists the devices that ask a host to let them in.
+//
+// A room splits if somebody commits on a restored relay before the lost commits are back. Neither side can read the
+// other, so the hosts publish signed reports, and the side that has come further goes on. No side's removals are undone.
+
+import { hex } from "../bytes.js";
+import { RoomError } from "../error.js";
+import type { Connection } from "../relay/connection.js";
+import { Tag } from "../relay/frames.js";
+import type { Device } from "./device.js";
+import { isTrustedHost, learnOfRemoval } from "./epochs.js";
+import type { Group } from "./group.js";
+import { fallOutOfStep, followsCommits, successorOf } from "./rejoin.js";
+import { writeReport, type Report, type Request } from "./report.js";
+import type { Consent } from "./state.js";
+
+/** A device that has joined on the losing side may ask to be let in for this long, like a guest with an invite. */
+const STRAY_LIFE_MS = 7 * 24 * 3600 * 1000;
+
+/** How far a side has come. The id only breaks a tie. */
+interface Rank {
+  epoch: number;
+  id: string;
+}
+
+type Asking = Report & { request: Request };
+
+/** Acts on the reports in the log, of which `fresh` are new. This runs inside `Device.change`, when it is up to date. */
+export async function weighReports(device: Device, group: Group, fresh: Report[]): Promise<void> {
+  const { state } = device;
+  for (const [key, { expiresAt }] of Object.entries(state.strays)) {
+    if (Date.now() < expiresAt) continue;
+    Reflect.deleteProperty(state.strays, key);
+    device.chores.access.request();
+  }
+
+  for (const report of fresh) {
+    if (isFromHost(device, report)) adopt(device, group, report);
+    const { epoch, id } = rankOf(report);
+    if (isTrustedHost(device, report.signer) && id === idIn(state.epochIds, group.epoch, epoch)) {
+      state.hostEpochs[report.signer] = Math.max(state.hostEpochs[report.signer] ?? 0, epoch);
+    }
+
+    // Only another copy can have signed a request that this one has not made.
+    if (report.request && report.signer === device.key) await fallOutOfStep(device, "copy");
+    // A host on the other side may have published an access set with its own members.
+    device.chores.access.request();
+  }
+
+  const reports = allReports(device);
+  const asking = new Set(reports.filter(({ request }) => request).map(({ signer }) => signer));
+  const conflicting = reports.filter((report) => forkEpoch(device, group, report) !== undefined);
+  const rivals = conflicting.filter((report) => !asking.has(report.signer) && isFromHost(device, report));
+  const own = ownRank(device, group, new Set([...asking, ...conflicting.map(({ signer }) => signer)]));
+  if (rivals.some((rival) => outranks(rankOf(rival), own))) return fallOutOfStep(device, "split");
+
+  // The other side gives way only to a report, so one of this host's must outrank each of theirs.
+  const published = reports.filter(({ signer }) => signer === device.key).map(rankOf);
+  const isAnswered = (rival: Report) => published.some((rank) => outranks(rank, rankOf(rival)));
+  if (device.isHost && !rivals.every(isAnswered)) state.owesReport = true;
+}
+
+/** Publishes where this host stands, unless it has done so in this epoch. */
+export async function report(device: Device, connection: Connection): Promise<void> {
+  const { group, state } = device;
+  const isCurrent = ({ signer, epochIds }: Report) =>
+    signer === device.key && epochIds.at(-1) === state.epochIds.at(-1);
+  if (group && device.isHost && !allReports(device).some(isCurrent)) {
+    const message = await device.change(() => writeReport(device, device.group ?? group, null));
+    await connection.post({ tag: Tag.HANDSHAKE, fields: [state.group, 0, message] });
+  }
+
+  // A sign that has come up in a later epoch needs a report of its own.
+  await device.change(() => (state.owesReport &&= device.group?.epoch !== group?.epoch));
+}
+
+/** The requests for readmission that this device may grant. */
+export function openRequests(device: Device): Asking[] {
+  const { group, state } = device;
+  if (!group || !device.isHost || state.isRemoved) return [];
+
+  const bySuccessor = new Map<string, Asking>();
+  for (const report of allReports(device)) {
+    const { request } = report;
+    // The device accepts a Welcome only from a host that it knows.
+    if (!request || !report.hosts.some((host) => device.isOwn(host))) continue;
+    const hasItsName = request.predecessors.every((key) => (group.member(key)?.name ?? request.name) === request.name);
+    if (hasItsName && isGrantable(device, request)) bySuccessor.set(request.successor, { ...report, request });
+  }
+
+  const { rejoining } = state;
+  if (!rejoining) return [...bySuccessor.values()];
+  const own = bySuccessor.get(successorOf(rejoining));
+  return own && mayReadmitItself(device) ? [own] : [];
+}
+
+/** Whether a key may take over from these. A removed device has no key left that is a member's. */
+export function isGrantable({ group, state }: Device, { successor, predecessors }: Request | Consent): boolean {
+  const [signer = ""] = predecessors;
+  const isGone = (key: string) => key in state.removed || state.removals.includes(key);
+  if (!group || group.member(successor) || isGone(successor) || isGone(signer)) return false;
+
+  // A device cannot remove itself, so its key stays out of `removals` even when another has taken over from it.
+  const isSucceeded = group.members.some(({ profile }) => profile?.predecessors.some(({ key }) => hex(key) === signer));
+  return !isSucceeded && (signer in state.strays || predecessors.some((key) => group.member(key) && !isGone(key)));
+}
+
+/** Grants a request. This runs inside `Device.change`. */
+export function consent(device: Device, successor: string): void {
+  const { group, state } = device;
+  const report = openRequests(device).find(({ request }) => request.successor === successor);
+  if (!group || !report) throw new RoomError("invalid", "This device is not asking to be let back in.");
+  if (state.consents.some((given) => given.successor === successor)) return;
+
+  const { predecessors, keyPackage } = report.request;
+  const makesHost = predecessors.some((key) => state.hosts.includes(key) || state.strays[key]?.isHost);
+  state.consents.push({ successor, predecessors, keyPackage, makesHost });
+  if (makesHost) adopt(device, group, report);
+  else for (const key of report.removed) learnOfRemoval(device, key);
+}
+
+/** Takes over a host's removals, and its word for the devices that it has let in since the room split. */
+function adopt(device: Device, group: Group, report: Report): void {
+  const { state } = device;
+  const fork = forkEpoch(device, group, report) ?? Infinity;
+  for (const { device: key, epoch, predecessors } of report.newcomers) {
+    const wasRemovedHere = [key, ...predecessors].some((earlier) => earlier in state.removed);
+    if (epoch < fork || group.member(key) || wasRemovedHere) continue;
+    state.strays[key] ??= { isHost: report.hosts.includes(key), expiresAt: Date.now() + STRAY_LIFE_MS };
+  }
+  for (const key of report.removed) learnOfRemoval(device, key);
+}
+
+/**
+ * A host that is only behind another copy of itself is still a host, and may be the only one. On the losing side of a
+ * split it waits for the others, unless none of them can go on either.
+ */
+function mayReadmitItself(device: Device): boolean {
+  const { rejoining, hosts } = device.state;
+  if (!followsCommits(device)) return false;
+  const isAsking = (host: string) => allReports(device).some(({ signer, request }) => request && signer === host);
+  return rejoining?.reason === "copy" || hosts.every((host) => isAsking(host) || !isTrustedHost(device, host));
+}
+
+function allReports({ reports }: Device): Report[] {
+  return [...reports.values()].filter((report) => report !== undefined);
+}
+
+function isFromHost(device: Device, { signer, predecessors }: Report): boolean {
+  return !(signer in device.state.removed) && [signer, ...predecessors].some((key) => isTrustedHost(device, key));
+}
+
+/** The first epoch, of those that both have been in, in which the report's signer had other keys than this device. */
+function forkEpoch({ state }: Device, group: Group, report: Report): number | undefined {
+  const firstOfReport = report.epoch - report.epochIds.length + 1;
+  const at = report.epochIds.findIndex(
+    (id, index) => (idIn(state.epochIds, group.epoch, firstOfReport + index) ?? id) !== id,
+  );
+  return at < 0 ? undefined : firstOfReport + at;
+}
+
+/** A side counts as far as one of its hosts has come, because only a host can let the other side in. */
+function ownRank(device: Device, group: Group, hostsElsewhere: Set<string>): Rank {
+  const { hostEpochs, epochIds } = device.state;
+  const reached = Object.entries(hostEpochs)
+    .filter(([host]) => isTrustedHost(device, host) && !hostsElsewhere.has(host))
+    .map(([, epoch]) => epoch);
+  const epoch = device.isHost ? group.epoch : Math.max(-1, ...reached);
+  return { epoch, id: idIn(epochIds, group.epoch, epoch) ?? "" };
+}
+
+function rankOf({ epoch, epochIds }: Report): Rank {
+  return { epoch, id: epochIds.at(-1) ?? "" };
+}
+
+function outranks(one: Rank, other: Rank): boolean {
+  return one.epoch === other.epoch ? one.id > other.id : one.epoch > other.epoch;
+}
+
+/** Looks an epoch up in a list of ids that ends with that of `lastEpoch`. */
+function idIn(epochIds: string[], lastEpoch: number, epoch: number): string | undefined {
+  return epochIds[epochIds.length - 1 - (lastEpoch - epoch)];
+}
