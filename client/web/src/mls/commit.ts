@@ -19,6 +19,7 @@ import { createConfirmationTag, createContentCommitSignature } from "ts-mls/fram
 import { makeKeyPackageRef } from "ts-mls/keyPackage.js";
 import { initializeEpoch, type EpochSecrets } from "ts-mls/keySchedule.js";
 import { protect } from "ts-mls/messageProtection.js";
+import { encodeProposal } from "ts-mls/proposal.js";
 import { filteredDirectPathAndCopathResolution, getHpkePublicKey } from "ts-mls/ratchetTree.js";
 import { createSecretTree } from "ts-mls/secretTree.js";
 import { treeHashRoot } from "ts-mls/treeHash.js";
@@ -28,7 +29,7 @@ import { encryptGroupInfo, encryptGroupSecrets } from "ts-mls/welcome.js";
 import { equal, hex, type Bytes } from "../bytes.js";
 import { random, suite } from "../crypto.js";
 import { malformed } from "../error.js";
-import { checkLeaf, hasEarlierRelease } from "./leaf.js";
+import { checkKeyPackage, checkLeaf, hasEarlierRelease } from "./leaf.js";
 
 const FORMAT = "mls_private_message";
 
@@ -52,7 +53,7 @@ export interface OwnCommit {
 export async function createCommit(state: mls.ClientState, proposals: mls.Proposal[], aad: Bytes): Promise<OwnCommit> {
   const cs = await suite();
   const self = state.privatePath.leafIndex;
-  const listed = proposals.map((proposal) => ({ proposalOrRefType: "proposal", proposal }) as const);
+  const listed = proposals.map(byValue);
   const { tree, needsUpdatePath } = await applyChecked(state, { proposals: listed, path: undefined }, self);
   if (!needsUpdatePath) {
     const outcome = { tree, privateKeys: state.privatePath.privateKeys, commitSecret: ZEROS };
@@ -146,12 +147,23 @@ export async function applyCommit(
   return next.state;
 }
 
-/** The proposals that a commit lists. Rooms have no standalone proposals, so a reference to one is an error. */
+/**
+ * The proposals that a commit lists. Rooms have no standalone proposals, so a reference to one is an error.
+ *
+ * One that is listed twice counts once. The RFC forbids such a commit, but OpenMLS accepts it without telling its
+ * caller, and members that judged it differently would split.
+ */
 export function proposalsOf(commit: mls.Commit): mls.Proposal[] {
-  return commit.proposals.map((entry) => {
+  const distinct = new Map<string, mls.Proposal>();
+  for (const entry of commit.proposals) {
     if (entry.proposalOrRefType !== "proposal") throw malformed("a commit that refers to a proposal");
-    return entry.proposal;
-  });
+    distinct.set(hex(encodeProposal(entry.proposal)), entry.proposal);
+  }
+  return [...distinct.values()];
+}
+
+function byValue(proposal: mls.Proposal): mls.ProposalOrRef {
+  return { proposalOrRefType: "proposal", proposal };
 }
 
 function addedBy(commit: mls.Commit): mls.KeyPackage[] {
@@ -169,7 +181,7 @@ async function applyChecked(state: mls.ClientState, commit: mls.Commit, sender: 
   const { groupContext, clientConfig } = state;
   const { path } = commit;
   const added = addedBy(commit);
-  for (const { leafNode } of added) checkLeaf(leafNode, groupContext);
+  for (const keyPackage of added) checkKeyPackage(keyPackage, groupContext);
   if (path) {
     checkLeaf(path.leafNode, groupContext);
     const { authService } = clientConfig;
@@ -179,22 +191,14 @@ async function applyChecked(state: mls.ClientState, commit: mls.Commit, sender: 
   }
 
   const checksLifetimes = false;
-  const { proposals } = commit;
+  const proposals = proposalsOf(commit).map(byValue);
   const applied = await applyProposals(state, proposals, toLeafIndex(sender), mls.emptyPskIndex, checksLifetimes, cs);
 
   // ts-mls would let a repeated key in, and then refuse every later commit because of it.
-  const keys = [
-    ...applied.tree.flatMap((node) => (node ? [getHpkePublicKey(node)] : [])),
-    ...added.map(({ initKey }) => initKey),
-    ...(path ? [path.leafNode, ...path.nodes].map(({ hpkePublicKey }) => hpkePublicKey) : []),
-  ];
+  const pathKeys = path ? [path.leafNode, ...path.nodes].map(({ hpkePublicKey }) => hpkePublicKey) : [];
+  const treeKeys = applied.tree.flatMap((node) => (node ? [getHpkePublicKey(node)] : []));
+  const keys = [...treeKeys, ...pathKeys, ...added.map(({ initKey }) => initKey)];
   if (new Set(keys.map(hex)).size !== keys.length) throw malformed("a commit that repeats a key");
-
-  // Every later commit with a path has to encrypt to these keys, so one that is unusable would block them all.
-  const newKeys = keys
-    .slice(applied.tree.filter(Boolean).length)
-    .concat(added.map(({ leafNode }) => leafNode.hpkePublicKey));
-  for (const key of newKeys) await cs.hpke.seal(await cs.hpke.importPublicKey(key), ZEROS, ZEROS);
   return applied;
 }
 
@@ -284,6 +288,9 @@ async function welcomeFor(added: mls.KeyPackage[], next: mls.ClientState, secret
   const encryptedGroupInfo = await encryptGroupInfo(info, secrets.welcomeSecret, cs);
 
   const sealFor = async (keyPackage: mls.KeyPackage) => {
+    // Later commits must encrypt to the new leaf's key, so a guest whose key is unusable is not added.
+    await cs.hpke.seal(await cs.hpke.importPublicKey(keyPackage.leafNode.hpkePublicKey), ZEROS, ZEROS);
+
     const key = await cs.hpke.importPublicKey(keyPackage.initKey);
     const groupSecrets = { joinerSecret: secrets.joinerSecret, pathSecret: undefined, psks: [] };
     const { enc, ct } = await encryptGroupSecrets(key, encryptedGroupInfo, groupSecrets, cs.hpke);

@@ -3,10 +3,10 @@
 import * as mls from "ts-mls";
 import { encode as encodeTls } from "ts-mls/codec/tlsEncoder.js";
 import { decodeVarLenData, varLenDataEncoder } from "ts-mls/codec/variableLength.js";
-import { EMPTY, fromUtf8, hex, utf8, type Bytes } from "../bytes.js";
+import { EMPTY, equal, fromUtf8, hex, utf8, type Bytes } from "../bytes.js";
 import { hpkePublicKey, suite, type Identity } from "../crypto.js";
 import { malformed } from "../error.js";
-import { asArray, asBytes, decode, encode } from "../relay/cbor.js";
+import { asArray, asBytes, decode, encode, type Value } from "../relay/cbor.js";
 import { decodeMessage } from "./message.js";
 
 export const NAME_LENGTH_MAX = 64;
@@ -117,18 +117,30 @@ export function checkLeaf({ capabilities, credential, extensions }: mls.LeafNode
     capabilities.credentials.includes(credential.credentialType);
   if (!supportsGroup) throw malformed("a leaf that does not support its own group");
 
-  const types = extensions.map(({ extensionType }) => extensionType);
-  const belongsInLeaf = (type: mls.ExtensionType) => type === NAME || typeof type === "number";
-  if (new Set(types).size !== types.length || !types.every(belongsInLeaf)) {
-    throw malformed("a leaf with a repeated or misplaced extension");
+  checkExtensions(extensions, (type) => type === NAME || typeof type === "number");
+  const name = extensions.find(({ extensionType }) => extensionType === NAME)?.extensionData;
+  if (name && !equal(encodeTls(varLenDataEncoder)(decodeVarLenData(name, 0)?.[0] ?? EMPTY), name)) {
+    throw malformed("a leaf with a malformed name");
   }
+}
+
+/** Like `checkLeaf`, for a key package (RFC 9420, section 10). */
+export function checkKeyPackage({ leafNode, extensions }: mls.KeyPackage, context: mls.GroupContext): void {
+  checkLeaf(leafNode, context);
+  checkExtensions(extensions, (type) => typeof type === "number" && leafNode.capabilities.extensions.includes(type));
+}
+
+function checkExtensions(extensions: mls.Extension[], isAllowed: (type: mls.ExtensionType) => boolean): void {
+  const types = extensions.map(({ extensionType }) => extensionType);
+  if (new Set(types).size !== types.length || !types.every(isAllowed))
+    throw malformed("a repeated or misplaced extension");
 }
 
 export function encodePredecessors(predecessors: Predecessor[]): Bytes[][] {
   return predecessors.map(({ key, signature }) => [key, signature]);
 }
 
-export function decodePredecessors(list: ReturnType<typeof asArray>): Predecessor[] {
+export function decodePredecessors(list: Value[]): Predecessor[] {
   return list.map((entry) => {
     const [key, signature] = asArray(entry, 2);
     return { key: asBytes(key, 32), signature: asBytes(signature, 64) };

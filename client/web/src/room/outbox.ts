@@ -169,6 +169,7 @@ const decoded = new WeakMap<Sealed, Envelope>();
 /** Every envelope that arrives is compared with the sealed ones, so each of those is decoded only once. */
 function envelopeOf(sealed: Sealed): Envelope {
   const envelope = decoded.get(sealed) ?? decodeEnvelope(sealed.envelope).envelope;
+  if (!envelope) throw new RoomError("store-failed", "A message that is saved on this device is damaged.");
   decoded.set(sealed, envelope);
   return envelope;
 }
