@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import * as mls from "ts-mls";
-import { EMPTY, hex, utf8, type Bytes } from "../src/bytes.js";
+import { EMPTY, utf8, type Bytes } from "../src/bytes.js";
 import { Identity, random, suite } from "../src/crypto.js";
 import type { Room } from "../src/index.js";
 import { asBytes, encode } from "../src/relay/cbor.js";
@@ -12,7 +12,7 @@ import { decodeEnvelope, encodeEnvelope, newEnvelope, Tag, type Frame } from "..
 import { Group, newKeyPackage } from "../src/room/group.js";
 import { InviteKeys, parseLink } from "../src/room/invite.js";
 import { encodeContent, signPayload } from "../src/room/payload.js";
-import { names, SLOW, texts, until, warnings, World } from "./support.js";
+import { flush, names, SLOW, texts, until, warnings, World } from "./support.js";
 
 type Keys = Awaited<ReturnType<World["keysOf"]>>;
 
@@ -34,13 +34,6 @@ async function forge(keys: Keys, text: string, ctr: number, signer = keys.identi
   const encrypted = await group.encrypt(await signPayload(payload, state.group, group.epoch, signer));
   keys.group = encrypted.group;
   return encodeEnvelope(newEnvelope(state.group, group.epoch, encrypted.ciphertext));
-}
-
-/** Returns when `reader` has dealt with everything that the relay stored before now. */
-async function flush(writer: Room, reader: Room): Promise<void> {
-  const marker = hex(random(4));
-  await writer.send(marker);
-  await until("the marker has arrived", () => texts(reader).includes(marker));
 }
 
 test("a removed device cannot decrypt later envelopes or calls, and cannot write", SLOW, async (t) => {

@@ -1,18 +1,23 @@
 // What the tests share: a relay with a room on it, waiting, and a proxy that plays a hostile relay.
 
 import { once } from "node:events";
-import type { AddressInfo } from "node:net";
+import { copyFile, readdir, rm } from "node:fs/promises";
+import { connect, createServer, type AddressInfo, type Server, type Socket } from "node:net";
 import { join } from "node:path";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { WebSocket, WebSocketServer } from "ws";
+import { hex, type Bytes } from "../src/bytes.js";
+import { Identity, random } from "../src/crypto.js";
+import { isRefusal } from "../src/error.js";
 import { Room, type JoinOptions, type Store } from "../src/index.js";
 import { fileStore } from "../src/node.js";
-import { decodeFrame, encodeFrame, type Frame } from "../src/relay/frames.js";
+import { Connection } from "../src/relay/connection.js";
+import { decodeFrame, encodeFrame, NOT_ADMITTED, type Frame } from "../src/relay/frames.js";
 import { Device } from "../src/room/device.js";
 import { Relay } from "../tools/relay.js";
 
-const WAIT_MS = 60_000;
+const WAIT_MS = Number(process.env.WAIT_MS ?? 60_000);
 
 /** The options of every test that waits for something. */
 export const SLOW = { timeout: 5 * WAIT_MS };
@@ -37,7 +42,9 @@ export function names(room: Room): string[] {
 }
 
 export function warnings(room: Room): string[] {
-  return room.history.map((entry) => entry.type).filter((type) => ["gap", "fork", "unreadable"].includes(type));
+  return room.history
+    .map((entry) => entry.type)
+    .filter((type) => ["gap", "fork", "unreadable", "split-view"].includes(type));
 }
 
 /** Waits until the rooms are online with the same keys. */
@@ -46,9 +53,17 @@ export function agree(...rooms: Room[]): Promise<void> {
   return until("the devices have the same keys", () => rooms.every(agrees));
 }
 
+/** Returns when `reader` has dealt with everything that the relay stored before now. */
+export async function flush(writer: Room, reader: Room): Promise<void> {
+  const marker = hex(random(4));
+  await writer.send(marker);
+  await until("the marker has arrived", () => texts(reader).includes(marker));
+}
+
 /** A relay, and the devices and proxies around it. All of them end with the test. */
 export class World {
   private readonly cleanups: (() => unknown)[] = [];
+  private backups = 0;
 
   private constructor(readonly relay: Relay) {}
 
@@ -107,12 +122,101 @@ export class World {
     return device as Awaited<ReturnType<World["keysOf"]>>;
   }
 
+  /** Takes a backup of the running relay, and returns the function that stops the relay, restores it and starts it. */
+  async backUp(): Promise<() => Promise<void>> {
+    const { relay } = this;
+    const archive = join(relay.folder, `backup-${this.backups++}.tar`);
+    await relay.command("export", archive);
+    return async () => {
+      await relay.kill();
+      await relay.command("import", "--replace", archive);
+      await relay.run();
+    };
+  }
+
+  /** Deletes a file's bytes, which a restore on another machine lacks if they came after the backup. */
+  async loseFile({ hash }: { hash: string }): Promise<void> {
+    const paths = await readdir(this.relay.folder, { recursive: true });
+    await rm(join(this.relay.folder, paths.find((path) => path.endsWith(hash)) ?? hash));
+  }
+
+  /** Copies the store of a closed device, as a backup or a thief would. */
+  async copyStore(from: string, to: string): Promise<void> {
+    const path = (name: string) => join(this.relay.folder, "devices", name);
+    await Promise.all(["", ".journal"].map((end) => copyFile(path(from) + end, path(to) + end)));
+  }
+
+  /** Whether the relay lets the device with this seed connect. */
+  async admits({ seed, group }: { seed: Bytes; group: Bytes }): Promise<boolean> {
+    const identity = await Identity.fromSeed(seed);
+    return Connection.during(this.relay.url, {}, (connection) => connection.authenticate(identity, group)).then(
+      () => true,
+      (error: unknown) => (isRefusal(error, NOT_ADMITTED) ? false : Promise.reject(error as Error)),
+    );
+  }
+
+  async link(): Promise<Link> {
+    const link = new Link(this.relay.url);
+    this.atEnd(() => link.close());
+    await once(link.server, "listening");
+    return link;
+  }
+
   async proxy(): Promise<Proxy> {
     const proxy = new Proxy(this.relay.url);
     this.atEnd(() => proxy.close());
     await once(proxy.server, "listening");
     return proxy;
   }
+}
+
+/** A way to the relay whose connections can die without a word, as when a laptop sleeps or changes its network. */
+export class Link {
+  readonly server: Server;
+  /** Whether new connections fail. */
+  isDown = false;
+  private readonly pairs = new Set<{ sockets: Socket[]; isDead: boolean }>();
+
+  constructor(relay: string) {
+    const { hostname, port } = new URL(relay);
+    this.server = createServer((client) => {
+      if (this.isDown) return void client.destroy();
+      const upstream = connect(Number(port), hostname);
+      const pair = { sockets: [client, upstream], isDead: false };
+      this.pairs.add(pair);
+      for (const [from, to] of [
+        [client, upstream],
+        [upstream, client],
+      ] as const) {
+        from.setNoDelay();
+        from.on("data", (bytes) => pair.isDead || to.write(bytes));
+        from.on("close", () => pair.isDead || to.end());
+        from.on("error", () => undefined);
+      }
+    }).listen(0, "127.0.0.1");
+  }
+
+  get url(): string {
+    return `http://127.0.0.1:${(this.server.address() as AddressInfo).port}`;
+  }
+
+  kill(): void {
+    for (const pair of this.pairs) pair.isDead = true;
+  }
+
+  close(): void {
+    for (const { sockets } of this.pairs) sockets.forEach((socket) => socket.destroy());
+    this.server.close();
+  }
+}
+
+/** Moves this process's clock forwards, until the test ends. The relay's stays as it is. */
+export function clockOf(t: TestContext): { advance: (ms: number) => void } {
+  const now = Date.now.bind(Date);
+  let aheadMs = 0;
+  Date.now = () => now() + aheadMs;
+  t.after(() => (Date.now = now));
+  return { advance: (ms) => (aheadMs += ms) };
 }
 
 /** Returns the frames to pass on in place of the one given. */

@@ -1,6 +1,6 @@
 // A temporary relay on loopback, for `npm start` and the tests.
 
-import { spawn, spawnSync, type ChildProcess } from "node:child_process";
+import { execFile, spawn, spawnSync, type ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
 import { createSocket } from "node:dgram";
 import { once } from "node:events";
@@ -11,6 +11,7 @@ import { join, resolve } from "node:path";
 import { pipeline } from "node:stream";
 import { connect } from "node:tls";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
 
 const REPOSITORY = fileURLToPath(new URL("../../..", import.meta.url));
 
@@ -70,6 +71,11 @@ export class Relay {
     return relay;
   }
 
+  /** The origin of the relay's files. */
+  get publicUrl(): string {
+    return `http://${addressOf(this.tunnel)}`;
+  }
+
   get firstInvite(): { link: string; code: string } {
     const [, token = ""] = /invite link +\S+\/join\/(\w+)/.exec(this.log) ?? [];
     const [, code = ""] = /invite code +(\S+)/.exec(this.log) ?? [];
@@ -104,6 +110,11 @@ export class Relay {
       child.on("error", reject);
       child.on("close", () => reject(new Error(`The relay has stopped:\n${this.log.slice(start)}`)));
     });
+  }
+
+  /** Runs another command of the program, with the relay's settings. */
+  async command(...words: string[]): Promise<void> {
+    await promisify(execFile)(relayProgram ?? "", words, { cwd: this.folder, env: this.settings });
   }
 
   async kill(): Promise<void> {

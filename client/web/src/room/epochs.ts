@@ -22,6 +22,9 @@ export const PAST_EPOCH_LIFE_MS = 14 * DAY_MS;
 const FIRST_RENEWAL_MS = 5000;
 const RENEWAL_MS = 30 * DAY_MS;
 
+/** A device that has joined on the losing side of a split may ask to be let in for as long as an invite lasts. */
+const STRAY_LIFE_MS = 7 * DAY_MS;
+
 /** Two sides of a split recognise it if they are at most this many epochs apart. */
 export const EPOCH_IDS_MAX = 256;
 
@@ -121,6 +124,9 @@ export async function receiveReadmission(device: Device, before: Group, message:
   beginWith(device, before.advanceTo(joined), found.hosts);
   await noteChanges(device, before, joined);
 
+  state.strays = {};
+  for (const stray of found.strays) noteStray(device, stray.device, stray.isHost);
+
   // If the room has gone on from before a removal, the removed device is a member again, and must go once more.
   const formerKeys = device.formerIdentities.map(({ publicKey }) => hex(publicKey));
   const gone = [...found.removed, ...formerKeys, ...state.removals.splice(0), ...Object.keys(state.removed)];
@@ -139,6 +145,11 @@ export function learnOfRemoval({ group, state, key: ownKey }: Device, key: strin
   Reflect.deleteProperty(state.strays, key);
   if (!group?.member(key)) state.removed[key] ??= 0;
   else if (key !== ownKey && !state.removals.includes(key)) state.removals.push(key);
+}
+
+/** Lets a device that has joined on the losing side of a split connect, so that it can ask to be let in here. */
+export function noteStray({ group, state }: Device, key: string, isHost: boolean): void {
+  if (!group?.member(key)) state.strays[key] ??= { isHost, expiresAt: Date.now() + STRAY_LIFE_MS };
 }
 
 /** Notes that the reading of envelopes has reached an epoch, and deletes the keys that are then too far behind. */

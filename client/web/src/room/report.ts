@@ -107,14 +107,19 @@ export async function readReport(state: State, message: Bytes): Promise<Report |
 }
 
 export function writeReadmission(device: Device, welcome: Bytes, hosts: string[]): Promise<Bytes> {
-  return seal(device, Handshake.READMISSION, [welcome, hosts.map(unhex), removedKeys(device)]);
+  // A readmitted host publishes access sets too, and must not shut out the others who are still to come back.
+  const strays = Object.entries(device.state.strays).map(([key, { isHost }]) => [unhex(key), isHost]);
+  return seal(device, Handshake.READMISSION, [welcome, hosts.map(unhex), removedKeys(device), strays]);
 }
 
 export async function readReadmission(state: State, message: Bytes) {
   try {
     const { signer, fields } = await open(state, Handshake.READMISSION, message);
-    const [welcome, hosts, removed] = fields;
-    return { signer, welcome: asBytes(welcome), hosts: keysIn(hosts), removed: keysIn(removed) };
+    const [welcome, hosts, removed, strayList] = fields;
+    const strays = asArray(strayList)
+      .map((entry) => asArray(entry, 2))
+      .map(([key, isHost]) => ({ device: hex(asBytes(key, 32)), isHost: isHost === true }));
+    return { signer, welcome: asBytes(welcome), hosts: keysIn(hosts), removed: keysIn(removed), strays };
   } catch {
     return undefined;
   }

@@ -22,6 +22,9 @@ export async function putBack(device: Device, connection: Connection): Promise<v
   revokeAgain(device);
   device.chores.access.request();
 
+  // The relay may have forgotten the seat too, so that no longer tells a restore from a removal.
+  state.takenSeat = undefined;
+
   for (const { hash, kind, bytes } of ledger.lostItems()) {
     if (kind === "handshake") {
       await connection.post({ tag: Tag.HANDSHAKE, fields: [state.group, 0, bytes] });

@@ -199,13 +199,16 @@ export class Room {
 
   /** For a host: the members that cannot go on, and ask to be let back in. */
   get readmissions(): Readmission[] {
-    const { group, key } = this.self;
-    return openRequests(this.self).map(({ request, removed }) => ({
-      device: request.successor,
-      name: request.name,
-      code: codeOf(request.successor),
-      removes: removed.filter((member) => member !== key && group?.member(member)),
-    }));
+    const { group, key, state } = this.self;
+    const isUndecided = (successor: string) => !state.consents.some((consent) => consent.successor === successor);
+    return openRequests(this.self)
+      .filter(({ request }) => isUndecided(request.successor))
+      .map(({ request, removed }) => ({
+        device: request.successor,
+        name: request.name,
+        code: codeOf(request.successor),
+        removes: removed.filter((member) => member !== key && group?.member(member)),
+      }));
   }
 
   /** Everything since this device joined, oldest first. */

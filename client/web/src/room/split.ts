@@ -8,14 +8,11 @@ import { RoomError } from "../error.js";
 import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
 import type { Device } from "./device.js";
-import { isTrustedHost, learnOfRemoval } from "./epochs.js";
+import { isTrustedHost, learnOfRemoval, noteStray } from "./epochs.js";
 import type { Group } from "./group.js";
 import { fallOutOfStep, followsCommits, successorOf } from "./rejoin.js";
 import { writeReport, type Report, type Request } from "./report.js";
 import type { Consent } from "./state.js";
-
-/** A device that has joined on the losing side may ask to be let in for this long, like a guest with an invite. */
-const STRAY_LIFE_MS = 7 * 24 * 3600 * 1000;
 
 /** How far a side has come. The id only breaks a tie. */
 interface Rank {
@@ -125,8 +122,7 @@ function adopt(device: Device, group: Group, report: Report): void {
   const fork = forkEpoch(device, group, report) ?? Infinity;
   for (const { device: key, epoch, predecessors } of report.newcomers) {
     const wasRemovedHere = [key, ...predecessors].some((earlier) => earlier in state.removed);
-    if (epoch < fork || group.member(key) || wasRemovedHere) continue;
-    state.strays[key] ??= { isHost: report.hosts.includes(key), expiresAt: Date.now() + STRAY_LIFE_MS };
+    if (epoch >= fork && !wasRemovedHere) noteStray(device, key, report.hosts.includes(key));
   }
   for (const key of report.removed) learnOfRemoval(device, key);
 }

@@ -1,0 +1,87 @@
+// The life of an invite: any host can act on it, and it ends when it is cancelled, expires, or loses its issuer.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Tag } from "../src/relay/frames.js";
+import { Release } from "./release.js";
+import { agree, clockOf, flush, names, SLOW, until, World } from "./support.js";
+
+const DAY_MS = 24 * 3600 * 1000;
+
+test("any host lets a guest in, also one that came after the invite, and no other member can", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const carol = await world.add(alice, "Carol");
+  const invite = await alice.invite();
+  const bob = await world.add(alice, "Bob", { host: true });
+  await flush(alice, bob);
+  await flush(alice, carol);
+  assert.deepEqual(bob.invites, alice.invites);
+  assert.deepEqual([bob.invites.map(({ issuer }) => issuer), carol.invites], [[alice.device], []]);
+  await Promise.all([alice.close(), bob.close()]);
+
+  const dave = await world.redeem("Dave", invite);
+  await until("Dave says what he waits for", () => dave.status === "waiting" && dave.problem?.code === "waiting");
+  const host = await world.reopen("Bob");
+  await agree(host, dave);
+  const inviter = await world.reopen("Alice");
+  await agree(inviter, dave);
+  assert.deepEqual([names(inviter), inviter.invites, host.invites], [["Alice", "Bob", "Carol", "Dave"], [], []]);
+  await assert.rejects(inviter.cancelInvite(invite.link), { code: "invite-used" });
+});
+
+test("a cancelled invite admits nobody, even if its guest is waiting already", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const first = await world.found("Alice", { relay: proxy.url });
+  const second = await world.add(first, "Bob", { host: true });
+  await second.close();
+  const unused = await first.invite();
+  const taken = await first.invite();
+  await assert.rejects(first.cancelInvite("no such id"), { code: "invalid" });
+  await first.cancelInvite(first.invites[0]?.id ?? "");
+  await assert.rejects(world.redeem("Eve", unused), { code: "invite-used" });
+
+  // Alice does not hear the knock, but Bob will.
+  proxy.toClient = (frame) => (frame.tag === Tag.HANDSHAKE ? [] : [frame]);
+  const guest = await world.redeem("Dave", { ...taken, relay: world.relay.url });
+  await until("Dave waits", () => guest.status === "waiting");
+  await first.cancelInvite(taken.link);
+  await assert.rejects(guest.ready(), { code: "invite-used" });
+
+  const bob = await world.reopen("Bob");
+  await flush(bob, first);
+  assert.deepEqual([bob.invites, names(bob)], [[], ["Alice", "Bob"]]);
+});
+
+test("a removal cancels the removed host's invites, also those that it has kept to itself", SLOW, async (t) => {
+  const world = await World.start(t);
+  const release = await Release.load(world);
+  const alice = await world.found("Alice");
+  const eve = await world.add(alice, "Eve", { host: true });
+  const secretive = await release.join("Mallory", await alice.invite({ host: true }));
+  await agree(alice, eve, secretive);
+  const spares = [await eve.invite(), await secretive.invite()];
+  const own = await alice.invite();
+
+  await Promise.all([alice.remove(eve.device), alice.remove(secretive.device)]);
+  for (const spare of spares) await assert.rejects(world.redeem("Spare", spare), { code: "invite-used" });
+  await (await world.redeem("Bob", own)).ready();
+});
+
+test("a guest whose invite has expired is told so", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  const invite = await alice.invite();
+  await alice.close();
+  await (await world.redeem("Bob", invite)).close();
+
+  // A week later, the relay answers as it does for a removed device.
+  clockOf(t).advance(8 * DAY_MS);
+  const refusal = [new TextEncoder().encode("denied"), new TextEncoder().encode("writer_not_in_access_set"), 0];
+  proxy.toClient = (frame) => [frame.tag === Tag.AUTH_ACK ? { tag: Tag.ERROR, fields: refusal } : frame];
+  const bob = await world.reopen("Bob", proxy.url);
+  await assert.rejects(bob.ready(), { code: "invite-used", message: /expired/ });
+  assert.equal(bob.status, "closed");
+});
