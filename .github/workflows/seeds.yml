@@ -1,4 +1,4 @@
-# Tries new seeds of every simulation each night. A failure prints its seed and trace, and docs/internals/testing.md says how to replay it.
+# Tries new seeds of every simulation, and of the web client's random tests, each night. A failure prints its seed and trace, and docs/internals/testing.md says how to replay it.
 name: seeds
 on:
   schedule:
@@ -34,3 +34,27 @@ jobs:
         run: |
           first=$((GITHUB_RUN_NUMBER * 1000000))
           cargo run --locked -p drover-sim -- --protocol "$PROTOCOL" --seeds "$first..$((first + SEEDS))"
+  rooms:
+    name: rooms (${{ matrix.test }})
+    strategy:
+      fail-fast: false
+      matrix:
+        test: [model, openmls]
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
+      - name: Install the toolchain
+        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      # The tests build the relay and the judge themselves.
+      - name: Test
+        working-directory: client/web
+        env:
+          TEST: ${{ matrix.test }}
+        run: |
+          npm ci
+          first=$((GITHUB_RUN_NUMBER * 1000))
+          SEEDS="$first..$((first + 500))" npx tsx --test --test-reporter=spec "test/$TEST.test.ts"

@@ -130,7 +130,7 @@ function describe(entry: Exclude<Entry, Message>): string {
     }
     case "gap": {
       const count = entry.missing === 1 ? "a message" : `${entry.missing} messages`;
-      return ` sent ${count} here that you have not received. Reload to ask the relay again.`;
+      return ` sent ${count} here that the relay has not delivered, or that this device could not read. Reload to ask again.`;
     }
     case "fork":
       return ` signed a message that contradicts earlier ones, so do not rely on it: “${entry.text ?? ""}”`;

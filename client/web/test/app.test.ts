@@ -6,6 +6,7 @@ import { once } from "node:events";
 import { readdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import type { Browser } from "playwright-core";
 import { Tag } from "../src/relay/frames.js";
 import { program } from "../tools/relay.js";
@@ -214,9 +215,11 @@ test("the app shows a withheld message as a gap, and says what to do when someth
   await bob.enter("Bob", code);
   assert.doesNotMatch(bob.page.url(), /join/);
 
+  await alice.send("one");
+  await bob.shows(".message", "one");
   let pushes = 0;
-  proxy.toClient = (frame) => (frame.tag === Tag.PUSH && ++pushes === 2 ? [] : [frame]);
-  for (const text of ["one", "two", "three"]) await alice.send(text);
+  proxy.toClient = (frame) => (frame.tag === Tag.PUSH && ++pushes === 1 ? [] : [frame]);
+  for (const text of ["two", "three"]) await alice.send(text);
   await bob.shows(".warning", "Alice sent a message here that the relay has not delivered");
   assert.deepEqual(await bob.lines(), ["Alice: one", "Alice: three"]);
 
@@ -246,3 +249,50 @@ test("the app shows a withheld message as a gap, and says what to do when someth
   await carol.submit("Carol", code);
   await carol.shows("#join-error", /cannot be reached. Check your network/);
 });
+
+test(
+  "a host's page cancels an invite, readmits a device, shows a lost picture, and survives a slow reload",
+  SLOW,
+  async (t) => {
+    const world = await World.start(t);
+    const browser = await launchFor(world);
+    const alice = await found(world, browser, await serve(world));
+    const cancelled = await alice.invite();
+    await alice.page.getByLabel(/Cancel the invite/).click();
+    await alice.page.locator("#invites li").waitFor({ state: "detached" });
+
+    const first = await world.redeem("Bob", await alice.invite());
+    await first.refreshKeys();
+    await assert.rejects(world.redeem("Eve", cancelled), { code: "invite-used" });
+    await first.close();
+    await world.copyStore("Bob", "Restored");
+    const later = await world.reopen("Bob");
+    const { file } = await later.sendFile(new File(["no picture"], "lost.png", { type: "image/png" }));
+    await later.close();
+    await alice.shows(".message", "Bob");
+    assert.ok(file);
+    await world.loseFile(file);
+
+    // The page that is being replaced keeps the device's lock for longer than one that answers is waited for.
+    const address = alice.page.url();
+    const slow = await App.open(alice.page.context(), address.replace(/#.*/, ""));
+    await alice.page.goto("about:blank");
+    const lockName = `drover-${address.replace(/.*=/, "")}`;
+    await slow.page.evaluate(`new Promise((held) => navigator.locks.request("${lockName}", () => new Promise(held)))`);
+    await alice.page.goto(address);
+    await sleep(2500);
+    await slow.page.close();
+    await alice.shows(".message", /This file is lost/);
+
+    const bob = await world.reopen("Restored");
+    await alice.invite();
+    await alice.shows("#readmissions", "Bob asks to be let back in");
+    await alice.page.getByRole("button", { name: "Review" }).click();
+    assert.ok(bob.problem?.message.includes(await alice.page.locator("#readmission-code").innerText()));
+    await alice.page.locator("#confirm-readmission").click();
+    await bob.send("back again");
+    await alice.shows(".notice", "Bob was let back in");
+    await alice.shows(".message", "back again");
+    assert.deepEqual(alice.errors, []);
+  },
+);
