@@ -282,9 +282,14 @@ test(
     const store = world.store("Eve");
     const keys = await Device.load(store);
     assert.ok(keys?.group);
-    const standing = await writeReport(keys, keys.group, null);
+    const standing = await writeReport(keys, keys.group, keys.state.hosts, null);
     await fallOutOfStep(keys, "copy");
-    const asking = await writeReport(keys, keys.group, keys.state.rejoining?.keyPackage.message ?? null);
+    const asking = await writeReport(
+      keys,
+      keys.group,
+      keys.state.hosts,
+      keys.state.rejoining?.keyPackage.message ?? null,
+    );
     await store.close();
     await Connection.during(world.relay.url, {}, async (connection) => {
       await connection.authenticate(keys.identity, keys.state.group);

@@ -9,6 +9,7 @@ import { Group, PAST_EPOCHS } from "./group.js";
 import { InviteKeys } from "./invite.js";
 import { fallOutOfStep, takeNewKey } from "./rejoin.js";
 import { provenPredecessors, readReadmission } from "./report.js";
+import { knownHosts } from "./split.js";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -117,7 +118,7 @@ export async function receiveReadmission(device: Device, before: Group, message:
 
   // The relay could make a group too, so the Welcome must come from a host that this device knows.
   const signerKeys = [signer.device, ...(await provenPredecessors(state.group, signer))];
-  if (!signerKeys.some((key) => isTrustedHost(device, key))) return false;
+  if (!signerKeys.some((key) => knownHosts(device).includes(key))) return false;
 
   await takeNewKey(device, rejoining);
   state.firstEpoch = Math.min(state.firstEpoch, joined.epoch);

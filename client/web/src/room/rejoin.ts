@@ -12,6 +12,7 @@ import type { Device } from "./device.js";
 import { withdrawSealed } from "./outbox.js";
 import { encodeReset } from "./payload.js";
 import { PREDECESSORS_MAX, signOver, writeReport } from "./report.js";
+import { knownHosts } from "./split.js";
 import type { Rejoining } from "./state.js";
 
 /** Stops the device from writing until a host has let it back in. This runs inside `Device.change`. */
@@ -55,8 +56,9 @@ export function outOfStep(rejoining: Rejoining): RoomError {
 }
 
 /** Whether the request is missing, or no longer names the hosts that may grant it. */
-export function isRequestOutdated({ state }: Device): boolean {
-  return state.rejoining !== undefined && state.rejoining.request?.hosts.join() !== state.hosts.join();
+export function isRequestOutdated(device: Device): boolean {
+  const { rejoining } = device.state;
+  return rejoining !== undefined && rejoining.request?.hosts.join() !== knownHosts(device).join();
 }
 
 /** Publishes the request. The relay stores a repeated one only once. */
@@ -66,10 +68,8 @@ export async function askToRejoin(device: Device, connection: Connection): Promi
     const { group } = device;
     const { rejoining } = state;
     if (group && rejoining && isRequestOutdated(device)) {
-      rejoining.request = {
-        message: await writeReport(device, group, rejoining.keyPackage.message),
-        hosts: state.hosts,
-      };
+      const hosts = knownHosts(device);
+      rejoining.request = { message: await writeReport(device, group, hosts, rejoining.keyPackage.message), hosts };
     }
     return rejoining?.request;
   });

@@ -60,8 +60,13 @@ export function provenPredecessors(group: Bytes, { device, profile }: Omit<Leaf,
   return proven(group, device, profile?.predecessors ?? []);
 }
 
-/** Makes this device's report. With a key package, it asks for readmission. */
-export async function writeReport(device: Device, group: Group, keyPackage: Bytes | null): Promise<Bytes> {
+/** Makes this device's report. With a key package, it asks one of `hosts` for readmission. */
+export async function writeReport(
+  device: Device,
+  group: Group,
+  hosts: string[],
+  keyPackage: Bytes | null,
+): Promise<Bytes> {
   const { state } = device;
   const newcomers = [];
   for (const member of group.members) {
@@ -75,7 +80,7 @@ export async function writeReport(device: Device, group: Group, keyPackage: Byte
     group.epoch,
     state.epochIds.map(unhex),
     newcomers,
-    state.hosts.map(unhex),
+    hosts.map(unhex),
     removedKeys(device),
     keyPackage,
   ]);

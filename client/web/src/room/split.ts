@@ -63,12 +63,19 @@ export async function report(device: Device, connection: Connection): Promise<vo
   const isCurrent = ({ signer, epochIds }: Report) =>
     signer === device.key && epochIds.at(-1) === state.epochIds.at(-1);
   if (group && device.isHost && !allReports(device).some(isCurrent)) {
-    const message = await device.change(() => writeReport(device, device.group ?? group, null));
+    const message = await device.change(() => writeReport(device, device.group ?? group, state.hosts, null));
     await connection.post({ tag: Tag.HANDSHAKE, fields: [state.group, 0, message] });
   }
 
   // A sign that has come up in a later epoch needs a report of its own.
   await device.change(() => (state.owesReport &&= device.group?.epoch !== group?.epoch));
+}
+
+/** The hosts that may let this device back in: its own, and those that one of them has reported from another side. */
+export function knownHosts(device: Device): string[] {
+  const { hosts, removed, removals } = device.state;
+  const reported = allReports(device).flatMap((report) => (isFromHost(device, report) ? report.hosts : []));
+  return [...new Set([...hosts, ...reported])].filter((key) => !(key in removed) && !removals.includes(key)).sort();
 }
 
 /** The requests for readmission that this device may grant. */
