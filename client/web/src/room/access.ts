@@ -11,7 +11,7 @@ import type { Connection } from "../relay/connection.js";
 import { NOT_ADMITTED, Tag } from "../relay/frames.js";
 import { encodeAccessSet } from "../relay/records.js";
 import type { Device } from "./device.js";
-import { revokeAgain } from "./invites.js";
+import { revokeAgain } from "./hosting.js";
 import { followsCommits } from "./rejoin.js";
 
 /** Hosts that publish at once take turns, and that is no failure. */

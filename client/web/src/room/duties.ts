@@ -6,7 +6,7 @@ import type { Device } from "./device.js";
 import { askToJoin } from "./enrol.js";
 import { expiredEpochs, expireKeys } from "./epochs.js";
 import { finishRound } from "./heads.js";
-import { awaitingKeyPackages, correctInvites, fetchKeyPackages } from "./invites.js";
+import { awaitingKeyPackages, correctInvites, fetchKeyPackages } from "./hosting.js";
 import { commit, hasCommitWork, hasWelcome, publishWelcome } from "./membership.js";
 import type { Outbox } from "./outbox.js";
 import { askToRejoin, isRequestOutdated } from "./rejoin.js";

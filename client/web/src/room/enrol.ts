@@ -8,17 +8,17 @@ import { asRoomError, isRefusal, RoomError } from "../error.js";
 import { asBytes } from "../relay/cbor.js";
 import { Connection } from "../relay/connection.js";
 import { JOIN_REFUSED, Tag } from "../relay/frames.js";
-import { decodeInvite, hashCode } from "../relay/records.js";
+import { hashCode } from "../relay/records.js";
 import type { ConnectOptions } from "../relay/transport.js";
 import type { Store } from "../store/store.js";
 import { publishAccessSet } from "./access.js";
 import { Device } from "./device.js";
 import { found } from "./epochs.js";
 import { Group, newKeyPackage } from "./group.js";
-import { InviteKeys, type InviteLink } from "./invite.js";
+import { fetchRecord, InviteKeys, type InviteLink } from "./invite.js";
 import { newState, type Seat } from "./state.js";
 
-const Join = { RESERVE: 0, COMMIT: 2, RECORD: 3 } as const;
+const Join = { RESERVE: 0, COMMIT: 2 } as const;
 const KEYS_PUBLISH = 1;
 
 /** The relay serves each key package once. Further copies are for other hosts, and for a second try after a lost answer. */
@@ -174,13 +174,6 @@ async function explainRefusal(connection: Connection, token: Bytes, code: string
   const message =
     "Another device is using this invite, or it got too many wrong codes. Wait 15 minutes, or ask for a new one.";
   return new RoomError("invite-used", message);
-}
-
-/** Returns `undefined` unless the invite is open. */
-export async function fetchRecord(connection: Connection, token: Bytes) {
-  const [, record] = await connection.ask(Tag.JOIN, [Join.RECORD, token]);
-  const bytes = asBytes(record);
-  return bytes.length === 0 ? undefined : decodeInvite(bytes);
 }
 
 function inviteUsed(): RoomError {

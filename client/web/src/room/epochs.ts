@@ -5,16 +5,13 @@ import { equal, hex, utf8, type Bytes } from "../bytes.js";
 import { hash } from "../crypto.js";
 import { emptyChain } from "./chain.js";
 import type { Device } from "./device.js";
-import { Group, PAST_EPOCHS } from "./group.js";
+import { Group, PAST_EPOCH_LIFE_MS, PAST_EPOCHS } from "./group.js";
 import { InviteKeys } from "./invite.js";
 import { fallOutOfStep, takeNewKey } from "./rejoin.js";
 import { provenPredecessors, readReadmission } from "./report.js";
-import { knownHosts } from "./split.js";
+import { knownHosts, learnOfRemoval, noteStray } from "./trust.js";
 
 const DAY_MS = 24 * 3600 * 1000;
-
-/** A past epoch's keys are deleted this long after this device has read that epoch to its end. */
-export const PAST_EPOCH_LIFE_MS = 14 * DAY_MS;
 
 /**
  * A device replaces its keys after one to two of these times: first after joining, and then regularly. Every commit is
@@ -23,11 +20,8 @@ export const PAST_EPOCH_LIFE_MS = 14 * DAY_MS;
 const FIRST_RENEWAL_MS = 5000;
 const RENEWAL_MS = 30 * DAY_MS;
 
-/** A device that has joined on the losing side of a split may ask to be let in for as long as an invite lasts. */
-const STRAY_LIFE_MS = 7 * DAY_MS;
-
 /** Two sides of a split recognise it if they are at most this many epochs apart. */
-export const EPOCH_IDS_MAX = 256;
+const EPOCH_IDS_MAX = 256;
 
 /** After another host's commit, that host gets this long to publish the access set before this one checks it. */
 const ACCESS_DELAY_MS = 2000;
@@ -134,23 +128,6 @@ export async function receiveReadmission(device: Device, before: Group, message:
   for (const key of gone) learnOfRemoval(device, key);
   for (const [key, epoch] of Object.entries(state.removed)) state.removed[key] = Math.min(epoch, joined.epoch);
   return true;
-}
-
-/** Whether a key is that of a host that has not been removed, as far as this device knows. */
-export function isTrustedHost({ state }: Device, key: string): boolean {
-  return state.hosts.includes(key) && !state.removals.includes(key);
-}
-
-/** Notes that a device must never be a member again. If it is one, any host now removes it. */
-export function learnOfRemoval({ group, state, key: ownKey }: Device, key: string): void {
-  Reflect.deleteProperty(state.strays, key);
-  if (!group?.member(key)) state.removed[key] ??= 0;
-  else if (key !== ownKey && !state.removals.includes(key)) state.removals.push(key);
-}
-
-/** Lets a device that has joined on the losing side of a split connect, so that it can ask to be let in here. */
-export function noteStray({ group, state }: Device, key: string, isHost: boolean): void {
-  if (!group?.member(key)) state.strays[key] ??= { isHost, expiresAt: Date.now() + STRAY_LIFE_MS };
 }
 
 /** Notes that the reading of envelopes has reached an epoch, and deletes the keys that are then too far behind. */

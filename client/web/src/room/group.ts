@@ -16,6 +16,9 @@ export { newKeyPackage } from "../mls/leaf.js";
 /** The keys of this many epochs are kept, for messages that crossed a commit or were delayed. */
 export const PAST_EPOCHS = 8;
 
+/** A past epoch's keys are deleted this long after this device has read that epoch to its end. */
+export const PAST_EPOCH_LIFE_MS = 14 * 24 * 3600 * 1000;
+
 /** A message is padded to a multiple of this size, and to at least two of them, so all short texts look alike. */
 const PADDING_BYTES = 256;
 

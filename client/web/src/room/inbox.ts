@@ -12,12 +12,12 @@ import { reachEpoch } from "./epochs.js";
 import type { Group } from "./group.js";
 import { expectCounter, expectLink, receiveAttestation, updateTail } from "./heads.js";
 import type { Entry, Message } from "./history.js";
-import { receiveInviteNote } from "./invites.js";
-import { acknowledge, hashOf } from "./outbox.js";
+import { receiveInviteNote } from "./hosting.js";
 import { decodeAttestation, decodeContent, decodeReset, isContent, Kind, verifyPayload } from "./payload.js";
 import type { Content, Payload } from "./payload.js";
 import { fallOutOfStep } from "./rejoin.js";
 import { provenPredecessors } from "./report.js";
+import { acknowledge, hashOf } from "./sealed.js";
 
 /** An author withdraws at most one batch of envelopes, so its repeats are among this many of the latest entries. */
 const REPEATS_SEARCH_ENTRIES = 1000;

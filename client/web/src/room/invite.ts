@@ -8,8 +8,12 @@ import { base64url, equal, fromBase64url, hex, unhex, utf8, type Bytes } from ".
 import { deriveKey, hpkeOpen, hpkePublicKey, hpkeSeal } from "../crypto.js";
 import { malformed, RoomError } from "../error.js";
 import { asArray, asBytes, decode, encode } from "../relay/cbor.js";
+import type { Connection } from "../relay/connection.js";
+import { Tag } from "../relay/frames.js";
+import { decodeInvite } from "../relay/records.js";
 import { Handshake } from "./handshake.js";
 
+const JOIN_RECORD = 3;
 const SECRET_SYMBOLS = 43;
 
 export interface InviteLink {
@@ -40,6 +44,13 @@ export function originOf(address: string): string {
     throw new RoomError("invalid", "The relay's address is not valid. It should look like https://relay.example.");
   }
   return new URL(url).origin;
+}
+
+/** Asks the relay for an invite's record. Returns `undefined` unless the invite is open. */
+export async function fetchRecord(connection: Connection, token: Bytes) {
+  const [, record] = await connection.ask(Tag.JOIN, [JOIN_RECORD, token]);
+  const bytes = asBytes(record);
+  return bytes.length === 0 ? undefined : decodeInvite(bytes);
 }
 
 /** The keys that the secret of an invite to `group` stands for. */

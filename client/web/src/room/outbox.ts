@@ -3,19 +3,17 @@
 // A message waits as a draft, and is encrypted only when the device is up to date. If a member is removed before the
 // relay has the envelope, that is withdrawn and the message is encrypted again, so the removed device cannot read it.
 
-import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
 import { asUint } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
-import { decodeEnvelope, encodeEnvelope, newEnvelope, Tag, type Envelope } from "../relay/frames.js";
+import { encodeEnvelope, newEnvelope, Tag } from "../relay/frames.js";
 import { ROUND_MS } from "./attestation.js";
-import { headOf } from "./chain.js";
 import type { Device } from "./device.js";
-import { PAST_EPOCH_LIFE_MS } from "./epochs.js";
-import { PAST_EPOCHS, type Group } from "./group.js";
+import type { Group } from "./group.js";
 import { viewOf } from "./heads.js";
 import type { Message } from "./history.js";
 import { encodeAttestation, encodeContent, encodeReset, signPayload, type Content } from "./payload.js";
+import { acknowledge, isUnfit, withdrawSealed } from "./sealed.js";
 import { NO_ENTRY, type Body, type Sealed } from "./state.js";
 
 /** The drafts are part of the state, which is written as a whole. */
@@ -162,65 +160,4 @@ export class Outbox {
     state.sealed.push(sealed);
     this.unsent.add(sealed);
   }
-}
-
-const decoded = new WeakMap<Sealed, Envelope>();
-
-/** Every envelope that arrives is compared with the sealed ones, so each of those is decoded only once. */
-function envelopeOf(sealed: Sealed): Envelope {
-  const envelope = decoded.get(sealed) ?? decodeEnvelope(sealed.envelope).envelope;
-  if (!envelope) throw new RoomError("store-failed", "A message that is saved on this device is damaged.");
-  decoded.set(sealed, envelope);
-  return envelope;
-}
-
-export function hashOf(sealed: Sealed): string {
-  return hex(envelopeOf(sealed).hash);
-}
-
-/** Notes that the relay has stored an own envelope. */
-export function acknowledge({ state, history, ledger }: Device, sealed: Sealed, seq: number): void {
-  if (!state.sealed.includes(sealed)) return;
-  state.sealed = state.sealed.filter((other) => other !== sealed);
-  ledger.note(hashOf(sealed), "read", seq, sealed.envelope);
-
-  const entry = history[sealed.id];
-  if (entry?.type === "message") entry.pending = false;
-}
-
-/**
- * Turns all sealed payloads back into drafts and notes. This runs inside `Device.change`.
- *
- * The counter of an envelope that may have left the device is never used again, because the relay could show both
- * envelopes as a fork. A reset of the chain withdraws it.
- */
-export function withdrawSealed(device: Device, mayHaveLeft: (sealed: Sealed) => boolean): void {
-  const { state, history, ledger } = device;
-  const withdrawn = state.sealed.splice(0);
-  const [first] = withdrawn;
-  if (!first) return;
-
-  const isMessage = ({ id }: Sealed) => id !== NO_ENTRY;
-  state.drafts.unshift(
-    ...withdrawn.filter(isMessage).map(({ id }) => ({ id, ...encodeContent(history[id] as Message) })),
-  );
-  state.notes.unshift(...withdrawn.flatMap(({ note }) => note ?? []));
-  for (const sealed of withdrawn) ledger.noteWithdrawn(hashOf(sealed));
-
-  // Release 0.3.0 did not save an envelope's position. The reset then names the right counter, but not its hash.
-  const start = first.position ?? { ctr: state.ownChain.ctr - withdrawn.length, previous: envelopeOf(first).hash };
-  const burnt = withdrawn.findLastIndex(mayHaveLeft) + 1;
-  state.ownChain = { ctr: start.ctr + burnt, previous: start.previous };
-  state.reset = first.reset;
-  if (burnt > 0) state.reset ??= headOf(start) ?? { ctr: 0, hash: new Uint8Array(32) };
-}
-
-/** Whether an envelope must not be sent: a removed device has its keys, or the members may have deleted theirs. */
-function isUnfit({ group, state }: Device, sealed: Sealed): boolean {
-  const { epoch } = envelopeOf(sealed);
-  if (!group || epoch === group.epoch) return false;
-
-  const isExposed = Object.values(state.removed).some((removedIn) => removedIn > epoch);
-  const isOld = group.epoch - epoch > PAST_EPOCHS / 2 || Date.now() - (sealed.at ?? 0) > PAST_EPOCH_LIFE_MS / 2;
-  return isExposed || isOld;
 }

@@ -9,11 +9,11 @@ import { Tag } from "../relay/frames.js";
 import { formatCode } from "../relay/records.js";
 import { headOf } from "./chain.js";
 import type { Device } from "./device.js";
-import { withdrawSealed } from "./outbox.js";
 import { encodeReset } from "./payload.js";
 import { PREDECESSORS_MAX, signOver, writeReport } from "./report.js";
-import { knownHosts } from "./split.js";
+import { withdrawSealed } from "./sealed.js";
 import type { Rejoining } from "./state.js";
+import { knownHosts } from "./trust.js";
 
 /** Stops the device from writing until a host has let it back in. This runs inside `Device.change`. */
 export async function fallOutOfStep(device: Device, reason: Rejoining["reason"]): Promise<void> {

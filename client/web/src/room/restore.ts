@@ -4,7 +4,7 @@ import { asUint } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
 import type { Device } from "./device.js";
-import { revokeAgain } from "./invites.js";
+import { revokeAgain } from "./hosting.js";
 import { PRESENT } from "./ledger.js";
 
 /** Whether the device has something to put back. The losing side of a split would only lead others astray. */

@@ -14,7 +14,7 @@ import { adoptEarlierState } from "./epochs.js";
 import { download, upload, type FileAccess } from "./files.js";
 import type { Attachment, Entry, Message } from "./history.js";
 import { originOf, parseLink } from "./invite.js";
-import { cancelInvite, issueInvite } from "./invites.js";
+import { cancelInvite, issueInvite } from "./hosting.js";
 import type { Content } from "./payload.js";
 import { Progress, type Status } from "./progress.js";
 import { codeOf } from "./rejoin.js";

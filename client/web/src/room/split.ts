@@ -8,11 +8,11 @@ import { RoomError } from "../error.js";
 import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
 import type { Device } from "./device.js";
-import { isTrustedHost, learnOfRemoval, noteStray } from "./epochs.js";
 import type { Group } from "./group.js";
 import { fallOutOfStep, followsCommits, successorOf } from "./rejoin.js";
 import { writeReport, type Report, type Request } from "./report.js";
 import type { Consent } from "./state.js";
+import { allReports, isFromHost, isTrustedHost, learnOfRemoval, noteStray } from "./trust.js";
 
 /** How far a side has come. The id only breaks a tie. */
 interface Rank {
@@ -69,13 +69,6 @@ export async function report(device: Device, connection: Connection): Promise<vo
 
   // A sign that has come up in a later epoch needs a report of its own.
   await device.change(() => (state.owesReport &&= device.group?.epoch !== group?.epoch));
-}
-
-/** The hosts that may let this device back in: its own, and those that one of them has reported from another side. */
-export function knownHosts(device: Device): string[] {
-  const { hosts, removed, removals } = device.state;
-  const reported = allReports(device).flatMap((report) => (isFromHost(device, report) ? report.hosts : []));
-  return [...new Set([...hosts, ...reported])].filter((key) => !(key in removed) && !removals.includes(key)).sort();
 }
 
 /** The requests for readmission that this device may grant. */
@@ -143,14 +136,6 @@ function mayReadmitItself(device: Device): boolean {
   if (!followsCommits(device)) return false;
   const isAsking = (host: string) => allReports(device).some(({ signer, request }) => request && signer === host);
   return rejoining?.reason === "copy" || hosts.every((host) => isAsking(host) || !isTrustedHost(device, host));
-}
-
-function allReports({ reports }: Device): Report[] {
-  return [...reports.values()].filter((report) => report !== undefined);
-}
-
-function isFromHost(device: Device, { signer, predecessors }: Report): boolean {
-  return !(signer in device.state.removed) && [signer, ...predecessors].some((key) => isTrustedHost(device, key));
 }
 
 /** The first epoch, of those that both have been in, in which the report's signer had other keys than this device. */

@@ -7,7 +7,7 @@ import type { Connection } from "../relay/connection.js";
 import { decodeEnvelope, Tag, type Envelope, type Frame } from "../relay/frames.js";
 import type { Device } from "./device.js";
 import { expireKeys } from "./epochs.js";
-import { HandshakeReader } from "./handshakes.js";
+import { HandshakeReader } from "./handshake-reader.js";
 import { receiveEnvelope } from "./inbox.js";
 import type { Place } from "./ledger.js";
 

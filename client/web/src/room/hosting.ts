@@ -9,11 +9,10 @@ import type { Connection } from "../relay/connection.js";
 import { NOT_ADMITTED, Tag } from "../relay/frames.js";
 import { encodeInvite, formatCode, hashCode, newCode } from "../relay/records.js";
 import type { Device } from "./device.js";
-import { fetchRecord } from "./enrol.js";
-import { isTrustedHost } from "./epochs.js";
-import { formatLink, InviteKeys, parseLink } from "./invite.js";
+import { fetchRecord, formatLink, InviteKeys, parseLink } from "./invite.js";
 import { Kind } from "./payload.js";
 import type { Body, OpenInvite } from "./state.js";
+import { isTrustedHost } from "./trust.js";
 
 const INVITE_LIFE_MS = 7 * 24 * 3600 * 1000;
 const Invite = { CREATE: 1, LIST: 2, REVOKE: 3 } as const;

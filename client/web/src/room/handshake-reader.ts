@@ -8,7 +8,7 @@ import { receiveCommit, receiveReadmission, receiveWelcome } from "./epochs.js";
 import type { Group } from "./group.js";
 import { headerOf, type Header } from "./handshake.js";
 import { InviteKeys } from "./invite.js";
-import { reviewInvites } from "./invites.js";
+import { reviewInvites } from "./hosting.js";
 import { PRESENT } from "./ledger.js";
 import { followsCommits } from "./rejoin.js";
 import { readReport, type Report } from "./report.js";
