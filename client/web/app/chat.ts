@@ -71,7 +71,11 @@ function setUpComposer(room: Room, scrollToEnd: () => void): void {
     scrollToEnd();
     attempt(() =>
       room.send(message).catch((error: unknown) => {
-        text.value ||= message;
+        // A message that has got into the history is sent when the device is back, and must not be written twice.
+        const isSaved = room.history.some(
+          (entry) => entry.type === "message" && entry.pending && entry.text === message,
+        );
+        if (!isSaved) text.value ||= message;
         throw error;
       }),
     );

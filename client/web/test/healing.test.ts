@@ -345,3 +345,51 @@ test(
     await agree(alice, bob);
   },
 );
+
+test("a removal holds for a device that has meanwhile taken a new key", SLOW, async (t) => {
+  const world = await World.start(t);
+  const first = await world.found("Alice");
+  const earlier = await world.add(first, "Eve", { host: true });
+  await Promise.all([first.close(), earlier.close()]);
+  await world.copyStore("Eve", "Copy");
+  const later = await world.reopen("Eve");
+  await later.send("makes the copy old");
+  await later.close();
+  const eve = await world.reopen("Copy");
+  await readmit(eve, "Eve");
+
+  const alice = await world.reopen("Alice");
+  await alice.remove(earlier.device);
+  assert.deepEqual(names(alice), ["Alice"]);
+  await until("Eve is out", () => eve.status === "removed");
+});
+
+test("a host that comes back after a split has healed does not revive the losing side", SLOW, async (t) => {
+  const world = await World.start(t);
+  const first = await world.found("Alice");
+  const absent = [
+    await world.add(first, "Bob", { host: true }),
+    await world.add(first, "Dave"),
+    await world.add(first, "Eve"),
+  ];
+  await agree(first, ...absent);
+  await Promise.all(absent.map((room) => room.close()));
+  const restore = await world.backUp();
+  await first.refreshKeys();
+  await first.close();
+  await restore();
+
+  const dave = await world.reopen("Dave");
+  for (let count = 0; count < 12; count++) await dave.refreshKeys();
+  const alice = await world.reopen("Alice");
+  await readmit(alice, "Dave");
+  const zoe = await world.add(alice, "Zoe", { host: true });
+  await alice.remove(absent[2]?.device ?? "");
+  await alice.close();
+
+  const bob = await world.reopen("Bob");
+  await readmit(zoe, "Bob");
+  await agree(zoe, bob, dave);
+  assert.deepEqual(names(bob), ["Alice", "Bob", "Dave", "Zoe"]);
+  assert.equal(await world.admits((await world.keysOf("Eve")).state), false);
+});

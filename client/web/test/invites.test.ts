@@ -54,6 +54,33 @@ test("a cancelled invite admits nobody, even if its guest is waiting already", S
   assert.deepEqual([bob.invites, names(bob)], [[], ["Alice", "Bob"]]);
 });
 
+test("a cancellation wins against another host's commit that is on its way", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const first = await world.found("Alice");
+  const carol = await world.add(first, "Carol", { host: true, relay: proxy.url });
+  const invite = await first.invite();
+  await first.close();
+
+  let isLost = false;
+  proxy.toRelay = (frame) => (frame.tag === Tag.HANDSHAKE && (isLost = true) ? [] : [frame]);
+  const guest = await world.redeem("Dave", invite);
+  await until("Carol's commit is lost", () => isLost);
+  await carol.close();
+
+  // Alice hears nothing of the guest, and so does not let it in herself.
+  proxy.toRelay = (frame) => [frame];
+  proxy.toClient = (frame) => (frame.tag === Tag.HANDSHAKE ? [] : [frame]);
+  const deaf = await world.reopen("Alice", proxy.url);
+  await deaf.cancelInvite(invite.link);
+  await deaf.close();
+
+  const [alice, host] = [await world.reopen("Alice"), await world.reopen("Carol")];
+  await until("the guest has come and gone", () => host.history.some(({ type }) => type === "removed"));
+  await flush(host, alice);
+  assert.deepEqual([names(alice), guest.members], [["Alice", "Carol"], []]);
+});
+
 test("a removal cancels the removed host's invites, also those that it has kept to itself", SLOW, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);

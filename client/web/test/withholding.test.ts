@@ -20,6 +20,9 @@ import { ROUND_MS } from "../src/room/attestation.js";
 import { PAST_EPOCHS } from "../src/room/group.js";
 import { agree, clockOf, flush, SLOW, texts, until, warnings, World } from "./support.js";
 
+/** Two rounds that pass in one step would look like a sleep. */
+const STEP_MS = ROUND_MS / 3;
+
 const gaps = (room: Room) =>
   room.history.flatMap((entry) => (entry.type === "gap" && entry.missing > 0 ? entry.name : []));
 const suspects = (room: Room) => room.history.filter(({ type }) => type === "split-view").map(({ name }) => name);
@@ -57,11 +60,11 @@ test("members warn of one from whom a removal and all that follows it is withhel
 
   proxy.toClient = (frame) => (frame.tag === Tag.PUSH || frame.tag === Tag.HANDSHAKE ? [] : [frame]);
   await alice.remove(eve.device);
-  for (let round = 0; round < 5 && suspects(alice).length === 0; round++) {
-    clock.advance(ROUND_MS);
+  await until("Alice is warned", async () => {
+    clock.advance(STEP_MS);
     await flush(bob, alice);
-  }
-  await until("Alice is warned", () => suspects(alice).includes("Bob"));
+    return suspects(alice).includes("Bob");
+  });
 });
 
 test("a member whose attestations are withheld is a warning, and honest rounds are none", SLOW, async (t) => {
@@ -70,25 +73,23 @@ test("a member whose attestations are withheld is a warning, and honest rounds a
   const proxy = await world.proxy();
   const alice = await world.found("Alice");
   const bob = await world.add(alice, "Bob", { relay: proxy.url });
-  const playRounds = async () => {
-    for (let round = 0; round < 4; round++) {
-      clock.advance(ROUND_MS);
-      await flush(alice, bob);
-      await flush(bob, alice);
-    }
-  };
-  await playRounds();
+  for (let passedMs = 0; passedMs < 5 * ROUND_MS; passedMs += STEP_MS) {
+    clock.advance(STEP_MS);
+    await flush(alice, bob);
+    await flush(bob, alice);
+  }
   assert.deepEqual([alice, bob].flatMap(warnings), []);
 
   // The relay can tell an attestation from a message of this length by its size.
   const long = "x".repeat(1000);
   proxy.toClient = (frame) => (frame.tag === Tag.PUSH && envelopeIn(frame).ct.length < long.length ? [] : [frame]);
-  for (let round = 0; round < 5; round++) {
-    clock.advance(ROUND_MS);
-    await alice.send(`${round} ${long}`);
-    await until("Bob has the message", () => texts(bob).includes(`${round} ${long}`));
-  }
-  await until("Bob is warned", () => suspects(bob).includes("Alice"));
+  await until("Bob is warned", async () => {
+    clock.advance(STEP_MS);
+    const { length } = texts(bob);
+    await alice.send(long);
+    await until("Bob has the message", () => texts(bob).length > length);
+    return suspects(bob).includes("Alice");
+  });
 });
 
 test("withheld messages are all read when they arrive later, however many", SLOW, async (t) => {
@@ -168,4 +169,20 @@ test("the relay learns no text, name or file, nor the length of a short text", S
   const sizes = frames.slice(before).flatMap((frame) => (frame.tag === Tag.SEND ? envelopeIn(frame).ct.length : []));
   assert.equal(new Set(sizes).size, 1);
   assert.ok(frames.every((frame) => !Buffer.from(encodeFrame(frame)).includes("Secret")));
+});
+
+test("a member who writes once after a long silence and leaves is no warning", SLOW, async (t) => {
+  const clock = clockOf(t);
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  clock.advance(5 * ROUND_MS);
+  const bob = await world.add(alice, "Bob");
+  await flush(bob, alice);
+  await bob.close();
+
+  for (let round = 0; round < 3; round++) {
+    clock.advance(ROUND_MS);
+    await alice.send("anybody there?");
+  }
+  assert.deepEqual(warnings(alice), []);
 });

@@ -54,17 +54,21 @@ export class Monitor {
   private unattestedAt: number | undefined;
 
   /** Notes a payload of an expected attester that is no attestation. */
-  wrote(author: string, now: number): void {
+  wrote(author: string, at: number): void {
     this.current.wrote.add(author);
-    if (now - this.heardAt > ROUND_MS) this.unattestedAt ??= now;
+    if (at - this.heardAt > ROUND_MS) this.unattestedAt ??= at;
+  }
+
+  /** Notes that a member has done its duty to attest. */
+  heard(attester: string, now: number): void {
+    this.heardAt = now;
+    this.unattestedAt = undefined;
+    this.current.attested.add(attester);
   }
 
   /** Notes an attestation that was written in `epoch`. `heads` holds those that this device can check. */
   attested(attester: string, epoch: number, heads: Map<string, Head>, view: View, now: number): void {
-    this.heardAt = now;
-    this.unattestedAt = undefined;
-    this.current.attested.add(attester);
-
+    this.heard(attester, now);
     const before = this.pending.get(attester);
     const after = new Map<string, Pending>();
     const compare = (subject: string, ctr: number, difference: Difference | undefined) => {

@@ -37,7 +37,7 @@ export class Device {
   onChange: (added: Entry[]) => void = () => undefined;
 
   readonly ledger = new Ledger((record) => this.unsaved.push(record));
-  readonly monitor = new Monitor();
+  monitor = new Monitor();
   /** The reports in the handshake log by their hashes, with `undefined` for those that are not valid. */
   readonly reports = new Map<string, Report | undefined>();
   /** For a host: to compare the relay's access set, and its invites, with what they should be. */

@@ -3,13 +3,24 @@
 
 import { equal, hex, utf8, type Bytes } from "../bytes.js";
 import { hash } from "../crypto.js";
+import type { Leaf } from "../mls/leaf.js";
+import { Monitor } from "./attestation.js";
 import { emptyChain } from "./chain.js";
 import type { Device } from "./device.js";
 import { Group, PAST_EPOCH_LIFE_MS, PAST_EPOCHS } from "./group.js";
 import { InviteKeys } from "./invite.js";
 import { fallOutOfStep, takeNewKey } from "./rejoin.js";
 import { provenPredecessors, readReadmission } from "./report.js";
-import { knownHosts, learnOfRemoval, noteStray } from "./trust.js";
+import {
+  claimedKeys,
+  enforceRemovals,
+  expel,
+  isExpelled,
+  isGone,
+  knownHosts,
+  noteReplaced,
+  noteStray,
+} from "./trust.js";
 
 const DAY_MS = 24 * 3600 * 1000;
 
@@ -45,12 +56,16 @@ export function adoptEarlierState(device: Device): void {
 
   state.epochIds = [idOf(group)];
   state.readEpoch = group.epoch;
+  if (device.isHost) state.hostEpochs[device.key] = group.epoch;
   state.unrecorded = { epoch: group.epoch, ctr };
   // That release could leave a removed device able to follow the keys.
   state.renewAt = undefined;
   for (const entry of history) {
     if (entry.type === "removed") state.removed[entry.device] ??= 0;
   }
+
+  // It has shown a readmission as a join and a removal.
+  state.replaced = [...new Set([...state.replaced, ...group.members.flatMap(claimedKeys)])];
 }
 
 export function isRenewalDue({ group, state }: Device): boolean {
@@ -72,8 +87,12 @@ export async function receiveCommit(device: Device, group: Group, message: Bytes
       state.renewAt = after(RENEWAL_MS);
     }
     if (next.members.length !== group.members.length) state.accessStaleSince = next.epoch;
-    if (own.welcome) state.welcomes.push(own.welcome);
-    return enterEpoch(device, group, next, own.hosts, device.key);
+    await enterEpoch(device, group, next, own.hosts, device.key);
+
+    // An invite may have been cancelled while the commit was on its way. Its guest then gets no keys.
+    const isUnwelcome = next.members.some((member) => !group.member(member.device) && isGone(device, member.device));
+    if (own.welcome && !isUnwelcome) state.welcomes.push(own.welcome);
+    return;
   }
 
   const applied = await group.applyCommit(message, state.hosts).catch(() => undefined);
@@ -117,15 +136,14 @@ export async function receiveReadmission(device: Device, before: Group, message:
   await takeNewKey(device, rejoining);
   state.firstEpoch = Math.min(state.firstEpoch, joined.epoch);
   beginWith(device, before.advanceTo(joined), found.hosts);
-  await noteChanges(device, before, joined);
-
   state.strays = {};
   for (const stray of found.strays) noteStray(device, stray.device, stray.isHost);
 
   // If the room has gone on from before a removal, the removed device is a member again, and must go once more.
-  const formerKeys = device.formerIdentities.map(({ publicKey }) => hex(publicKey));
-  const gone = [...found.removed, ...formerKeys, ...state.removals.splice(0), ...Object.keys(state.removed)];
-  for (const key of gone) learnOfRemoval(device, key);
+  for (const key of state.removals.splice(0)) state.removed[key] ??= 0;
+  noteReplaced(device, [...found.replaced, ...device.formerIdentities.map(({ publicKey }) => hex(publicKey))]);
+  expel(device, found.expelled);
+  await noteChanges(device, before, joined);
   for (const [key, epoch] of Object.entries(state.removed)) state.removed[key] = Math.min(epoch, joined.epoch);
   return true;
 }
@@ -168,6 +186,7 @@ function beginWith(device: Device, group: Group, hosts: string[]): void {
   state.hosts = hosts;
   state.epochIds = [idOf(group)];
   state.readEpoch = Math.min(state.readEpoch, group.epoch);
+  device.monitor = new Monitor();
   state.hostEpochs = Object.fromEntries(hosts.map((host) => [host, group.epoch]));
 
   // The commit that adds a member brings no new secret, and the key package has been lying on the relay. If the room
@@ -178,8 +197,8 @@ function beginWith(device: Device, group: Group, hosts: string[]): void {
 async function enterEpoch(device: Device, before: Group, next: Group, hosts: string[], committer: string) {
   const { state, chores } = device;
   const wasHost = (key: string) => state.hosts.includes(key);
-  const leaving = before.members.filter((member) => !next.member(member.device)).map((member) => member.device);
-  if (leaving.some(wasHost)) chores.invites.request();
+  const leaving = before.members.filter((member) => !next.member(member.device));
+  if (leaving.some((member) => wasHost(member.device))) chores.invites.request();
   if (leaving.length > 0 || next.members.length !== before.members.length || hosts.join() !== state.hosts.join()) {
     chores.access.request(committer === device.key ? 0 : ACCESS_DELAY_MS);
   }
@@ -189,7 +208,7 @@ async function enterEpoch(device: Device, before: Group, next: Group, hosts: str
   state.hosts = hosts;
   state.isRemoved = !next.member(device.key);
   state.epochIds = [...state.epochIds, idOf(next)].slice(-EPOCH_IDS_MAX);
-  for (const key of leaving) state.removed[key] ??= before.epoch + 1;
+  for (const member of leaving) await noteRemoval(device, member, before.epoch + 1);
   for (const member of next.members) {
     if (!before.member(member.device)) state.chains[member.device] ??= emptyChain(state.cursor);
   }
@@ -200,6 +219,18 @@ async function enterEpoch(device: Device, before: Group, next: Group, hosts: str
   state.removals = state.removals.filter((key) => next.member(key));
 }
 
+/** Notes that a commit has removed a member, whose messages no longer count from `epoch` on. */
+async function noteRemoval(device: Device, member: Leaf, epoch: number): Promise<void> {
+  const { state } = device;
+  const key = member.device;
+  // A device that has joined between the two commits of a readmission has not seen the first.
+  if (!isGone(device, key) && (await hasSuccessor(device, key))) state.replaced.push(key);
+  state.removed[key] ??= epoch;
+
+  // A store from before the device's readmission must not bring it back either.
+  if (isExpelled(device, key)) expel(device, await provenPredecessors(state.group, member));
+}
+
 /** Writes who has come and gone into the history, and has the earlier keys of a readmitted device removed. */
 async function noteChanges(device: Device, before: Group, next: Group): Promise<void> {
   const { state } = device;
@@ -208,23 +239,22 @@ async function noteChanges(device: Device, before: Group, next: Group): Promise<
     device.appendNotice(predecessors.length > 0 ? "readmitted" : "joined", member);
     state.joinedIn[member.device] = next.epoch;
     Reflect.deleteProperty(state.strays, member.device);
-    for (const key of predecessors) learnOfRemoval(device, key);
-    if (member.device in state.removed) learnOfRemoval(device, member.device);
+    noteReplaced(device, predecessors);
   }
+  enforceRemovals(device);
 
   for (const member of before.members.filter(({ device }) => !next.member(device))) {
     Reflect.deleteProperty(state.joinedIn, member.device);
     Reflect.deleteProperty(state.hostEpochs, member.device);
-    if (member.device === device.key || !(await hasSuccessor(device, next, member.device))) {
+    if (member.device === device.key || !(await hasSuccessor(device, member.device))) {
       device.appendNotice("removed", member);
     }
   }
 }
 
-async function hasSuccessor({ state }: Device, group: Group, key: string): Promise<boolean> {
-  for (const member of group.members) {
-    const claimsIt = member.profile?.predecessors.some((predecessor) => hex(predecessor.key) === key);
-    if (claimsIt && (await provenPredecessors(state.group, member)).includes(key)) return true;
+async function hasSuccessor({ group, state }: Device, key: string): Promise<boolean> {
+  for (const member of group?.members ?? []) {
+    if (claimedKeys(member).includes(key) && (await provenPredecessors(state.group, member)).includes(key)) return true;
   }
   return false;
 }

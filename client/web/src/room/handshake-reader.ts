@@ -11,8 +11,8 @@ import { InviteKeys } from "./invite.js";
 import { reviewInvites } from "./hosting.js";
 import { PRESENT } from "./ledger.js";
 import { followsCommits } from "./rejoin.js";
-import { readReport, type Report } from "./report.js";
-import { weighReports } from "./split.js";
+import { readReport } from "./report.js";
+import { receiveReport, weighReports } from "./split.js";
 
 /** Commits for later epochs are held up to this size. The rest is read again once the group has moved on. */
 const LATER_COMMITS_BYTES_MAX = 16 * 1024 * 1024;
@@ -38,8 +38,6 @@ export class HandshakeReader {
   /** The epoch in which commits for later ones had to be dropped. */
   private droppedInEpoch: number | undefined;
   private readonly knocks = new Map<string, Bytes>();
-  /** The reports that have been read, but not yet weighed. */
-  private readonly reports: Item[] = [];
   /** The hashes of the known messages that the relay has shown. */
   private readonly shown = new Set<string>();
   private readonly epochAtStart: number;
@@ -92,15 +90,7 @@ export class HandshakeReader {
   /** Acts on the knocks and reports. This runs inside `Device.change`, when the device is up to date. */
   async settle(group: Group): Promise<void> {
     const { device } = this;
-    const fresh: Report[] = [];
-    for (const item of this.reports.splice(0)) {
-      const report = await readReport(device.state, item.message);
-      device.reports.set(item.hash, report);
-      if (report && !device.ledger.kindOf(item.hash)) fresh.push(report);
-      this.note(item);
-    }
-
-    await weighReports(device, group, fresh);
+    await weighReports(device, group);
     await reviewInvites(device, [...this.knocks.values()]);
   }
 
@@ -127,7 +117,7 @@ export class HandshakeReader {
     }
     if (header.is === "commit") return !isKnown || header.epoch === group.epoch;
     if (header.is === "knock") return !this.knocks.has(hash);
-    if (header.is === "report") return !reports.has(hash) && !this.reports.some((item) => item.hash === hash);
+    if (header.is === "report") return !reports.has(hash);
     return !isKnown || (header.is === "readmission" && state.rejoining !== undefined);
   }
 
@@ -135,15 +125,21 @@ export class HandshakeReader {
     const { device } = this;
     const { header, message } = item;
 
-    // A report counts as known only once it has been weighed, so that a crash in between does not lose it.
-    if (header.is === "report") return void this.reports.push(item);
     const isNew = !device.ledger.kindOf(item.hash);
     this.note(item);
 
     if (header.is === "commit") await this.applyCommit(group, item, header.epoch, isNew);
     if (header.is === "readmission") this.hasJoined = await receiveReadmission(device, group, message);
+    if (header.is === "report") await this.applyReport(group, item, isNew);
     if (header.is === "knock") this.knocks.set(item.hash, message);
     if (this.knocks.size > KNOCKS_MAX) this.knocks.delete(this.knocks.keys().next().value ?? "");
+  }
+
+  private async applyReport(group: Group, { hash, message }: Item, isNew: boolean): Promise<void> {
+    const { device } = this;
+    const report = await readReport(device.state, message);
+    device.reports.set(hash, report);
+    if (report && isNew) await receiveReport(device, group, report);
   }
 
   private async applyCommit(group: Group, item: Item, epoch: number, isNew: boolean): Promise<void> {

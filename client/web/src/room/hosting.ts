@@ -12,7 +12,7 @@ import type { Device } from "./device.js";
 import { fetchRecord, formatLink, InviteKeys, parseLink } from "./invite.js";
 import { Kind } from "./payload.js";
 import type { Body, OpenInvite } from "./state.js";
-import { isTrustedHost } from "./trust.js";
+import { expel, isExpelled, isTrustedHost } from "./trust.js";
 
 const INVITE_LIFE_MS = 7 * 24 * 3600 * 1000;
 const Invite = { CREATE: 1, LIST: 2, REVOKE: 3 } as const;
@@ -71,12 +71,13 @@ export function cancelInvite(device: Device, linkOrId: string): void {
   if (closed?.guest) throw new RoomError("invite-used", "This invite has been used. Remove its device instead.");
   if (!invite && !closed && !link) throw new RoomError("invalid", "There is no open invite with this id.");
 
-  // The link names the relay's token also for an invite of a host on release 0.3.0, which shares nothing.
-  const tokens = new Set([id, ...(invite ? [hex(invite.token)] : [])]);
-  for (const token of [...tokens].map(unhex)) {
-    closeAsCancelled(device, token);
-    state.notes.push({ kind: Kind.INVITE_CANCELLED, body: encode(numbered(token)) });
+  if (invite) {
+    cancelForGood(device, invite.token);
+    state.notes.push({ kind: Kind.INVITE_CANCELLED, body: encode(numbered(invite.token)) });
   }
+
+  // The link names the relay's token also for an invite of a host on release 0.3.0, which shares nothing.
+  if (link) closeAsCancelled(device, link.token);
 }
 
 /** Acts on another host's word about an invite. This runs inside `Device.change`. */
@@ -86,7 +87,7 @@ export async function receiveInviteNote(device: Device, author: string, { kind, 
   if (!device.isHost || !isTrustedHost(device, author)) return;
   const fields = asMap(decode(body));
   const token = asBytes(fields.get(1), 16);
-  if (kind === Kind.INVITE_CANCELLED) return closeAsCancelled(device, token);
+  if (kind === Kind.INVITE_CANCELLED) return cancelForGood(device, token);
 
   const isKnown = [...state.invites, ...state.closedInvites].some((invite) => equal(invite.token, token));
   const copies = asArray(fields.get(4)).map((copy) => asArray(copy, 2));
@@ -110,7 +111,10 @@ export async function reviewInvites(device: Device, knocks: Bytes[]): Promise<vo
     if (guest && (group?.member(guest) || guest in state.removed)) {
       state.invites = state.invites.filter((other) => other !== invite);
       state.closedInvites.push({ token, expiresAt, guest, mustRevoke: false });
+    } else if (issuer && isExpelled(device, issuer)) {
+      cancelForGood(device, token);
     } else if (issuer && !isTrustedHost(device, issuer)) {
+      // The issuer has been readmitted, and another copy of it may know the secret.
       closeAsCancelled(device, token);
     } else if (guest) {
       invite.guest = guest;
@@ -181,9 +185,19 @@ export function revokeAgain({ state, chores }: Device): void {
   chores.invites.request();
 }
 
+/** Another host may have been letting the guest in at the same time. The cancellation wins. */
+function cancelForGood(device: Device, token: Bytes): void {
+  const { invites, closedInvites } = device.state;
+  const guest = [...invites, ...closedInvites].find((invite) => equal(invite.token, token))?.guest;
+  if (guest) expel(device, [guest]);
+  closeAsCancelled(device, token);
+}
+
 function closeAsCancelled({ state, chores }: Device, token: Bytes): void {
-  if (state.closedInvites.some((invite) => equal(invite.token, token))) return;
-  state.invites = state.invites.filter((invite) => !equal(invite.token, token));
+  const isIt = (invite: { token: Bytes }) => equal(invite.token, token);
+
+  state.invites = state.invites.filter((invite) => !isIt(invite));
+  state.closedInvites = state.closedInvites.filter((invite) => !isIt(invite));
   state.closedInvites.push({ token, expiresAt: Date.now() + INVITE_LIFE_MS, mustRevoke: true });
   chores.invites.request();
 }

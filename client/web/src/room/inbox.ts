@@ -81,7 +81,7 @@ async function receivePayload(device: Device, group: Group, author: Leaf, payloa
   if (state.hosts.includes(author.device)) {
     state.hostEpochs[author.device] = Math.max(state.hostEpochs[author.device] ?? 0, envelope.epoch);
   }
-  if (author.profile && payload.kind !== Kind.HEAD_ATTEST) device.monitor.wrote(author.device, Date.now());
+  if (author.profile) noteActivity(device, author, payload);
 
   try {
     const verdict = appendToChain(device, author, payload, envelope);
@@ -91,6 +91,14 @@ async function receivePayload(device: Device, group: Group, author: Leaf, payloa
   } catch {
     // A member has signed a body that is malformed. It counts in the chain, and has no other effect.
   }
+}
+
+function noteActivity({ monitor }: Device, author: Leaf, { kind, ctr, sentAt }: Payload): void {
+  const now = Date.now();
+  // An author that has seen nothing yet has nothing to attest, so its first payload stands for that.
+  if (ctr === 0) monitor.heard(author.device, now);
+  // A message that has waited for this device does not show that its author is still there to attest.
+  if (kind !== Kind.HEAD_ATTEST) monitor.wrote(author.device, Math.min(sentAt, now));
 }
 
 /** Acts on a payload that is not for people to read. */

@@ -13,6 +13,7 @@ import type { Device } from "./device.js";
 import type { Group } from "./group.js";
 import { Handshake } from "./handshake.js";
 import type { State } from "./state.js";
+import { isExpelled } from "./trust.js";
 
 /** A device remembers this many of its earlier keys, and no more of another's are checked. */
 export const PREDECESSORS_MAX = 4;
@@ -30,7 +31,9 @@ export interface Report {
   /** The members whose addition the signer has seen. */
   newcomers: Newcomer[];
   hosts: string[];
-  removed: string[];
+  /** The keys of removed devices, and the keys that readmitted ones have given up. */
+  expelled: string[];
+  replaced: string[];
   /** Set if the signer cannot go on, and asks to be let back in. */
   request?: Request;
 }
@@ -81,7 +84,7 @@ export async function writeReport(
     state.epochIds.map(unhex),
     newcomers,
     hosts.map(unhex),
-    removedKeys(device),
+    ...goneKeys(device),
     keyPackage,
   ]);
 }
@@ -90,7 +93,7 @@ export async function writeReport(
 export async function readReport(state: State, message: Bytes): Promise<Report | undefined> {
   try {
     const { signer, fields } = await open(state, Handshake.REPORT, message);
-    const [predecessors, epoch, epochIds, newcomers, hosts, removed, keyPackage] = fields;
+    const [predecessors, epoch, epochIds, newcomers, hosts, expelled, replaced, keyPackage] = fields;
     const report = {
       signer,
       predecessors: await proven(state.group, signer, decodePredecessors(asArray(predecessors))),
@@ -98,7 +101,8 @@ export async function readReport(state: State, message: Bytes): Promise<Report |
       epochIds: asArray(epochIds).map((id) => hex(asBytes(id))),
       newcomers: asArray(newcomers).map(readNewcomer),
       hosts: keysIn(hosts),
-      removed: keysIn(removed).slice(-REMOVALS_MAX),
+      expelled: keysIn(expelled).slice(-REMOVALS_MAX),
+      replaced: keysIn(replaced).slice(-REMOVALS_MAX),
     };
     if (keyPackage === null) return report;
 
@@ -114,27 +118,35 @@ export async function readReport(state: State, message: Bytes): Promise<Report |
 export function writeReadmission(device: Device, welcome: Bytes, hosts: string[]): Promise<Bytes> {
   // A readmitted host publishes access sets too, and must not shut out the others who are still to come back.
   const strays = Object.entries(device.state.strays).map(([key, { isHost }]) => [unhex(key), isHost]);
-  return seal(device, Handshake.READMISSION, [welcome, hosts.map(unhex), removedKeys(device), strays]);
+  return seal(device, Handshake.READMISSION, [welcome, hosts.map(unhex), ...goneKeys(device), strays]);
 }
 
 export async function readReadmission(state: State, message: Bytes) {
   try {
     const { signer, fields } = await open(state, Handshake.READMISSION, message);
-    const [welcome, hosts, removed, strayList] = fields;
+    const [welcome, hosts, expelled, replaced, strayList] = fields;
     const strays = asArray(strayList)
       .map((entry) => asArray(entry, 2))
       .map(([key, isHost]) => ({ device: hex(asBytes(key, 32)), isHost: isHost === true }));
-    return { signer, welcome: asBytes(welcome), hosts: keysIn(hosts), removed: keysIn(removed), strays };
+    return {
+      signer,
+      welcome: asBytes(welcome),
+      hosts: keysIn(hosts),
+      expelled: keysIn(expelled),
+      replaced: keysIn(replaced),
+      strays,
+    };
   } catch {
     return undefined;
   }
 }
 
-/** A device's own earlier keys are left out, because the other side may know it only by one of them. */
-function removedKeys(device: Device): Bytes[] {
+/** The expelled and the replaced keys. Own earlier keys are left out, because the other side may know no later one. */
+function goneKeys(device: Device): [Bytes[], Bytes[]] {
   const { removed, removals } = device.state;
-  const keys = [...Object.keys(removed), ...removals].filter((key) => !device.isOwn(key));
-  return keys.slice(-REMOVALS_MAX).map(unhex);
+  const keys = [...Object.keys(removed), ...removals].filter((key) => !device.isOwn(key)).slice(-REMOVALS_MAX);
+  const expelled = keys.filter((key) => isExpelled(device, key));
+  return [expelled.map(unhex), keys.filter((key) => !expelled.includes(key)).map(unhex)];
 }
 
 function readNewcomer(entry: Value): Newcomer {

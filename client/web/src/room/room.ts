@@ -20,6 +20,7 @@ import { Progress, type Status } from "./progress.js";
 import { codeOf } from "./rejoin.js";
 import { Session } from "./session.js";
 import { consent, openRequests } from "./split.js";
+import { claimedKeys, expel } from "./trust.js";
 
 /** An operation that needs the relay waits this long for a connection. */
 const OFFLINE_WAIT_MS = 10_000;
@@ -203,11 +204,16 @@ export class Room {
     const isUndecided = (successor: string) => !state.consents.some((consent) => consent.successor === successor);
     return openRequests(this.self)
       .filter(({ request }) => isUndecided(request.successor))
-      .map(({ request, removed }) => ({
+      .map(({ request, expelled }) => ({
         device: request.successor,
         name: request.name,
         code: codeOf(request.successor),
-        removes: removed.filter((member) => member !== key && group?.member(member)),
+        removes: (group?.members ?? [])
+          .filter(
+            (member) =>
+              member.device !== key && [member.device, ...claimedKeys(member)].some((one) => expelled.includes(one)),
+          )
+          .map((member) => member.device),
       }));
   }
 
@@ -266,6 +272,8 @@ export class Room {
   /** Cancels an invite, given its link or its id. Resolves when the relay has revoked it. */
   async cancelInvite(linkOrId: string): Promise<void> {
     const { self } = this;
+    // Another host may have let the guest in while this device was away.
+    await this.writableConnection();
     await self.change(() => {
       this.requireHost();
       cancelInvite(self, linkOrId);
@@ -284,11 +292,11 @@ export class Room {
       this.requireHost();
       if (device === self.key) throw new RoomError("invalid", "A device cannot remove itself. Ask another host.");
       if (!self.group?.member(device)) throw new RoomError("invalid", "This device is not a member of the room.");
-      state.removals.push(device);
+      expel(self, [device]);
     });
     await this.progress.until(
       "the relay to carry out a removal",
-      () => !state.removals.includes(device) && this.isRelayInformed,
+      () => state.removals.length === 0 && this.isRelayInformed,
     );
   }
 

@@ -3,7 +3,6 @@
 // A room splits if somebody commits on a restored relay before the lost commits are back. Neither side can read the
 // other, so the hosts publish signed reports, and the side that has come further goes on. No side's removals are undone.
 
-import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
 import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
@@ -12,7 +11,17 @@ import type { Group } from "./group.js";
 import { fallOutOfStep, followsCommits, successorOf } from "./rejoin.js";
 import { writeReport, type Report, type Request } from "./report.js";
 import type { Consent } from "./state.js";
-import { allReports, isFromHost, isTrustedHost, learnOfRemoval, noteStray } from "./trust.js";
+import {
+  allReports,
+  claimedKeys,
+  expel,
+  isExpelled,
+  isFromHost,
+  isGone,
+  isTrustedHost,
+  noteReplaced,
+  noteStray,
+} from "./trust.js";
 
 /** How far a side has come. The id only breaks a tie. */
 interface Rank {
@@ -22,25 +31,28 @@ interface Rank {
 
 type Asking = Report & { request: Request };
 
-/** Acts on the reports in the log, of which `fresh` are new. This runs inside `Device.change`, when it is up to date. */
-export async function weighReports(device: Device, group: Group, fresh: Report[]): Promise<void> {
+/** Acts on a new report, at its place in the log. This runs inside `Device.change`. */
+export async function receiveReport(device: Device, group: Group, report: Report): Promise<void> {
+  const { state } = device;
+  if (isFromHost(device, report)) adopt(device, group, report);
+
+  const { epoch, id } = rankOf(report);
+  if (isTrustedHost(device, report.signer) && id === idIn(state.epochIds, group.epoch, epoch)) {
+    state.hostEpochs[report.signer] = Math.max(state.hostEpochs[report.signer] ?? 0, epoch);
+  }
+
+  // Only another copy can have signed a request that this one has not made.
+  if (report.request && report.signer === device.key) await fallOutOfStep(device, "copy");
+  // A host on the other side may have published an access set with its own members.
+  device.chores.access.request();
+}
+
+/** Decides whether this device's side goes on. This runs inside `Device.change`, when the device is up to date. */
+export async function weighReports(device: Device, group: Group): Promise<void> {
   const { state } = device;
   for (const [key, { expiresAt }] of Object.entries(state.strays)) {
     if (Date.now() < expiresAt) continue;
     Reflect.deleteProperty(state.strays, key);
-    device.chores.access.request();
-  }
-
-  for (const report of fresh) {
-    if (isFromHost(device, report)) adopt(device, group, report);
-    const { epoch, id } = rankOf(report);
-    if (isTrustedHost(device, report.signer) && id === idIn(state.epochIds, group.epoch, epoch)) {
-      state.hostEpochs[report.signer] = Math.max(state.hostEpochs[report.signer] ?? 0, epoch);
-    }
-
-    // Only another copy can have signed a request that this one has not made.
-    if (report.request && report.signer === device.key) await fallOutOfStep(device, "copy");
-    // A host on the other side may have published an access set with its own members.
     device.chores.access.request();
   }
 
@@ -51,10 +63,17 @@ export async function weighReports(device: Device, group: Group, fresh: Report[]
   const own = ownRank(device, group, new Set([...asking, ...conflicting.map(({ signer }) => signer)]));
   if (rivals.some((rival) => outranks(rankOf(rival), own))) return fallOutOfStep(device, "split");
 
+  if (!device.isHost || state.rejoining) return;
+  state.hostEpochs[device.key] = group.epoch;
+
   // The other side gives way only to a report, so one of this host's must outrank each of theirs.
   const published = reports.filter(({ signer }) => signer === device.key).map(rankOf);
   const isAnswered = (rival: Report) => published.some((rank) => outranks(rank, rankOf(rival)));
-  if (device.isHost && !rivals.every(isAnswered)) state.owesReport = true;
+
+  // A device that comes late may still follow the losing side's commits, and must learn whom it can ask then.
+  const namesHosts = (report: Report) => !conflicting.includes(report) && report.hosts.join() === state.hosts.join();
+  const areHostsKnown = conflicting.length === 0 || reports.some(namesHosts);
+  if (!rivals.every(isAnswered) || !areHostsKnown) state.owesReport = true;
 }
 
 /** Publishes where this host stands, unless it has done so in this epoch. */
@@ -92,14 +111,17 @@ export function openRequests(device: Device): Asking[] {
 }
 
 /** Whether a key may take over from these. A removed device has no key left that is a member's. */
-export function isGrantable({ group, state }: Device, { successor, predecessors }: Request | Consent): boolean {
+export function isGrantable(device: Device, { successor, predecessors }: Request | Consent): boolean {
+  const { group, state } = device;
   const [signer = ""] = predecessors;
-  const isGone = (key: string) => key in state.removed || state.removals.includes(key);
-  if (!group || group.member(successor) || isGone(successor) || isGone(signer)) return false;
+  if (!group || group.member(successor) || isGone(device, successor) || isGone(device, signer)) return false;
+  if (predecessors.some((key) => isExpelled(device, key))) return false;
 
   // A device cannot remove itself, so its key stays out of `removals` even when another has taken over from it.
-  const isSucceeded = group.members.some(({ profile }) => profile?.predecessors.some(({ key }) => hex(key) === signer));
-  return !isSucceeded && (signer in state.strays || predecessors.some((key) => group.member(key) && !isGone(key)));
+  const isSucceeded = group.members.some((member) => claimedKeys(member).includes(signer));
+  return (
+    !isSucceeded && (signer in state.strays || predecessors.some((key) => group.member(key) && !isGone(device, key)))
+  );
 }
 
 /** Grants a request. This runs inside `Device.change`. */
@@ -113,18 +135,18 @@ export function consent(device: Device, successor: string): void {
   const makesHost = predecessors.some((key) => state.hosts.includes(key) || state.strays[key]?.isHost);
   state.consents.push({ successor, predecessors, keyPackage, makesHost });
   if (makesHost) adopt(device, group, report);
-  else for (const key of report.removed) learnOfRemoval(device, key);
+  else expel(device, report.expelled);
 }
 
 /** Takes over a host's removals, and its word for the devices that it has let in since the room split. */
 function adopt(device: Device, group: Group, report: Report): void {
-  const { state } = device;
   const fork = forkEpoch(device, group, report) ?? Infinity;
   for (const { device: key, epoch, predecessors } of report.newcomers) {
-    const wasRemovedHere = [key, ...predecessors].some((earlier) => earlier in state.removed);
+    const wasRemovedHere = isGone(device, key) || predecessors.some((earlier) => isExpelled(device, earlier));
     if (epoch >= fork && !wasRemovedHere) noteStray(device, key, report.hosts.includes(key));
   }
-  for (const key of report.removed) learnOfRemoval(device, key);
+  noteReplaced(device, report.replaced);
+  expel(device, report.expelled);
 }
 
 /**
@@ -147,13 +169,16 @@ function forkEpoch({ state }: Device, group: Group, report: Report): number | un
   return at < 0 ? undefined : firstOfReport + at;
 }
 
-/** A side counts as far as one of its hosts has come, because only a host can let the other side in. */
+/**
+ * A side counts as far as one of its hosts has been seen on it, because only a host can let the other side in. That goes
+ * for this device too: the commits that it has just caught up on may be those of a side that has given up.
+ */
 function ownRank(device: Device, group: Group, hostsElsewhere: Set<string>): Rank {
   const { hostEpochs, epochIds } = device.state;
   const reached = Object.entries(hostEpochs)
     .filter(([host]) => isTrustedHost(device, host) && !hostsElsewhere.has(host))
     .map(([, epoch]) => epoch);
-  const epoch = device.isHost ? group.epoch : Math.max(-1, ...reached);
+  const epoch = Math.max(-1, ...reached);
   return { epoch, id: idIn(epochIds, group.epoch, epoch) ?? "" };
 }
 

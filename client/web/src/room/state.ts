@@ -39,8 +39,10 @@ export interface State {
   /** The members that may add and remove others. */
   hosts: string[];
   isRemoved: boolean;
-  /** The devices that must never be members again, each with the first epoch whose readers reject what it writes. */
+  /** The keys that must never be members again, each with the first epoch whose readers reject what it writes. */
   removed: Record<string, number>;
+  /** Those keys in `removed` and `removals` that have only been replaced, and whose devices go on with new ones. */
+  replaced: string[];
   /** The epoch in which each member was added, as far as this device has seen that. */
   joinedIn: Record<string, number>;
   /** The latest epoch in which each host has been seen to have this device's keys. */
@@ -184,6 +186,7 @@ function laterFields() {
   return {
     formerSeeds: [],
     removed: {},
+    replaced: [],
     joinedIn: {},
     hostEpochs: {},
     epochIds: [],

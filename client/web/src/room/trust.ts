@@ -1,6 +1,8 @@
 // Whom a device trusts as a host, and whom it knows to be gone. The functions that change the device run inside
 // `Device.change`.
 
+import { hex } from "../bytes.js";
+import type { Leaf } from "../mls/leaf.js";
 import type { Device } from "./device.js";
 import type { Report } from "./report.js";
 
@@ -19,23 +21,64 @@ export function isFromHost(device: Device, { signer, predecessors }: Report): bo
 
 /** The hosts that may let this device back in: its own, and those that one of them has reported from another side. */
 export function knownHosts(device: Device): string[] {
-  const { hosts, removed, removals } = device.state;
+  const { hosts } = device.state;
   const reported = allReports(device).flatMap((report) => (isFromHost(device, report) ? report.hosts : []));
-  return [...new Set([...hosts, ...reported])].filter((key) => !(key in removed) && !removals.includes(key)).sort();
+  return [...new Set([...hosts, ...reported])].filter((key) => !isGone(device, key)).sort();
 }
 
 export function allReports({ reports }: Device): Report[] {
   return [...reports.values()].filter((report) => report !== undefined);
 }
 
-/** Notes that a device must never be a member again. If it is one, any host now removes it. */
-export function learnOfRemoval({ group, state, key: ownKey }: Device, key: string): void {
-  Reflect.deleteProperty(state.strays, key);
-  if (!group?.member(key)) state.removed[key] ??= 0;
-  else if (key !== ownKey && !state.removals.includes(key)) state.removals.push(key);
+/** Whether a key has been removed, or is about to be. */
+export function isGone({ state }: Device, key: string): boolean {
+  return key in state.removed || state.removals.includes(key);
+}
+
+/** Whether the device with this key is unwelcome, also under any later key. */
+export function isExpelled(device: Device, key: string): boolean {
+  return isGone(device, key) && !device.state.replaced.includes(key);
+}
+
+/** Notes that a device must never be a member again, under this key or a later one. If it is one, any host removes it. */
+export function expel(device: Device, keys: string[]): void {
+  const { state } = device;
+  state.replaced = state.replaced.filter((key) => !keys.includes(key));
+  for (const key of keys) markGone(device, key);
+  enforceRemovals(device);
+}
+
+/** Notes that devices have gone on from these keys to new ones. That takes back no earlier removal. */
+export function noteReplaced(device: Device, keys: string[]): void {
+  const { replaced } = device.state;
+  for (const key of keys.filter((key) => !isGone(device, key))) {
+    if (!replaced.includes(key)) replaced.push(key);
+    markGone(device, key);
+  }
+}
+
+/** Lists for removal the members that should not be there. A split or a race can bring them in. */
+export function enforceRemovals(device: Device): void {
+  for (const member of device.group?.members ?? []) {
+    // The claims need no check here, because a false one harms only the member that makes it.
+    const hasExpelledKey = claimedKeys(member).some((key) => isExpelled(device, key));
+    if (hasExpelledKey) device.state.replaced = device.state.replaced.filter((key) => key !== member.device);
+    if (hasExpelledKey || member.device in device.state.removed) markGone(device, member.device);
+  }
+}
+
+/** The earlier keys that a member's leaf lists. */
+export function claimedKeys({ profile }: Leaf): string[] {
+  return profile?.predecessors.map(({ key }) => hex(key)) ?? [];
 }
 
 /** Lets a device that has joined on the losing side of a split connect, so that it can ask to be let in here. */
 export function noteStray({ group, state }: Device, key: string, isHost: boolean): void {
   if (!group?.member(key)) state.strays[key] ??= { isHost, expiresAt: Date.now() + STRAY_LIFE_MS };
+}
+
+function markGone({ group, state, key: ownKey }: Device, key: string): void {
+  Reflect.deleteProperty(state.strays, key);
+  if (!group?.member(key)) state.removed[key] ??= 0;
+  else if (key !== ownKey && !state.removals.includes(key)) state.removals.push(key);
 }

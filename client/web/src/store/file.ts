@@ -35,10 +35,9 @@ export function fileStore(path: string): Store {
       }
 
       journal = await open(`${path}.journal`, "a+", OWNER_ONLY);
-      const records = await journal.readFile();
-      if (records.length < journalBytes) throw new Error(`${path}.journal is incomplete`);
+      if ((await journal.stat()).size < journalBytes) throw new Error(`${path}.journal is incomplete`);
       await journal.truncate(journalBytes);
-      return { state, journal: records.toString("utf8", 0, journalBytes).split("\n").slice(0, -1) };
+      return { state, journal: await linesOf(journal) };
     },
 
     async save(state, records) {
@@ -64,6 +63,18 @@ export function fileStore(path: string): Store {
       unlock = undefined;
     },
   };
+}
+
+/** A journal can be longer than the longest string. */
+async function linesOf(file: FileHandle): Promise<string[]> {
+  const lines = [];
+  let unfinished = "";
+  for await (const chunk of file.createReadStream({ start: 0, encoding: "utf8", autoClose: false })) {
+    const pieces = (unfinished + (chunk as string)).split("\n");
+    unfinished = pieces.pop() ?? "";
+    lines.push(...pieces);
+  }
+  return lines;
 }
 
 async function readIfPresent(path: string): Promise<string | undefined> {
