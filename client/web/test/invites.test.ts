@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Tag } from "../src/relay/frames.js";
+import { Tag, type Frame } from "../src/relay/frames.js";
 import { Release } from "./release.js";
 import { agree, clockOf, flush, names, SLOW, until, World } from "./support.js";
 
@@ -62,10 +62,10 @@ test("a cancellation wins against another host's commit that is on its way", SLO
   const invite = await first.invite();
   await first.close();
 
-  let isLost = false;
-  proxy.toRelay = (frame) => (frame.tag === Tag.HANDSHAKE && (isLost = true) ? [] : [frame]);
+  const lost: Frame[] = [];
+  proxy.toRelay = (frame) => (frame.tag === Tag.HANDSHAKE && lost.push(frame) ? [] : [frame]);
   const guest = await world.redeem("Dave", invite);
-  await until("Carol's commit is lost", () => isLost);
+  await until("Carol's commit is lost", () => lost.length > 0);
   await carol.close();
 
   // Alice hears nothing of the guest, and so does not let it in herself.

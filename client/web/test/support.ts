@@ -23,9 +23,9 @@ const WAIT_MS = Number(process.env.WAIT_MS ?? 60_000);
 export const SLOW = { timeout: 5 * WAIT_MS };
 
 export async function until(what: string, condition: () => unknown): Promise<void> {
-  const deadline = Date.now() + WAIT_MS;
+  const deadline = performance.now() + WAIT_MS;
   while (!(await condition())) {
-    if (Date.now() > deadline) throw new Error(`timed out waiting until ${what}`);
+    if (performance.now() > deadline) throw new Error(`timed out waiting until ${what}`);
     await sleep(20);
   }
 }
