@@ -21,7 +21,7 @@ export interface Duty {
 }
 
 export function dutiesOn(device: Device, connection: Connection, subscription: Subscription, outbox: Outbox): Duty[] {
-  const { state, chores, monitor } = device;
+  const { state, chores } = device;
   const issuers = new Map<string, string>();
   let hasAsked = false;
 
@@ -38,7 +38,7 @@ export function dutiesOn(device: Device, connection: Connection, subscription: S
   const passTime = () =>
     device.change(() => {
       expireKeys(device);
-      if (monitor.isRoundOver(Date.now())) finishRound(device);
+      if (device.monitor.isRoundOver(Date.now())) finishRound(device);
     });
 
   // Whatever is new builds on what the relay has lost, and so waits until that is back.
@@ -95,7 +95,7 @@ export function dutiesOn(device: Device, connection: Connection, subscription: S
     ),
     whenWhole(
       "timing",
-      () => device.group !== undefined && (monitor.isRoundOver(Date.now()) || expiredEpochs(device).length > 0),
+      () => device.group !== undefined && (device.monitor.isRoundOver(Date.now()) || expiredEpochs(device).length > 0),
       passTime,
     ),
   ];
