@@ -136,12 +136,14 @@ fn the_addresses_that_earlier_releases_ship_still_lead_to_a_page() {
         "monitoring",
         "scylladb",
         "switching",
+        "trueseal",
         "upgrading",
     ];
     for name in names {
         let page = read(format!("docs/{name}.md"));
         assert!(page.contains(&format!("/{name}.md)")), "{page}");
     }
+    assert!(read("docs/operations.md").contains("(operating/install.md)"));
 }
 
 #[test]
