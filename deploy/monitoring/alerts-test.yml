@@ -68,18 +68,24 @@ tests:
 
   - interval: 1m
     input_series:
-      - { series: 'weald_relay_store_free_bytes{instance="a"}', values: '5e9x10 1e9x30' }
+      - { series: 'weald_relay_store_free_bytes{instance="a"}', values: '5e9x10 2e9x30' }
+      - { series: 'weald_relay_store_free_bytes{instance="large"}', values: '5e10x10 9e9x30' }
+      - { series: 'weald_relay_store_size_bytes{instance="large"}', values: '1e11x40' }
+      - { series: 'weald_relay_store_free_bytes{instance="small"}', values: '3e9x40' }
+      - { series: 'weald_relay_store_size_bytes{instance="small"}', values: '1e9x40' }
     alert_rule_test:
       - { alertname: DroverDiskAlmostFull, eval_time: 9m }
       - alertname: DroverDiskAlmostFull
         eval_time: 30m
         exp_alerts:
           - exp_labels: { instance: "a", severity: "critical" }
-            exp_annotations: { summary: "Less than 1 GiB is free, and writes stop at 256 MiB." }
+            exp_annotations: { summary: "The disk is almost full. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
+          - exp_labels: { instance: "large", severity: "critical" }
+            exp_annotations: { summary: "The disk is almost full. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
 
   - interval: 1m
     input_series:
-      - { series: 'weald_relay_store_free_bytes{instance="a"}', values: '1e10-1e7x100' }
+      - { series: 'weald_relay_store_free_bytes{instance="a"}', values: '1e10-6.2e6x100' }
       - { series: 'weald_relay_store_free_bytes{instance="slowly"}', values: '1e10-1e5x100' }
     alert_rule_test:
       - { alertname: DroverDiskFilling, eval_time: 30m }
@@ -87,7 +93,7 @@ tests:
         eval_time: 90m
         exp_alerts:
           - exp_labels: { instance: "a", severity: "warning" }
-            exp_annotations: { summary: "At this rate the disk is full within a day." }
+            exp_annotations: { summary: "At this rate, workspaces can no longer write within a day." }
 
   - interval: 1m
     input_series:

@@ -37,19 +37,22 @@ groups:
         annotations:
           summary: "One sync in 100 takes over 100 ms."
 
+      # Refusals begin at 1 GiB. The time to act is what it takes to write 1 GiB more, or a tenth of a large store.
       - alert: DroverDiskAlmostFull
-        expr: weald_relay_store_free_bytes < 1024 ^ 3
+        expr: >
+          weald_relay_store_free_bytes < 2 * 1024 ^ 3
+          or weald_relay_store_free_bytes < 1024 ^ 3 + weald_relay_store_size_bytes / 10
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Less than 1 GiB is free, and writes stop at 256 MiB."
+          summary: "The disk is almost full. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB."
 
       - alert: DroverDiskFilling
-        expr: predict_linear(weald_relay_store_free_bytes[6h], 24 * 3600) < 0
+        expr: predict_linear(weald_relay_store_free_bytes[6h], 24 * 3600) < 1024 ^ 3
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "At this rate the disk is full within a day."
+          summary: "At this rate, workspaces can no longer write within a day."
 
       - alert: DroverShardSaturated
         expr: rate(drover_shard_busy_seconds_total[5m]) > 0.85
