@@ -18,6 +18,7 @@
 //! | [`relative`] | relative paths in the wrong working directory |
 //! | [`data`] | loading the settings for commands that only move data, such as `export` |
 //! | [`saved`] | the stated settings as text, for a backup |
+//! | [`last_start`] | how the relay was last started, for commands and starts in other surroundings |
 //! | [`mod@report`] | `--check-config` |
 //! | `reference` | generates docs/reference/configuration.md (in tests only) |
 
@@ -28,6 +29,7 @@ mod file;
 mod forms;
 mod hints;
 mod kind;
+mod last_start;
 #[cfg(test)]
 mod reference;
 mod relative;
@@ -171,6 +173,8 @@ pub(crate) struct Config {
     environment: Environment,
     /// The argument of `--config`.
     file: Option<PathBuf>,
+    /// The folder at which [`Config::path`] begins a relative path. It is empty for this process's own settings.
+    working_dir: PathBuf,
     warnings: Vec<String>,
     image_digest: Option<String>,
     /// The secrets that are unset because their files were not read.
@@ -214,9 +218,9 @@ impl Config {
         Self::resolve_with(environment, file, SecretFiles::Read)
     }
 
-    /// Parses every setting from the environment, `file` and the defaults, and then checks that the settings agree
-    /// with each other. `secret_files` says whether the files that `NAME_FILE` settings name are opened.
-    fn resolve_with(
+    /// Parses every setting from the environment, `file` and the defaults. `secret_files` says whether the files that
+    /// `NAME_FILE` settings name are opened.
+    fn parse(
         environment: &Environment,
         mut file: file::FileSettings,
         secret_files: SecretFiles,
@@ -228,6 +232,7 @@ impl Config {
             environment: environment.clone(),
             // The callers that take a `--config` argument fill this in.
             file: None,
+            working_dir: PathBuf::new(),
             warnings: Vec::new(),
             image_digest: stated.image_digest,
             unread_secrets: Vec::new(),
@@ -262,6 +267,16 @@ impl Config {
             config.profiles.insert((table, profile), values);
         }
         config.warnings = warnings;
+        Ok(config)
+    }
+
+    /// As [`Config::parse`], and then checks that the settings agree with each other.
+    fn resolve_with(
+        environment: &Environment,
+        file: file::FileSettings,
+        secret_files: SecretFiles,
+    ) -> Result<Self, ConfigError> {
+        let config = Self::parse(environment, file, secret_files)?;
 
         // The checks below are skipped if a command that only moves data could not read a secret's file. They concern a
         // serving relay, and would treat the unread secret as one that the operator has not set.
@@ -491,6 +506,11 @@ impl Config {
             Value::Text(text) => Some(text),
             _ => None,
         }
+    }
+
+    /// The path that a setting names, as this process can open it; `None` if unset.
+    pub(crate) fn path(&self, key: Key) -> Option<PathBuf> {
+        Some(self.working_dir.join(self.text(key)?))
     }
 
     /// The value of a setting that takes one of several words.

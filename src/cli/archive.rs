@@ -16,6 +16,7 @@ mod fault;
 mod fetch;
 mod foreign;
 mod history;
+mod holdings;
 mod import;
 mod keys;
 mod manifest;

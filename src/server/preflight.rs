@@ -4,7 +4,8 @@
 //! inaccessible data of another user, listeners that collide, and a cluster node that serves Weald without an
 //! explicitly configured object store. `--check-config` also checks the certificate. It only warns of addresses that
 //! cannot be bound and paths that cannot be created, since these may work where the service runs. For the same reason
-//! it only warns of inaccessible data if the data folder belongs to neither root nor the current user.
+//! it only warns of inaccessible data if the data folder belongs to neither root nor the current user, and of a
+//! missed settings file.
 
 use crate::base::config::sections::{federation, node};
 use crate::base::config::{Config, HostPort, Key, Storage, other_listeners};
@@ -41,6 +42,9 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     node::check_storage(config)?;
 
     let mut warnings = config.warnings(serves_weald);
+    // The service may be given a settings file that this check was not.
+    let missed_file = config.check_for_missed_file();
+    warnings.extend(missed_file.unwrap_or_else(|refusal| Some(refusal.to_string())));
     warnings.extend(super::tls::inspect(config)?);
     crate::protocols::weald::quic::check_ports(config)?;
     warnings.extend(federation::gateway_faults(config));
@@ -156,7 +160,10 @@ pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Fa
         node::check_storage(config)?;
         crate::protocols::weald::quic::check_ports(config)?;
     }
-    for warning in config.warnings(serves_weald) {
+
+    let mut warnings = config.warnings(serves_weald);
+    warnings.extend(config.check_for_missed_file()?);
+    for warning in warnings {
         tracing::warn!("{warning}");
     }
     Ok(())

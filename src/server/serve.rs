@@ -283,6 +283,7 @@ impl Server {
             relay.map_err(|error| Failure::unavailable(format!("cannot start a shard: {error}")))?,
             services,
         );
+        settings::record(&running.config);
         // The ringer is the push gateway's client. Its notices of lost wakes and unknown handles go back to the shards.
         let wake_sender = ringer.map(|ringer| {
             let running = running.clone();

@@ -1,4 +1,4 @@
-//! What an export refuses to write over: the backups of the relay that it is a copy of, and files that are not its own.
+//! What an export refuses to write over: the backups of the relay that it is a copy of, other stores' archives, and keys.
 
 use crate::tenants::*;
 use std::fs;
@@ -69,24 +69,82 @@ async fn the_original_takes_its_backups_back_from_a_copy_whose_timer_came_first(
     );
 }
 
-#[test]
-fn a_plain_export_replaces_only_its_own_archive() {
-    let (site, other) = (Site::embedded(), Site::embedded());
-    let [own, foreign, notes] = ["own.tar.gz", "foreign.tar", "notes"].map(|name| site.path(name));
-    fs::write(&own, "").unwrap();
-    site.relay.command(&["export", &own]);
-    site.relay.command(&["export", &own]);
-    site.refuses(
-        &["export", "--workspace", "old.example", &own],
-        64,
-        &["holds a whole relay", "Choose another name"],
-    );
+/// Runs an export that must succeed, and returns its warnings.
+fn warnings(site: &Site, arguments: &[&str]) -> String {
+    let done = site.relay.prepare(arguments).output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    let said = String::from_utf8(done.stderr).unwrap();
+    String::from_iter(said.lines().filter(|line| line.contains("warning")))
+}
 
-    other.relay.command(&["export", &foreign]);
-    fs::write(&notes, "not an archive").unwrap();
-    for (file, reason) in [(&foreign, "another store"), (&notes, "no readable archive")] {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_can_export_every_tenant_through_one_file() {
+    let site = Site::embedded();
+    for name in ["a", "b"] {
+        Team::found(&site, name).await;
+        assert_eq!(
+            warnings(&site, &["export", "--workspace", name, "scratch.tar"]),
+            ""
+        );
+    }
+    assert_eq!(warnings(&site, &["export", "scratch.tar"]), "");
+
+    let said = warnings(&site, &["export", "--workspace", "a", "scratch.tar"]);
+    assert!(said.contains("holds a whole relay"), "{said}");
+}
+
+#[test]
+fn a_plain_export_replaces_whatever_is_no_intact_archive() {
+    let (site, other) = (Site::embedded(), Site::embedded());
+    let file = site.path("relay.tar");
+    other.relay.command(&["export", &file]);
+    let foreign = fs::read(&file).unwrap();
+    let mut altered = foreign.clone();
+    altered[520] ^= 1;
+
+    let manifest = br#"{"manifest_version":1}"#;
+    let mut header = tar::Header::new_ustar();
+    header.set_size(manifest.len() as u64);
+    let mut of_wealdrelay = tar::Builder::new(Vec::new());
+    of_wealdrelay
+        .append_data(&mut header, "manifest.json", &manifest[..])
+        .unwrap();
+    let of_wealdrelay = of_wealdrelay.into_inner().unwrap();
+
+    let truncated = &foreign[..foreign.len() / 2];
+    for content in [&b""[..], b"not an archive", truncated, &altered, &of_wealdrelay] {
+        fs::write(&file, content).unwrap();
+        site.relay.command(&["export", &file]);
+        site.relay.command(&["import", "--check", &file]);
+    }
+}
+
+#[test]
+fn a_plain_export_replaces_no_key_and_no_archive_of_another_store() {
+    let (site, other) = (Site::embedded(), Site::embedded());
+    let [whole, tenant, age_key, tls_key] =
+        ["whole.tar.gz", "tenant.tar", "age.key", "tls.key"].map(|name| site.path(name));
+    other.relay.command(&["export", &whole]);
+    other
+        .relay
+        .command(&["export", "--workspace", "old.example", &tenant]);
+    let key = age::pq::Identity::generate().to_string();
+    fs::write(&age_key, age::secrecy::ExposeSecret::expose_secret(&key)).unwrap();
+    fs::write(&tls_key, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    // The relay's settings name this file as its TrueSeal key.
+    let own_key = site.path("key");
+    fs::write(&own_key, "0123").unwrap();
+
+    for (file, reason) in [
+        (&whole, "a backup of another"),
+        (&tenant, "a backup of another"),
+        (&age_key, "holds a key"),
+        (&tls_key, "holds a key"),
+        (&own_key, "holds a key"),
+    ] {
         let before = fs::read(file).unwrap();
         site.refuses(&["export", file], 64, &[reason, "--take-over"]);
+        site.refuses(&["export", "--workspace", "old.example", file], 64, &[reason]);
         assert!(fs::read(file).unwrap() == before);
         site.relay.command(&["export", file, "--take-over"]);
     }
@@ -107,15 +165,12 @@ fn a_copy_that_has_exported_elsewhere_is_still_a_copy() {
 }
 
 #[test]
-fn a_plain_export_breaks_no_chain_and_warns_before_it_drops_media() {
+fn a_plain_export_warns_if_it_breaks_a_chain_or_drops_media() {
     let site = Site::embedded();
     fs::create_dir(site.path("backups")).unwrap();
     site.relay.command(&["export", "--chain", "backups"]);
-    site.refuses(
-        &["export", "backups/000001/0000.tar"],
-        64,
-        &["belongs to a chain"],
-    );
+    let said = warnings(&site, &["export", "backups/000001/0000.tar"]);
+    assert!(said.contains("belongs to a chain"), "{said}");
 
     site.relay.command(&["export", "all.tar"]);
     for drops_media in [true, false] {

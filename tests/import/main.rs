@@ -15,6 +15,7 @@ mod setup;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(feature = "sqlite")]
+mod surroundings;
 mod switching;
 mod tenants;
 mod wealdrelay;

@@ -226,7 +226,7 @@ fn manifest_without_setup(manifest: &str) -> String {
 
     let mut parsed: serde_json::Value = manifest.parse().unwrap();
     let label = parsed["label"].as_object_mut().unwrap();
-    label.retain(|field, _| field != "setup_hash" && field != "unread");
+    label.retain(|field, _| !["setup_hash", "unread", "holds", "lost"].contains(&&**field));
     let label = serde_json::to_string(label).unwrap();
     let hash = blake3::hash(label.as_bytes());
     format!("{members}{link}\"label\":{label},\"label_hash\":\"{hash}\"}}\n")

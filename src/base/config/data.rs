@@ -30,7 +30,7 @@ impl Config {
         Ok(config)
     }
 
-    /// The secrets whose files [`Config::load_for_data`] could not read.
+    /// The secrets whose files [`Config::load_for_data`] could not read, or that [`Config::of_relay`] could not find.
     pub(crate) fn unread_secrets(&self) -> &[Key] {
         &self.unread_secrets
     }

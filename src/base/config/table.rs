@@ -156,6 +156,11 @@ impl Key {
         self.0.name
     }
 
+    /// Whether the setting is a host with a port, such as an address to listen on.
+    pub(crate) fn is_address(self) -> bool {
+        matches!(self.kind, Kind::HostPort | Kind::Bind | Kind::BindAll)
+    }
+
     /// The bytes in one unit of a size setting, or `None` for any other setting. A word in the setting's name gives the unit.
     pub(super) fn unit_bytes(self) -> Option<u64> {
         if !matches!(self.kind, Kind::Number { .. }) {

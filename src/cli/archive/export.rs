@@ -7,6 +7,7 @@ mod chain;
 use super::changed::Suspects;
 use super::database::{Origin, Records, name};
 use super::history::History;
+use super::holdings::{self, Holdings};
 use super::manifest::{Draft, Label};
 use super::missing::Absent;
 use super::previous::{Previous, Subject};
@@ -74,12 +75,16 @@ struct Export<'a> {
     access: &'a Access<'a>,
     origin: &'a Origin<'a>,
     subject: &'a Subject,
+    /// The settings of the relay, as opposed to the command's. `None` if the data folder has no record of them.
+    relay: Option<&'a Config>,
     allows_missing: bool,
     /// The archive that the new one is an increment of, or `Previous::none()` for a full archive.
     previous: Previous,
     /// The known earlier archives of the same store or workspace, newest first. Their manifests show whether an absent
     /// object was once stored, and whether an object's bytes have changed.
     earlier: Vec<Location>,
+    /// The keys and settings that the archives before the new one lead the operator to expect in it.
+    expected: Holdings,
     to: Location,
     /// The new archive's label, as far as it is known beforehand.
     label: Label,
@@ -150,6 +155,10 @@ impl From<Failure> for WriteError {
 pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(), Failure> {
     let workspace = args.workspace.as_deref().map(workspace::realm);
     let workspace = workspace.transpose().map_err(Failure::usage)?;
+
+    // A cron job may lack the relay's variables, or run in another folder than the one with its settings file.
+    let relay = config.of_relay();
+    let config = &config.with_storage_of(relay.as_ref().unwrap_or(config));
     let access = &Access::new(config)?;
 
     let repository = args.chain.as_ref().map(|place| Repository::open(access, place));
@@ -175,9 +184,11 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
         access,
         origin,
         subject,
+        relay: relay.as_ref(),
         allows_missing: args.allow_missing,
         previous: Previous::none(),
         earlier: Vec::new(),
+        expected: Holdings::new(),
         // `--out` is another spelling of FILE, and clap admits only one of them. `--chain` sets `to` later.
         to: args.file.clone().or(args.out.clone()).unwrap_or(Location::Pipe),
         label: Label::default(),
@@ -192,6 +203,12 @@ pub(super) fn run(config: &Config, args: Args, out: &mut Output<'_>) -> Result<(
 fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<(), Failure> {
     let Export { access, subject, .. } = export;
     let to = export.to.clone();
+    target::refuse_the_backup_key(access.config, &to)?;
+    if !args.take_over {
+        target::refuse_a_key(export.relay_config(), &to)?;
+    }
+    // An archive whose manifest cannot be read has nothing that the new one could lose.
+    let holdings_of = |at, label: &Label| holdings::of_archive(access, at, None, label).unwrap_or_default();
 
     if let Some(since) = &args.since {
         (export.previous, export.earlier) = Previous::since(access, subject, since, &to, args.take_over)?;
@@ -202,18 +219,20 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
         // Refuse a rival copy of this relay, and carry on the list of stores that may take the backups back.
         if let Some(label) = &export.previous.label {
             export.label.predecessors = copies::admit(subject, label, since, args.take_over)?.predecessors;
+            export.expected = holdings_of(since, label);
         }
     }
 
     let follows = export.previous.label.as_ref();
-    if let Some(replaced) = target::replaced_archive(access, subject, &to, follows, args.take_over)? {
-        let admission = copies::admit(subject, &replaced, &to, args.take_over)?;
-        // An increment needs only the check above, and has its `predecessors` and `earlier` from its chain. For a full
-        // archive, the one that it replaces is the only known older backup.
-        if args.since.is_none() {
-            export.label.predecessors = admission.predecessors;
-            export.earlier.push(to);
-        }
+    let replaced = target::replaced_archive(access, subject, &to, follows, args.take_over)?;
+    // An increment has its `predecessors` and `earlier` from its chain. For a full archive, the one that it replaces is
+    // the only known older backup.
+    if let Some(replaced) = replaced
+        && args.since.is_none()
+    {
+        export.label.predecessors = replaced.predecessors;
+        export.expected = holdings_of(&to, &replaced.label);
+        export.earlier.push(to.clone());
     }
 
     let written = export.deliver(IfExists::Replace, out)?;
@@ -245,6 +264,11 @@ fn warn_if_unfinished(item: Item<'_>) {
 }
 
 impl Export<'_> {
+    /// The settings that describe the relay: its own if they are known, and otherwise the command's.
+    fn relay_config(&self) -> &Config {
+        self.relay.unwrap_or(self.access.config)
+    }
+
     /// Reports missing objects after the archive was written and, for a whole relay, records the time of the backup.
     ///
     /// If objects are missing and `--allow-missing` was not given, the backup is not recorded. The export then also
@@ -446,7 +470,6 @@ impl Export<'_> {
 
     /// Writes the members in order: the records, the objects, the key files and the manifest.
     fn write_members(&self, destination: &mut dyn Write) -> Result<Findings, WriteError> {
-        let config = self.access.config;
         let workspace = self.subject.workspace.as_ref();
         let time_ms = workspace::now_ms();
         let mut archive = Writer::new(BufWriter::with_capacity(256 << 10, destination));
@@ -487,7 +510,11 @@ impl Export<'_> {
         // settings.
         let collected = match workspace {
             Some(_) => setup::Collected::default(),
-            None => setup::collect(config, self.access.key.is_set(), self.subject.database_only),
+            None => setup::collect(
+                self.relay_config(),
+                self.access.key.is_set(),
+                self.subject.database_only,
+            ),
         };
         for (name, key) in &collected.keys {
             archive.add(&format!("keys/{name}"), key.len() as u64, &key[..])?;
@@ -495,6 +522,8 @@ impl Export<'_> {
 
         let draft = Draft {
             label: Label {
+                lost: holdings::find_lost(&self.expected, &collected, self.relay.is_some()),
+                holds: Some(collected.holdings),
                 key_left_in: collected.key_left_in,
                 unread: collected.unread,
                 ..self.label(time_ms, &findings.absent)

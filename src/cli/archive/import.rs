@@ -16,7 +16,7 @@ use super::replace::{Consent, replace};
 use super::repository::Repository;
 use super::repository::points::{parse_time, show_time};
 use super::setup::Setup;
-use super::setup::restore::restore;
+use super::setup::restore::Plan;
 use super::source::Source;
 use super::stored::Access;
 use super::transfer::{Held, Upload};
@@ -175,6 +175,7 @@ fn import(
     if let Some(receipt) = &args.receipt {
         check_receipt_folder(receipt)?;
     }
+    let plan = Plan::new(config, environment, std::mem::take(&mut summary.keys), setup)?;
 
     // The archive is intact, so read it a second time to load it.
     let objects = (summary.objects > 0).then(|| blob::open(config)).transpose()?;
@@ -187,7 +188,7 @@ fn import(
         &mut added,
     )?;
 
-    let restored = restore(config, environment, std::mem::take(&mut summary.keys), setup)?;
+    let restored = plan.restore()?;
     report += &restored.report;
     if let Err(error) = load_config(environment, restored.settings_file.as_deref()) {
         complain(format_args!("warning: the relay will not start yet: {error}"));

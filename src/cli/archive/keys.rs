@@ -1,9 +1,12 @@
 //! The relay's key files in an archive. Clients pin these keys, so a restored relay needs them. Only an encrypted archive
 //! holds them, under `keys/`.
 
+use super::holdings::{self, Holdings};
 use crate::base::config::sections::tls::is_dns_name;
 use crate::base::config::{Config, Key};
 use crate::base::logging::complain;
+use crate::protocols::weald::blob;
+use crate::server::operator_key;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -44,7 +47,7 @@ pub(super) fn setting(name: &str) -> Option<Key> {
 /// Where a key file lies. `None` if its setting is unset.
 fn path(config: &Config, name: &str) -> Option<PathBuf> {
     match setting(name) {
-        Some(key) => config.text(key).map(PathBuf::from),
+        Some(key) => config.path(key),
         None => Some(config.data_dir().join(name)),
     }
 }
@@ -61,6 +64,13 @@ fn present(config: &Config) -> impl Iterator<Item = (&'static str, PathBuf)> {
     all_names()
         .filter_map(|name| Some((name, path(config, name)?)))
         .filter(|(_, path)| path.try_exists().unwrap_or(true))
+}
+
+/// The paths at which the relay keeps single keys, including the two that no archive holds.
+pub(super) fn paths(config: &Config) -> impl Iterator<Item = PathBuf> {
+    let data_dir = config.data_dir();
+    let unarchived = [operator_key::path(&data_dir), data_dir.join(blob::KEY_FILE)];
+    present(config).map(|(_, path)| path).chain(unarchived)
 }
 
 /// Adds to `files` the key file at `path`, or the key files within that folder.
@@ -80,10 +90,20 @@ fn read(name: &str, path: &Path, files: &mut Vec<KeyFile>) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the relay's key files that go into an archive, and the paths of those that are left out. An unreadable file
-/// is left out, and so are all files if the archive is not encrypted.
-pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec<String>) {
+/// The relay's keys, as an export has found them.
+pub(super) struct Found {
+    /// The files that go into the archive.
+    pub(super) files: Vec<KeyFile>,
+    /// The keys that are whole in `files`.
+    pub(super) holdings: Holdings,
+    /// The paths of the files that are left out.
+    pub(super) left_out: Vec<String>,
+}
+
+/// Reads the relay's key files. An unreadable file is left out, and so are all files if the archive is not encrypted.
+pub(super) fn collect(config: &Config, is_encrypted: bool) -> Found {
     let mut files = Vec::new();
+    let mut unreadable = Holdings::new();
     let mut left_out = Vec::new();
     for (name, path) in present(config) {
         if is_encrypted {
@@ -93,6 +113,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
                 Err(error) => complain(format_args!("warning: left out {}: {error}", path.display())),
             }
         }
+        unreadable.insert(holdings::of_key_file(name));
         left_out.push(std::path::absolute(&path).unwrap_or(path).display().to_string());
     }
 
@@ -114,7 +135,13 @@ pub(super) fn collect(config: &Config, is_encrypted: bool) -> (Vec<KeyFile>, Vec
             ));
         }
     }
-    (files, left_out)
+
+    let begun = Holdings::from_iter(files.iter().map(|(name, _)| holdings::of_key_file(name)));
+    Found {
+        files,
+        holdings: &begun - &unreadable,
+        left_out,
+    }
 }
 
 /// The paths of the key files that the relay needs with these settings, whether or not the files exist. An import lists
@@ -125,7 +152,7 @@ pub(super) fn configured(config: &Config) -> Vec<String> {
         "dev" => Some(DEV_KEY),
         _ => None,
     };
-    let is_stated = |name: &&str| *name == TRUESEAL && config.is_set(Key::TrueSealKeypairHex);
+    let is_stated = |name: &&str| *name == TRUESEAL && is_trueseal_key_stated(config);
     let names = tls.into_iter().chain(BY_SETTING.map(|(name, _)| name));
     let paths = names
         .filter(|name| !is_stated(name))
@@ -140,11 +167,9 @@ pub(super) fn lost(config: &Config) -> Vec<String> {
     paths
 }
 
-/// The name in an archive of the key file, or the folder of keys, that lies at this path.
-pub(super) fn name_at(config: &Config, file: &str) -> Option<&'static str> {
-    let wanted = std::path::absolute(file).ok()?;
-    let absolute_path = |name| std::path::absolute(path(config, name)?).ok();
-    all_names().find(|name| absolute_path(name).as_ref() == Some(&wanted))
+/// Whether the TrueSeal key is a setting's value instead of a file, even if this command cannot read that value.
+pub(super) fn is_trueseal_key_stated(config: &Config) -> bool {
+    config.is_set(Key::TrueSealKeypairHex) || config.unread_secrets().contains(&Key::TrueSealKeypairHex)
 }
 
 /// Prints a warning that lists the key files which an archive lacks, if there are any.

@@ -6,6 +6,7 @@
 //! Earlier releases refuse a tar member that they do not know. So the relay's [setup](super::setup), its settings and
 //! the files that they name, is not a member but a field of the manifest, between the list and the link.
 
+use super::holdings::Holdings;
 use crate::server::identity::Instance;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -84,9 +85,15 @@ pub(super) struct Label {
     /// hold that key.
     pub(super) key_left_in: Option<String>,
     /// The keys and other files that belong in an encrypted archive, but that the export could not read. Each is
-    /// identified by its path or by the name of its setting.
+    /// identified by its path or by the name of its setting. Release 0.3.0 prunes by this list.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) unread: Vec<String>,
+    /// The keys and settings that the archive holds. It is `None` if an earlier release wrote it.
+    pub(super) holds: Option<Holdings>,
+    /// What an earlier archive holds and this one lacks, unless it is a setting that the relay is known not to have any
+    /// more. Pruning keeps the last chain with each.
+    #[serde(skip_serializing_if = "Holdings::is_empty")]
+    pub(super) lost: Holdings,
     /// Where the objects are, if `--database-only` left them out.
     pub(super) objects_left_in: Option<String>,
     /// For an archive of `export --chain`, the number of the first chain in the archive's folder that is known to be a

@@ -46,6 +46,32 @@ impl Subject {
         }
     }
 
+    /// Whether a store with another identity is known to have written an archive that this subject does not
+    /// [own](Self::owns). `workspace` is the archive's workspace, if it holds only one.
+    pub(super) fn is_of_another_store(&self, label: &Label, workspace: Option<&str>) -> bool {
+        // Release 0.2.0 names the store only in the archive of a whole relay, as its owner.
+        let writer = match (&label.instance, workspace) {
+            (Some(instance), _) => Some(&instance.store),
+            (None, None) => label.owner.as_ref(),
+            (None, Some(_)) => None,
+        };
+
+        // A store without an identity has written no archive that names one.
+        let Some(identity) = &self.identity else {
+            return writer.is_some();
+        };
+        let own = match (&identity.instance, &self.workspace) {
+            (Some(instance), _) => Some(&instance.store),
+            (None, None) => Some(&identity.id),
+            (None, Some(_)) => None,
+        };
+
+        match (writer, own) {
+            (Some(writer), Some(own)) => writer != own,
+            _ => label.owner.is_none() && identity.is_original,
+        }
+    }
+
     /// The error for an export to `place`, which holds the backups of a different store or workspace. The message
     /// suggests a `drover import` command that restores those backups. `restore` holds the arguments that tell that
     /// command where they are.

@@ -8,8 +8,10 @@
 //! | --- | --- |
 //! | [`next`] | who may write, and what the next archive is |
 //! | [`prune`] | which chains may be deleted |
+//! | [`last_copies`] | which chains hold keys and settings that the newest archive lacks |
 //! | [`points`] | what can be restored |
 
+mod last_copies;
 mod next;
 pub(super) mod points;
 mod prune;
@@ -18,6 +20,7 @@ pub(super) use self::next::Next;
 pub(super) use self::prune::{Deleted, PruneError};
 
 use super::Location;
+use super::holdings::Holdings;
 use super::manifest::Label;
 use super::stored::{Access, Cause, Unreadable};
 use crate::base::failure::Failure;
@@ -105,6 +108,8 @@ struct Archive {
     modified_ms: Option<u64>,
     /// The archive's label, which is read when it is first needed.
     label: OnceCell<Result<Label, Unreadable>>,
+    /// The keys and settings in the archive, which are likewise read only once.
+    holdings: OnceCell<Result<Holdings, Unreadable>>,
 }
 
 /// A folder or a bucket's prefix with chains of archives.

@@ -5,6 +5,7 @@
 
 pub(super) mod restore;
 
+use super::holdings::{self, Holdings};
 use super::keys::{self, KeyFile};
 use super::manifest::Link;
 use crate::base::config::saved::SavedSettings;
@@ -66,6 +67,7 @@ pub(super) struct Collected {
     pub(super) key_left_in: Option<String>,
     /// See [`Label::unread`](super::manifest::Label::unread).
     pub(super) unread: Vec<String>,
+    pub(super) holdings: Holdings,
     /// An encoded [`Setup`].
     pub(super) setup: Option<Vec<u8>>,
 }
@@ -73,10 +75,11 @@ pub(super) struct Collected {
 /// Collects the key files and settings for an archive of the whole relay, which holds them only if it is encrypted, and
 /// tells the operator what is left out. Nothing here fails an export, since the messages must still be backed up.
 pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) -> Collected {
-    let (keys, files_left_out) = keys::collect(config, is_encrypted);
+    let found = keys::collect(config, is_encrypted);
     let mut collected = Collected {
-        keys,
-        files_left_out,
+        keys: found.files,
+        files_left_out: found.left_out,
+        holdings: found.holdings,
         ..Collected::default()
     };
     if database_only {
@@ -89,13 +92,13 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
             complain(format_args!("left out {what}"));
         }
 
-        // `unread` goes into the archive's manifest, so that pruning keeps the last chain that holds each such file. It
-        // lists key files that are missing or unreadable, and the settings whose files are unreadable.
+        // `unread` lists key files that are missing or unreadable, and the settings whose files are unreadable.
         let mut unread = keys::lost(config);
         unread.extend_from_slice(&collected.files_left_out);
         unread.extend_from_slice(&setup.unread);
         // The folder of certificates adds its setting's name once for each unreadable file, in adjacent entries.
         unread.dedup();
+        collected.holdings.extend(setup.holdings(&unread));
         collected.unread = unread;
         collected.setup = Some(serde_json::to_vec(&setup).expect("a setup consists of strings"));
         return collected;
@@ -109,7 +112,7 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
         parts.push(format!("the key files {}", collected.files_left_out.join(", ")));
     }
     // This setting is named apart from the others because clients pin its key, so a new one cannot replace it.
-    if config.is_set(Key::TrueSealKeypairHex) {
+    if keys::is_trueseal_key_stated(config) {
         let setting = Key::TrueSealKeypairHex.name();
         parts.push(format!("the key in {setting}"));
         collected.key_left_in = Some(setting.into());
@@ -123,10 +126,15 @@ pub(super) fn collect(config: &Config, is_encrypted: bool, database_only: bool) 
     collected
 }
 
+/// Whether the setting of this name is one of the `FILE_SETTINGS`.
+pub(super) fn names_files(name: &str) -> bool {
+    FILE_SETTINGS.iter().any(|key| key.name() == name)
+}
+
 /// Those of the `FILE_SETTINGS` that are in use, with their paths. A default path counts only if it exists.
 fn named_paths(config: &Config) -> impl Iterator<Item = (Key, PathBuf)> {
     FILE_SETTINGS.into_iter().filter_map(|key| {
-        let path = std::path::absolute(config.text(key)?).ok()?;
+        let path = std::path::absolute(config.path(key)?).ok()?;
         (config.is_stated(key) || path.exists()).then_some((key, path))
     })
 }
@@ -161,9 +169,10 @@ impl Setup {
         // `unread` is for the pruning of old chains, and `left_out` is for the operator.
         for key in config.unread_secrets() {
             setup.unread.push(key.name().into());
-            setup
-                .left_out
-                .push(format!("{}, whose file cannot be read", key.name()));
+            setup.left_out.push(format!(
+                "{}, whose file or variable the export cannot read",
+                key.name()
+            ));
         }
         if matches!(config.storage(), Storage::S3 { .. }) {
             setup
@@ -197,11 +206,22 @@ impl Setup {
         self.unread.push(key.name().into());
     }
 
-    /// Takes the saved settings and files out of `link`, the part of a verified archive's manifest that describes the
-    /// archive as a whole. Also tells the operator what a new machine would need that the archive lacks.
+    /// The settings that a new machine would get from this setup, without those whose files are `unread`. The settings
+    /// that describe a machine are left out too, since they may differ from one export to the next.
+    pub(super) fn holdings(&self, unread: &[String]) -> Holdings {
+        let is_held = |name: &&String| !unread.contains(name) && !restore::is_of_the_machine(name);
+        self.settings.0.keys().filter(is_held).cloned().collect()
+    }
+
+    /// Takes the saved settings and files out of `link`, the part of a manifest that describes the archive as a whole.
+    pub(super) fn read(link: &mut Link) -> io::Result<Option<Self>> {
+        let setup = link.setup()?.map(|bytes| serde_json::from_slice(&bytes));
+        Ok(setup.transpose()?)
+    }
+
+    /// As [`Self::read`], for an import. Also tells the operator what a new machine would need that the archive lacks.
     pub(super) fn take(config: &Config, link: &mut Link) -> io::Result<Option<Self>> {
-        let setup = link.setup()?.map(|bytes| serde_json::from_slice::<Self>(&bytes));
-        let setup = setup.transpose()?;
+        let setup = Self::read(link)?;
 
         // A file converted from another relay implementation has no archive id, and does not count as a whole relay.
         let is_of_whole_relay = !link.label.id.is_empty() && link.workspace.is_none();
@@ -218,6 +238,13 @@ impl Setup {
             complain(format_args!(
                 "warning: the archive does not hold the key in {setting}. On a new machine, set it before the relay \
                  starts: clients refuse new keys"
+            ));
+        }
+
+        if !link.label.lost.is_empty() {
+            complain(format_args!(
+                "warning: the archive lacks {}, which an earlier backup of this relay held",
+                holdings::describe(&link.label.lost)
             ));
         }
 

@@ -1,5 +1,5 @@
 //! Applies a changed settings file to the running relay: the settings in [`RELOADED`], which close no connection. Every
-//! other change is reported as needing a restart.
+//! other change is reported as needing a restart. The settings in effect are recorded in the data folder.
 
 use super::{engine_config, workspace_defaults};
 use crate::base::config::sections::connections;
@@ -13,6 +13,13 @@ use crate::server::running::Running;
 use drover_engine::core::Mail;
 use drover_transport::Relay;
 use std::sync::{Arc, Weak};
+
+/// Records the settings in effect, for the relay's backups. A failure, as on a full disk, does not stop the relay.
+pub(super) fn record(config: &Config) {
+    if let Err(error) = config.record_start() {
+        tracing::warn!(%error, "the settings were not recorded in DROVER_DATA_DIR, so backups may hold earlier ones");
+    }
+}
 
 /// A function that reads the settings file again and applies it. An invalid file changes nothing. The function holds
 /// only weak references to `running` and `handoff`, since both would keep the store open at shutdown.
@@ -91,6 +98,7 @@ fn apply(
         handoff.set_tokens(&config.tokens(Key::OperatorToken));
     }
     running.set_current(config.clone());
+    record(&config);
 
     for key in fixed {
         tracing::warn!("SIGHUP: {} has changed and needs a restart", key.name);

@@ -18,6 +18,7 @@ pub(super) fn to_repository(
     export.to = repository.location(next.number);
     // The chains from `first_chain` on are known to be this store's, so they can reveal lost or changed objects.
     export.earlier = repository.archives_from(next.first_chain);
+    export.expected = repository.expected_holdings(next.first_chain)?;
     export.label.first_chain = next.first_chain;
     // Predecessors are stores that a restored copy has replaced as the repository's writer.
     export.label.predecessors = next.predecessors.clone();

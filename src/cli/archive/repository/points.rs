@@ -3,7 +3,7 @@
 
 use super::{Number, Repository, Verdict};
 use crate::base::failure::Failure;
-use crate::cli::archive::Location;
+use crate::cli::archive::{Location, holdings};
 use jiff::Timestamp;
 
 /// A restore point. `--at` sorts the points by the derived `Ord`, so the order of the fields matters.
@@ -113,6 +113,9 @@ impl Repository<'_> {
                     Verdict::Unusable(problem) => format!("  {}", problem.message),
                     Verdict::Usable(label) if label.missing_objects > 0 => {
                         format!("  lacks {} object(s)", label.missing_objects)
+                    }
+                    Verdict::Usable(label) if !label.lost.is_empty() => {
+                        format!("  lacks {}", holdings::describe(&label.lost))
                     }
                     // A restored copy had taken this repository over, and its original could still take it back.
                     Verdict::Usable(label) if !label.predecessors.is_empty() => {

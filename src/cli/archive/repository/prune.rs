@@ -3,7 +3,7 @@
 //! - It is the exporting store's own.
 //! - Enough newer chains are unbroken according to their labels, and one of those has just been verified in full.
 //! - It holds no claimed object that the object store has lost.
-//! - It is not the last to hold a key or a file that the newest export could not read.
+//! - It is not the last to hold a key or a setting that the newest archive has lost.
 //! - No other export has written to the repository since this one began.
 //!
 //! The first export of a relay that was restored from a backup deletes nothing, since the original relay may still be
@@ -17,7 +17,7 @@ use crate::base::output::Output;
 use crate::cli::archive::missing::Absent;
 use crate::cli::archive::previous::Previous;
 use crate::cli::archive::stored::{Cause, Unreadable};
-use crate::cli::archive::{Location, keys, tail};
+use crate::cli::archive::{Location, holdings};
 use drover_storage::blob::ObjectName;
 use std::{fs, io};
 
@@ -55,13 +55,6 @@ impl From<PruneError> for Failure {
     }
 }
 
-/// Pairs a file that the newest export could not read, such as a key file, with the newest chain of archives that may
-/// still hold a copy of it.
-struct LastHolder {
-    chain: u32,
-    file: String,
-}
-
 impl Repository<'_> {
     /// Deletes the chains that are older than the newest `keep`, after the archive `written` was added. `absent` lists
     /// the claimed objects that the object store lacks, whose last copies must not be deleted.
@@ -79,7 +72,7 @@ impl Repository<'_> {
 
         let old_chains = self
             .chains_beyond(written, keep)
-            .and_then(|chains| self.without_last_copies(chains, absent, out))
+            .and_then(|chains| self.without_last_copies(chains, written, absent, out))
             .map_err(PruneError::Unexamined)?;
         if old_chains.is_empty() {
             return Ok(());
@@ -131,7 +124,7 @@ impl Repository<'_> {
             // No chain has passed verification, so none is deleted.
             None => Vec::new(),
         };
-        let old_chains = self.without_last_copies(old_chains, &find_absent()?, out)?;
+        let old_chains = self.without_last_copies(old_chains, failed, &find_absent()?, out)?;
         self.delete(&old_chains, out)
     }
 
@@ -200,11 +193,12 @@ impl Repository<'_> {
     }
 
     /// Returns `chains` without those that must be kept, and prints why each is kept. A chain is kept if it may hold
-    /// the last copy of an object that the object store lacks, or of a key or other file that the newest export could
-    /// not read.
+    /// the last copy of an object that the object store lacks, or of a key or a setting that the newest archive has
+    /// lost.
     fn without_last_copies(
         &self,
         mut chains: Vec<u32>,
+        next: &Next,
         absent: &Absent,
         out: &mut Output<'_>,
     ) -> Result<Vec<u32>, Failure> {
@@ -212,11 +206,12 @@ impl Repository<'_> {
             return Ok(chains);
         }
 
-        for LastHolder { chain, file } in self.last_holders()? {
+        for (chain, lost) in self.last_copies(next.first_chain)? {
             if chains.contains(&chain) {
                 chains.retain(|other| *other != chain);
                 let _ = out.print(&format!(
-                    "kept chain {chain}: it may hold the last copy of {file}, which the export could not read\n"
+                    "kept chain {chain}: it holds the last copy of {}. If the relay no longer needs that, delete the chain\n",
+                    holdings::describe(&lost)
                 ));
             }
         }
@@ -234,79 +229,6 @@ impl Repository<'_> {
             }
         }
         Ok(deletable)
-    }
-
-    /// The files that the newest export could not read, each with the newest chain that holds it.
-    fn last_holders(&self) -> Result<Vec<LastHolder>, Failure> {
-        let mut holders = Vec::new();
-        // The files that still need a holder. They start as those that the newest readable archive lists in its label
-        // as unread by its export.
-        let mut wanted: Option<Vec<String>> = None;
-        for &number in self.archives.keys().rev() {
-            let Verdict::Usable(label) = Verdict::of(self.label(number))? else {
-                continue;
-            };
-
-            // Only an archive with saved settings fills in `label.unread`. Unencrypted archives and those of release
-            // 0.2.0 have none. For them, the key files that this machine lacks count as unread, and the manifest shows
-            // which of those an archive holds.
-            let lists_unread = label.setup_hash.is_some();
-            let files = wanted.get_or_insert_with(|| {
-                if lists_unread {
-                    label.unread.clone()
-                } else {
-                    keys::lost(self.access.config)
-                }
-            });
-            let mut held = files.clone();
-            if lists_unread {
-                // An archive is assumed to hold every file that its export did not report as unread.
-                held.retain(|file| !label.unread.contains(file));
-            } else {
-                held = self.key_files_in(number, &held)?;
-            }
-
-            files.retain(|file| !held.contains(file));
-            let chain = number.chain;
-            holders.extend(held.into_iter().map(|file| LastHolder { chain, file }));
-            if files.is_empty() {
-                break;
-            }
-        }
-        Ok(holders)
-    }
-
-    /// Returns those paths in `files` that are key files and that the manifest of the archive `number` lists.
-    fn key_files_in(&self, number: Number, files: &[String]) -> Result<Vec<String>, Failure> {
-        let with_name = |file| Some((keys::name_at(self.access.config, String::as_str(file))?, file));
-        let mut wanted = Vec::from_iter(files.iter().filter_map(with_name));
-        if wanted.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        let mut held = Vec::new();
-        let bytes = self.archives[&number].bytes;
-        let read = self.access.read(&self.location(number), Some(bytes), |archive| {
-            // Key files are never put into an unencrypted archive.
-            if !archive.is_encrypted {
-                return Ok(());
-            }
-            for entry in tail::manifest(archive.content)?.entries.read()? {
-                let member = entry?.name;
-                if let Some(key) = member.strip_prefix("keys/") {
-                    // A name may be that of the ACME folder, which counts as held if any file in it is.
-                    let found = wanted.extract_if(.., |(name, _)| key.split('/').next() == Some(*name));
-                    held.extend(found.map(|(_, file)| file.clone()));
-                }
-            }
-            Ok(())
-        });
-
-        // No key can be restored from an unusable archive, so it counts as holding none.
-        match Verdict::of(read)? {
-            Verdict::Usable(()) => Ok(held),
-            Verdict::Unusable(_) => Ok(Vec::new()),
-        }
     }
 
     /// Returns a reason to keep this chain if it may hold the last copy of an object that the object store lacks, and

@@ -1,4 +1,5 @@
-//! Puts an archive's key files and setup in place, once its data is restored.
+//! Puts an archive's key files and setup in place, once its data is restored. A [`Plan`] is made before that, so that
+//! an import which cannot write the settings changes nothing.
 //!
 //! - A machine without settings of its own *adopts* the archive's. Any other keeps its own.
 //! - The settings that say where the data is are never adopted. A rehearsal would otherwise serve from the original's
@@ -11,8 +12,9 @@
 
 use super::{FILE_SETTINGS, Setup};
 use crate::base::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
-use crate::base::config::{Config, Environment, Key, Source, Value};
+use crate::base::config::{Config, Environment, Key, Source};
 use crate::base::failure::{Failure, Kind};
+use crate::base::folder::{create_private, write_private};
 use crate::base::logging::complain;
 use crate::cli::archive::keys::{self, KeyFile};
 use crate::cli::remote::a_relay_answers;
@@ -20,10 +22,8 @@ use crate::server::transfer::export::last_backup_s;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use drover_storage::embedded::Embedded;
-use drover_storage::folder::sync_if_supported;
-use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
 /// The folder, within the data folder, into which files such as certificates are unpacked when this machine adopts the
@@ -54,59 +54,105 @@ struct File {
     is_generated_key: bool,
 }
 
-/// Writes an archive's key files and the files that its settings name, such as certificates. On an unconfigured machine
-/// it also writes the archive's settings. If a file cannot be written, the rest are still restored before this fails.
-pub(in crate::cli::archive) fn restore(
-    config: &Config,
-    environment: &Environment,
-    key_files: Vec<KeyFile>,
-    setup: Option<Setup>,
-) -> Result<Restored, Failure> {
-    let setup = setup.unwrap_or_default();
-    let files = files_of(key_files, &setup)?;
-    let own = SavedSettings::of(config);
-    // `places` are the archive's settings that say where the data is, and `serving` are all its others.
-    let (serving, places) = split_off_places(&setup.settings);
+/// What an import will do with an archive's key files and setup.
+pub(in crate::cli::archive) struct Plan<'a> {
+    config: &'a Config,
+    environment: &'a Environment,
+    files: Vec<File>,
+    /// The archive's settings that say where the data is.
+    places: SavedSettings,
+    /// All other settings of the archive.
+    serving: SavedSettings,
+    /// The file to which the archive's settings are written, if this machine adopts them.
+    settings_file: Option<PathBuf>,
+}
 
-    // Nothing is adopted if this machine has another store, whose relay would read the same settings file.
-    let adopts =
-        !serving.0.is_empty() && is_unconfigured(config, &own) && !is_second_store(config, environment);
-    let settings = if adopts {
-        adopt(config, &serving, own, &files)
-    } else {
-        own
-    };
+impl<'a> Plan<'a> {
+    /// Changes nothing. Fails if the setup is malformed, or if the settings are to be adopted and cannot be written.
+    pub(in crate::cli::archive) fn new(
+        config: &'a Config,
+        environment: &'a Environment,
+        key_files: Vec<KeyFile>,
+        setup: Option<Setup>,
+    ) -> Result<Self, Failure> {
+        let setup = setup.unwrap_or_default();
+        let files = files_of(key_files, &setup)?;
+        let (serving, places) = split_off_places(&setup.settings);
 
-    let mut restorer = Restorer {
-        config,
-        report: String::new(),
-        failures: Vec::new(),
-    };
-    for file in &files {
-        restorer.restore_file(file, &settings);
+        // Nothing is adopted if this machine has another store, whose relay would read the same settings file.
+        let adopts =
+            !serving.0.is_empty() && is_unconfigured(config) && !is_second_store(config, environment);
+        Ok(Self {
+            config,
+            environment,
+            files,
+            places,
+            serving,
+            settings_file: adopts.then(|| writable_settings_file(config)).transpose()?,
+        })
     }
 
-    // The settings are written last. If the import is interrupted before that, a repeated import still finds the
-    // machine unconfigured, and takes over the archive's settings again.
-    let mut settings_file = config.named_file().map(Path::to_owned);
-    if adopts {
-        settings_file = restorer.write_settings(&settings, &places);
-    } else {
-        restorer.warn_of_differing_settings(&settings, &serving, &places);
+    /// Writes the key files, the files that the settings name, and the adopted settings. If a file cannot be written,
+    /// the rest are still restored before this fails.
+    pub(in crate::cli::archive) fn restore(self) -> Result<Restored, Failure> {
+        let config = self.config;
+        let mut settings = SavedSettings::of(config);
+        if self.settings_file.is_some() {
+            settings = adopt(config, &self.serving, settings, &self.files);
+        }
+
+        let mut restorer = Restorer {
+            config,
+            environment: self.environment,
+            report: String::new(),
+            failures: Vec::new(),
+        };
+        for file in &self.files {
+            restorer.restore_file(file, &settings);
+        }
+
+        // The settings are written last. If the import is interrupted before that, a repeated import still finds the
+        // machine unconfigured, and takes over the archive's settings again.
+        match &self.settings_file {
+            Some(path) => restorer.write_settings(path, &settings, &self.places),
+            None => restorer.warn_of_differing_settings(&settings, &self.serving, &self.places),
+        }
+
+        if !restorer.failures.is_empty() {
+            let message = format!("the data is restored, but {}", restorer.failures.join("\nand "));
+            return Err(Failure::new(Kind::CannotWrite, message));
+        }
+        let hostname = settings.get(Key::Hostname).unwrap_or(config.hostname());
+        Ok(Restored {
+            report: restorer.report,
+            hostname: hostname.to_owned(),
+            settings_file: self.settings_file.or(config.named_file().map(Path::to_owned)),
+        })
+    }
+}
+
+/// Chooses the file for the adopted settings: the one in use or, if that cannot be written, the one in the working
+/// directory. The file that a system package installs belongs to root, and the packaged service prefers a file in its
+/// working directory.
+fn writable_settings_file(config: &Config) -> Result<PathBuf, Failure> {
+    let mut problem = String::new();
+    for path in config.named_file().into_iter().chain([Path::new(DEFAULT_FILE)]) {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+        // The file is replaced by renaming, which must not happen to a device such as /dev/null.
+        if path.exists() && !path.is_file() {
+            continue;
+        }
+        match tempfile::tempfile_in(path.with_file_name("")) {
+            Ok(_) => return Ok(path),
+            Err(error) => problem = format!("{} cannot be written: {error}", path.display()),
+        }
     }
 
-    if !restorer.failures.is_empty() {
-        let message = format!("the data is restored, but {}", restorer.failures.join("\nand "));
-        return Err(Failure::new(Kind::CannotWrite, message));
-    }
-    Ok(Restored {
-        report: restorer.report,
-        hostname: settings
-            .get(Key::Hostname)
-            .unwrap_or(config.hostname())
-            .to_owned(),
-        settings_file,
-    })
+    let message = format!(
+        "the settings file {problem}. Nothing was changed.\n\
+         Run the import in the folder in which the relay is to run, or name an empty file in a writable folder with --config"
+    );
+    Err(Failure::new(Kind::CannotWrite, message))
 }
 
 /// Merges the key files and the files that the saved settings name into one list. A file of the second kind is
@@ -124,7 +170,7 @@ fn files_of(key_files: Vec<KeyFile>, setup: &Setup) -> Result<Vec<File>, Failure
         });
     }
 
-    let malformed = || Failure::bad_input("the data is restored, but the archive's setup is malformed");
+    let malformed = || Failure::bad_input("the archive's setup is malformed");
     for saved in &setup.files {
         let Some(key) = FILE_SETTINGS.into_iter().find(|key| key.name() == saved.setting) else {
             continue;
@@ -172,17 +218,21 @@ fn split_off_places(settings: &SavedSettings) -> (SavedSettings, SavedSettings) 
     (SavedSettings(serving), SavedSettings(places))
 }
 
-/// Whether this machine has no settings except those that an operator gives a new machine before a restore: where the
-/// data is, the hostname, listen addresses, logging, the I/O driver and the number of shards.
-fn is_unconfigured(config: &Config, own: &SavedSettings) -> bool {
-    let is_of_the_machine = |key: Key| {
-        let is_address = matches!(config.value(key), Value::HostPort(_));
-        is_address || [Key::Hostname, Key::LogLevel, Key::LogFormat, Key::Io, Key::Shards].contains(&key)
-    };
-    let states_only_basics = own
+/// Whether the setting of this name describes a machine rather than the relay on it: where the data is, listen
+/// addresses, logging, the I/O driver and the number of shards.
+pub(super) fn is_of_the_machine(name: &str) -> bool {
+    let is_basic =
+        |key: Key| key.is_address() || [Key::LogLevel, Key::LogFormat, Key::Io, Key::Shards].contains(&key);
+    is_place(name) || key_named(name).is_some_and(is_basic)
+}
+
+/// Whether this machine has no settings except those that an operator gives a new machine before a restore: [its
+/// own](is_of_the_machine), and the hostname.
+fn is_unconfigured(config: &Config) -> bool {
+    let states_only_basics = SavedSettings::of(config)
         .0
         .keys()
-        .all(|name| is_place(name) || key_named(name).is_some_and(is_of_the_machine));
+        .all(|name| name == Key::Hostname.name() || is_of_the_machine(name));
 
     // A machine that has made backups was already in service, so its settings are the operator's choice, even if they
     // are few.
@@ -238,7 +288,7 @@ fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[
         path.push(Path::new(old_path).file_name().unwrap_or("file".as_ref()));
         if key == Key::TlsCertDir {
             // If this fails, so does the writing of the files, which reports it.
-            let _ = create_folder(&path);
+            let _ = create_private(&path);
         }
         settings.set(key, path.display().to_string());
     }
@@ -250,6 +300,7 @@ fn adopt(config: &Config, serving: &SavedSettings, own: SavedSettings, files: &[
 /// Writes restored files, and collects the lines of the report and the failures.
 struct Restorer<'a> {
     config: &'a Config,
+    environment: &'a Environment,
     report: String,
     failures: Vec<String>,
 }
@@ -310,10 +361,10 @@ impl Restorer<'_> {
         }
     }
 
-    /// Writes the settings that this machine has taken over from the archive to a settings file, and returns that
-    /// file's path. `places` holds the archive's settings that say where the data is, which are written only as
-    /// comments. `settings` has such a setting only if this machine states it.
-    fn write_settings(&mut self, settings: &SavedSettings, places: &SavedSettings) -> Option<PathBuf> {
+    /// Writes the settings that this machine has taken over from the archive to the file at `path`. `places` holds
+    /// the archive's settings that say where the data is, which are written only as comments. `settings` has such a
+    /// setting only if this machine states it.
+    fn write_settings(&mut self, path: &Path, settings: &SavedSettings, places: &SavedSettings) {
         let text = settings_text(settings, places);
         for key in [Key::DatabaseUrl, Key::StorageUrl] {
             if places.get(key).is_some() && settings.get(key).is_none() {
@@ -325,30 +376,35 @@ impl Restorer<'_> {
             }
         }
 
-        // If the settings file in use cannot be written, try the working directory. The file that a system package
-        // installs belongs to root, and the packaged service prefers a file in its working directory.
-        let candidates = self
-            .config
-            .named_file()
-            .into_iter()
-            .chain([Path::new(DEFAULT_FILE)]);
-        let mut problem = String::new();
-        for path in candidates {
-            let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
-            match put("settings file", &path, text.as_bytes()) {
-                Ok(line) => {
-                    self.report += &line;
-                    self.warn_if_shared(&path);
-                    return Some(path);
-                }
-                Err(error) => problem = format!("{} cannot be written: {error}", path.display()),
+        match put("settings file", path, text.as_bytes()) {
+            Ok(line) => {
+                self.report += &line;
+                self.warn_if_shared(path);
+                self.record(path);
+            }
+            Err(error) => {
+                let saved = self.set_aside(Path::new(DEFAULT_FILE), text.as_bytes());
+                self.failures.push(format!(
+                    "the settings file {} cannot be written: {error}. {saved}",
+                    path.display()
+                ));
             }
         }
+    }
 
-        let saved = self.set_aside(Path::new(DEFAULT_FILE), text.as_bytes());
-        self.failures
-            .push(format!("the settings file {problem}. {saved}"));
-        None
+    /// Records the restored settings `file` in the data folder, so that a start in another folder does not miss it.
+    fn record(&self, file: &Path) {
+        let recorded = match Config::load_for_data(self.environment, Some(file)) {
+            Ok(restored) => restored.record_start(),
+            // The import goes on to say why the relay will not start with these settings.
+            Err(_) => return,
+        };
+        if let Err(error) = recorded {
+            complain(format_args!(
+                "warning: the data folder has no record of {}, so be sure to start the relay with that file: {error}",
+                file.display()
+            ));
+        }
     }
 
     /// Warns that another relay on this machine might read the settings `file` too. The warning is given if environment
@@ -396,7 +452,7 @@ impl Restorer<'_> {
     /// Saves a file that is not put in place. Returns a sentence that says where it is.
     fn set_aside(&self, name: &Path, content: &[u8]) -> String {
         let path = self.config.data_dir().join(NOT_RESTORED_FOLDER).join(name);
-        match write(&path, content) {
+        match write_private(&path, content) {
             Ok(()) => format!("The archive's version is in {}", path.display()),
             Err(error) => format!(
                 "The archive's version could not be saved as {}: {error}",
@@ -423,27 +479,11 @@ fn put(what: &str, path: &Path, content: &[u8]) -> io::Result<String> {
         Ok(old) if old == content => return Ok(String::new()),
         Ok(old) => {
             let kept = path.with_added_extension(format!("replaced-{}", &blake3::hash(&old).to_hex()[..8]));
-            write(&kept, &old)?;
+            write_private(&kept, &old)?;
             line += &format!("; the one that was there is now {}", kept.display());
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    write(path, content).map(|()| line + "\n")
-}
-
-/// Writes a file atomically and durably, with mode 0600.
-fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let folder = path.parent().unwrap_or(&path);
-    create_folder(folder)?;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    sync_if_supported(folder)
-}
-
-fn create_folder(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    write_private(path, content).map(|()| line + "\n")
 }

@@ -1,0 +1,261 @@
+//! The file `last-start.json` in the data folder, which says how the relay was last started.
+//!
+//! Settings come from a process's surroundings: its variables and its working directory. A cron job or a start in another
+//! folder has other surroundings than the relay had. With this record, an export still finds the relay's settings and
+//! keys, and a start notices that it has missed its settings file.
+//!
+//! The record holds no secret, only where each one came from.
+
+use super::file::{self, FileSettings};
+use super::kind::Kind;
+use super::saved::{SavedSettings, key_named};
+use super::stated::{Place, RawValue, SecretFiles};
+use super::table::{SECTIONS, keys};
+use super::{Config, ConfigError, Environment, Key, Source, Storage, Value, environment, typed};
+use crate::base::folder::write_private;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{self, Path, PathBuf};
+use std::{env, fs, io};
+
+const FILE: &str = "last-start.json";
+
+/// Without one of these settings, or without a protocol's switch, a relay is not the one that its clients know.
+const ESSENTIAL: [Key; 5] = [
+    Key::Hostname,
+    Key::Tls,
+    Key::MinEnc,
+    Key::DatabaseUrl,
+    Key::StorageUrl,
+];
+
+/// The settings of the relay that last ran on a data folder.
+#[derive(Serialize, Deserialize)]
+struct LastStart {
+    /// See [`store_name`].
+    store: String,
+    /// The folder at which the relay's relative paths begin.
+    working_dir: PathBuf,
+    /// The absolute path of the settings file, if the relay had one.
+    settings_file: Option<PathBuf>,
+    /// The stated settings that are no secrets.
+    settings: SavedSettings,
+    /// Where each stated secret came from, by the setting's name.
+    secrets: BTreeMap<String, SecretSource>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum SecretSource {
+    /// A variable held the value, which another process cannot read.
+    Variable,
+    /// The variable `NAME_FILE` named this path.
+    Path(String),
+    /// The settings file held the value, or the path of its file.
+    SettingsFile,
+}
+
+/// Tells apart the stores that may share a data folder. The name stays the same if the folder is moved or mounted
+/// elsewhere, or if a database is reached through other hosts.
+fn store_name(config: &Config) -> String {
+    if let Some((_hosts, keyspace)) = config.keyspace() {
+        return format!("keyspace {keyspace}");
+    }
+    let folder = config.store_dir();
+    let within = folder.strip_prefix(config.data_dir()).unwrap_or(&folder);
+    format!("folder {}", within.display())
+}
+
+impl LastStart {
+    fn of(config: &Config) -> io::Result<Self> {
+        let variables = environment::read(&config.environment).unwrap_or_default();
+        let mut settings = SavedSettings::of(config);
+        let mut secrets = BTreeMap::new();
+        for key in keys().filter(|key| key.is_secret()) {
+            if settings.0.remove(key.name).is_none() {
+                continue;
+            }
+            let source = match variables.values.get(key.name) {
+                Some(RawValue::File(path)) => SecretSource::Path(path.clone()),
+                _ if config.source(key) == Source::Environment => SecretSource::Variable,
+                _ => SecretSource::SettingsFile,
+            };
+            secrets.insert(key.name.to_owned(), source);
+        }
+
+        // A pipe, as in `--config <(...)`, cannot be read again.
+        let file = config.named_file().unwrap_or(Path::new(file::DEFAULT));
+        let settings_file = file.is_file().then(|| path::absolute(file)).transpose()?;
+        Ok(Self {
+            store: store_name(config),
+            working_dir: env::current_dir()?,
+            settings_file,
+            settings,
+            secrets,
+        })
+    }
+
+    /// The record in the data folder of `config`. `None` if there is none that this process can use.
+    fn read(config: &Config) -> Option<Self> {
+        let text = fs::read(config.data_dir().join(FILE)).ok()?;
+        serde_json::from_slice(&text).ok()
+    }
+
+    /// Reads a secret from where the relay had it. `file` is what the relay's settings file says now.
+    fn secret(&self, key: Key, source: &SecretSource, file: &FileSettings) -> Option<Value> {
+        let mut written = match source {
+            SecretSource::Variable => return None,
+            SecretSource::Path(path) => RawValue::File(path.clone()),
+            SecretSource::SettingsFile => file.values.get(key.name)?.clone(),
+        };
+        if let RawValue::File(path) = &mut written {
+            *path = self.working_dir.join(typed::bare(path)).display().to_string();
+        }
+
+        let place = Place {
+            name: key.name,
+            written,
+            source: Source::File,
+        };
+        let (value, _source) = place.parse(key, SecretFiles::Read, &mut Vec::new()).ok()??;
+        Some(value)
+    }
+
+    /// The settings of a command, without those of a `relay.toml` that merely lies in its working directory and may be
+    /// another relay's.
+    fn without_stray_file(&self, command: &Config) -> Option<Config> {
+        // If the relay's folder is gone, it may have been moved to where the command runs.
+        let runs_elsewhere =
+            self.working_dir.is_dir() && env::current_dir().is_ok_and(|here| here != self.working_dir);
+        if !runs_elsewhere || command.named_file().is_some() {
+            return Some(command.clone());
+        }
+        Config::parse(
+            &command.environment,
+            FileSettings::default(),
+            SecretFiles::ForData,
+        )
+        .ok()
+    }
+}
+
+impl Config {
+    /// Records these settings as those of the relay on their data folder. Blocks.
+    pub(crate) fn record_start(&self) -> io::Result<()> {
+        let path = self.data_dir().join(FILE);
+        let text = serde_json::to_vec_pretty(&LastStart::of(self)?)?;
+
+        // An unchanged record is not written again, so that a restart on a full disk has nothing to warn of.
+        if fs::read(&path).is_ok_and(|old| old == text) {
+            return Ok(());
+        }
+        write_private(&path, &text)
+    }
+
+    /// The settings of the relay whose store this command has opened, as of its last start or reload. The command's own
+    /// settings add to them, and replace only a secret or a path that cannot be reached from here.
+    ///
+    /// Returns `None` if the data folder has no record of a relay on that store.
+    pub(crate) fn of_relay(&self) -> Option<Self> {
+        let last = LastStart::read(self).filter(|last| last.store == store_name(self))?;
+        let own = last.without_stray_file(self)?;
+
+        let mut settings = SavedSettings::of(&own);
+        settings.0.extend(last.settings.0.clone());
+        let refuse = |what: &str| ConfigError::of_name(FILE, what);
+        let stated = file::parse(settings.to_toml("").as_bytes(), &refuse).ok()?;
+        let relay = Self::parse(&Environment::new(), stated, SecretFiles::Skip).ok()?;
+
+        // The data folder may have been moved, or be mounted at another path for this command.
+        let mut relay = relay.with_values_of(self, &[Key::DataDir]);
+        relay.working_dir = last.working_dir.clone();
+        for key in keys().filter(|key| matches!(key.kind, Kind::Path) && *key != Key::DataDir) {
+            let is_there = |config: &Self| config.path(key).is_some_and(|path| path.exists());
+            if own.is_stated(key) && is_there(&own) && !is_there(&relay) {
+                let path = path::absolute(own.path(key)?).ok()?;
+                let value = Value::Text(path.display().to_string());
+                relay.values.insert(key.name, (value, own.source(key)));
+            }
+        }
+
+        let file = last.settings_file.as_deref();
+        let file = file.and_then(|path| file::read(Some(path)).ok());
+        let file = file.unwrap_or_default();
+        let mut unread = own.unread_secrets.clone();
+        for (name, source) in &last.secrets {
+            // A later release may have written the record.
+            let Some(key) = key_named(name) else { continue };
+            if let Some(value) = last.secret(key, source, &file) {
+                relay.values.insert(key.name, (value, Source::File));
+            } else if !unread.contains(&key) {
+                unread.push(key);
+            }
+        }
+        unread.retain(|key| !relay.is_stated(*key));
+        relay.unread_secrets = unread;
+        Some(relay)
+    }
+
+    /// These settings with the object store of `relay`, unless they name one themselves or that one is a folder which
+    /// is not here.
+    pub(crate) fn with_storage_of(&self, relay: &Self) -> Self {
+        let is_reachable = match relay.storage() {
+            Storage::Folder(folder) => folder.is_dir(),
+            Storage::S3 { .. } => true,
+        };
+        if self.is_stated(Key::StorageUrl) || !is_reachable {
+            return self.clone();
+        }
+        self.with_values_of(relay, &[Key::StorageUrl])
+    }
+
+    /// Checks whether this start has missed the settings file of the last one, or the one that an import has written.
+    /// Returns a warning that names the settings which only that file states. With `--config`, the operator has chosen.
+    ///
+    /// # Errors
+    /// If the relay would lose an [essential](ESSENTIAL) setting or a protocol.
+    pub(crate) fn check_for_missed_file(&self) -> Result<Option<String>, ConfigError> {
+        if self.file.is_some() {
+            return Ok(None);
+        }
+        let Some(path) = LastStart::read(self).and_then(|last| last.settings_file) else {
+            return Ok(None);
+        };
+        // A file that is gone or has become invalid is not one that this start was meant to read.
+        let with_file =
+            file::read(Some(&path)).and_then(|file| Self::parse(&self.environment, file, SecretFiles::Skip));
+        let Ok(with_file) = with_file else {
+            return Ok(None);
+        };
+
+        let is_missed = |key: &Key| {
+            let is_in_effect = self.is_stated(*key) || self.value(*key) == with_file.value(*key);
+            // A switch can be on without being stated.
+            let is_given = with_file.is_stated(*key) || with_file.value(*key) == &Value::Word("on");
+            is_given && !is_in_effect
+        };
+        let missed = Vec::from_iter(keys().filter(is_missed));
+        if missed.is_empty() {
+            return Ok(None);
+        }
+
+        let names = Vec::from_iter(missed.iter().map(|key| key.name));
+        let what = format!(
+            "has the settings of the relay in {}, and this start would run without {}",
+            self.data_dir().display(),
+            names.join(", ")
+        );
+        let switches = SECTIONS.iter().filter_map(|section| section.switch);
+        let mut essential = ESSENTIAL.into_iter().chain(switches);
+        if !essential.any(|key| missed.contains(&key)) {
+            return Ok(Some(format!("{} {what}", path.display())));
+        }
+
+        let advice =
+            "Name that file with --config. To do without it, name another one once, such as /dev/null";
+        Err(ConfigError::of_name(
+            &path.display().to_string(),
+            &format!("{what}. {advice}"),
+        ))
+    }
+}
