@@ -15,6 +15,7 @@
 //! | [`database`] | opening and probing the embedded store or a keyspace |
 //! | [`member`] | the relay as a member of a cluster |
 //! | [`folder`] | creating and probing data folders |
+//! | [`private_file`] | files and folders that only their owner may read |
 //! | [`owner`] | file owners in error messages |
 //! | [`sandbox`] | paths that systemd hides, in error messages |
 //! | [`handoff_key`] | the operator's public key, to which a new workspace's first invite is encrypted |
@@ -36,6 +37,7 @@ pub(crate) mod output;
 pub(crate) mod owner;
 pub(crate) mod priority;
 pub(crate) mod private_client;
+pub(crate) mod private_file;
 pub(crate) mod push_client;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;

@@ -12,7 +12,7 @@ use super::saved::{SavedSettings, key_named};
 use super::stated::{Place, RawValue, SecretFiles};
 use super::table::{SECTIONS, keys};
 use super::{Config, ConfigError, Environment, Key, Source, Storage, Value, environment, typed};
-use crate::base::folder::write_private;
+use crate::base::private_file::write_private;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};

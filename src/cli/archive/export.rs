@@ -208,7 +208,7 @@ fn to_file(mut export: Export<'_>, args: &Args, out: &mut Output<'_>) -> Result<
         target::refuse_a_key(export.relay_config(), &to)?;
     }
     // An archive whose manifest cannot be read has nothing that the new one could lose.
-    let holdings_of = |at, label: &Label| holdings::of_archive(access, at, None, label).unwrap_or_default();
+    let holdings_of = |at, label: &Label| setup::holdings_of(access, at, None, label).unwrap_or_default();
 
     if let Some(since) = &args.since {
         (export.previous, export.earlier) = Previous::since(access, subject, since, &to, args.take_over)?;
@@ -520,9 +520,15 @@ impl Export<'_> {
             archive.add(&format!("keys/{name}"), key.len() as u64, &key[..])?;
         }
 
+        let knows_relay = self.relay.is_some();
         let draft = Draft {
             label: Label {
-                lost: holdings::find_lost(&self.expected, &collected, self.relay.is_some()),
+                lost: holdings::find_lost(
+                    &self.expected,
+                    &collected.holdings,
+                    &collected.unread,
+                    knows_relay,
+                ),
                 holds: Some(collected.holdings),
                 key_left_in: collected.key_left_in,
                 unread: collected.unread,

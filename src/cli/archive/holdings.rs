@@ -4,16 +4,13 @@
 //! A key is named `keys/NAME`, where the ACME folder counts as one key. A setting has its full name, and is held only if
 //! the files that it names are held too.
 
-use super::manifest::Label;
-use super::setup::{Collected, Setup};
-use super::stored::{Access, Unreadable};
-use super::{Location, tail};
 use crate::base::logging::complain;
 use std::collections::BTreeSet;
 
 pub(super) type Holdings = BTreeSet<String>;
 
-const KEY_PREFIX: &str = "keys/";
+/// What the name of a key begins with, both here and among an archive's members.
+pub(super) const KEY_PREFIX: &str = "keys/";
 
 /// The holding to which a key file belongs, given the file's name within `keys/`.
 pub(super) fn of_key_file(name: &str) -> String {
@@ -31,41 +28,16 @@ pub(super) fn describe(holdings: &Holdings) -> String {
     Vec::from_iter(holdings.iter().map(String::as_str)).join(", ")
 }
 
-/// The holdings of the archive with this label. Earlier releases did not put them in the label, so the manifest of
-/// their archives is read. `bytes` is the archive's length, if a listing has told it.
-pub(super) fn of_archive(
-    access: &Access<'_>,
-    at: &Location,
-    bytes: Option<u64>,
-    label: &Label,
-) -> Result<Holdings, Unreadable> {
-    if let Some(holdings) = &label.holds {
-        return Ok(holdings.clone());
-    }
-    if at.is_stream() {
-        return Ok(Holdings::new());
-    }
-
-    access.read(at, bytes, |archive| {
-        // No release has put keys or settings into an unencrypted archive.
-        if !archive.is_encrypted {
-            return Ok(Holdings::new());
-        }
-
-        let mut manifest = tail::manifest(archive.content)?;
-        let setup = Setup::read(&mut manifest.link)?.unwrap_or_default();
-        let mut holdings = setup.holdings(&label.unread);
-        for entry in manifest.entries.read()? {
-            holdings.extend(entry?.name.strip_prefix(KEY_PREFIX).map(of_key_file));
-        }
-        Ok(holdings)
-    })
-}
-
-/// Warns of the `expected` keys and settings that an export has not `collected`, and returns those that count as
-/// [lost](Label::lost). `knows_relay` says that the export had the relay's own settings, and not just the command's.
-pub(super) fn find_lost(expected: &Holdings, collected: &Collected, knows_relay: bool) -> Holdings {
-    let mut lacking = expected - &collected.holdings;
+/// Warns of the `expected` keys and settings that a new archive has not `held`, and returns those that count as
+/// [lost](super::manifest::Label::lost). `unread` names the settings whose files or variables the export could not read.
+/// `knows_relay` says that it had the relay's own settings, and not just the command's.
+pub(super) fn find_lost(
+    expected: &Holdings,
+    held: &Holdings,
+    unread: &[String],
+    knows_relay: bool,
+) -> Holdings {
+    let mut lacking = expected - held;
     if lacking.is_empty() {
         return lacking;
     }
@@ -77,7 +49,7 @@ pub(super) fn find_lost(expected: &Holdings, collected: &Collected, knows_relay:
     if knows_relay {
         complain(warning);
         // A relay that runs without a setting does not need it back. It may need a key back, which clients have pinned.
-        lacking.retain(|name| is_key(name) || collected.unread.contains(name));
+        lacking.retain(|name| is_key(name) || unread.contains(name));
     } else {
         complain(format_args!(
             "{warning}. Run the export in the relay's folder and with its variables"

@@ -1,13 +1,15 @@
 //! The relay's *setup*: its settings, and the files that they name. With the [key files](super::keys) it is all that a new
 //! machine needs besides the data. It is full of secrets, so only an encrypted archive holds it.
 //!
-//! This file collects it, and names what an archive lacks. [`restore`] puts it in place.
+//! This file collects it, and names what an archive holds and lacks. [`restore`] puts it in place.
 
 pub(super) mod restore;
 
 use super::holdings::{self, Holdings};
 use super::keys::{self, KeyFile};
-use super::manifest::Link;
+use super::manifest::{Label, Link};
+use super::stored::{Access, Unreadable};
+use super::{Location, tail};
 use crate::base::config::saved::SavedSettings;
 use crate::base::config::{Config, Key, Storage};
 use crate::base::logging::complain;
@@ -65,7 +67,7 @@ pub(super) struct Collected {
     /// The name of the setting whose value is the relay's TrueSeal key, if that key stays behind there because the
     /// archive is not encrypted.
     pub(super) key_left_in: Option<String>,
-    /// See [`Label::unread`](super::manifest::Label::unread).
+    /// See [`Label::unread`].
     pub(super) unread: Vec<String>,
     pub(super) holdings: Holdings,
     /// An encoded [`Setup`].
@@ -208,13 +210,13 @@ impl Setup {
 
     /// The settings that a new machine would get from this setup, without those whose files are `unread`. The settings
     /// that describe a machine are left out too, since they may differ from one export to the next.
-    pub(super) fn holdings(&self, unread: &[String]) -> Holdings {
+    fn holdings(&self, unread: &[String]) -> Holdings {
         let is_held = |name: &&String| !unread.contains(name) && !restore::is_of_the_machine(name);
         self.settings.0.keys().filter(is_held).cloned().collect()
     }
 
     /// Takes the saved settings and files out of `link`, the part of a manifest that describes the archive as a whole.
-    pub(super) fn read(link: &mut Link) -> io::Result<Option<Self>> {
+    fn read(link: &mut Link) -> io::Result<Option<Self>> {
         let setup = link.setup()?.map(|bytes| serde_json::from_slice(&bytes));
         Ok(setup.transpose()?)
     }
@@ -272,6 +274,42 @@ impl Setup {
         }
         Ok(setup)
     }
+}
+
+/// The holdings of the archive with this label. Earlier releases did not put them in the label, so the manifest of
+/// their archives is read. `bytes` is the archive's length, if a listing has told it.
+pub(super) fn holdings_of(
+    access: &Access<'_>,
+    at: &Location,
+    bytes: Option<u64>,
+    label: &Label,
+) -> Result<Holdings, Unreadable> {
+    if let Some(held) = &label.holds {
+        return Ok(held.clone());
+    }
+    if at.is_stream() {
+        return Ok(Holdings::new());
+    }
+
+    access.read(at, bytes, |archive| {
+        // No release has put keys or settings into an unencrypted archive.
+        if !archive.is_encrypted {
+            return Ok(Holdings::new());
+        }
+
+        let mut manifest = tail::manifest(archive.content)?;
+        let setup = Setup::read(&mut manifest.link)?.unwrap_or_default();
+        let mut held = setup.holdings(&label.unread);
+        for entry in manifest.entries.read()? {
+            held.extend(
+                entry?
+                    .name
+                    .strip_prefix(holdings::KEY_PREFIX)
+                    .map(holdings::of_key_file),
+            );
+        }
+        Ok(held)
+    })
 }
 
 fn read_at_most(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {

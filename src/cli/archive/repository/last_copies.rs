@@ -72,7 +72,7 @@ impl Repository<'_> {
         let archive = &self.archives[&number];
         let read = || {
             let label = self.label(number)?;
-            holdings::of_archive(self.access, &self.location(number), Some(archive.bytes), label)
+            setup::holdings_of(self.access, &self.location(number), Some(archive.bytes), label)
         };
         match Verdict::of(archive.holdings.get_or_init(read).clone())? {
             Verdict::Usable(holdings) => Ok(holdings),
