@@ -107,6 +107,9 @@ causes! {
         /// Too many sockets are in their handshake, in all or from one address.
         TooManyHandshakes = "too_many_handshakes",
             "Look for a flood, and behind a proxy set `WEALD_RELAY_TRUSTED_PROXY_HOPS` or `DROVER_PROXY_PROTOCOL_FROM`.";
+        /// More clients were logging in than the relay had CPU time for, and this one's turn did not come.
+        RelayOverloaded = "relay_overloaded",
+            "Let the clients retry, since all get in by and by; to shorten that, give the relay more CPU or add a node.";
         /// The relay has no file descriptor left for another client.
         OutOfDescriptors = "out_of_descriptors", "Raise `ulimit -n`, or `LimitNOFILE` in the systemd unit.";
         /// An address in `DROVER_PROXY_PROTOCOL_FROM` sent no valid PROXY header.
@@ -241,9 +244,9 @@ causes! {
     Connection {
         /// The client answered no ping, or sent nothing for too long.
         PeerSilent = "peer_silent", "Check the device's network, and that the client keeps reading so that it answers pings.";
-        /// The connection was reset or timed out in the network, without a closing handshake.
+        /// The connection was reset, timed out in the network, or was cut while it was idle, without a closing handshake.
         ConnectionLost = "connection_lost",
-            "This is usual when a phone sleeps or an app is killed; if it happens at a fixed age, raise the proxy's idle timeout.";
+            "This is usual when a phone sleeps or an app is killed; if it happens at a fixed age, raise the proxy's idle timeout above `DROVER_PING_INTERVAL`.";
         /// The client stopped reading, and what was queued for it could not be sent.
         SlowReader = "slow_reader", "Have the client read all the time, and check its link.";
         /// The same key has logged in on another connection.
@@ -601,6 +604,8 @@ causes! {
         ClientLeft = "client_left", "Nothing needs to be done.";
         /// The connection ended before its first byte, as a health check or a port scan does.
         ClosedWithoutRequest = "closed_without_request", "Nothing needs to be done.";
+        /// An ACME authority has fetched the answer to its challenge, to validate a hostname.
+        AcmeValidation = "acme_validation", "Nothing needs to be done.";
         /// An HTTP request for a page or an object was answered, which ends its connection.
         RequestServed = "request_served", "Nothing needs to be done.";
         /// An HTTP request that is no upgrade named a path that the relay does not serve.

@@ -143,6 +143,7 @@ fn the_key_outlasts_renewals_restarts_and_outages_of_the_authority() {
     let first = pebble.issued(&relay, OWN, None);
     let renewed = pebble.issued(&relay, OWN, Some(&first));
     assert_eq!([key_of(&first), key_of(&renewed)], [key.clone(), key.clone()]);
+    until(|| relay.metric("drover_causes_total{cause=\"acme_validation\"}") > 0);
 
     drop(pebble);
     relay.kill_and_restart();

@@ -1,6 +1,7 @@
-//! `drover conform` through each configuration in deploy/.
+//! `drover conform` through each configuration in deploy/, and what the relay makes of a proxy's idle timeout.
 
 use crate::{Process, assert_ends, certificate, tls_settings, until};
+use drover_client::{Connection, Endpoint, Hello};
 use drover_test_support::relay::{Relay, free_address};
 use std::fs;
 use std::process::{Command, Stdio};
@@ -75,19 +76,50 @@ fn conform_through(command: &str, config: &str, trust: (&str, &str), relay_has_t
     assert_ends(&mut conform, 0, "");
 }
 
-#[test]
-#[ignore = "needs nginx"]
-fn nginx() {
+const NGINX: &str = "nginx -e stderr -p . -c config";
+
+/// The configuration of an nginx that serves `site`, and keeps to its working directory.
+fn nginx_config(site: &str) -> String {
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path tmp;"))
         .concat();
-    let site = include_str!("../../deploy/nginx.conf");
-    let config = format!(
-        "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths}\n{site} }}"
-    );
+    format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths}\n{site} }}")
+}
+
+#[test]
+#[ignore = "needs nginx"]
+fn nginx() {
+    let config = nginx_config(include_str!("../../deploy/nginx.conf"));
     for tls in [false, true] {
-        conform_through("nginx -e stderr -p . -c config", &config, HOPS, tls);
+        conform_through(NGINX, &config, HOPS, tls);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nginx"]
+async fn a_connection_that_nginx_cuts_while_it_is_idle_counts_as_lost() {
+    let relay = Relay::start(&[]);
+    let (workspace, founder) = relay.found(&[]).await;
+    let (folder, address) = (tempfile::tempdir().unwrap(), free_address());
+    let site = format!(
+        "server {{ listen {address}; location / {{ proxy_pass http://{}; proxy_http_version 1.1; proxy_read_timeout 3s;
+         proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection upgrade; }} }}",
+        relay.address()
+    );
+    fs::write(folder.path().join("config"), nginx_config(&site)).unwrap();
+    let mut nginx = Command::new("nginx");
+    nginx.args(NGINX.split(' ').skip(1)).current_dir(folder.path());
+    let _nginx = Process(nginx.spawn().unwrap());
+    until(|| std::net::TcpStream::connect(&address).is_ok());
+
+    let lost = || relay.metric("drover_causes_total{cause=\"connection_lost\"}");
+    let url: drover_client::RelayUrl = format!("ws://{address}").parse().unwrap();
+    let hello = Hello::groups([workspace.root()]);
+    let _idle = Connection::connect(&Endpoint::from(url), &founder, &hello)
+        .await
+        .unwrap();
+    let before = lost();
+    until(|| lost() > before);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The shard loop through real sockets, with the engine's [fake](crate::shard::fake) behind it.
 
 mod front_ends;
+mod logins;
 mod media;
 mod output;
 mod policy;

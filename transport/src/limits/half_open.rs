@@ -2,7 +2,7 @@
 //! upgrade. They are cheap to open and could otherwise use up the descriptors that the store needs.
 //!
 //! A WebSocket listener's socket holds a permit until its handshake or its bulk transfer ends. One address (for IPv6,
-//! one /64) may hold a quarter of the permits, or any number if proxy hops are trusted. Each QUIC listener has a separate
+//! one /64) may hold a quarter of the permits, up to 1024, or any number if proxy hops are trusted. Each QUIC listener has a separate
 //! limit of this type for its handshakes. This module also derives from the process's limit on open files how many client
 //! sockets there may be in all.
 
@@ -21,10 +21,13 @@ pub const DESCRIPTORS_RESERVED: u64 = 512;
 /// half of this number.
 const PERMITS_MIN: u64 = 1_024;
 /// The most sockets that may ever be in their handshake at once. Below this cap, as many are allowed as the relay may
-/// have connections, so that all clients can reconnect at once.
+/// have connections, so that all clients can reconnect at once. A client that waits for its turn costs no CPU time,
+/// whereas one that is turned away comes back every few seconds.
 ///
 /// A half-open socket has no workspace yet, so the permits are rationed by client address and not by workspace.
-const PERMITS_MAX: u64 = 4_096;
+const PERMITS_MAX: u64 = 16_384;
+/// The most permits of one address, so that a few addresses cannot use up the descriptors of a large relay.
+const SHARE_MAX: u64 = 1_024;
 
 /// Why an accepted socket got no permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +60,7 @@ impl HalfOpenLimit {
             permits,
             // One address may hold as much as a quarter of the permits, since many clients may sit behind one company's
             // or carrier's NAT.
-            share: (!behind_proxy).then_some(permits / 4),
+            share: (!behind_proxy).then_some(SHARE_MAX.min(permits / 4)),
             sockets_max,
             taken: AtomicU64::new(0),
             addresses: Shares::new(),
@@ -183,11 +186,12 @@ mod tests {
         for (ceiling, permits, share) in [
             (Some(8), 1_024, 256),
             (Some(2_000), 2_000, 500),
-            (Some(1_000_000), 4_096, 1_024),
-            (None, 4_096, 1_024),
+            (Some(10_240), 10_240, 1_024),
+            (Some(1_000_000), 16_384, 1_024),
+            (None, 16_384, 1_024),
         ] {
             let limit = HalfOpenLimit::new(ceiling, false, u64::MAX);
-            let all: Vec<_> = (1..=4)
+            let all: Vec<_> = (1..=permits / share as u64)
                 .map(|n| {
                     let (held, refusal) = fill(&limit, &format!("192.0.2.{n}"), 0);
                     assert_eq!((held.len(), refusal), (share, Refusal::HalfOpen), "{ceiling:?}");
@@ -195,9 +199,9 @@ mod tests {
                 })
                 .collect();
             assert_eq!(limit.taken.load(Ordering::Relaxed), permits);
-            assert_eq!(fill(&limit, "192.0.2.5", 0).0.len(), 0);
+            assert_eq!(fill(&limit, "198.51.100.1", 0).0.len(), 0);
             drop(all);
-            assert_eq!(fill(&limit, "192.0.2.5", 0).0.len(), share);
+            assert_eq!(fill(&limit, "198.51.100.1", 0).0.len(), share);
             assert!(limit.addresses.is_empty());
             assert_eq!(limit.taken.load(Ordering::Relaxed), 0);
         }

@@ -4,6 +4,7 @@
 use super::causes::Reporting;
 use super::connection::{Conn, PendingHandshake, Phase};
 use super::io::ShardIo;
+use super::logins::Progress;
 use super::sockets::Socket;
 use super::timers::Deadline;
 use super::turn::Turn;
@@ -45,9 +46,18 @@ impl<D: Driver> ShardIo<D> {
     /// Adds a new connection and starts its handshake deadline. With `is_proxy`, its input must begin with a PROXY protocol
     /// header.
     pub(crate) fn insert(&mut self, socket: Socket<D::Socket>, admitted: Admitted, is_proxy: bool) -> ConnId {
+        let deadline_ms = admitted.accepted_ms + admitted.timeout_ms;
+        let progress = match socket {
+            Socket::Stream(_) => Progress::Unanswered,
+            // The multiplexer has paid for a handshake of its own already.
+            Socket::Channel(_) => Progress::Begun,
+        };
         let phase = Phase::Handshake(Box::new(PendingHandshake {
             handshaker: admitted.handshaker,
             accepted_ms: admitted.accepted_ms,
+            deadline_ms,
+            wait_until_ms: deadline_ms + admitted.timeout_ms,
+            progress,
             peer: admitted.peer,
             scanned_bytes: 0,
             proxy_header: is_proxy.then(BytesMut::new),
@@ -61,11 +71,7 @@ impl<D: Driver> ShardIo<D> {
         });
 
         self.metrics.sockets.add(1);
-        self.timers.start(
-            Deadline::Handshake,
-            admitted.accepted_ms + admitted.timeout_ms,
-            id,
-        );
+        self.timers.start(Deadline::Handshake, deadline_ms, id);
         id
     }
 }
@@ -101,6 +107,7 @@ impl<D: Driver> Turn<D> {
                     if let Err(cause) = self.admit(listener, socket, peer) {
                         // Closed at once, so that a flood costs no descriptors.
                         self.io.sockets.driver.close(socket);
+                        let cause = self.io.blame_overload(cause);
                         self.io.metrics.causes.turned_away(ConnPhase::Accept, cause);
                     }
                 }
@@ -194,7 +201,8 @@ impl<D: Driver> Turn<D> {
                     conn.half_open = permit;
                     return Some(pending.proxy_header.take()?.split_off(length));
                 }
-                self.io.metrics.refused_half_open(self.io.now.mono_ms)
+                let cause = self.io.metrics.refused_half_open(self.io.now.mono_ms);
+                self.io.blame_overload(cause)
             }
             None => {
                 self.io.metrics.refused_malformed.add(1);

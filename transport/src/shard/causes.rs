@@ -9,8 +9,12 @@ use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
 use crate::metrics::causes::ConnFacts;
-use drover_engine::core::ConnId;
+use drover_engine::core::{CloseHow, ConnId};
 use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
+
+/// No proxy's idle timeout is shorter than this. A client that drops its socket right after its last answer is not
+/// taken for one that was cut off.
+const IDLE_CUT_AFTER_MS_MIN: u64 = 900;
 
 /// The state for reporting why one connection ends: the details that identify it in reports, and what has been reported
 /// already.
@@ -60,11 +64,30 @@ impl<S> Conn<S> {
         }
 
         match &self.tls {
+            Some(tls) if tls.is_acme_validation() => Cause::AcmeValidation,
             Some(tls) if tls.is_established() => Cause::ClosedAfterTls,
             Some(tls) if !tls.is_untouched() => Cause::TlsAbandoned,
             None if matches!(self.socket, Socket::Channel(_)) => Cause::ClosedAfterTls,
             _ => Cause::ClosedWithoutRequest,
         }
+    }
+
+    /// Whether an idle connection's stream has ended without the close frame that its framing has for that. A proxy such
+    /// as nginx cuts a connection in this way, which the protocol cannot tell from a client that has left.
+    pub(crate) fn was_cut_while_idle(&self, now_ms: u64) -> bool {
+        if !self.authenticated || self.close_reply.is_some() || matches!(self.socket, Socket::Channel(_)) {
+            return false;
+        }
+
+        // The end of TLS is input too, so input counts only where the client's farewell may be on its way to another
+        // node. A protocol on this node has acted on a farewell already.
+        let mut active_ms = self.liveness.written_ms;
+        if self.forwarded {
+            active_ms = active_ms.max(self.liveness.received_ms);
+        }
+
+        let is_idle = !self.has_output() && now_ms >= active_ms + IDLE_CUT_AFTER_MS_MIN;
+        is_idle && self.framer.close_frame(CloseHow::Flush, None).is_some()
     }
 
     /// The cause of the end of a connection whose handshake has missed its deadline.
@@ -75,11 +98,16 @@ impl<S> Conn<S> {
         if pending.proxy_header.is_some() {
             return Cause::ProxyHeaderMissing;
         }
+        // The client's input has arrived, and the shard has not got to it.
+        if self.account.backlogged {
+            return Cause::RelayOverloaded;
+        }
         if pending.scanned_bytes > 0 {
             return self.framer.mistaken_port().unwrap_or(Cause::HandshakeTooSlow);
         }
 
         match &self.tls {
+            Some(tls) if tls.is_acme_validation() => Cause::AcmeValidation,
             Some(tls) if !tls.is_untouched() && !tls.is_established() => Cause::HandshakeTooSlow,
             _ => Cause::ClientSentNothing,
         }

@@ -79,6 +79,7 @@ impl<D: Driver> ShardIo<D> {
     /// Removes a connection from the table, the memory totals and the socket gauge.
     pub(crate) fn remove(&mut self, id: ConnId) -> Option<Box<Conn<D::Socket>>> {
         let mut conn = self.conns.remove(id)?;
+        self.openings.remove(id, &conn);
         self.hold.take(id);
         self.meters.remove(id);
         self.shared.outbound_limit.release(&mut conn.usage);

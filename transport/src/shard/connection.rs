@@ -10,6 +10,7 @@ use crate::limits::half_open::HalfOpenPermit;
 use crate::limits::outbound::OutboundUsage;
 use crate::limits::unsent::UnsentLimit;
 use crate::shard::liveness::Liveness;
+use crate::shard::logins::Progress;
 use crate::shard::schedule::{Account, Tenant};
 use crate::shard::sockets::Socket;
 use bytes::{Bytes, BytesMut};
@@ -37,7 +38,13 @@ pub(crate) enum Phase {
 /// The state of a handshake in progress.
 pub(crate) struct PendingHandshake {
     pub(crate) handshaker: Arc<dyn Handshaker>,
+    /// When the socket was accepted, plus the time for which its opening has waited for the shard.
     pub(crate) accepted_ms: u64,
+    /// When the handshake must be complete. The time for which its opening has waited is added here too.
+    pub(crate) deadline_ms: u64,
+    /// Until when its opening may wait for the shard. Meanwhile `deadline_ms` does not apply.
+    pub(crate) wait_until_ms: u64,
+    pub(crate) progress: Progress,
     pub(crate) peer: SocketAddr,
     /// Bytes of the handshake that earlier attempts have already scanned.
     pub(crate) scanned_bytes: usize,

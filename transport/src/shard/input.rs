@@ -90,20 +90,14 @@ impl<D: Driver> Turn<D> {
                 self.charged(id, |turn| turn.messages(id, data, Plaintext::JustRead));
             }
         } else {
+            let bytes = data.len();
             conn.keep(&mut data);
-            // A connection that is already postponed, paused or migrating is served when that state ends.
-            if !conn.account.backlogged && conn.accepts_input() {
+            if matches!(conn.phase, Phase::Handshake(_)) {
+                self.queue_handshake(id, bytes);
+            } else if !conn.account.backlogged && conn.accepts_input() {
+                // A connection that is already postponed, paused or migrating is served when that state ends.
                 self.io.sockets.pause(conn.socket);
-                if conn.is_open() {
-                    self.schedule.postpone(id, &mut conn.account);
-                } else {
-                    // The connection is in its handshake, which is expensive and so waits in a fair queue. Unlike
-                    // `postpone`, `enqueue` does not note that input is buffered.
-                    conn.account.backlogged = true;
-                    let no_tenant = None;
-                    self.schedule
-                        .enqueue(Class::Fresh, no_tenant, id, &mut conn.account);
-                }
+                self.schedule.postpone(id, &mut conn.account);
             }
         }
 
@@ -159,6 +153,10 @@ impl<D: Driver> Turn<D> {
             return;
         };
         conn.ended = true;
+        if conn.has_given_up(self.io.now.mono_ms) {
+            self.io.end(id, Cause::RelayOverloaded);
+            return;
+        }
 
         let has_more = conn.account.backlogged || !(conn.accepts_input() || conn.discards_input());
         if has_more || matches!(conn.phase, Phase::Closing) {
@@ -184,6 +182,9 @@ impl<D: Driver> Turn<D> {
         };
 
         conn.left = true;
+        if conn.was_cut_while_idle(self.io.now.mono_ms) {
+            self.io.report_end(id, Cause::ConnectionLost);
+        }
         self.deliver(id, ClientEvent::Left);
         self.apply_flow(id, Flow::Pause);
     }
@@ -223,17 +224,11 @@ impl<D: Driver> Turn<D> {
                 self.run_deferred();
             }
         }
-
-        if class == Class::Fresh {
-            class
-                .deferred(&self.io.metrics)
-                .add(self.schedule.queue(class).len() as u64);
-        }
     }
 
     /// Gives a connection its allowance of work for this turn: handles its buffered input, or lets its socket be read
     /// again.
-    fn share(&mut self, id: ConnId) {
+    pub(crate) fn share(&mut self, id: ConnId) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };

@@ -4,6 +4,7 @@
 use super::connection::Conn;
 use super::forward::PeerEffect;
 use super::hold::MediaHold;
+use super::logins::Openings;
 use super::output::LargeOutputs;
 use super::shared::Shared;
 use super::slab::Slab;
@@ -36,6 +37,7 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) conns: Slab<Conn<D::Socket>>,
     pub(crate) meters: Meters,
     pub(crate) timers: Timers,
+    pub(crate) openings: Openings,
     pub(crate) hold: MediaHold,
     pub(crate) now: Now,
     pub(crate) metrics: Arc<Metrics>,
@@ -99,6 +101,7 @@ impl<D: Driver> ShardIo<D> {
             conns: Slab::new(),
             meters: Meters::default(),
             timers: Timers::default(),
+            openings: Openings::default(),
             hold: MediaHold::new(shared.policy.media_hold_ms, shared.policy.media_hold_from_per_s),
             now,
             metrics,

@@ -43,10 +43,10 @@ const BACKLOG_SAMPLE_MS: u64 = 250;
 /// The times and flags that track whether a connection's peer is alive.
 #[derive(Default)]
 pub(crate) struct Liveness {
-    received_ms: u64,
+    pub(super) received_ms: u64,
     /// Time of the last known TCP acknowledgement from the peer or its proxy.
     acked_ms: u64,
-    written_ms: u64,
+    pub(super) written_ms: u64,
     /// The earliest time at which the connection may be probed.
     probe_from_ms: u64,
     /// The unsent bytes in the kernel's send buffer at the last sample, plus the bytes written since.

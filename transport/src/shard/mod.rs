@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`turn`], [`schedule`], [`output`], [`timers`] | one turn of the loop; fairness in reading, and in writing; deadlines |
 //! | [`accept`], [`input`], [`write`](mod@write) | from a new socket to an open connection; from socket to engine; from outbox to socket |
+//! | [`logins`] | the order of handshakes, when more clients log in than the shard has time for |
 //! | [`io`], [`effects`] | a shard's connections and queues; the engine's effects on them and on the store |
 //! | [`flush`], [`close`], [`liveness`] | when queued output is written, and what follows; ending a connection; finding dead peers |
 //! | [`media`], [`hold`] | a MEDIA frame's way to its recipient; which frames wait for others under load |
@@ -30,6 +31,7 @@ pub(crate) mod input;
 pub(crate) mod inspect;
 pub(crate) mod io;
 pub(crate) mod liveness;
+mod logins;
 pub(crate) mod mailbox;
 mod media;
 pub(crate) mod migration;

@@ -55,8 +55,8 @@ pub(crate) type Tenant = Option<RealmId>;
 /// Why a connection is expensive to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// The connection is in its handshake. A handshake costs hundreds of microseconds, which adds up when all clients
-    /// reconnect at once.
+    /// The connection's handshake has begun. A handshake costs hundreds of microseconds, which adds up when all clients
+    /// reconnect at once. Those that have yet to begin share this class's budget: see [`super::logins`].
     Fresh,
     /// The connection's input was slow to handle several times in a row.
     Slow,
@@ -68,8 +68,7 @@ pub(crate) enum Class {
 }
 
 impl Class {
-    /// All classes, in the order they are served.
-    pub(crate) const ALL: [Self; 4] = [Self::Fresh, Self::Slow, Self::Long, Self::Unproductive];
+    const ALL: [Self; 4] = [Self::Fresh, Self::Slow, Self::Long, Self::Unproductive];
 
     /// The counter of this class's postponed work.
     pub(crate) fn deferred(self, metrics: &Metrics) -> &Counter {

@@ -3,8 +3,8 @@
 //! batch to the store once and flushes each connection once.
 //!
 //! In order, a turn checks the node's lease, reads the mailbox, serves input left over from the last turn, handles new
-//! input from sockets and multiplexers, accepts connections, serves the queues of expensive connections
-//! ([`super::schedule`]), fires timers, releases held media that is due, and flushes. Last, it reports whether the
+//! input from sockets and multiplexers, accepts connections, serves handshakes ([`super::logins`]) and other expensive
+//! connections ([`super::schedule`]), fires timers, releases held media that is due, and flushes. Last, it reports whether the
 //! shard has applied the cluster's latest view, and whether it has drained for a shutdown. Under load, a *batching
 //! delay* before the next turn lets more input collect.
 //!
@@ -266,6 +266,7 @@ impl<D: Driver> Turn<D> {
 
         self.schedule.has_backlog()
             || !self.events.is_empty()
+            || !io.openings.is_empty()
             || io
                 .sockets
                 .multiplexers
@@ -319,7 +320,8 @@ impl<D: Driver> Turn<D> {
         self.serve_multiplexers();
 
         self.accept();
-        for class in Class::ALL {
+        self.serve_handshakes();
+        for class in [Class::Slow, Class::Long, Class::Unproductive] {
             self.serve_queue(class);
         }
 
@@ -496,12 +498,10 @@ impl<D: Driver> Turn<D> {
                 continue;
             };
             match (deadline, &conn.phase) {
-                (Deadline::Handshake, Phase::Handshake(_)) => {
-                    let cause = conn.why_handshake_is_late();
-                    // This counts every late handshake. Its name, which is public, mentions only a late request head.
-                    self.io.metrics.head_deadline.add(1);
-                    self.io.end(id, cause);
+                (Deadline::Handshake, Phase::Handshake(pending)) if now.mono_ms < pending.ends_ms() => {
+                    self.io.timers.start(Deadline::Handshake, pending.ends_ms(), id);
                 }
+                (Deadline::Handshake, Phase::Handshake(_)) => self.io.end_late_handshake(id),
                 (Deadline::Flush, Phase::Closing) | (Deadline::Linger, Phase::Lingering) => {
                     self.io.finish_closing(id)
                 }

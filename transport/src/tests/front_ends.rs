@@ -8,7 +8,7 @@ use drover_engine::Protocol;
 use tungstenite::ClientRequestBuilder;
 
 /// A relay with this front end and no other.
-fn serve(transport: impl Transport) -> Served {
+pub(super) fn serve(transport: impl Transport) -> Served {
     let mut address = None;
     let bind = |config| {
         let mut bound = Bound::new(config).unwrap();

@@ -23,6 +23,8 @@ use std::sync::atomic::AtomicUsize;
 /// QUIC's own idle timeout exceeds the application protocol's by this much, which leaves that protocol time to ping an
 /// idle peer before QUIC drops the connection.
 const IDLE_MARGIN_MS: u64 = 10_000;
+/// The most connections of a port that have not logged in. That is fewer than over TCP, since each takes more memory.
+const UNAUTHENTICATED_MAX: u64 = 4_096;
 
 /// A protocol on QUIC. Its messages travel on the first bidirectional stream that the client opens.
 #[derive(Clone)]
@@ -146,10 +148,12 @@ impl Transport for QuicListener {
         // QUIC clients are seen under their own addresses, and their connections take no file descriptors.
         let behind_proxy = false;
         let sockets_max = u64::MAX;
+        let connections_max = service.limit.ceiling().unwrap_or(u64::MAX);
+        let unauthenticated_max = connections_max.min(UNAUTHENTICATED_MAX);
         let profile = Arc::new(Profile {
             address,
             certificates,
-            half_open: HalfOpenLimit::new(service.limit.ceiling(), behind_proxy, sockets_max),
+            half_open: HalfOpenLimit::new(Some(unauthenticated_max), behind_proxy, sockets_max),
             // This limit has no ceiling, because it serves only as a counter.
             handshakes: ConnectionLimit::new(None),
             service: Arc::new(service),

@@ -112,7 +112,7 @@ fn a_handshake_that_has_waited_for_half_of_its_time_is_refused_unstarted() {
         let too_late = arrived + half + Duration::from_millis(1);
         assert!(port.accept(too_late, tls).is_none());
 
-        assert_eq!(port.failed_handshakes, [Cause::TooManyHandshakes]);
+        assert_eq!(port.failed_handshakes, [Cause::RelayOverloaded]);
         assert_eq!(port.profile.half_open.taken(), 1);
         assert_eq!(count(links, Count::Handshakes), 1);
 

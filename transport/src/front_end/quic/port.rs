@@ -312,7 +312,7 @@ impl Port {
         let any_source = "";
         let (Ok(half_open_permit), Ok(handshake_permit)) = (half_open_permit, handshakes.enter(any_source))
         else {
-            return Some(self.refuse(incoming, buffer));
+            return Some(self.refuse(incoming, Cause::TooManyHandshakes, buffer));
         };
         self.waiting.push_back(WaitingHandshake {
             incoming,
@@ -325,9 +325,9 @@ impl Port {
     }
 
     /// Returns the CONNECTION_REFUSED that turns a client away because too many handshakes are in progress.
-    fn refuse(&mut self, incoming: Incoming, buffer: &mut Vec<u8>) -> Transmit {
+    fn refuse(&mut self, incoming: Incoming, cause: Cause, buffer: &mut Vec<u8>) -> Transmit {
         self.stats()[Count::HandshakesRefused].add(1);
-        self.failed_handshakes.push(Cause::TooManyHandshakes);
+        self.failed_handshakes.push(cause);
         self.endpoints.of(&incoming).refuse(incoming, buffer)
     }
 
@@ -350,7 +350,7 @@ impl Port {
         // its handshake. In a long queue that would happen to one client after another, and none would get in.
         let time_allowed = Duration::from_millis(self.profile.config.handshake_timeout_ms);
         if now - began > time_allowed / 2 {
-            let refusal = self.refuse(incoming, buffer);
+            let refusal = self.refuse(incoming, Cause::RelayOverloaded, buffer);
             self.send(&refusal, buffer);
             return None;
         }

@@ -3,6 +3,7 @@
 
 use super::causes;
 use super::records::{self, Content, Fatal, Records, Sealed};
+use super::resolver::ACME_ALPN;
 use bytes::{Buf, BytesMut};
 use drover_engine::internal::Cause;
 use rustls::server::UnbufferedServerConnection;
@@ -46,6 +47,7 @@ pub(crate) struct TlsSession {
     unsent: Vec<u8>,
     /// The peer has sent `close_notify`. What follows it is ignored.
     has_peer_ended: bool,
+    is_acme_validation: bool,
 }
 
 impl TlsSession {
@@ -60,12 +62,18 @@ impl TlsSession {
             incoming: BytesMut::new(),
             unsent: Vec::new(),
             has_peer_ended: false,
+            is_acme_validation: false,
         }))
     }
 
     /// Whether the handshake is done, and data can be sent.
     pub(crate) fn is_established(&self) -> bool {
         matches!(self.stage, Stage::Established(_))
+    }
+
+    /// Whether the peer is an ACME authority that has been shown the answer to its challenge. It hangs up after that.
+    pub(crate) fn is_acme_validation(&self) -> bool {
+        self.is_acme_validation
     }
 
     /// Whether the peer has sent nothing at all.
@@ -97,7 +105,9 @@ impl TlsSession {
                 self.incoming.extend_from_slice(cipher);
                 *cipher = mem::take(&mut self.incoming);
             }
-            if !handshake.advance(cipher, &mut self.unsent)? {
+            let is_complete = handshake.advance(cipher, &mut self.unsent)?;
+            self.is_acme_validation = handshake.rustls.alpn_protocol() == Some(ACME_ALPN);
+            if !is_complete {
                 self.keep(cipher);
                 if self.incoming.len() > INCOMPLETE_BYTES_MAX {
                     return Err(Fatal(None));

@@ -31,6 +31,11 @@ impl FairQueue {
         self.waiting.push(tenant, id);
     }
 
+    /// The time that the whole queue gets in one turn.
+    pub(crate) fn budget(&self) -> Duration {
+        self.turn
+    }
+
     /// The number of waiting connections.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
