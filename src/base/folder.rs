@@ -2,16 +2,14 @@
 
 use crate::base::config::Key;
 use crate::base::failure::Failure;
-use std::fs::DirBuilder;
+use crate::base::private_file::create_private;
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 /// Creates a folder and its parents with mode 0700, unless they exist. The error names the setting `key`. Its exit code
 /// is 78 if the path cannot be a folder, access is denied or the file system is read-only, and otherwise 69.
 pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|error| {
+    create_private(folder).map_err(|error| {
         let what = format!(
             "{}: {} can't be used as a folder: {error}{}",
             key.name(),

@@ -1,0 +1,59 @@
+//! An archive's *holdings*: the names of the keys and settings that it holds. An export compares its own with those of
+//! the archive before it and says what it lacks, and pruning keeps the last chain that holds a lost one.
+//!
+//! A key is named `keys/NAME`, where the ACME folder counts as one key. A setting has its full name, and is held only if
+//! the files that it names are held too.
+
+use crate::base::logging::complain;
+use std::collections::BTreeSet;
+
+pub(super) type Holdings = BTreeSet<String>;
+
+/// What the name of a key begins with, both here and among an archive's members.
+pub(super) const KEY_PREFIX: &str = "keys/";
+
+/// The holding to which a key file belongs, given the file's name within `keys/`.
+pub(super) fn of_key_file(name: &str) -> String {
+    let (key, _within) = name.split_once('/').unwrap_or((name, ""));
+    format!("{KEY_PREFIX}{key}")
+}
+
+/// Whether the holding is one of the relay's own keys, which clients pin.
+pub(super) fn is_key(holding: &str) -> bool {
+    holding.starts_with(KEY_PREFIX)
+}
+
+/// Lists holdings for the operator.
+pub(super) fn describe(holdings: &Holdings) -> String {
+    Vec::from_iter(holdings.iter().map(String::as_str)).join(", ")
+}
+
+/// Warns of the `expected` keys and settings that a new archive has not `held`, and returns those that count as
+/// [lost](super::manifest::Label::lost). `unread` names the settings whose files or variables the export could not read.
+/// `knows_relay` says that it had the relay's own settings, and not just the command's.
+pub(super) fn find_lost(
+    expected: &Holdings,
+    held: &Holdings,
+    unread: &[String],
+    knows_relay: bool,
+) -> Holdings {
+    let mut lacking = expected - held;
+    if lacking.is_empty() {
+        return lacking;
+    }
+
+    let warning = format!(
+        "warning: this archive lacks {}, which an earlier one held",
+        describe(&lacking)
+    );
+    if knows_relay {
+        complain(warning);
+        // A relay that runs without a setting does not need it back. It may need a key back, which clients have pinned.
+        lacking.retain(|name| is_key(name) || unread.contains(name));
+    } else {
+        complain(format_args!(
+            "{warning}. Run the export in the relay's folder and with its variables"
+        ));
+    }
+    lacking
+}
