@@ -23,6 +23,7 @@ mod cases {
     mod keys;
     mod layers;
     mod map_form;
+    mod neighbours;
     mod nodes;
     mod quotas;
     mod recovery;

@@ -34,8 +34,7 @@ use std::thread::{self, JoinHandle};
 use tokio::sync::oneshot;
 
 /// The most bytes that one append counts against the queue of writes, which therefore takes about 250 appends of any
-/// size. A shard sends one batch at a time, which it has already limited and divided between its workspaces. Refusing
-/// a large batch would free no memory, and would fail all those workspaces because of the one that sent the most.
+/// size. A shard has already limited its batches, so refusing a large one would free no memory.
 const APPEND_COUNTED_BYTES_MAX: usize = 1 << 20;
 
 /// The store. It runs on threads of its own. Dropping it answers every request and then leaves the cluster.

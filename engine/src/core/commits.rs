@@ -10,6 +10,14 @@ pub struct Commits<B> {
 }
 
 impl<B: Default> Commits<B> {
+    /// Begins without a batch in flight, and numbers the open batch `done + 1`.
+    pub(super) fn after(done: u64) -> Self {
+        Self {
+            done,
+            ..Self::default()
+        }
+    }
+
     /// The number of the last batch that has ended, committed or not. All earlier batches have ended too.
     pub fn done(&self) -> u64 {
         self.done

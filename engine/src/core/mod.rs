@@ -10,6 +10,7 @@
 //! | [`streams`] | further streams of a connection, and their queues |
 //! | [`Replies`] | answers held in request order until their commit is durable |
 //! | [`Commits`] | group commit: one batch in flight while the next one fills |
+//! | `tracks` | which realms share their commits: all on the embedded store, and none on a database |
 //! | [`Tickets`] | outstanding requests |
 //! | [`Timers`] | deadlines |
 //! | [`Realms`], [`shard_of`] | the realms in memory, and which shard owns a realm |
@@ -51,10 +52,12 @@ pub mod store;
 pub mod streams;
 mod tickets;
 mod timers;
+mod tracks;
 pub mod wake;
 
 pub(crate) use crate::cause::Cause;
 pub(crate) use refused::{ConnPhase, RefusedRequest};
+pub(crate) use tracks::{Batched, Track, Tracks};
 
 pub use commits::Commits;
 pub use connections::Connections;

@@ -10,7 +10,9 @@ use super::{Config, Metrics, PushSink};
 use crate::core::budget::LogThrottle;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
-use crate::core::{Commits, ConnId, Connections, Effects, Now, Placement, Request, Tickets, Timers};
+use crate::core::{
+    Batched, ConnId, Connections, Effects, Now, Placement, Request, Tickets, Timers, Track, Tracks,
+};
 use drover_storage::stream::Part;
 use drover_wire::id::PublicKey;
 use hashbrown::HashMap;
@@ -31,7 +33,7 @@ pub(super) struct Common {
     pub(super) sessions: Connections<Session>,
     pub(super) tickets: Tickets<Pending>,
     pub(super) timers: Timers<Timer>,
-    pub(super) commits: Commits<Batch>,
+    pub(super) commits: Tracks<NamespaceIdx, Batch>,
     /// Members whose queues changed in this turn.
     pub(super) dirty: Vec<(NamespaceIdx, PublicKey)>,
     /// The pipe ends that wait for their peer, keyed by the `connection_id` that both ends name in their hello.
@@ -51,6 +53,23 @@ pub(super) struct Common {
     pub(super) draining: bool,
 }
 
+impl Common {
+    /// The track that a namespace's writes take.
+    pub(super) fn track(&self, index: NamespaceIdx) -> Track<NamespaceIdx> {
+        Track::of(index, &self.placement)
+    }
+
+    /// The number of the last batch that has ended on a namespace's track.
+    pub(super) fn done(&self, index: NamespaceIdx) -> u64 {
+        self.commits.done(self.track(index))
+    }
+
+    /// The open batch on a namespace's track.
+    pub(super) fn open_batch(&mut self, index: NamespaceIdx) -> &mut Batch {
+        self.commits.open(self.track(index))
+    }
+}
+
 /// One group commit of queue changes.
 #[derive(Default)]
 pub(super) struct Batch {
@@ -65,11 +84,17 @@ pub(super) struct Batch {
     pub(super) waiters: Vec<ConnId>,
 }
 
+impl Batched for Batch {
+    fn is_empty(&self) -> bool {
+        self.due_ms.is_none() && self.parts.is_empty()
+    }
+}
+
 /// What an outstanding request to the store or to another node is for.
 pub(super) enum Pending {
     Load(Box<Loading>),
     Commit(NamespaceIdx, Vec<Change>, Outcome),
-    Append(Vec<NamespaceIdx>),
+    Append(Track<NamespaceIdx>, Vec<NamespaceIdx>),
     Read(NamespaceIdx, PublicKey, QueueKey, Vec<u64>),
     List,
     RemoteSweep,
@@ -102,9 +127,9 @@ impl Context<'_> {
         bytes
     }
 
-    pub(super) fn horizon(&self) -> Horizon {
+    pub(super) fn horizon(&self, index: NamespaceIdx) -> Horizon {
         Horizon {
-            durable: self.shard.commits.done(),
+            durable: self.shard.done(index),
             oldest_ms: (self.now.wall_ms + 1).saturating_sub(self.shard.config.queue_ttl_ms),
         }
     }

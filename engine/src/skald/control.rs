@@ -157,7 +157,7 @@ impl Namespace {
         let emptied = self
             .purges
             .iter()
-            .filter(|purge| purge.batch <= cx.shard.commits.done());
+            .filter(|purge| purge.batch <= cx.shard.done(self.index));
         let keep_record = false;
         let mut changes: Vec<_> = emptied
             .map(|purge| Change::Purge(purge.queue, keep_record))

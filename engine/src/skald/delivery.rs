@@ -20,6 +20,9 @@ use drover_wire::skald::{Code, Device, Frame, Sealed, Status, proto};
 /// Only a sender that has added to the batch is paused, and nothing is refused, so a busy namespace cannot keep another
 /// out.
 const BATCH_BYTES_MAX: usize = 8 << 20;
+/// The size of all of a shard's batches on a database, where each namespace has its own. A namespace's senders pause
+/// while it holds as much as is left free of this.
+const ALL_BATCHES_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 /// While more than this many bytes wait for all the sockets of a shard, a recipient that has more than
 /// [`MEMBER_BACKED_UP_BYTES_MAX`] waiting is disconnected.
 ///
@@ -45,14 +48,15 @@ impl Namespace {
             .ok_or((Code::NotFound, Cause::RecipientUnknown))?;
         let recipient = &mut self.members[at];
         // The horizon tells which stored messages are durable, and which have expired.
-        let horizon = cx.horizon();
+        let horizon = cx.horizon(self.index);
         let shard = &mut *cx.shard;
+        let track = shard.track(self.index);
         // The caller has checked that `conn` is a member's connection.
         let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::link) else {
             return Ok(());
         };
         let queue = &mut recipient.queue;
-        let batch = shard.commits.open_number();
+        let batch = shard.commits.open_number(track);
         let is_online = recipient.conn.is_some();
 
         if message.live {
@@ -79,7 +83,9 @@ impl Namespace {
                 return Err((Code::QueueFull, Cause::RecipientQueueFull));
             }
 
-            let open = &mut shard.commits.open;
+            shard.commits.charge(track, message.encoded_len());
+            let has_used_its_share = shard.commits.has_used_its_share(track, ALL_BATCHES_BYTES_MAX);
+            let open = shard.commits.open(track);
             let is_senders_first_in_batch = std::mem::replace(&mut sender.batch, batch) != batch;
             if is_senders_first_in_batch {
                 open.waiters.push(conn);
@@ -89,7 +95,8 @@ impl Namespace {
             open.due_ms = Some(0);
             // If the batch or the queue is full because commits lag behind the sender, the sender is paused until this
             // batch is durable, instead of having its next message refused.
-            sender.throttled = open.bytes >= BATCH_BYTES_MAX || queue.stored_messages() + 1 >= limit;
+            let is_batch_full = has_used_its_share || open.bytes >= BATCH_BYTES_MAX;
+            sender.throttled = is_batch_full || queue.stored_messages() + 1 >= limit;
             shard.metrics.stored.add(1);
         }
 
@@ -166,7 +173,7 @@ impl Namespace {
 
         let member = &mut self.members[at];
         // The horizon limits sending to messages that are durable and have not expired.
-        let horizon = cx.horizon();
+        let horizon = cx.horizon(self.index);
         let Some(conn) = member.conn else {
             self.push_notifications(at, cx);
             return true;
@@ -233,19 +240,19 @@ impl Namespace {
 
         let mut appends = Vec::new();
         member.queue.seal(queue, |append| appends.push(append));
-        member.queue.expire(cx.horizon());
+        member.queue.expire(cx.horizon(self.index));
 
         if let Some(seq) = member.queue.take_trim() {
             self.trim(queue, seq, cx);
         }
         if !appends.is_empty() {
             self.part(cx).appends.append(&mut appends);
-            cx.shard.commits.open.recipients.push((self.index, key));
+            cx.shard.open_batch(self.index).recipients.push((self.index, key));
         }
     }
 
     fn push_notifications(&mut self, at: usize, cx: &mut Context) {
-        let durable = cx.shard.commits.done();
+        let durable = cx.shard.done(self.index);
         let notify = self.notifier(at, cx.shard);
         self.members[at].queue.park(durable, notify);
     }
@@ -285,16 +292,15 @@ impl Namespace {
     pub(super) fn trim(&mut self, queue: QueueKey, seq: u64, cx: &mut Context) {
         self.part(cx).deletes.push(Delete::Range(stream(queue), 0..=seq));
         cx.shard
-            .commits
-            .open
+            .open_batch(self.index)
             .due_ms
             .get_or_insert(cx.now.mono_ms + TRIM_DELAY_MS);
     }
 
     /// The namespace's part of the open batch, which is added if there is none yet.
     fn part<'a>(&mut self, cx: &'a mut Context) -> &'a mut Part {
-        self.batch = cx.shard.commits.open_number();
-        let part = cx.shard.commits.open.parts.entry(self.index);
+        self.batch = cx.shard.commits.open_number(cx.shard.track(self.index));
+        let part = cx.shard.open_batch(self.index).parts.entry(self.index);
         part.or_insert_with(|| Part::new(self.realm.clone(), self.generation))
     }
 

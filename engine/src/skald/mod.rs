@@ -356,11 +356,7 @@ impl Rules for Skald {
     fn next_wake_ms(&self) -> Option<u64> {
         let shard = &self.shard;
         let flush = (!shard.dirty.is_empty()).then_some(0);
-        let submit = if shard.commits.in_flight().is_none() {
-            shard.commits.open.due_ms
-        } else {
-            None
-        };
+        let submit = shard.commits.ready().filter_map(|batch| batch.due_ms).min();
         let sweep = if shard.draining {
             None
         } else {
@@ -390,6 +386,6 @@ impl Rules for Skald {
     fn drained(&self) -> bool {
         self.shard.tickets.is_empty()
             && self.shard.dirty.is_empty()
-            && self.shard.commits.open.due_ms.is_none()
+            && self.shard.commits.batches().all(|batch| batch.due_ms.is_none())
     }
 }

@@ -401,7 +401,13 @@ impl Namespace {
 
         // The namespace's writes in the open batch are dropped, so that later messages are not stored after earlier
         // ones were lost.
-        if cx.shard.commits.open.parts.remove(&self.index).is_some() {
+        if cx
+            .shard
+            .open_batch(self.index)
+            .parts
+            .remove(&self.index)
+            .is_some()
+        {
             self.batch -= 1;
         }
     }
@@ -417,7 +423,7 @@ impl Namespace {
             return false;
         }
 
-        let is_written = self.batch <= cx.shard.commits.done();
+        let is_written = self.batch <= cx.shard.done(self.index);
         if is_written && (self.failed || self.header.is_none() || self.cached_until_ms <= cx.now.mono_ms) {
             return true;
         }

@@ -1,6 +1,6 @@
 //! Takes each event of a shard to the namespace it concerns, loading and unloading namespaces as needed.
 
-use super::context::{Context, NamespaceIdx, Pending, Timer};
+use super::context::{Batch, Context, NamespaceIdx, Pending, Timer};
 use super::control::{Command, Job};
 use super::handshake::Admission;
 use super::load::Loading;
@@ -11,7 +11,7 @@ use super::session::{End, Session, Stage};
 use super::{PROTOCOL, Posted, sweep};
 use crate::core::{
     Answer, Caller, Cause, CloseHow, ConnId, Destination, Flow, Inbound, Mail, Migration, Realms, Request,
-    codec, shard_of,
+    Track, codec, shard_of,
 };
 use drover_storage::StoreError;
 use drover_storage::cluster::Owner;
@@ -331,21 +331,28 @@ impl Router<'_> {
                     namespace.read(&key, queue, &requested, result, cx)
                 });
             }
-            (Pending::Append(indexes), Answer::Append(results)) => self.appended(&indexes, &results),
+            (Pending::Append(track, indexes), Answer::Append(results)) => {
+                self.appended(track, &indexes, &results)
+            }
             (Pending::List, Answer::Partitions(page)) => sweep::listed(page, &mut self.cx),
             _ => unreachable!("an answer has the shape of its request"),
         }
     }
 
-    /// Finishes the batch in flight. `results` has the outcome for each namespace in `indexes`.
-    fn appended(&mut self, indexes: &[NamespaceIdx], results: &[Result<(), StoreError>]) {
+    /// Finishes a track's batch in flight. `results` has the outcome for each namespace in `indexes`.
+    fn appended(
+        &mut self,
+        track: Track<NamespaceIdx>,
+        indexes: &[NamespaceIdx],
+        results: &[Result<(), StoreError>],
+    ) {
         // Failed namespaces are abandoned first, so that no reply or delivery that waited for a failed write is sent
         // below.
         for (&index, _) in indexes.iter().zip(results).filter(|(_, result)| result.is_err()) {
             self.with(index, Namespace::fail);
         }
 
-        let Some(batch) = self.cx.shard.commits.finish() else {
+        let Some(batch) = self.cx.shard.commits.finish(track) else {
             return;
         };
         self.with_members(batch.recipients, Namespace::deliver);
@@ -446,23 +453,23 @@ impl Router<'_> {
         (write.since_ms + config.idle_timeout_ms <= now_ms).then_some(End::SlowReader)
     }
 
-    /// Flushes the queues that changed, then submits the open batch if it is due.
+    /// Flushes the queues that changed, then submits the open batches that are due.
     pub(super) fn end_of_turn(&mut self) {
         let dirty = std::mem::take(&mut self.cx.shard.dirty);
         self.with_members(dirty, Namespace::flush);
 
-        let commits = &mut self.cx.shard.commits;
-        if commits
-            .open
-            .due_ms
-            .is_some_and(|due_ms| due_ms <= self.cx.now.mono_ms)
-            && let Some(batch) = commits.submit()
-        {
+        let now_ms = self.cx.now.mono_ms;
+        let is_due = |batch: &Batch| batch.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        for track in self.cx.shard.commits.due(is_due) {
+            let Some(batch) = self.cx.shard.commits.submit(track) else {
+                continue;
+            };
             let (indexes, parts): (Vec<_>, _) = std::mem::take(&mut batch.parts).into_iter().unzip();
             if indexes.is_empty() {
-                self.appended(&[], &[]);
+                self.appended(track, &[], &[]);
             } else {
-                self.cx.ask(Pending::Append(indexes), Request::Append(parts));
+                self.cx
+                    .ask(Pending::Append(track, indexes), Request::Append(parts));
             }
         }
     }

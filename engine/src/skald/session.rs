@@ -4,7 +4,7 @@ use super::context::{Context, NamespaceIdx, Timer};
 use super::pipe::PipeEnd;
 use super::receipt::Receipt;
 use crate::core::outbox::{self, Outbound};
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Replies};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Replies, Track};
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{Code, Frame};
 use drover_wire::ws;
@@ -255,7 +255,10 @@ impl Context<'_> {
     /// that commit is read again, unless it is closing or otherwise blocked.
     pub(super) fn release(&mut self, conn: ConnId) -> Option<End> {
         let link = self.shard.sessions.get_mut(conn)?.link()?;
-        let durable = self.shard.commits.done();
+        let durable = self
+            .shard
+            .commits
+            .done(Track::of(link.index, &self.shard.placement));
 
         loop {
             let Some(reply) = link.replies.due(durable).next().cloned() else {

@@ -1,4 +1,5 @@
-//! Group commit. A batch has one part per inbox; each part succeeds or fails alone.
+//! Group commit. A batch has one part per inbox; each part succeeds or fails alone. On a database each
+//! inbox has batches of its own ([`Track`]).
 //!
 //! The blobs of a failed part are deleted like acknowledged ones, and a failed deletion is retried. The store therefore
 //! comes to match the index in memory even after an unknown outcome, and no inbox needs reloading. On a store that a
@@ -10,7 +11,7 @@ use super::inbox::Inbox;
 use super::index::stream;
 use super::push::{Origin, RefusedPush};
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Cause, Commits, Effects, Now, Request};
+use crate::core::{Cause, Effects, Now, Placement, Request, Track, Tracks};
 use drover_storage::log::Record;
 use drover_storage::stream::{Append, Delete, Part};
 use drover_storage::{Generation, StoreError};
@@ -70,19 +71,23 @@ impl Change {
 
 /// Puts the inbox, and with it its pending deletions, in the open batch.
 pub(super) fn change<'a>(
-    commits: &'a mut Commits<Vec<Change>>,
+    commits: &'a mut Tracks<Key, Vec<Change>>,
+    placement: &Placement,
     key: Key,
     inbox: &mut Inbox,
 ) -> &'a mut Change {
-    let is_in_batch = inbox.batch == commits.open_number()
-        && commits
-            .open
+    let track = Track::of(key, placement);
+    let open_number = commits.open_number(track);
+    let open = commits.open(track);
+
+    let is_in_batch = inbox.batch == open_number
+        && open
             .get(inbox.position as usize)
             .is_some_and(|change| change.key == key);
     if !is_in_batch {
-        inbox.batch = commits.open_number();
-        inbox.position = commits.open.len() as u32;
-        commits.open.push(Change {
+        inbox.batch = open_number;
+        inbox.position = open.len() as u32;
+        open.push(Change {
             key,
             appends: Vec::new(),
             envelope_bytes: 0,
@@ -91,22 +96,26 @@ pub(super) fn change<'a>(
             first_page: Vec::new(),
         });
     }
-    &mut commits.open[inbox.position as usize]
+    &mut open[inbox.position as usize]
 }
 
 impl TrueSeal {
     pub(super) fn can_commit(&self) -> bool {
-        !self.commits.open.is_empty() && self.commits.in_flight().is_none()
+        self.commits.ready().next().is_some()
     }
 
-    /// Submits the open batch, unless it is empty or another is in flight.
+    /// Submits each open batch, unless it is empty or its track has another in flight.
     pub(super) fn commit(&mut self, fx: &mut dyn Effects) {
-        if !self.can_commit() {
-            return;
+        for track in self.commits.due(|_| true) {
+            self.submit(track, fx);
         }
+    }
+
+    fn submit(&mut self, track: Track<Key>, fx: &mut dyn Effects) {
+        let open = self.commits.open(track);
 
         // A change is rejected, and removed from the batch, if its inbox is no longer loaded or no longer this node's.
-        let mut parts = Vec::with_capacity(self.commits.open.len());
+        let mut parts = Vec::with_capacity(open.len());
         let add_part_or_reject = |change: &mut Change| {
             let inbox = self
                 .inboxes
@@ -123,25 +132,21 @@ impl TrueSeal {
         // A change that was computed from an inbox's discarded state must not reach the store, so its pushes are
         // refused. Its inbox should be marked as dropped, as it also is when its slot leaves this node. `drop_inbox`
         // does nothing in that case, and reports a broken invariant otherwise.
-        for change in self
-            .commits
-            .open
-            .extract_if(.., add_part_or_reject)
-            .collect::<Vec<_>>()
-        {
+        for change in open.extract_if(.., add_part_or_reject).collect::<Vec<_>>() {
             self.drop_inbox(change.key, NOT_LOADED);
             self.answer_pushers(change, Err(StoreError::NotCommitted));
         }
 
         if !parts.is_empty() {
-            self.commits.submit();
-            self.tickets.ask(Pending::Commit, Request::Append(parts), fx);
+            self.commits.submit(track);
+            self.tickets
+                .ask(Pending::Commit(track), Request::Append(parts), fx);
         }
     }
 
-    /// Takes the store's answer to the batch in flight, which has one outcome for each change.
-    pub(super) fn committed(&mut self, now: Now, outcomes: Vec<Result<(), StoreError>>) {
-        for (change, outcome) in self.commits.finish().into_iter().flatten().zip(outcomes) {
+    /// Takes the store's answer to a track's batch in flight, which has one outcome for each change.
+    pub(super) fn committed(&mut self, now: Now, track: Track<Key>, outcomes: Vec<Result<(), StoreError>>) {
+        for (change, outcome) in self.commits.finish(track).into_iter().flatten().zip(outcomes) {
             let Some(inbox) = self
                 .inboxes
                 .get_mut(&change.key)

@@ -173,7 +173,7 @@ impl TrueSeal {
                 tracing::info!(inbox = ?key, blob = id.0, "trueseal: acknowledged");
             }
             self.metrics.acknowledged.add(1);
-            change(&mut self.commits, key, inbox);
+            change(&mut self.commits, &self.placement, key, inbox);
         }
     }
 }

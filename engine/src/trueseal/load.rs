@@ -6,7 +6,7 @@ use super::index::stream;
 use super::placement::realm_of;
 use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, Request};
+use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, Request, Track};
 use drover_storage::cluster::Slot;
 use drover_storage::log::IndexEntry;
 use drover_storage::{Generation, StoreError};
@@ -181,14 +181,14 @@ impl TrueSeal {
 
         self.metrics.expired.add(inbox.index.expire(now.wall_ms));
         if !inbox.index.deletions.is_empty() {
-            change(&mut self.commits, key, inbox);
+            change(&mut self.commits, &self.placement, key, inbox);
         }
 
         if !inbox.sessions.is_empty() {
             return;
         }
         let until_ms = inbox.needed_until_ms();
-        if until_ms <= now.mono_ms && inbox.batch <= self.commits.done() {
+        if until_ms <= now.mono_ms && inbox.batch <= self.commits.done(Track::of(key, &self.placement)) {
             self.inboxes.remove(&key);
         } else {
             self.timers.arm(

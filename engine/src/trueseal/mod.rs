@@ -45,8 +45,9 @@ use crate::core::budget::LogThrottle;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseHow, CloseReason, Commits, ConnId, Connections, Effects, Flow,
-    Held, Inbound, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets, Timers,
+    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Connections, Effects, Flow, Held,
+    Inbound, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets, Timers, Track,
+    Tracks,
 };
 use bytes::Bytes;
 use drover_storage::RealmId;
@@ -86,7 +87,7 @@ pub fn reconfigure(config: Arc<Config>, pushes_per_second: f64) -> Mail {
 
 /// What an outstanding request to the store or to another node is for.
 enum Pending {
-    Commit,
+    Commit(Track<Key>),
     Load(Key),
     /// A read of the next blobs to deliver to this session, within this range of sequence numbers.
     Page(ConnId, RangeInclusive<u64>),
@@ -120,7 +121,7 @@ pub struct TrueSeal {
     /// The size of the pushes that have no outcome yet, in bytes plus a fixed amount for each. It covers those that
     /// this shard's sessions have read and those that other nodes have sent.
     unanswered_bytes: usize,
-    commits: Commits<Vec<commit::Change>>,
+    commits: Tracks<Key, Vec<commit::Change>>,
     placement: Placement,
     /// The number of this shard's receive sessions in each slot.
     receivers: SlotCounts,
@@ -150,7 +151,7 @@ impl TrueSeal {
             dirty: Vec::new(),
             inboxes: HashMap::new(),
             unanswered_bytes: 0,
-            commits: Commits::default(),
+            commits: Tracks::default(),
             replies: Vec::new(),
             placement: Placement::default(),
             receivers: SlotCounts::default(),
@@ -328,10 +329,10 @@ impl Rules for TrueSeal {
 
     fn stored(&mut self, now: Now, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         match (self.tickets.redeem(ticket), answer) {
-            (Some(Pending::Commit), Answer::Append(outcomes))
-                if self.commits.in_flight().map(Vec::len) == Some(outcomes.len()) =>
+            (Some(Pending::Commit(track)), Answer::Append(outcomes))
+                if self.commits.in_flight(track).map(Vec::len) == Some(outcomes.len()) =>
             {
-                self.committed(now, outcomes)
+                self.committed(now, track, outcomes)
             }
             (Some(Pending::Load(key)), _) if self.recovery.is_dropped(key) => {}
             (Some(Pending::Load(key)), Answer::Head(head)) => self.head_loaded(now, key, head, fx),

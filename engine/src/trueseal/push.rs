@@ -122,7 +122,8 @@ impl TrueSeal {
                 if self.config.dev_mode {
                     tracing::info!(inbox = ?key, blob = blob.seq, size = blob.bytes, "trueseal: push");
                 }
-                change(&mut self.commits, key, inbox).add(blob.record(key, push.envelope), push.origin);
+                change(&mut self.commits, &self.placement, key, inbox)
+                    .add(blob.record(key, push.envelope), push.origin);
             }
             Err(refused) => self.answer(push.origin, Err(refused)),
         }

@@ -129,10 +129,10 @@ impl TrueSeal {
         const WHAT: &str = "an answer of another shape than its request";
         let error = StoreError::Unknown;
         match pending {
-            Some(Pending::Commit) => {
+            Some(Pending::Commit(track)) => {
                 let keys: Vec<_> = self
                     .commits
-                    .in_flight()
+                    .in_flight(track)
                     .into_iter()
                     .flatten()
                     .map(|change| change.key)
@@ -140,7 +140,7 @@ impl TrueSeal {
                 for key in &keys {
                     self.drop_inbox(*key, WHAT);
                 }
-                self.committed(now, vec![Err(error); keys.len()]);
+                self.committed(now, track, vec![Err(error); keys.len()]);
                 // `drop_inbox` has reported the broken invariant already, so the report below is skipped.
                 return;
             }
@@ -182,12 +182,7 @@ impl TrueSeal {
 
     /// The inboxes that have a change or a load under way.
     fn in_use(&self) -> BTreeSet<Key> {
-        let changes = self
-            .commits
-            .in_flight()
-            .into_iter()
-            .flatten()
-            .chain(&self.commits.open);
+        let changes = self.commits.batches().flatten();
         let loads = self.tickets.values().filter_map(|pending| match pending {
             Pending::Load(key) => Some(*key),
             _ => None,

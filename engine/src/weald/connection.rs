@@ -11,7 +11,7 @@ use crate::core::budget::Window;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::{Flow, Peer};
 use crate::core::outbox::Outbound;
-use crate::core::{Cause, ConnId, Replies, Ticket};
+use crate::core::{Cause, ConnId, Replies, Ticket, Track};
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits;
 use crate::weald::limits::ANSWERS_WAITING_MAX;
@@ -451,6 +451,8 @@ pub(crate) struct Session {
     pub(crate) awaited_frame: FrameTag,
     /// The workspace that the JOIN or ACCESS in flight was sent to, which need not be the connection's own.
     pub(crate) awaited_realm: Option<RealmId>,
+    /// The track whose batches `replies` wait for. Unlike `realm`, it stays when the session ends, as those replies do.
+    pub(crate) track: Track<RealmIdx>,
     /// The last write batch whose list of waiting connections includes this one. Prevents a second entry in that list.
     pub(crate) listed_in: u64,
     /// When the connection was opened. This and the following times are on the monotonic clock.
@@ -499,6 +501,7 @@ impl Session {
             closing: None,
             awaited_frame: FrameTag::UNKNOWN,
             awaited_realm: None,
+            track: Track::Common,
             listed_in: NO_BATCH,
             opened_ms: mono_ms,
             active_ms: mono_ms,

@@ -17,7 +17,7 @@ pub(crate) trait Idx: Copy {
 }
 
 /// A realm's index in [`RealmTable`](crate::weald::realm::tables::RealmTable).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RealmIdx(u32);
 
 /// A group's index in [`GroupTable`](crate::weald::realm::tables::GroupTable).

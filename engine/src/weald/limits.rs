@@ -113,13 +113,16 @@ pub(crate) const HELD_FRAMES_MAX: usize = 64;
 /// The most bytes of frames that are buffered behind an unanswered BLOB request. At this size the connection is no
 /// longer read.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
-/// The size at which a shard's open batch (the records not yet submitted to the store) is full. A workspace then gets
+/// The size at which an open batch (the records not yet submitted to the store) is full. A workspace then gets
 /// `retry/backpressure` for SEND and HANDSHAKE if it has at least as many bytes in the batch as the average workspace.
 /// The protocol has no such limit.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// How far the open batch may grow beyond [`UNCOMMITTED_BYTES_MAX`]. Only workspaces that have fewer bytes in the batch
 /// than the average may use this reserve. The protocol has no such reserve.
 pub(crate) const UNCOMMITTED_RESERVE_BYTES: usize = 16 << 20;
+/// The most bytes in all of a shard's batches on a database, where each workspace has its own. A workspace gets
+/// `retry/backpressure` once it holds as much as is left free. The size is what the embedded store's two batches can reach.
+pub(crate) const ALL_BATCHES_BYTES_MAX: usize = 2 * (UNCOMMITTED_BYTES_MAX + UNCOMMITTED_RESERVE_BYTES);
 /// A disk is short of space once less than this can still be written to it. Only then are writes refused for the
 /// workspaces that store most, so that a large workspace can use nearly all of a large disk. This amount plus the
 /// embedded store's own reserve is the 1 GiB of free space at which the alert `DroverDiskAlmostFull` fires. The

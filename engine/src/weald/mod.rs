@@ -288,7 +288,7 @@ impl Weald {
         self.log.abandon_drops();
         self.answer_drops(fx);
         self.log
-            .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
+            .submit_batches(&mut self.realms, &self.loads, &self.env, fx);
 
         let conns: Vec<ConnId> = self.sessions.table.ids();
         for conn in conns {

@@ -1,6 +1,6 @@
 //! Weald's implementation of [`Rules`]: each event of the shard is passed to the module that handles it. MEDIA has a fast
 //! path that skips the general decoder. Most events end with `settle`, which dispatches the frames that no longer have to
-//! wait. The end of a turn submits the open batch to the store, and hands over the turn's wakes.
+//! wait. The end of a turn submits the open batches to the store, and hands over the turn's wakes.
 
 use crate::core::outbox::Outbound;
 use crate::core::{
@@ -218,7 +218,7 @@ impl Rules for Weald {
 
         self.tenants.count_refusals(self.env.refused.get_mut());
         self.log
-            .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
+            .submit_batches(&mut self.realms, &self.loads, &self.env, fx);
         self.realtime.hand_over_wakes(fx);
     }
 

@@ -85,6 +85,8 @@ pub struct Io {
     pub store: Memory,
     /// The outcome of the next append. An unknown one is written.
     pub failure: Option<StoreError>,
+    /// An append waits for as long as it has a part of this realm.
+    pub stuck: Option<RealmId>,
     pub nodes: Vec<NodeState>,
     /// Every session and request that has crossed a link.
     pub sessions: Vec<Bytes>,
@@ -107,6 +109,7 @@ impl Io {
         Self {
             store: Memory::default(),
             failure: None,
+            stuck: None,
             nodes: vec![NodeState::default(); map.members.len()],
             sessions: Vec::new(),
             requests: Vec::new(),
@@ -130,7 +133,9 @@ impl Io {
     fn next_position(&self) -> Option<usize> {
         self.inputs.iter().position(|((node, _), input)| {
             let state = &self.nodes[*node];
-            !(state.is_dead || state.is_store_held && matches!(input, Input::Request(..)))
+            let is_stuck = matches!(input, Input::Request(_, Request::Append(parts))
+                if parts.iter().any(|part| self.stuck.as_ref() == Some(&part.realm)));
+            !(is_stuck || state.is_dead || state.is_store_held && matches!(input, Input::Request(..)))
         })
     }
 

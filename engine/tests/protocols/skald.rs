@@ -3,6 +3,7 @@
 use super::{malformed, shard_with};
 use crate::nodes::Nodes;
 use drover_engine::ConnId;
+use drover_engine::core::shard_of;
 use drover_engine::skald::{Config, PROTOCOL, Push, Skald, forget_token};
 use drover_storage::cluster::Slot;
 use drover_storage::{RealmId, Store, wait};
@@ -111,12 +112,23 @@ impl Relay {
     }
 
     fn login(&mut self, node: usize, target: &str, n: usize, role: Role) -> ConnId {
+        self.login_to(namespace(), node, target, n, role)
+    }
+
+    fn login_to(
+        &mut self,
+        namespace: NamespaceId,
+        node: usize,
+        target: &str,
+        n: usize,
+        role: Role,
+    ) -> ConnId {
         let conn = self.nodes.connect(node, PROTOCOL, target, None);
         let Ok(Some(Frame::Challenge(challenge))) = Frame::decode(&self.nodes.received(conn)[0]) else {
             panic!("no challenge");
         };
         let signature = sign(n, &challenge_bytes(&challenge.nonce.try_into().unwrap()));
-        let (namespace, key) = (namespace(), key(n));
+        let key = key(n);
         self.nodes
             .send(conn, Login { namespace, key, role }.frame(signature).to_vec());
         conn
@@ -407,4 +419,28 @@ fn malformed_and_misdirected_sessions_are_closed() {
         );
     }
     assert_eq!(relay.nodes.io.sessions, valid);
+}
+
+#[test]
+fn a_namespace_does_not_wait_for_the_commit_of_another() {
+    let realm = |agent| RealmId(format!("skald:{}", hex::encode(&NamespaceId::of(&key(agent)).0)).into());
+    let is_on_same_shard = |n: &usize| shard_of(&realm(*n), SHARDS) == shard_of(&realm(AGENT), SHARDS);
+    let other = (2..).find(is_on_same_shard).unwrap();
+
+    let (mut relay, agent) = Relay::paired();
+    let phone = relay.phone(0);
+    let neighbour = relay.login_to(NamespaceId::of(&key(other)), 0, WITH_TOKEN, other, Role::Agent);
+    assert_eq!([phone, neighbour].map(|conn| relay.events(conn)), [["ok"]; 2]);
+
+    relay.nodes.io.stuck = Some(realm(AGENT));
+    for text in ["a", "b"] {
+        relay.nodes.send(agent, message(PHONE, text, false));
+        relay.nodes.send(neighbour, message(other, text, false));
+        assert_eq!(relay.events(neighbour), [text]);
+        assert!(relay.events(phone).is_empty());
+    }
+
+    relay.nodes.io.stuck = None;
+    relay.nodes.run();
+    assert_eq!(relay.events(phone), ["a", "b"]);
 }

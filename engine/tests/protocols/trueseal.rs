@@ -306,3 +306,24 @@ fn a_forwarded_receiver_stays_while_its_socket_takes_bytes() {
     nodes.pass(2 * STALL_MS);
     assert!(nodes.closed(receiver).is_some());
 }
+
+#[test]
+fn an_inbox_does_not_wait_for_the_commit_of_another() {
+    let mut nodes = start(1);
+    let [waiting, served] = [(); 2].map(|()| nodes.pusher(0));
+    nodes.io.stuck = Some(RealmId(format!("trueseal:{}", key(0)).into()));
+    for envelope in ["a", "b"] {
+        nodes.push(waiting, key(0), envelope);
+        nodes.push(served, key(1), envelope);
+        assert_eq!(
+            [waiting, served].map(|conn| nodes.answers(conn)),
+            [vec![], vec![ACK]]
+        );
+    }
+
+    nodes.io.stuck = None;
+    nodes.run();
+    assert_eq!(nodes.answers(waiting), [ACK, ACK]);
+    let receiver = nodes.receiver(0, key(0));
+    assert_eq!(nodes.blobs(receiver), ["1=a", "2=b"]);
+}

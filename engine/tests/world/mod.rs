@@ -416,6 +416,16 @@ impl World {
         self.pump();
     }
 
+    /// Lets the newest waiting request of this kind through, ahead of the others.
+    pub fn release_newest(&mut self, kind: Kind) {
+        let at = self.out.jobs.iter().rposition(|job| job.work.kind() == kind);
+        let job = at
+            .and_then(|at| self.out.jobs.remove(at))
+            .expect("a request waits");
+        self.run(job);
+        self.pump();
+    }
+
     /// Applies the oldest waiting append, and answers it only after `meanwhile`.
     pub fn answer_append_after(&mut self, meanwhile: impl FnOnce(&mut Self)) {
         let at = self

@@ -44,6 +44,8 @@ impl Confirmations {
         let next = || self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = next().clone();
         let begin = || async {
+            // The database's answers come in bursts. Yielding lets the other writes of this burst share the read.
+            tokio::task::yield_now().await;
             let _permit = self.reads.acquire().await;
             *next() = Arc::default();
             read.await

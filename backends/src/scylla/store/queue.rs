@@ -13,8 +13,12 @@ use tokio::sync::{Semaphore, watch};
 /// The most reads that may wait, and the most writes. Further requests are refused.
 ///
 /// One workspace cannot reach this bound. It has one control commit at a time, and its shard lets only a few dozen of
-/// its reads and a few hundred of its claims into the queue. A shard has one batch of appends there.
+/// its reads and a few hundred of its claims into the queue.
 const REQUESTS_MAX: u32 = 16_384;
+/// The most appends that may run with no earlier append of their realm to wait for. These do not count against
+/// [`REQUESTS_MAX`]. A shard sends one at a time for each realm, and has limited their bytes itself, so realms whose
+/// writes hang cannot get another's append refused. The number is more than the shards' limits let through.
+const FIRST_APPENDS_MAX: u32 = 1 << 28;
 /// A write counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. That bounds the
 /// counted payloads at 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
@@ -56,6 +60,7 @@ pub(super) struct Queue {
     started: AtomicUsize,
     reads: Arc<Semaphore>,
     writes: Arc<Semaphore>,
+    first_appends: Arc<Semaphore>,
     /// The permits of running reads, indexed by [`Pool`].
     pools: [Semaphore; 3],
     /// Limits how many directory entries all lookups together read at once, since one lookup can ask for hundreds.
@@ -76,6 +81,7 @@ impl Queue {
             started: AtomicUsize::new(0),
             reads: limit(),
             writes: limit(),
+            first_appends: Arc::new(Semaphore::new(FIRST_APPENDS_MAX as usize)),
             pools: [READERS, TAKERS, LOOKUPS].map(Semaphore::new),
             names: Semaphore::new(LOOKUPS),
             last_failure: LastFailure::new(),
@@ -111,9 +117,18 @@ impl Queue {
         done: Done<T>,
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        // The cost is capped at the queue's capacity, so that even a huge write is accepted when the queue is empty.
-        let cost = (1 + bytes / REQUEST_BYTES).min(REQUESTS_MAX as usize) as u32;
-        let Ok(permit) = self.writes.clone().try_acquire_many_owned(cost) else {
+        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_idle_log = |lane: &Lane| matches!(lane, Lane::Log(_)) && !newest.contains_key(lane);
+        let permit = if lanes.iter().all(is_idle_log) {
+            self.first_appends.clone().try_acquire_owned()
+        } else {
+            // The cost is capped at the queue's capacity, so that even a huge write is accepted when the queue is empty.
+            let cost = (1 + bytes / REQUEST_BYTES).min(REQUESTS_MAX as usize) as u32;
+            self.writes.clone().try_acquire_many_owned(cost)
+        };
+        let Ok(permit) = permit else {
+            // The callback may make another request.
+            drop(newest);
             self.refuse(done);
             return;
         };
@@ -121,18 +136,15 @@ impl Queue {
         // Register this write as the newest in each of its lanes. It will wait for the writes that were the newest
         // there until now, but not for itself if it lists a lane twice.
         let (running, this) = watch::channel(());
-        let earlier: Vec<_> = {
-            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut earlier = Vec::new();
-            for lane in &lanes {
-                if let Some(other) = newest.insert(lane.clone(), this.clone())
-                    && !other.same_channel(&this)
-                {
-                    earlier.push(other);
-                }
+        let mut earlier = Vec::new();
+        for lane in &lanes {
+            if let Some(other) = newest.insert(lane.clone(), this.clone())
+                && !other.same_channel(&this)
+            {
+                earlier.push(other);
             }
-            earlier
-        };
+        }
+        drop(newest);
 
         let queue = self.clone();
         let done = Responder::new(done);
@@ -171,6 +183,7 @@ impl Queue {
 
     /// Waits until every request is answered.
     pub(super) async fn drained(&self) {
+        drop(self.first_appends.acquire_many(FIRST_APPENDS_MAX).await);
         drop(self.writes.acquire_many(REQUESTS_MAX).await);
         drop(self.reads.acquire_many(REQUESTS_MAX).await);
     }

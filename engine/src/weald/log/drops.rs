@@ -23,7 +23,7 @@ use super::{Log, Pending};
 use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Ticket};
 use crate::core::outbox::Outbound;
-use crate::core::store;
+use crate::core::{Track, store};
 use crate::weald::connection::{Member, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::{GroupIdx, RealmIdx};
@@ -169,6 +169,11 @@ impl Drops {
     /// Whether no deletion waits to be submitted.
     pub(crate) fn is_idle(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    /// The groups whose deletions wait to be submitted.
+    pub(crate) fn queued(&self) -> impl Iterator<Item = GroupIdx> {
+        self.queue.iter().copied()
     }
 
     /// Whether a DROP is running on this group. If so, its index must not be evicted.
@@ -464,9 +469,11 @@ impl Log {
         }
     }
 
-    /// Adds queued deletions to the batch being submitted, and subtracts their bytes from their realms' log usage.
+    /// Adds a track's queued deletions to its batch that is being submitted, and subtracts their bytes from their
+    /// realms' log usage.
     pub(crate) fn add_deletions<W>(
         &mut self,
+        track: Track<RealmIdx>,
         parts: &mut Parts,
         realms: &mut RealmTable<W>,
         loads: &Loads,
@@ -474,8 +481,10 @@ impl Log {
     ) -> Vec<Part> {
         let mut deletions = Vec::new();
         let mut room = DELETES_PER_COMMIT;
+        let is_on_track = |group: &GroupIdx| Track::of(self.groups[*group].realm, &env.placement) == track;
         while room > 0
-            && let Some(group_idx) = self.drops.queue.pop_front()
+            && let Some(at) = self.drops.queue.iter().position(is_on_track)
+            && let Some(group_idx) = self.drops.queue.remove(at)
         {
             let Some(Run {
                 stage: Stage::Deleting(deletion),

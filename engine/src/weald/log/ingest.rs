@@ -1,13 +1,14 @@
 //! SEND and HANDSHAKE: validated in memory, numbered, added to the open batch, and acknowledged once that is durable
 //! ([`commit`]) (docs/internals/architecture.md).
 //!
-//! A shard has one *open* batch, which collects records, and at most one in flight to the store. A record that is already
+//! A realm's [track](Track) has one *open* batch, which collects records, and at most one in flight to the store. On the
+//! embedded store all realms of a shard share a track, and on a database each has its own. A record that is already
 //! stored or in a batch is a duplicate, and is acknowledged with the original's number; it still counts against the rate
 //! limits. SEND is limited per minute by device, by device and group, and by workspace, and by the sender's undelivered
 //! backlog; a frozen group refuses new envelopes. Both kinds count against the workspace's ingress and log limits, and get
-//! `retry/backpressure` while the open batch holds 64 MiB, unless their workspace has only a small part of that. A *map
-//! session* is one that uses the encoding of docs/reference/map-form.md. A *run* is a group's envelopes in one
-//! batch.
+//! `retry/backpressure` while too many bytes wait for their commit, unless their workspace has only a small part of
+//! them. A *map session* is one that uses the encoding of docs/reference/map-form.md. A *run* is a group's envelopes in
+//! one batch.
 
 mod batch;
 pub(crate) mod commit;
@@ -19,12 +20,12 @@ use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::index::Index;
 use crate::core::outbox::cost;
-use crate::core::{Cause, Request};
+use crate::core::{Cause, Request, Track};
 use crate::weald::config::Config;
 use crate::weald::connection::{Member, Queued, Waiting};
 use crate::weald::context::charges::over_bytes;
 use crate::weald::context::env::Env;
-use crate::weald::ids::{DeviceIdx, GroupIdx};
+use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits::HANDSHAKE_BYTES_MAX;
 use crate::weald::message;
 use crate::weald::metrics::Limit;
@@ -32,7 +33,6 @@ use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::group::{Group, Loaded, RunItem};
 use crate::weald::realm::{Device, Realm};
 use crate::weald::refusal::Refusal;
-use batch::charge;
 use bytes::Bytes;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::{Hash, PublicKey};
@@ -211,27 +211,28 @@ impl Log {
         };
         self.charge_ingress(member.realm, group_idx, device, ct_bytes, env)?;
 
-        let open = self.ingest.open_number();
+        let track = Track::of(member.realm.index, &env.placement);
+        let open = self.ingest.open_number(track);
         if let Some((seq, durable)) = original {
             env.metrics.envelopes_duplicate.add(1);
             // A duplicate of an uncommitted envelope is acknowledged with the open batch. If the original's commit fails,
             // the open batch fails with it.
             let batch = if durable { ALREADY_DURABLE } else { open };
             if is_map_session {
-                return Ok(self.ack_duplicate(member, group_idx, seq, batch, message, fx));
+                return Ok(self.ack_duplicate(member, group_idx, seq, (track, batch), message, fx));
             }
             let ack = Queued::Ack {
                 hash: envelope.hash,
                 seq,
             };
-            return Ok(self.reply_after(member, batch, ack));
+            return Ok(self.reply_after(member, track, batch, ack));
         }
 
         // The remaining checks refuse only new envelopes.
         if let Some(refusal) = member.realm.frozen_refusal(&envelope.group) {
             return Err(refusal);
         }
-        if self.ingest.open.is_full_for(member.realm.index) {
+        if self.ingest.is_full_for(track, member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
@@ -256,11 +257,12 @@ impl Log {
             group.backlog.add(seq, ct_bytes as u32, device, wall_ms);
         }
         let is_first_of_run = group.run.items.len() == 1;
+        let batch = self
+            .ingest
+            .count_record(track, member.realm.index, envelope.encoded_len(), ct_bytes);
         if is_first_of_run {
-            self.ingest.open.groups.push(group_idx);
+            batch.groups.push(group_idx);
         }
-        charge(&mut self.ingest.open.usage, member.realm.index, ct_bytes);
-        self.ingest.open.bytes += envelope.encoded_len();
 
         if is_map_session {
             // In the alternative encoding of frames as CBOR maps (docs/reference/map-form.md), a SEND is acknowledged
@@ -271,13 +273,13 @@ impl Log {
                 ..*envelope
             };
             let out = message::map_frame(&MapFrame::Push(accepted), accepted.encoded_len());
-            return Ok(self.reply_after(member, open, Queued::Ready(out)));
+            return Ok(self.reply_after(member, track, open, Queued::Ready(out)));
         }
         let ack = Queued::Ack {
             hash: envelope.hash,
             seq,
         };
-        Ok(self.reply_after(member, open, ack))
+        Ok(self.reply_after(member, track, open, ack))
     }
 
     /// Counts a SEND against the bytes per minute of the device in this group and of the workspace, and checks the
@@ -337,7 +339,7 @@ impl Log {
     }
 
     /// The encoding of an envelope that is not durable yet.
-    fn uncommitted(&self, group_idx: GroupIdx, seq: u64) -> Option<Vec<u8>> {
+    fn uncommitted(&self, track: Track<RealmIdx>, group_idx: GroupIdx, seq: u64) -> Option<Vec<u8>> {
         let find = |items: &[RunItem], bytes: &[u8]| {
             let item = items.iter().find(|i| i.seq == seq)?;
             bytes
@@ -347,7 +349,7 @@ impl Log {
 
         let run = &self.groups[group_idx].run;
         find(&run.items, &run.buffer).or_else(|| {
-            let in_flight = self.ingest.in_flight()?;
+            let in_flight = self.ingest.in_flight(track)?;
             in_flight
                 .runs
                 .iter()
@@ -356,11 +358,18 @@ impl Log {
         })
     }
 
-    /// Queues a reply that is sent once `batch` is durable.
-    fn reply_after(&mut self, member: &mut Member<'_>, batch: u64, reply: Queued) -> Acknowledge {
-        let open = self.ingest.open_number();
-        let done = self.ingest.done();
+    /// Queues a reply that is sent once the track's batch with the number `batch` is durable.
+    fn reply_after(
+        &mut self,
+        member: &mut Member<'_>,
+        track: Track<RealmIdx>,
+        batch: u64,
+        reply: Queued,
+    ) -> Acknowledge {
+        let open = self.ingest.open_number(track);
+        let done = self.ingest.done(track);
 
+        member.session.track = track;
         member.session.replies.push_after(batch, reply);
         if batch > done {
             // When the open batch ends, the replies of the connections in its `waiting` list are flushed. `listed_in`
@@ -368,7 +377,7 @@ impl Log {
             if member.session.listed_in != open {
                 member.session.listed_in = open;
                 let waiter = (member.conn, member.session.realm);
-                self.ingest.open.waiting.push(waiter);
+                self.ingest.open(track).waiting.push(waiter);
             }
         } else if member.session.replies.len() == 1 {
             // The reply waits for no commit, and no other reply is ahead of it.
@@ -400,7 +409,8 @@ impl Log {
         }
 
         let id = Hash::of(&[&group.0, body]);
-        let open_batch = self.ingest.open_number();
+        let track = Track::of(member.realm.index, &env.placement);
+        let open_batch = self.ingest.open_number(track);
         let find = |index: &Index| index.find(&id);
         let Some(original) = self.with_index(member, (group_idx, Kind::HANDSHAKES), message, env, fx, find)
         else {
@@ -419,10 +429,10 @@ impl Log {
             // An uncommitted original is in the open batch or in the one in flight, and the open batch ends after both.
             // If it has no records, `skip_duplicates` ends it.
             let batch = if durable { ALREADY_DURABLE } else { open_batch };
-            return Ok(self.reply_after(member, batch, Queued::Ready(delivery(seq))));
+            return Ok(self.reply_after(member, track, batch, Queued::Ready(delivery(seq))));
         }
 
-        if self.ingest.open.is_full_for(member.realm.index) {
+        if self.ingest.is_full_for(track, member.realm.index) {
             env.reached(member.realm.index, Limit::UncommittedBytes);
             return Err(Refusal::plain(Code::Backpressure, Cause::StoreOverloaded));
         }
@@ -464,9 +474,7 @@ impl Log {
         index.push(seq, &id);
 
         let out = delivery(seq);
-        let batch = &mut self.ingest.open;
-        charge(&mut batch.usage, realm.index, bytes);
-        batch.bytes += body.len();
+        let batch = self.ingest.count_record(track, realm.index, body.len(), bytes);
         batch.handshakes.push(NewHandshake {
             group: group_idx,
             seq,
@@ -475,26 +483,26 @@ impl Log {
             out: out.clone(),
             publisher: member.conn,
         });
-        Ok(self.reply_after(member, open_batch, Queued::Ready(out)))
+        Ok(self.reply_after(member, track, open_batch, Queued::Ready(out)))
     }
 
     /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects a PUSH of
     /// the whole envelope, with the sequence number and timestamp that it got when it was first accepted. If the
-    /// original is not durable yet, the PUSH waits for `batch`, the open one.
+    /// original is not durable yet, the PUSH waits for `batch`, the open one of `track`.
     fn ack_duplicate(
         &mut self,
         member: &mut Member<'_>,
         group_idx: GroupIdx,
         seq: u64,
-        batch: u64,
+        (track, batch): (Track<RealmIdx>, u64),
         message: &Bytes,
         fx: &mut dyn Effects,
     ) -> Acknowledge {
         // An uncommitted original is still in memory. The relay has encoded it itself, so `map_push` can decode it.
-        if let Some(envelope) = self.uncommitted(group_idx, seq)
+        if let Some(envelope) = self.uncommitted(track, group_idx, seq)
             && let Some(out) = message::map_push(&envelope)
         {
-            return self.reply_after(member, batch, Queued::Ready(out));
+            return self.reply_after(member, track, batch, Queued::Ready(out));
         }
 
         // The original is durable, so it has to be read from the store to be pushed. That PUSH must not overtake

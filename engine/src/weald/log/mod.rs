@@ -11,7 +11,7 @@ pub(crate) mod reconcile;
 pub(crate) mod replay;
 
 use crate::core::budget::LogThrottle;
-use crate::core::{Cause, ConnId, Tickets, invariant};
+use crate::core::{Cause, ConnId, Tickets, Track, invariant};
 use crate::weald::context::store_queue::StoreQueue;
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
 use crate::weald::realm::tables::GroupTable;
@@ -48,8 +48,8 @@ pub(crate) struct Log {
 
 /// An outstanding store request of the log. It is kept under the request's ticket, and says where the answer goes.
 pub(crate) enum Pending {
-    /// The batch in flight.
-    Batch,
+    /// The batch in flight on this track.
+    Batch(Track<RealmIdx>),
     /// A read of a group's index, or of its highest sequence number.
     Index { group: GroupIdx },
     /// A page of a connection's replay.
@@ -82,7 +82,7 @@ impl Log {
 
     /// Whether nothing waits for the store, or to be handed to it.
     pub(crate) fn is_idle(&self) -> bool {
-        self.ingest.is_idle() && self.drops.is_idle() && self.tickets.is_empty()
+        self.ingest.ready().next().is_none() && self.drops.is_idle() && self.tickets.is_empty()
     }
 
     /// Reports a broken invariant in this group's realm, which is dropped after the current event. Returns the error to

@@ -8,7 +8,7 @@
 use super::remote;
 use crate::core::effects::{CloseHow, CloseReason, Effects};
 use crate::core::event::ConnId;
-use crate::core::{Answer, Cause, ConnPhase, Mail, RealmState, Request, Tickets, invariant};
+use crate::core::{Answer, Cause, ConnPhase, Mail, RealmState, Request, Tickets, Track, invariant};
 use crate::weald::context::origin::Origin;
 use crate::weald::control::wake;
 use crate::weald::ids::RealmIdx;
@@ -129,7 +129,7 @@ impl Weald {
         }
 
         let is_shared = self.env.placement.is_shared();
-        let last_ended_batch = self.log.ingest.done();
+        let last_ended_batch = self.log.ingest.done(Track::of(realm_idx, &self.env.placement));
         let has_batch_in_flight = io.after_batch > last_ended_batch;
         // If this node had stopped serving the realm, any store request that is still unanswered from before then may
         // be one of the realm's writes.
@@ -526,24 +526,24 @@ impl Weald {
         }
 
         let is_dropped = |realm_idx: RealmIdx| dropped.binary_search(&realm_idx).is_ok();
-        let conns: Vec<ConnId> = self
+        let conns: Vec<(ConnId, Track<RealmIdx>)> = self
             .sessions
             .table
             .iter()
             .filter(|(_, session)| session.realm.is_some_and(is_dropped))
-            .map(|(conn, _)| conn)
+            .map(|(conn, session)| (conn, session.track))
             .collect();
 
-        // Records in flight are still acknowledged if they commit. The realms' records in the open batch are discarded.
-        let last_submitted = self.log.ingest.open_number() - 1;
+        // Records in flight are still acknowledged if they commit. The realms' records in open batches are discarded.
+        let last_submitted = |weald: &Self, track| weald.log.ingest.open_number(track) - 1;
         // In a cluster the close frame has status 1012 (restart), as at any other failover. Otherwise it has no status.
         let how = if self.env.placement.is_shared() {
             CloseHow::Restart
         } else {
             CloseHow::Flush
         };
-        for conn in conns {
-            self.fail_waiting(conn, last_submitted, fx);
+        for (conn, track) in conns {
+            self.fail_waiting(conn, last_submitted(self, track), fx);
             self.detach(conn);
             self.refuse(conn, Refusal::plain(Code::Failover, Cause::TenantReloaded), fx);
             self.sessions
@@ -552,8 +552,11 @@ impl Weald {
 
         // A session that has ended no longer names its realm, so the loop above has missed it. Its connection may still
         // wait for replies, and gets a refusal for each of its records in the open batch too.
-        for conn in self.log.ingest.writers(is_dropped) {
-            self.fail_waiting(conn, last_submitted, fx);
+        for &realm_idx in &dropped {
+            let track = Track::of(realm_idx, &self.env.placement);
+            for conn in self.log.ingest.writers(track, realm_idx) {
+                self.fail_waiting(conn, last_submitted(self, track), fx);
+            }
         }
 
         // Abandon the realms' DROP requests, which delete old envelopes.
@@ -563,13 +566,13 @@ impl Weald {
         for &realm_idx in &dropped {
             // The next load must wait for the realm's writes in flight: for a log batch through `after_batch`, and for
             // a control operation through `is_committing`.
-            let io = &mut self.loads.io[realm_idx];
-            let has_batch_in_flight = self.log.ingest.forget(realm_idx, &self.log.groups);
+            let track = Track::of(realm_idx, &self.env.placement);
+            let has_batch_in_flight = self.log.ingest.forget(track, realm_idx, &self.log.groups);
             if has_batch_in_flight {
-                io.after_batch = last_submitted;
+                self.loads.io[realm_idx].after_batch = last_submitted(self, track);
             }
             if let Some(realm) = self.realms.unload(realm_idx) {
-                io.is_committing = realm.busy;
+                self.loads.io[realm_idx].is_committing = realm.busy;
                 self.env.metrics.log_bytes.sub(realm.log_bytes);
                 // `None` marks the list as unknown until the next load. It unfreezes nothing.
                 self.env.directory.set_frozen_groups(&realm.id, None);

@@ -3,12 +3,12 @@
 //!
 //! The *placement* says which slots this node owns, and under which generation. To *stop* a realm is to drop it from
 //! memory, close its connections and fail what waits for it. The shard is *settled*, and a stopped realm may be loaded
-//! again, once every store request that was outstanding at the stop has been answered.
+//! again, once every store request that was outstanding at the stop, and may be one of its own, has been answered.
 
-use crate::core::{Answer, Effects, Held, Placement, RealmState, Ticket};
+use crate::core::{Answer, Effects, Held, Placement, RealmState, Ticket, Track};
 use crate::weald::ids::workspace_name;
 use crate::weald::tenant::Tenants;
-use crate::weald::{Pending, Weald};
+use crate::weald::{Pending, Weald, log};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
 use drover_storage::{RealmId, StoreError};
 
@@ -134,14 +134,17 @@ impl Weald {
     }
 
     /// Defers the next load of the stopped realms until the store has answered their requests. Not every ticket names
-    /// its realm, so the loads wait for all requests that are outstanding now.
+    /// its realm, so the loads wait for all requests that are outstanding now, except the batches of other realms.
     fn await_outstanding(&mut self, fx: &mut dyn Effects) {
         let requests = self.pending.iter();
         let requests = requests.filter(|(_, pending)| !matches!(pending, Pending::Call(_)));
         self.loads.unsettled.extend(requests.map(|(ticket, _)| ticket));
-        self.loads
-            .unsettled
-            .extend(self.log.tickets.iter().map(|(ticket, _)| ticket));
+
+        let of_log = self.log.tickets.iter().filter(|(_, pending)| match pending {
+            log::Pending::Batch(Track::Own(realm)) => self.loads.io[*realm].is_stopped,
+            _ => true,
+        });
+        self.loads.unsettled.extend(of_log.map(|(ticket, _)| ticket));
         self.load_deferred(fx);
     }
 }

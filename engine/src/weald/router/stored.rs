@@ -70,7 +70,7 @@ impl Weald {
     fn log_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         use crate::weald::log::Pending;
         match (self.log.tickets.redeem(ticket), answer) {
-            (Some(Pending::Batch), Answer::Append(result)) => self.batch_done(&result, fx),
+            (Some(Pending::Batch(track)), Answer::Append(result)) => self.batch_done(track, &result, fx),
             (Some(Pending::Index { group }), answer) => self.index_read(ticket, group, answer, fx),
             (Some(Pending::Replay { conn, charge }), Answer::Read(result)) => {
                 self.log.page_read(charge);

@@ -17,6 +17,7 @@ use crate::weald::context::env::Env;
 use crate::weald::control::keys::forget_packages;
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::STALL_MS;
+use crate::weald::log::ingest::Ingest;
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
 use std::sync::Arc;
@@ -123,11 +124,12 @@ impl Sessions {
         }
     }
 
-    /// Sends queued replies in order, as far as the outbox has room. `done` is the number of the last write batch that
-    /// has ended. Sending stops at a reply that waits for a batch with a higher number.
+    /// Sends queued replies in order, as far as the outbox has room. Sending stops at a reply that waits for a
+    /// write batch which has not ended.
     #[inline]
-    fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
+    fn send_due(&mut self, conn: ConnId, ingest: &Ingest, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
         let session = self.get_mut(conn)?;
+        let done = ingest.done(session.track);
         let mut full = false;
         let mut progress = false;
         let mut delivered = Vec::new();
@@ -298,9 +300,8 @@ impl Weald {
 
     /// Sends queued replies in order, until one waits for a commit or the outbox is full.
     pub(crate) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        let done = self.log.ingest.done();
         let now = self.env.now.mono_ms;
-        let Some(flushed) = self.sessions.send_due(conn, done, now, fx) else {
+        let Some(flushed) = self.sessions.send_due(conn, &self.log.ingest, now, fx) else {
             return;
         };
 

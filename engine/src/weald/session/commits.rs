@@ -2,9 +2,9 @@
 //! order.
 
 use super::Sessions;
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, invariant};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Track, invariant};
 use crate::weald::connection::Queued;
-use crate::weald::ids::GroupIdx;
+use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::log::fanout;
 use crate::weald::log::ingest::{Batch, NewHandshake};
 use crate::weald::realm::tables::GroupTable;
@@ -14,12 +14,17 @@ use drover_storage::StoreError;
 use drover_wire::weald::error::Code;
 
 impl Weald {
-    /// Handles the store's answer to the batch in flight, which has one outcome for each realm.
-    pub(crate) fn batch_done(&mut self, outcomes: &[Result<(), StoreError>], fx: &mut dyn Effects) {
+    /// Handles the store's answer to a track's batch in flight, which has one outcome for each realm.
+    pub(crate) fn batch_done(
+        &mut self,
+        track: Track<RealmIdx>,
+        outcomes: &[Result<(), StoreError>],
+        fx: &mut dyn Effects,
+    ) {
         // This is the number of the batch before the one in flight, so it must be read before `end_batch` advances it.
         // A reply that waits for a batch after `durable_to` fails if its records are lost.
-        let durable_to = self.log.ingest.done();
-        let Some(end) = self.log.end_batch(outcomes, &self.env) else {
+        let durable_to = self.log.ingest.done(track);
+        let Some(end) = self.log.end_batch(track, outcomes, &self.env) else {
             invariant::violated("an outcome without a batch");
             return;
         };
@@ -44,7 +49,7 @@ impl Weald {
         }
 
         if let Some(batch) = end.committed {
-            self.batch_committed(batch, fx);
+            self.batch_committed(track, batch, fx);
         }
 
         // These realms' records may or may not have been stored, so the realms leave memory and are read again on their
@@ -56,14 +61,22 @@ impl Weald {
         // submitted again at once.
         if end.retries_deletions {
             self.log
-                .submit_batch(&mut self.realms, &self.loads, &self.env, fx);
+                .submit_batches(&mut self.realms, &self.loads, &self.env, fx);
         }
-        self.load_deferred(fx);
+
+        // After a takeover, thousands of loads may wait for a place. They are not looked at for each realm's commit.
+        let may_free_a_load = match track {
+            Track::Common => true,
+            Track::Own(realm) => self.loads.io[realm].after_batch > durable_to,
+        };
+        if may_free_a_load {
+            self.load_deferred(fx);
+        }
     }
 
     /// Delivers a durable batch, wakes absent devices, continues the DROPs whose deletions were in the batch, and
     /// acknowledges the batch's writers.
-    fn batch_committed(&mut self, batch: Batch, fx: &mut dyn Effects) {
+    fn batch_committed(&mut self, track: Track<RealmIdx>, batch: Batch, fx: &mut dyn Effects) {
         let records = self.log.mark_durable(&batch, &self.env);
 
         for handshake in &batch.handshakes {
@@ -100,7 +113,7 @@ impl Weald {
         }
         // If the open batch holds only duplicates of what has just become durable, it needs no commit, and its writers
         // are acknowledged too.
-        for (conn, _) in self.log.ingest.skip_duplicates() {
+        for (conn, _) in self.log.ingest.skip_duplicates(track) {
             self.flush_replies(conn, fx);
         }
     }

@@ -152,11 +152,15 @@ impl Weald {
     /// Sends `retry/failover` and closes the connection at once. Used when the node that serves its workspace is lost,
     /// or when this node gives up its clients.
     pub(crate) fn strand(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        match self.sessions.get_mut(conn).map(|session| session.state) {
-            Some(state) => {
+        match self
+            .sessions
+            .get(conn)
+            .map(|session| (session.state, session.track))
+        {
+            Some((state, track)) => {
                 self.detach(conn);
                 // The connection closes now, so replies that wait for a batch after the last ended one become errors.
-                let last_ended_batch = self.log.ingest.done();
+                let last_ended_batch = self.log.ingest.done(track);
                 self.fail_waiting(conn, last_ended_batch, fx);
                 // A closed session has had its last frame queued already, so it gets no further error.
                 if state != State::Closed {

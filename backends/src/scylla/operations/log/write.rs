@@ -13,9 +13,14 @@ use drover_storage::{Generation, StoreError};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use tokio::sync::Semaphore;
 
 /// Once a stream's open bucket holds this many bytes, it is sealed, and further records go to a new one.
 const BUCKET_BYTES: usize = 32 << 20;
+
+/// The most streams of one realm that are written at once. This is half of the requests that a thread may have in
+/// flight, so a realm whose writes hang leaves the other half to its neighbours.
+const STREAMS_AT_ONCE_MAX: usize = 256;
 
 const OUTDATED: &str = "refused a write from an outdated owner of a stream";
 
@@ -41,11 +46,11 @@ pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> 
             .extend(delete.ranges());
     }
 
-    let writes = join_all(
-        changes
-            .iter()
-            .map(|(stream, change)| change_stream(streams, *stream, stamp, part.generation, change)),
-    );
+    let places = &Semaphore::new(STREAMS_AT_ONCE_MAX);
+    let writes = join_all(changes.iter().map(|(stream, change)| async move {
+        let _place = places.acquire().await;
+        change_stream(streams, *stream, stamp, part.generation, change).await
+    }));
     all_or_unknown(writes.await).map(drop)
 }
 

@@ -1,11 +1,11 @@
 //! What a batch holds until its commit ends: the records, the connections that wait for them, and each realm's usage.
 
-use crate::core::Commits;
 use crate::core::event::ConnId;
 use crate::core::outbox::Outbound;
 use crate::core::wake::Category;
+use crate::core::{Batched, Track, Tracks};
 use crate::weald::ids::{GroupIdx, RealmIdx};
-use crate::weald::limits::{UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RESERVE_BYTES};
+use crate::weald::limits::{ALL_BATCHES_BYTES_MAX, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_RESERVE_BYTES};
 use crate::weald::log::drops::Part;
 use crate::weald::realm::group::SealedRun;
 use crate::weald::realm::tables::GroupTable;
@@ -48,6 +48,12 @@ pub(crate) struct Batch {
     pub(super) bytes: usize,
 }
 
+impl Batched for Batch {
+    fn is_empty(&self) -> bool {
+        self.groups.is_empty() && self.handshakes.is_empty()
+    }
+}
+
 impl Batch {
     /// Splits off what belongs to `realms`. Their waiting connections are copied, not moved. That answers nobody twice,
     /// because each reply is queued once, in its session, and the list only says whose replies to flush.
@@ -80,15 +86,11 @@ impl Batch {
         share
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.handshakes.is_empty()
-    }
-
     /// Whether the batch refuses further records of this realm. Once the batch holds `UNCOMMITTED_BYTES_MAX`, it
     /// refuses the realms that have at least as many bytes in it as the average realm. Once it has grown by another
     /// `UNCOMMITTED_RESERVE_BYTES`, it refuses every realm.
     #[inline]
-    pub(super) fn is_full_for(&self, realm: RealmIdx) -> bool {
+    fn is_full_for(&self, realm: RealmIdx) -> bool {
         if self.bytes < UNCOMMITTED_BYTES_MAX {
             return false;
         }
@@ -110,31 +112,48 @@ pub(super) fn charge(usage: &mut Vec<(RealmIdx, u64)>, realm: RealmIdx, bytes: u
     }
 }
 
-/// A shard's two write batches: the open one, which collects new records, and the one that the store is committing.
-pub(crate) type Ingest = Commits<Batch>;
+/// A shard's write batches. Each track has an open one, which collects new records, and one that the store is committing.
+pub(crate) type Ingest = Tracks<RealmIdx, Batch>;
 
 impl Ingest {
-    pub(crate) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.in_flight().is_none()
+    /// Whether the realm's further records are refused, because too many bytes wait for their commit.
+    #[inline]
+    pub(super) fn is_full_for(&self, track: Track<RealmIdx>, realm: RealmIdx) -> bool {
+        self.has_used_its_share(track, ALL_BATCHES_BYTES_MAX)
+            || self.get(track).is_some_and(|it| it.open.is_full_for(realm))
     }
 
-    /// The connections that wait for the open batch, and whose realm satisfies `is_wanted`.
-    pub(crate) fn writers(&self, is_wanted: impl Fn(RealmIdx) -> bool) -> Vec<ConnId> {
-        let waiting = self
-            .open
-            .waiting
-            .iter()
-            .filter(|(_, realm)| realm.is_some_and(&is_wanted));
-        waiting.map(|(conn, _)| *conn).collect()
+    /// The open batch, after counting a new record in it. The record takes `bytes` of memory, and adds `log_bytes` to its
+    /// realm's usage.
+    #[inline]
+    pub(super) fn count_record(
+        &mut self,
+        track: Track<RealmIdx>,
+        realm: RealmIdx,
+        bytes: usize,
+        log_bytes: u64,
+    ) -> &mut Batch {
+        self.charge(track, bytes);
+        let batch = self.open(track);
+        batch.bytes += bytes;
+        charge(&mut batch.usage, realm, log_bytes);
+        batch
     }
 
-    /// Removes the records of a realm that has left memory from both batches. The store may still commit the records
-    /// that are in flight. They are then acknowledged and counted as usage, but are not pushed to subscribers: other
-    /// devices only get a wake. Returns whether the batch in flight involves the realm.
-    pub(crate) fn forget(&mut self, realm: RealmIdx, groups: &GroupTable) -> bool {
-        self.open.split_off(groups, &[realm]);
+    /// The realm's connections that wait for the open batch.
+    pub(crate) fn writers(&self, track: Track<RealmIdx>, realm: RealmIdx) -> Vec<ConnId> {
+        let waiting = self.get(track).into_iter().flat_map(|it| &it.open.waiting);
+        let of_realm = waiting.filter(|(_, waiter_realm)| *waiter_realm == Some(realm));
+        of_realm.map(|(conn, _)| *conn).collect()
+    }
 
-        let Some(batch) = self.in_flight_mut() else {
+    /// Removes the records of a realm that has left memory from both batches of its track. The store may still commit the
+    /// records that are in flight. They are then acknowledged and counted as usage, but are not pushed to subscribers:
+    /// other devices only get a wake. Returns whether the batch in flight involves the realm.
+    pub(crate) fn forget(&mut self, track: Track<RealmIdx>, realm: RealmIdx, groups: &GroupTable) -> bool {
+        self.open(track).split_off(groups, &[realm]);
+
+        let Some(batch) = self.in_flight_mut(track) else {
             return false;
         };
         let share = batch.split_off(groups, &[realm]);
@@ -152,9 +171,10 @@ impl Ingest {
     /// Ends the open batch without a commit if it has waiting connections but no records, and returns those
     /// connections. They have sent only duplicates of records in the batch that has just become durable, so they can be
     /// acknowledged now.
-    pub(crate) fn skip_duplicates(&mut self) -> Vec<(ConnId, Option<RealmIdx>)> {
-        if self.open.is_empty() && !self.open.waiting.is_empty() {
-            self.skip().waiting
+    pub(crate) fn skip_duplicates(&mut self, track: Track<RealmIdx>) -> Vec<(ConnId, Option<RealmIdx>)> {
+        let open = self.open(track);
+        if open.is_empty() && !open.waiting.is_empty() {
+            self.skip(track).waiting
         } else {
             Vec::new()
         }

@@ -1,4 +1,4 @@
-//! Submits the open batch with the turn's deletions, and applies or rolls back each realm's part
+//! Submits the open batches with the turn's deletions, and applies or rolls back each realm's part
 //! (docs/internals/architecture.md).
 //!
 //! Each realm's part succeeds or fails on its own. After a success, its records are delivered to subscribers, absent
@@ -7,9 +7,9 @@
 //! from memory, to be reloaded.
 
 use super::batch::{Batch, charge};
-use crate::core::Request;
 use crate::core::effects::Effects;
 use crate::core::wake::Category;
+use crate::core::{Request, Track};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
 use crate::weald::log::parts::Parts;
@@ -35,19 +35,35 @@ pub(crate) struct BatchEnd {
 }
 
 impl Log {
-    /// Submits the open batch to the store, unless one is in flight.
-    pub(crate) fn submit_batch<W>(
+    /// Submits a batch on each track that has records or deletions to write, and no batch in flight.
+    pub(crate) fn submit_batches<W>(
         &mut self,
         realms: &mut RealmTable<W>,
         loads: &Loads,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        if self.ingest.in_flight().is_some() || (self.ingest.open.is_empty() && self.drops.is_idle()) {
-            return;
-        }
+        let mut tracks = self.ingest.due(|_| true);
+        let deleting = self.drops.queued().map(|group| self.groups[group].realm);
+        tracks.extend(deleting.map(|realm| Track::of(realm, &env.placement)));
 
-        let mut batch = std::mem::take(&mut self.ingest.open);
+        for track in tracks {
+            if self.ingest.in_flight(track).is_none() {
+                self.submit_batch(track, realms, loads, env, fx);
+            }
+        }
+    }
+
+    /// Submits the open batch of a track that has none in flight.
+    fn submit_batch<W>(
+        &mut self,
+        track: Track<RealmIdx>,
+        realms: &mut RealmTable<W>,
+        loads: &Loads,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        let mut batch = std::mem::take(self.ingest.open(track));
         // The request has one part for each realm. `loads` supplies the generation that a new part must carry.
         let mut request = Parts::default();
         for &group_idx in &batch.groups {
@@ -84,7 +100,7 @@ impl Log {
             });
         }
 
-        let deletions = self.add_deletions(&mut request, realms, loads, env);
+        let deletions = self.add_deletions(track, &mut request, realms, loads, env);
         for deletion in &deletions {
             // Adding 0 bytes puts a realm that only deletes into `usage`, so that its new log size is stored too.
             charge(&mut batch.usage, deletion.realm, 0);
@@ -101,15 +117,20 @@ impl Log {
 
         batch.realms = request.realms;
         // `submit` only marks the open batch as in flight, so the batch is put back first.
-        self.ingest.open = batch;
-        self.ingest.submit();
+        *self.ingest.open(track) = batch;
+        self.ingest.submit(track);
         self.tickets
-            .ask(Pending::Batch, Request::Append(request.parts), fx);
+            .ask(Pending::Batch(track), Request::Append(request.parts), fx);
     }
 
-    /// Ends the batch in flight, if there is one. The store has answered it with one outcome for each realm.
-    pub(crate) fn end_batch(&mut self, outcomes: &[Result<(), StoreError>], env: &Env) -> Option<BatchEnd> {
-        let mut batch = self.ingest.finish()?;
+    /// Ends the track's batch in flight, if there is one. The store has answered it with one outcome for each realm.
+    pub(crate) fn end_batch(
+        &mut self,
+        track: Track<RealmIdx>,
+        outcomes: &[Result<(), StoreError>],
+        env: &Env,
+    ) -> Option<BatchEnd> {
+        let mut batch = self.ingest.finish(track)?;
         let Some(error) = outcomes.iter().find_map(|outcome| outcome.err()) else {
             return Some(BatchEnd {
                 committed: Some(batch),
@@ -146,10 +167,10 @@ impl Log {
         // The failed realms' writes in the open batch fail too. That batch may be about to acknowledge a SEND as the
         // duplicate of an envelope that has just failed to be stored.
         let (lost, committed) = if failed.len() == batch.realms.len() {
-            // No part has succeeded. The whole open batch is ended without a commit, whichever realms it holds.
-            ([batch, self.ingest.skip()], None)
+            // No part has succeeded. The track's whole open batch is ended without a commit, whichever realms it holds.
+            ([batch, self.ingest.skip(track)], None)
         } else {
-            let lost = [&mut batch, &mut self.ingest.open].map(|b| b.split_off(&self.groups, &failed));
+            let lost = [&mut batch, self.ingest.open(track)].map(|b| b.split_off(&self.groups, &failed));
             (lost, Some(batch))
         };
         Some(BatchEnd {

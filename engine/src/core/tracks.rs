@@ -1,0 +1,325 @@
+//! Which realms share their commits. A *track* is a sequence of batches, of which one is in flight while the next fills.
+//!
+//! On the embedded store all realms of a shard are on one track, because one sync covers them all. A database writes
+//! each realm to replicas of its own, any of which may be slow or down. There each realm has its own track, so that its
+//! commit waits for, and fails with, only its own writes.
+
+use super::{Commits, Placement};
+use hashbrown::HashMap;
+use std::hash::Hash;
+use std::mem;
+
+/// Names a track. `K` is what the protocol knows its realms by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Track<K> {
+    /// The track of all realms.
+    Common,
+    /// The track of this realm alone.
+    Own(K),
+}
+
+impl<K> Track<K> {
+    /// The track that a realm's writes take.
+    #[inline]
+    pub(crate) fn of(realm: K, placement: &Placement) -> Self {
+        if placement.is_shared() {
+            Self::Own(realm)
+        } else {
+            Self::Common
+        }
+    }
+}
+
+/// What a protocol collects for one commit.
+pub(crate) trait Batched: Default {
+    /// Whether the batch has nothing to submit.
+    fn is_empty(&self) -> bool;
+}
+
+impl<T> Batched for Vec<T> {
+    fn is_empty(&self) -> bool {
+        Vec::is_empty(self)
+    }
+}
+
+/// A realm's own track, while it has a batch.
+struct OwnTrack<B> {
+    commits: Commits<B>,
+    open_bytes: usize,
+    in_flight_bytes: usize,
+    /// Whether the realm is in [`Tracks::listed`].
+    is_listed: bool,
+}
+
+/// The batches of one protocol on one shard. Each track numbers its batches by itself, in ascending order, so a number
+/// means something only together with its track.
+pub(crate) struct Tracks<K, B> {
+    common: Commits<B>,
+    own: HashMap<K, OwnTrack<B>>,
+    /// The realms that [`Self::due`] has to look at, in the order in which they came. They include all in `own`
+    /// that have no batch in flight.
+    listed: Vec<K>,
+    /// No track that was removed from `own` has used a higher number. A realm that is not in `own` continues from here,
+    /// so its numbers keep ascending although nothing is remembered of it.
+    retired: u64,
+    /// The bytes that were charged to the batches in `own`.
+    bytes: usize,
+}
+
+impl<K, B: Default> Default for Tracks<K, B> {
+    fn default() -> Self {
+        Self {
+            common: Commits::default(),
+            own: HashMap::new(),
+            listed: Vec::new(),
+            retired: 0,
+            bytes: 0,
+        }
+    }
+}
+
+impl<K: Copy + Eq + Hash, B: Batched> Tracks<K, B> {
+    /// The track's batches. `None` if it is a realm's own, and has none.
+    #[inline]
+    pub(crate) fn get(&self, track: Track<K>) -> Option<&Commits<B>> {
+        match track {
+            Track::Common => Some(&self.common),
+            Track::Own(realm) => self.own.get(&realm).map(|own| &own.commits),
+        }
+    }
+
+    /// The number of the track's last batch that has ended, committed or not. All its earlier ones have ended too.
+    #[inline]
+    pub(crate) fn done(&self, track: Track<K>) -> u64 {
+        self.get(track).map_or(self.retired, Commits::done)
+    }
+
+    /// The number of the track's open batch.
+    #[inline]
+    pub(crate) fn open_number(&self, track: Track<K>) -> u64 {
+        self.get(track).map_or(self.retired + 1, Commits::open_number)
+    }
+
+    /// The track's batch that the store has not answered yet.
+    pub(crate) fn in_flight(&self, track: Track<K>) -> Option<&B> {
+        self.get(track)?.in_flight()
+    }
+
+    /// The track's batch in flight, mutably.
+    pub(crate) fn in_flight_mut(&mut self, track: Track<K>) -> Option<&mut B> {
+        match track {
+            Track::Common => self.common.in_flight_mut(),
+            Track::Own(realm) => self.own.get_mut(&realm)?.commits.in_flight_mut(),
+        }
+    }
+
+    /// The track's batch that is filling.
+    #[inline]
+    pub(crate) fn open(&mut self, track: Track<K>) -> &mut B {
+        match track {
+            Track::Common => &mut self.common.open,
+            Track::Own(realm) => &mut self.list(realm).commits.open,
+        }
+    }
+
+    /// Counts bytes that were added to the track's open batch, for [`Self::has_used_its_share`].
+    #[inline]
+    pub(crate) fn charge(&mut self, track: Track<K>, bytes: usize) {
+        if let Track::Own(realm) = track {
+            self.list(realm).open_bytes += bytes;
+            self.bytes += bytes;
+        }
+    }
+
+    /// Whether a realm's own track holds as many bytes as all such tracks leave free of `bytes_max`. Realms whose writes
+    /// hang therefore stop short of the limit, and leave room for those whose writes end. The common track has no
+    /// share, since the size of its one open batch is the only limit that it needs.
+    #[inline]
+    pub(crate) fn has_used_its_share(&self, track: Track<K>, bytes_max: usize) -> bool {
+        let Track::Own(realm) = track else { return false };
+        // No track holds more than all do together, so the usual case needs no lookup.
+        if self.bytes < bytes_max / 2 {
+            return false;
+        }
+
+        let own = self.own.get(&realm);
+        let held = own.map_or(0, |own| own.open_bytes + own.in_flight_bytes);
+        held + self.bytes >= bytes_max
+    }
+
+    /// Puts the track's open batch in flight and returns it. `None` if one is in flight already.
+    pub(crate) fn submit(&mut self, track: Track<K>) -> Option<&mut B> {
+        let Track::Own(realm) = track else {
+            return self.common.submit();
+        };
+
+        let own = self.list(realm);
+        let batch = own.commits.submit()?;
+        own.in_flight_bytes = mem::take(&mut own.open_bytes);
+        Some(batch)
+    }
+
+    /// Ends the track's batch in flight, as [`Commits::finish`] does.
+    pub(crate) fn finish(&mut self, track: Track<K>) -> Option<B> {
+        let Track::Own(realm) = track else {
+            return self.common.finish();
+        };
+
+        let own = self.list(realm);
+        let batch = own.commits.finish();
+        let freed = mem::take(&mut own.in_flight_bytes);
+        self.bytes -= freed;
+        batch
+    }
+
+    /// Ends the track's open batch without submitting it, as [`Commits::skip`] does.
+    pub(crate) fn skip(&mut self, track: Track<K>) -> B {
+        let Track::Own(realm) = track else {
+            return self.common.skip();
+        };
+
+        let own = self.list(realm);
+        let batch = own.commits.skip();
+        let freed = mem::take(&mut own.open_bytes);
+        self.bytes -= freed;
+        batch
+    }
+
+    /// The open batches that can be submitted, because they are not empty and have none in flight before them.
+    pub(crate) fn ready(&self) -> impl Iterator<Item = &B> {
+        let listed = self
+            .listed
+            .iter()
+            .filter_map(|realm| self.get(Track::Own(*realm)));
+        let tracks = [&self.common].into_iter().chain(listed);
+        tracks.filter(|it| is_ready(it)).map(|it| &it.open)
+    }
+
+    /// The tracks of those [ready](Self::ready) batches that satisfy `is_due`. This also frees the tracks that have
+    /// nothing left, so it is to be called in every turn.
+    pub(crate) fn due(&mut self, is_due: impl Fn(&B) -> bool) -> Vec<Track<K>> {
+        let mut due = Vec::new();
+        if is_ready(&self.common) && is_due(&self.common.open) {
+            due.push(Track::Common);
+        }
+
+        self.listed.retain(|realm| {
+            let Some(own) = self.own.get_mut(realm) else {
+                return false;
+            };
+            if own.commits.in_flight().is_some() {
+                // `finish` lists the realm again.
+                own.is_listed = false;
+                return false;
+            }
+            if own.commits.open.is_empty() {
+                // The open batch's number counts as used, because a session may have noted it.
+                self.retired = self.retired.max(own.commits.open_number());
+                self.bytes -= own.open_bytes;
+                self.own.remove(realm);
+                return false;
+            }
+
+            if is_due(&own.commits.open) {
+                due.push(Track::Own(*realm));
+            }
+            true
+        });
+        due
+    }
+
+    /// All batches that are open or in flight, in no order.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &B> {
+        let own = self.own.values().map(|own| &own.commits);
+        let tracks = [&self.common].into_iter().chain(own);
+        tracks.flat_map(|it| it.in_flight().into_iter().chain([&it.open]))
+    }
+
+    /// The realm's own track, which is added if there is none, and is listed for the next [`Self::due`].
+    fn list(&mut self, realm: K) -> &mut OwnTrack<B> {
+        let own = self.own.entry(realm).or_insert_with(|| OwnTrack {
+            commits: Commits::after(self.retired),
+            open_bytes: 0,
+            in_flight_bytes: 0,
+            is_listed: false,
+        });
+        if !mem::replace(&mut own.is_listed, true) {
+            self.listed.push(realm);
+        }
+        own
+    }
+}
+
+fn is_ready<B: Batched>(commits: &Commits<B>) -> bool {
+    commits.in_flight().is_none() && !commits.open.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: Track<char> = Track::Own('a');
+    const B: Track<char> = Track::Own('b');
+
+    /// Submits what is due, as at the end of a turn, and returns its tracks.
+    fn end_turn(tracks: &mut Tracks<char, Vec<u8>>) -> Vec<Track<char>> {
+        let due = tracks.due(|_| true);
+        for track in &due {
+            assert!(tracks.submit(*track).is_some());
+        }
+        due
+    }
+
+    #[test]
+    fn a_batch_in_flight_holds_up_only_its_own_track() {
+        let mut tracks = Tracks::<char, Vec<u8>>::default();
+        tracks.open(A).push(1);
+        assert_eq!(end_turn(&mut tracks), [A]);
+
+        tracks.open(A).push(2);
+        tracks.open(B).push(3);
+        assert_eq!(end_turn(&mut tracks), [B]);
+        assert_eq!(tracks.ready().count(), 0);
+
+        assert_eq!(tracks.finish(A), Some(vec![1]));
+        assert_eq!(end_turn(&mut tracks), [A]);
+    }
+
+    #[test]
+    fn an_idle_track_is_freed_and_repeats_no_number() {
+        let mut tracks = Tracks::<char, Vec<u8>>::default();
+        let mut last = 0;
+        for _ in 0..3 {
+            let number = tracks.open_number(A);
+            tracks.open(A).push(1);
+            tracks.charge(A, 10);
+            end_turn(&mut tracks);
+            assert!(last <= tracks.done(A) && tracks.done(A) < number);
+
+            tracks.finish(A);
+            end_turn(&mut tracks);
+            assert!(number <= tracks.done(A));
+            assert_eq!((tracks.own.len(), tracks.listed.len(), tracks.bytes), (0, 0, 0));
+            last = number;
+        }
+    }
+
+    #[test]
+    fn tracks_that_hang_leave_room_for_the_next() {
+        let mut tracks = Tracks::<char, Vec<u8>>::default();
+        let mut fill = |track| {
+            let mut held = 0;
+            while !tracks.has_used_its_share(track, 64) {
+                tracks.open(track).push(0);
+                tracks.charge(track, 1);
+                end_turn(&mut tracks);
+                held += 1;
+            }
+            held
+        };
+        assert_eq!(
+            ['a', 'b', 'c', 'a'].map(|it| fill(Track::Own(it))),
+            [32, 16, 8, 0]
+        );
+    }
+}
