@@ -13,6 +13,7 @@
 //! | `server` | the way to the database: delays, lost requests, lost answers and outages |
 //! | `nemesis` | the faults of processes, clocks and links |
 //! | `progress` | the check that every realm is served again in time |
+//! | `partitions` | one realm's partitions that are slow or fail, and the check that no other realm notices |
 //! | `trials` | a lasting fault, nodes with other policies, and a node that joins a busy cluster |
 //! | `sabotage` | deliberate faults that the checks must detect |
 //! | `workload` | the clients of each protocol, and the checks of what they see |
@@ -22,6 +23,7 @@ mod deletions;
 mod io;
 mod links;
 mod nemesis;
+mod partitions;
 mod process;
 mod progress;
 mod sabotage;
@@ -151,7 +153,10 @@ impl World {
             }
             // This marker is for the engine, which waits to hear that the messages before it have been written.
             Event::Delivered(line, Delivery::Written) => io.report_written(line),
-            Event::Delivered(line, Delivery::End) => io.disconnect(line),
+            Event::Delivered(line, Delivery::End) => {
+                io.write_failed(line);
+                io.disconnect(line);
+            }
             Event::Acts(client) => {
                 let Client { workload, number, .. } = io.begin_action(client);
                 self.workloads[workload].act(number, io);
@@ -165,6 +170,7 @@ impl World {
             }
             Event::Check => {
                 io.check_progress();
+                io.check_writes();
                 io.after(POLL_MS, Event::Check);
             }
             Event::Strike => io.strike(),

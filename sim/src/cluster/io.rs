@@ -2,6 +2,7 @@
 
 use super::deletions::Deletions;
 use super::links::Links;
+use super::partitions::Partitions;
 use super::process::{Input, Process};
 use super::progress::Progress;
 use super::server::{InFlight, Reply, Server};
@@ -129,6 +130,7 @@ pub(super) struct Io {
     pub(super) progress: Progress,
     pub(super) trial: Trial,
     pub(super) deletions: Deletions,
+    pub(super) partitions: Partitions,
     pub(super) conns: Vec<Conn>,
     /// The connections that no relay has ended yet. One that its client has closed stays here until a relay notices.
     pub(super) open: BTreeSet<Line>,
@@ -165,6 +167,7 @@ impl Io {
             progress: Progress::default(),
             trial: Trial::default(),
             deletions: Deletions::default(),
+            partitions: Partitions::default(),
             conns: Vec::new(),
             open: BTreeSet::new(),
             clients: Vec::new(),
@@ -254,8 +257,13 @@ impl Io {
         self.clients[client]
     }
 
+    /// The current client's connection, if it has one.
+    pub(super) fn current_line(&self) -> Option<Line> {
+        self.clients[self.current_client].line
+    }
+
     pub(super) fn is_connected(&self) -> bool {
-        self.clients[self.current_client].line.is_some()
+        self.current_line().is_some()
     }
 
     /// Connects the current client to a random node, usually one that is ready. Returns `false` if there is no such
@@ -313,7 +321,7 @@ impl Io {
 
     /// The current client sends a message, if it is connected.
     pub(super) fn send(&mut self, message: impl Into<Bytes>) {
-        if let Some(line) = self.clients[self.current_client].line {
+        if let Some(line) = self.current_line() {
             let message = message.into();
             self.trace.hash_bytes(&message);
             self.note(line, || {
@@ -326,7 +334,7 @@ impl Io {
 
     /// The current client closes its connection. What it has sent may still arrive.
     pub(super) fn hang_up(&mut self) {
-        if let Some(line) = self.clients[self.current_client].line {
+        if let Some(line) = self.current_line() {
             self.disconnect(line);
             self.conns[line].has_left = true;
             self.wake_holder(line);

@@ -395,6 +395,7 @@ impl Effects for ShardEffects<'_> {
     }
 
     fn request(&mut self, ticket: Ticket, request: Request) {
+        self.io.partitions.asked(&request);
         self.io.deletions.asked(self.at, ticket, &request);
         let (process, shard) = self.at;
         let process = &self.io.processes[process];

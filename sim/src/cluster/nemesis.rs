@@ -9,7 +9,7 @@ use drover_backends::scylla::simulated;
 /// duration in milliseconds.
 type Nemesis = fn(&mut Io, usize, u64);
 
-const NEMESES: [(Fault, &str, Nemesis); 12] = [
+const NEMESES: [(Fault, &str, Nemesis); 13] = [
     (Fault::Crash, "kills", |io, process, _| io.kill(process)),
     (Fault::Crash, "drains", |io, process, _| {
         io.processes[process].terminate = None
@@ -27,6 +27,9 @@ const NEMESES: [(Fault, &str, Nemesis); 12] = [
     (Fault::SlowWrite, "silent replicas", |io, _, ms| {
         io.server.silent_coordinator = 1 + io.faults.below(2);
         io.server.silent_until_ms = io.now_ms + ms;
+    }),
+    (Fault::SlowWrite, "troubled partitions", |io, _, ms| {
+        io.trouble_a_realm(ms)
     }),
     (Fault::FailedWrite, "lost quorums", |io, _, ms| {
         io.server.no_quorum_until_ms = io.now_ms + ms / 2

@@ -17,6 +17,7 @@ pub const SABOTEURS: &[&str] = &[
     "hidden-read-only",
     "hidden-calls",
     "endless-calls",
+    "trouble-spreads",
 ];
 
 #[derive(Default)]

@@ -2,6 +2,7 @@
 //! died, get lost, lose its answer, or find too few replicas.
 
 use super::io::{Event, Io, Phase};
+use super::partitions::Trouble;
 use super::sabotage::Saboteur;
 use crate::database::{Batch, Database, Value, error};
 use crate::log::hex;
@@ -124,7 +125,10 @@ impl Io {
         } else {
             Fault::FailedWrite
         };
-        let has_no_quorum = self.now_ms < self.server.no_quorum_until_ms || self.strikes(quorum_fault);
+        let trouble = self.trouble_of(&batch);
+        let has_no_quorum = self.now_ms < self.server.no_quorum_until_ms
+            || matches!(trouble, Some(Trouble::Refused))
+            || self.strikes(quorum_fault);
 
         let (what, arrival_ms, failure) = if cut_ms > 0 {
             (
@@ -140,6 +144,10 @@ impl Io {
                 if is_conditional { perhaps_ms } else { None },
                 Some(unavailable()),
             )
+        } else if let Some(Trouble::Slow(ms)) = trouble {
+            (Some("requests to slow partitions"), Some(ms), None)
+        } else if let Some(Trouble::Unanswered) = trouble {
+            (Some("requests to silent partitions"), None, None)
         } else if !is_read && self.strikes(Fault::UnknownWrite) {
             (Some("unknown outcomes"), perhaps_ms, Some(write_timeout()))
         } else if self.strikes(Fault::SlowWrite) {

@@ -1,6 +1,6 @@
-//! Scripted trials that run once the cluster has recovered from the random faults: a single long fault, nodes whose
-//! settings differ from the others', and a node that joins while every slot is busy. The check of
-//! [progress](super::progress) runs throughout.
+//! Scripted trials that run once the cluster has recovered from the random faults: a [troubled
+//! partition](super::partitions), a single long fault, nodes whose settings differ from the others', and a node that
+//! joins while every slot is busy. The check of [progress](super::progress) runs throughout.
 
 use super::World;
 use super::io::Io;
@@ -98,6 +98,14 @@ impl World {
         }
         self.await_calm();
 
+        // Wait for the database requests that the random faults delayed, by up to three leases. They can still cost a
+        // node its membership, which would be blamed on the faults that are tried here.
+        self.pass(3 * self.io.lease_ms);
+        self.await_calm();
+
+        if self.io.plan.probability(Fault::SlowWrite) > 0.0 {
+            self.a_troubled_partition();
+        }
         self.lasting_fault();
         if self.io.plan.probability(Fault::Order) > 0.0 {
             self.other_policies();
@@ -120,11 +128,6 @@ impl World {
     }
 
     fn lasting_fault(&mut self) {
-        // Wait for the database requests that the random faults delayed, by up to three leases. They can still cost a
-        // node its membership, which would be blamed on the fault that is tried here.
-        self.pass(3 * self.io.lease_ms);
-        self.await_calm();
-
         let ids = |io: &Io| Vec::from_iter(io.running().into_iter().map(|it| io.processes[it].view.me));
         let before = ids(&self.io);
         // The fault outlasts the deadline for serving every realm, so the cluster cannot just wait for it to end.

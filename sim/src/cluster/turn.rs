@@ -73,6 +73,8 @@ impl World {
                 self.start_shards(process);
             }
             Output::Publish(view, settled) => {
+                io.partitions.view_changed(io.now_ms);
+
                 // Each shard holds the callback until it has stopped using the slots that the view takes away, and the
                 // last one calls it.
                 let settled = Rc::new(settled);

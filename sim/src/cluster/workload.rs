@@ -40,6 +40,9 @@ pub(super) fn draw(io: &mut Io) -> Vec<Box<dyn Workload>> {
     }
     if io.rng.chance(0.5) {
         workloads.push(Box::new(skald::Namespaces::new(io)));
+        if io.rng.chance(0.5) {
+            workloads.push(Box::new(skald::Namespaces::neighbour(io)));
+        }
     }
     if io.rng.chance(0.3) {
         workloads.push(Box::new(federation::Edges::new(io)));

@@ -61,6 +61,11 @@ fn a_node_that_claims_links_it_lacks_is_found() {
 }
 
 #[test]
+fn trouble_that_spreads_from_one_partition_is_found() {
+    assert_found("trouble-spreads", Fault::SlowWrite);
+}
+
+#[test]
 fn a_laxer_member_and_a_read_only_owner_are_found() {
     assert_found("hidden-rules", Fault::Order);
     assert_found("hidden-read-only", Fault::Order);

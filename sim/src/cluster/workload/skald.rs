@@ -6,6 +6,9 @@ use bytes::Bytes;
 use drover_client::Identity;
 use drover_engine::Rules;
 use drover_engine::skald::{Config, PROTOCOL, Skald};
+use drover_storage::RealmId;
+use drover_wire::hex;
+use drover_wire::id::Hash;
 use drover_wire::skald::{Code, Device, Frame, Login, NamespaceId, Role, Sealed, challenge_bytes, proto};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -62,6 +65,8 @@ pub(super) struct Namespaces {
     revoked_ms: Option<u64>,
     /// The phase in which the revoked phone was last refused.
     refused_in: Phase,
+    /// Whether this is a second namespace, which the first one's rules serve.
+    is_neighbour: bool,
 }
 
 impl Namespaces {
@@ -75,7 +80,20 @@ impl Namespaces {
             is_revoking: false,
             revoked_ms: None,
             refused_in: Phase::Setup,
+            is_neighbour: false,
         }
+    }
+
+    pub(super) fn neighbour(io: &mut Io) -> Self {
+        Self {
+            is_neighbour: true,
+            ..Self::new(io)
+        }
+    }
+
+    fn realm(&self) -> RealmId {
+        let namespace = NamespaceId::of(&self.identities[AGENT].public());
+        RealmId(format!("skald:{}", hex::encode(&namespace.0)).into())
     }
 
     fn queue(&mut self, peer: usize) -> &mut Queue {
@@ -131,6 +149,7 @@ impl Namespaces {
         };
         io.send(message.to_vec());
         io.send(Frame::PresenceRequest(proto::PresenceRequest {}).to_vec());
+        io.write_sent(&self.realm(), Hash::of(&[&number.to_be_bytes()]));
     }
 
     fn delivered(&mut self, own: usize, ciphertext: &[u8], io: &mut Io) {
@@ -157,6 +176,7 @@ impl Namespaces {
     }
 
     fn refused(&mut self, own: usize, code: &str, io: &mut Io) {
+        io.write_refused();
         if own == GUEST && self.is_revoking && code == Code::Unauthorized.as_str() {
             self.refused_in = io.phase;
         } else if self.is_set_up {
@@ -170,6 +190,10 @@ impl Namespaces {
 
 impl Workload for Namespaces {
     fn rules(&self, io: &mut Io) -> Vec<Box<dyn Rules>> {
+        if self.is_neighbour {
+            return Vec::new();
+        }
+
         let mut config = Config::default();
         config.messages_per_minute = u64::MAX;
         config.queue_max = 10_000;
@@ -269,6 +293,7 @@ impl Workload for Namespaces {
                     .unconfirmed
                     .pop_front()
                     .expect("one list for each request");
+                io.write_acknowledged(Hash::of(&[&number.to_be_bytes()]));
                 let queue = self.queue(partner_of(own));
                 queue.confirmed = Some(number);
                 if !queue.delivered.contains(&number) {

@@ -5,7 +5,8 @@ use super::{GENUINE, NUMBERS, REFUSAL, Workload, opening};
 use crate::cluster::io::{Io, Phase};
 use bytes::Bytes;
 use drover_engine::Rules;
-use drover_engine::trueseal::{Config, PROTOCOL, TrueSeal, target};
+use drover_engine::trueseal::{Config, PROTOCOL, TrueSeal, target, transfer};
+use drover_wire::id::Hash;
 use drover_wire::trueseal::{
     BlobId, HEARTBEAT_INTERVAL_MS, Key, Reason, Request, Response, TTL_MS_MAX, Variant, envelope,
 };
@@ -56,6 +57,11 @@ impl Inboxes {
         let number = self.unanswered[pusher]
             .pop_front()
             .expect("one reply for each push");
+        match refusal {
+            None => io.write_acknowledged(Hash::of(&[&number.to_be_bytes()])),
+            Some(_) => io.write_refused(),
+        }
+
         let push = &mut self.pushes[number];
         push.is_acknowledged = refusal.is_none();
         push.is_refused = refusal.is_some_and(|reason| reason != Reason::INTERNAL);
@@ -119,7 +125,8 @@ impl Workload for Inboxes {
         let is_audit = io.phase == Phase::Audit;
         let is_away = client == ABSENT && !is_audit;
         // Pushing ends once every inbox has taken a push after the faults, which needs no device to be online.
-        let has_finished_pushing = pusher.is_some() && (is_audit || self.has_recovered == [true; DEVICES]);
+        let has_enough = self.has_recovered == [true; DEVICES] && !io.partitions.is_on_trial;
+        let has_finished_pushing = pusher.is_some() && (is_audit || has_enough);
         if is_away || has_finished_pushing {
             return;
         }
@@ -148,6 +155,7 @@ impl Workload for Inboxes {
                 Request::Push(key, &envelope::encode(key, &(number as u64).to_be_bytes())),
                 io,
             );
+            io.write_sent(&transfer::realm_of(key), Hash::of(&[&number.to_be_bytes()]));
         }
     }
 

@@ -7,6 +7,7 @@ mod log;
 use super::{REFUSAL, REMOVAL, Workload, opening};
 use crate::cluster::io::{Io, Phase};
 use crate::plan::Fault;
+use crate::weald::codes;
 use admin::Proposal;
 use bytes::Bytes;
 use drover_client::{Identity, SealedEnvelope, Workspace};
@@ -26,6 +27,7 @@ use std::sync::atomic::AtomicBool;
 const DEVICES: usize = 6;
 const ADMIN: usize = 0;
 const READER: usize = 1;
+const PERMANENT_WRITERS: [usize; 2] = [2, 3];
 const GUESTS: [usize; 2] = [4, 5];
 
 #[derive(Clone)]
@@ -215,9 +217,13 @@ impl Space {
 
         io.send(write.frame.clone());
         device.unacknowledged.insert(id, write);
+        if PERMANENT_WRITERS.contains(&own) {
+            io.write_sent(&codes::realm(self.number), id);
+        }
     }
 
     fn acknowledged(&mut self, own: usize, id: Hash, io: &mut Io) {
+        io.write_acknowledged(id);
         let device = &mut self.devices[own];
         if let Some(write) = device.unacknowledged.remove(&id) {
             let was_removed = device
@@ -232,6 +238,7 @@ impl Space {
     }
 
     fn refused(&mut self, own: usize, code: Code, io: &mut Io) {
+        io.write_refused();
         let device = &mut self.devices[own];
         let proposal = self.proposal.as_ref();
         let is_justified = match own {
@@ -317,7 +324,8 @@ impl Workload for Workspaces {
         let space = &mut self.0[client / DEVICES];
         let own = client % DEVICES;
         let device = &space.devices[own];
-        let is_done = io.phase > Phase::Faulty && device.served_in == io.phase;
+        let writes_for_trial = io.partitions.is_on_trial && PERMANENT_WRITERS.contains(&own);
+        let is_done = io.phase > Phase::Faulty && device.served_in == io.phase && !writes_for_trial;
 
         match own {
             ADMIN if !space.is_seated => space.found(io),
