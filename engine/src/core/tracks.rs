@@ -122,13 +122,17 @@ impl<K: Copy + Eq + Hash, B: Batched> Tracks<K, B> {
         }
     }
 
-    /// Counts bytes that were added to the track's open batch, for [`Self::has_used_its_share`].
+    /// The track's open batch, after counting `bytes` more in it for [`Self::has_used_its_share`].
     #[inline]
-    pub(crate) fn charge(&mut self, track: Track<K>, bytes: usize) {
-        if let Track::Own(realm) = track {
-            self.list(realm).open_bytes += bytes;
-            self.bytes += bytes;
-        }
+    pub(crate) fn charge(&mut self, track: Track<K>, bytes: usize) -> &mut B {
+        let Track::Own(realm) = track else {
+            return &mut self.common.open;
+        };
+
+        self.bytes += bytes;
+        let own = self.list(realm);
+        own.open_bytes += bytes;
+        &mut own.commits.open
     }
 
     /// Whether a realm's own track holds as many bytes as all such tracks leave free of `bytes_max`. Realms whose writes
@@ -291,8 +295,7 @@ mod tests {
         let mut last = 0;
         for _ in 0..3 {
             let number = tracks.open_number(A);
-            tracks.open(A).push(1);
-            tracks.charge(A, 10);
+            tracks.charge(A, 10).push(1);
             end_turn(&mut tracks);
             assert!(last <= tracks.done(A) && tracks.done(A) < number);
 
@@ -310,8 +313,7 @@ mod tests {
         let mut fill = |track| {
             let mut held = 0;
             while !tracks.has_used_its_share(track, 64) {
-                tracks.open(track).push(0);
-                tracks.charge(track, 1);
+                tracks.charge(track, 1).push(0);
                 end_turn(&mut tracks);
                 held += 1;
             }

@@ -83,9 +83,8 @@ impl Namespace {
                 return Err((Code::QueueFull, Cause::RecipientQueueFull));
             }
 
-            shard.commits.charge(track, message.encoded_len());
             let has_used_its_share = shard.commits.has_used_its_share(track, ALL_BATCHES_BYTES_MAX);
-            let open = shard.commits.open(track);
+            let open = shard.commits.charge(track, message.encoded_len());
             let is_senders_first_in_batch = std::mem::replace(&mut sender.batch, batch) != batch;
             if is_senders_first_in_batch {
                 open.waiters.push(conn);

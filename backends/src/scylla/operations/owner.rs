@@ -10,14 +10,19 @@ use crate::scylla::tables::stamp::Stamp;
 use drover_storage::cluster::{NodeId, Owner, Slot};
 use drover_storage::{Generation, RealmId, StoreError};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::timeout;
 
 /// The most reads of this node's row in the table `nodes` that run at once. After a write, such a read confirms that
-/// the node has not been fenced. A write cannot use a read that began before the write ended, so with a limit of one,
-/// most writes would first have to wait for an earlier read to finish.
+/// the node has not been fenced.
 ///
 /// All writes that wait for a read to begin share that read, so a workspace's writes cannot crowd out another's.
 const READS_MAX: usize = 4;
+/// How long such a read waits for the one before it. Realms commit by themselves, so on a busy node writes end all the
+/// time. Taking turns lets many of them share a read, and their answers then reach the shards together, which costs far
+/// less CPU. The wait is limited, so that one slow read does not hold up every write.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Lets one read of this node's row in `nodes` confirm, for every write that ended before the read began, that the node
 /// had not been fenced.
@@ -25,6 +30,8 @@ struct Confirmations {
     /// The cell for the result of the next read of this node's row. All callers that arrive before that read begins
     /// share this cell. A read in progress is of no use to them, since it may have begun before their writes ended.
     next: Mutex<Arc<OnceCell<Option<NodeId>>>>,
+    /// Held by the read that the next one waits for, up to [`TURN_WAIT_MAX`].
+    turn: Semaphore,
     reads: Semaphore,
 }
 
@@ -32,6 +39,7 @@ impl Default for Confirmations {
     fn default() -> Self {
         Self {
             next: Mutex::default(),
+            turn: Semaphore::new(1),
             reads: Semaphore::new(READS_MAX),
         }
     }
@@ -46,6 +54,7 @@ impl Confirmations {
         let begin = || async {
             // The database's answers come in bursts. Yielding lets the other writes of this burst share the read.
             tokio::task::yield_now().await;
+            let _turn = timeout(TURN_WAIT_MAX, self.turn.acquire()).await;
             let _permit = self.reads.acquire().await;
             *next() = Arc::default();
             read.await
@@ -175,6 +184,7 @@ mod tests {
     use super::*;
     use futures_util::future::join_all;
     use std::cell::Cell;
+    use tokio::time::{Instant, sleep};
 
     #[tokio::test]
     async fn writes_share_a_read_but_never_one_that_has_begun() {
@@ -196,5 +206,25 @@ mod tests {
         };
         join_all((0..300).map(|n| write(n % 3))).await;
         assert!(begun.get() <= 4 * READS_MAX as u64, "{} reads", begun.get());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_take_turns_but_none_waits_long_for_a_slow_one() {
+        let confirmations = &Confirmations::default();
+        let confirmed_after = |ended_ms, read_ms| async move {
+            let began = Instant::now();
+            sleep(Duration::from_millis(ended_ms)).await;
+            let read = async {
+                sleep(Duration::from_millis(read_ms)).await;
+                None
+            };
+            confirmations.share(read).await;
+            began.elapsed().as_millis()
+        };
+
+        let quick = [0, 2, 4, 6].map(|ended_ms| confirmed_after(ended_ms, 10));
+        assert_eq!(join_all(quick).await, [10, 20, 20, 20]);
+        let behind_a_slow_one = [confirmed_after(0, 5000), confirmed_after(2, 10)];
+        assert_eq!(join_all(behind_a_slow_one).await, [5000, 62]);
     }
 }

@@ -358,7 +358,7 @@ impl Log {
         })
     }
 
-    /// Queues a reply that is sent once the track's batch with the number `batch` is durable.
+    /// Queues a reply that is sent once `batch` is durable. That is the track's open batch, or `ALREADY_DURABLE`.
     fn reply_after(
         &mut self,
         member: &mut Member<'_>,
@@ -366,16 +366,13 @@ impl Log {
         batch: u64,
         reply: Queued,
     ) -> Acknowledge {
-        let open = self.ingest.open_number(track);
-        let done = self.ingest.done(track);
-
         member.session.track = track;
         member.session.replies.push_after(batch, reply);
-        if batch > done {
+        if batch != ALREADY_DURABLE {
             // When the open batch ends, the replies of the connections in its `waiting` list are flushed. `listed_in`
             // keeps this connection from being added to that list twice.
-            if member.session.listed_in != open {
-                member.session.listed_in = open;
+            if member.session.listed_in != batch {
+                member.session.listed_in = batch;
                 let waiter = (member.conn, member.session.realm);
                 self.ingest.open(track).waiting.push(waiter);
             }

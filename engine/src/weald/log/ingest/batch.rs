@@ -133,8 +133,7 @@ impl Ingest {
         bytes: usize,
         log_bytes: u64,
     ) -> &mut Batch {
-        self.charge(track, bytes);
-        let batch = self.open(track);
+        let batch = self.charge(track, bytes);
         batch.bytes += bytes;
         charge(&mut batch.usage, realm, log_bytes);
         batch
