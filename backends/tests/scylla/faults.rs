@@ -235,6 +235,35 @@ fn a_slow_database_fills_a_bounded_queue() {
 
 #[test]
 #[ignore = "needs DROVER_TEST_CQL"]
+fn a_realm_whose_writes_hang_keeps_no_other_from_writing() {
+    // The writes that hang must outlast the test, or they would make room by timing out.
+    let (_keyspace, proxy, store) = proxied_with(|options| options.timeout = Duration::from_secs(600));
+    let marker = b"a record that hangs";
+    proxy.fail(marker, Fault::Stall);
+
+    // These are more streams than there may be requests in flight, and then more appends than the queue takes.
+    let record = |number: u16| {
+        let mut append = sample(queue(1), 1, 1);
+        append.stream.key[..2].copy_from_slice(&number.to_be_bytes());
+        append.bytes = marker[..].into();
+        append
+    };
+    store.append(
+        vec![part("1", (0..600).map(record).collect(), vec![])],
+        Box::new(drop),
+    );
+    until(|| proxy.stalled() >= 256);
+    for _ in 0..20_000 {
+        store.append(vec![one(1, 2, 1)], Box::new(drop));
+    }
+
+    assert_eq!(outcomes(&store, vec![one(2, 1, 1)]), [Ok(())]);
+    assert_eq!(proxy.stalled(), 256);
+    proxy.cut();
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_CQL"]
 fn the_full_batches_of_eight_shards_all_wait_for_a_slow_database() {
     let (_keyspace, proxy, store) = proxied();
     proxy.fail(&[1; 32], Fault::Stall);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod extensions;
 mod faults;
 mod index;
 mod members;

@@ -1,4 +1,7 @@
 //! A TCP proxy in front of the database that interferes with chosen CQL requests.
+//!
+//! The proxy hides ScyllaDB's extensions of the protocol from the driver. One adds a field to `EXECUTE`, which the proxy
+//! reads and replays on connections of its own. Another names a second port, through which the driver would bypass it.
 
 use socket2::{SockFilter, SockRef};
 use std::io::{self, Read, Write};
@@ -7,8 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
 const ERROR: u8 = 0x00;
+pub(crate) const SUPPORTED: u8 = 0x06;
 const EXECUTE: u8 = 0x0a;
 const BATCH: u8 = 0x0d;
+/// The options in a `SUPPORTED` that CQL itself defines.
+const STANDARD_OPTIONS: [&[u8]; 3] = [b"CQL_VERSION", b"COMPRESSION", b"PROTOCOL_VERSIONS"];
 
 /// What happens to a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,6 +42,7 @@ struct State {
     rule: Option<(Vec<u8>, Fault)>,
     is_down: bool,
     executed: usize,
+    stalled: usize,
     clients: Vec<TcpStream>,
     delayed: Vec<Vec<u8>>,
     held: Option<(Arc<Mutex<TcpStream>>, Vec<u8>)>,
@@ -81,6 +88,11 @@ impl Proxy {
     /// How many prepared queries have passed.
     pub(crate) fn executed(&self) -> usize {
         self.state().executed
+    }
+
+    /// How many batches [`Fault::Stall`] has left unanswered.
+    pub(crate) fn stalled(&self) -> usize {
+        self.state().stalled
     }
 
     /// Applies the fault to every batch that contains these bytes.
@@ -170,7 +182,10 @@ impl Proxy {
         let (mut from, to) = (server.try_clone()?, answers.clone());
         thread::spawn(move || -> io::Result<()> {
             loop {
-                let answer = frame(&mut from)?;
+                let mut answer = frame(&mut from)?;
+                if answer[4] == SUPPORTED {
+                    answer = without_extensions(&answer);
+                }
                 to.lock().unwrap().write_all(&answer)?;
             }
         });
@@ -193,6 +208,7 @@ impl Proxy {
             match fault {
                 Fault::LoseAnswer | Fault::CutAfter => self.apply(&request),
                 Fault::Delay => self.state().delayed.push(request.clone()),
+                Fault::Stall => self.state().stalled += 1,
                 Fault::Hold => {
                     let mut state = self.state();
                     (state.rule, state.held) = (None, Some((requests.clone(), request.clone())));
@@ -216,6 +232,31 @@ impl Proxy {
     }
 }
 
+/// A `SUPPORTED` holds the number of its options, and for each a name, the number of its values, and those. Each string
+/// begins with its length, and all these numbers have two bytes.
+fn without_extensions(supported: &[u8]) -> Vec<u8> {
+    let number_at = |at: usize| usize::from(u16::from_be_bytes([supported[at], supported[at + 1]]));
+    let end_of_string = |at: usize| at + 2 + number_at(at);
+
+    let mut kept = Vec::new();
+    let mut start = 11;
+    for _ in 0..number_at(9) {
+        let name_end = end_of_string(start);
+        let end = (0..number_at(name_end)).fold(name_end + 2, |at, _| end_of_string(at));
+        if STANDARD_OPTIONS.contains(&&supported[start + 2..name_end]) {
+            kept.push(&supported[start..end]);
+        }
+        start = end;
+    }
+    with_options(supported, kept.len(), &kept.concat())
+}
+
+/// The answer `supported`, with these `count` encoded options in place of its own.
+pub(crate) fn with_options(supported: &[u8], count: usize, options: &[u8]) -> Vec<u8> {
+    let length = (2 + options.len() as u32).to_be_bytes();
+    [&supported[..5], &length, &(count as u16).to_be_bytes(), options].concat()
+}
+
 /// An `EXECUTE` holds the statement's id with its length, the consistency, and then the flags.
 fn flags(request: &[u8]) -> Option<u8> {
     (request[4] == EXECUTE).then(|| request[13 + usize::from(request[10])])
@@ -230,7 +271,7 @@ fn is_write(request: &[u8]) -> bool {
     request[4] == BATCH || flags(request).is_some_and(|flags| flags & 0x20 != 0)
 }
 
-fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
+pub(crate) fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut frame = vec![0; 9];
     from.read_exact(&mut frame)?;
     frame.resize(9 + u32::from_be_bytes(frame[5..].try_into().unwrap()) as usize, 0);
