@@ -7,6 +7,7 @@
 import * as mls from "ts-mls";
 import type { AuthenticatedContent } from "ts-mls/authenticatedContent.js";
 import { encode as encodeTls } from "ts-mls/codec/tlsEncoder.js";
+import { deriveTreeSecret } from "ts-mls/crypto/kdf.js";
 import { verifyFramedContentSignature } from "ts-mls/framedContent.js";
 import {
   decodePrivateMessageContent,
@@ -15,7 +16,7 @@ import {
   privateContentAADEncoder,
   toAuthenticatedContent,
 } from "ts-mls/privateMessage.js";
-import { ratchetToGeneration } from "ts-mls/secretTree.js";
+import { ratchetToGeneration, type GenerationSecret } from "ts-mls/secretTree.js";
 import { equal, type Bytes } from "../bytes.js";
 import { suite } from "../crypto.js";
 import { malformed } from "../error.js";
@@ -29,8 +30,9 @@ const SKIPPED_MESSAGES_MAX = 10_000;
 export const KEY_RETENTION: mls.KeyRetentionConfig = {
   // `Group` decides how long an epoch's keys are kept.
   retainKeysForEpochs: Infinity,
-  retainKeysForGenerations: SKIPPED_MESSAGES_MAX,
-  maximumForwardRatchetSteps: SKIPPED_MESSAGES_MAX,
+  // `skipTo` does the skipping for application messages, and a member makes few commits in one epoch.
+  retainKeysForGenerations: 100,
+  maximumForwardRatchetSteps: 100,
 };
 
 /** What it takes to read the messages of one epoch. */
@@ -90,13 +92,12 @@ export async function openMessage(message: mls.PrivateMessage, keys: EpochKeys):
   const ratchet = contentType === "application" ? ratchets.application : ratchets.handshake;
   if (generation < ratchet.generation && !ratchet.unusedGenerations[generation]) return { sender };
 
-  const { key, nonce, newTree } = await ratchetToGeneration(
-    keys.secretTree,
-    senderData,
-    contentType,
-    KEY_RETENTION,
-    cs,
-  );
+  const skipped = {
+    ...ratchets,
+    application: contentType === "application" ? await skipTo(ratchet, generation) : ratchets.application,
+  };
+  const secretTree = keys.secretTree.with(2 * sender, skipped);
+  const { key, nonce, newTree } = await ratchetToGeneration(secretTree, senderData, contentType, KEY_RETENTION, cs);
   const aad = encodeTls(privateContentAADEncoder)(message);
   const plaintext = await cs.hpke.decryptAead(key, nonce, aad, message.ciphertext);
 
@@ -117,4 +118,19 @@ export async function openMessage(message: mls.PrivateMessage, keys: EpochKeys):
   );
   if (!isSigned) throw malformed("an MLS message with a wrong signature");
   return { sender, verified: { content, secretTree: newTree } };
+}
+
+/** Moves a ratchet forwards, and keeps the secrets that it passes. ts-mls would copy all of those for each step. */
+async function skipTo(ratchet: GenerationSecret, generation: number): Promise<GenerationSecret> {
+  if (generation <= ratchet.generation) return ratchet;
+  if (generation - ratchet.generation > SKIPPED_MESSAGES_MAX) throw malformed("a message that skips too many others");
+
+  const { kdf } = await suite();
+  const unused = Object.entries(ratchet.unusedGenerations);
+  let { secret } = ratchet;
+  for (let passed = ratchet.generation; passed < generation; passed++) {
+    unused.push([String(passed), secret]);
+    secret = await deriveTreeSecret(secret, "secret", passed, kdf.size, kdf);
+  }
+  return { secret, generation, unusedGenerations: Object.fromEntries(unused.slice(-SKIPPED_MESSAGES_MAX)) };
 }

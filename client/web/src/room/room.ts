@@ -361,7 +361,7 @@ export class Room {
   }
 
   private async post(content: Content): Promise<Message> {
-    const message = await this.session.outbox.add(content);
+    const message = await this.progress.during("its store", this.session.outbox.add(content));
     await this.progress.until("the relay to store a message", () => !message.pending);
     return message;
   }
