@@ -2,20 +2,32 @@
 //! a socket, a proxy or the network. The module has no I/O and no clock. The relay keeps one `Unconfirmed` for each
 //! connection that receives a call, and the client library keeps one for what it sends to the relay.
 //!
-//! A ping waits in the same queues as the bytes before it, so its answer confirms them. While answers come in time,
-//! pings are rare and nothing is limited. When an answer is overdue, the sender waits until the network path is empty,
-//! and measures the round trip with a ping that travels alone, a *probe*. From then on, only as many bytes may be
+//! A ping waits in the same queues as the bytes before it, so its answer confirms them. A late answer is no reason to
+//! drop a frame, because it may have been delayed on the way back. When answers stay late, the sender therefore
+//! [checks](check) whether its own bytes are the cause. If they are, it waits until the network path is empty, and
+//! measures the round trip with a ping that travels alone, a *probe*. From then on, only as many bytes may be
 //! unconfirmed as the path delivers in that round trip plus a short queueing delay. This limit is the *window*. The
 //! sender drops the frames that the window holds back for too long.
+//!
+//! `client/web/src/relay/unconfirmed.ts` is the same algorithm, without what only the relay uses. Both are tested
+//! against `media/tests/uplink-cases.txt`.
 
+mod check;
+
+use check::{Checks, Finding, LATE_MS, Mark};
 use std::collections::VecDeque;
 
-/// The time between pings while answers come in time and sending is not limited. Pings are this rare because each
-/// answer costs the sender a read.
+/// The time between the relay's pings while answers come in time and sending is not limited. Pings are this rare because
+/// each answer costs the relay a read.
 const PING_MS: u64 = 500;
+/// The time between pings while an answer is late, so that a narrow path is recognised sooner. A client always pings
+/// this often, because its socket takes many seconds of speech.
+const PROMPT_PING_MS: u64 = 200;
 /// The longest time between pings while the send window limits the bytes in flight, provided that new bytes were sent.
 /// A ping is sent sooner once a quarter of the window has been written since the last ping.
 const WINDOW_PING_MS: u64 = 100;
+/// Such an early ping follows at least this many bytes, so that pings take little of a slow path.
+const PING_GAP_BYTES_MIN: u64 = 450;
 /// The most pings that may be unanswered at once. At this number, no further ping is sent until the peer answers.
 const PINGS_MAX: usize = 64;
 /// An upper bound for the size of a ping. An answer confirms the bytes up to the end of its ping, so if it confirms no
@@ -25,12 +37,13 @@ const PROBE_BYTES_MAX: u64 = 16;
 /// The queueing delay that the send window allows on top of the round trip, when the round trip is near zero.
 /// [`queue_ms`] adds to it for longer round trips.
 const QUEUE_MS_MIN: u64 = 100;
+const QUEUE_MS_MAX: u64 = 250;
 /// The lower bound for the send window, and for the bytes allowed in one write. With smaller writes, packet headers
 /// would take more than a tenth of a slow path's bandwidth.
 const WINDOW_BYTES_MIN: u64 = 600;
-/// While at most this many bytes are unconfirmed, an overdue answer to a ping does not make the sender limit itself.
-/// With this little data in flight, even a long delay does not show that the path lacks bandwidth.
-const HARMLESS_BYTES: u64 = 4096;
+/// While at most this many bytes are unconfirmed, late or missing answers have no effect on a sender that is not
+/// limited. With this little data in flight, even a long delay does not show that the path lacks bandwidth.
+const HARMLESS_BYTES: u64 = 2048;
 /// The send window applies for this long plus five round trips, and then the round trip is measured again. A path's own
 /// delay can rise, and a window sized for the old delay would starve the call.
 const WINDOW_FOR_MS: u64 = 5_000;
@@ -42,15 +55,20 @@ const WINDOW_KEPT_PERCENT: u64 = 85;
 /// back for this long when `State::Windowed` reaches its `until_ms`, it is no longer needed and sending becomes
 /// unlimited.
 const QUIET_MS: u64 = 2_000;
+/// If an answer is overdue for this long and nothing else arrives from the peer either, the path counts as down. A
+/// shorter silence may be a large message on the way back, with the answers behind it.
+const SILENCE_MS: u64 = 4_000;
 /// How long the sender waits for an overdue answer to a ping. If the peer answers nothing for this long, the sender
 /// stops limiting itself, so that the peer still hears its call.
-const PATIENCE_MS: u64 = 5_000;
+const PATIENCE_MS: u64 = 8_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
     /// The sender may write without limit.
     #[default]
     Free,
+    /// The path seems to be down. Nothing but pings is sent until something arrives from the peer.
+    Silent,
     /// Nothing but pings is sent until the peer's answers have confirmed all bytes in flight.
     Draining,
     /// The probe, a ping that measures the round trip of the empty path, was sent at `at_ms`. Nothing else is sent in
@@ -76,6 +94,7 @@ struct Ping {
     bytes: u64,
     /// What the peer had confirmed when the ping was sent.
     confirmed_before: Confirmed,
+    mark: Option<Mark>,
 }
 
 /// Flow control for a voice call: tracks the bytes that one end of a connection, the relay or a client, has sent and
@@ -92,9 +111,15 @@ pub struct Unconfirmed {
     /// The unanswered pings, oldest first.
     pings: VecDeque<Ping>,
     last_ping: Option<Ping>,
+    is_uplink: bool,
     /// The round-trip time of the network path when none of our bytes are queued on it. It is `None` until the peer has
     /// answered a ping, and until then sending is not limited.
     round_trip_ms: Option<u64>,
+    /// When the peer last sent something that an answer may be waiting behind.
+    heard_ms: u64,
+    checks: Checks,
+    /// Whether the latest probe was slow, so that the next one has to confirm it.
+    is_probe_repeated: bool,
     /// The most bytes that may be unconfirmed in [`State::Windowed`].
     window_bytes: u64,
     /// When the call counts as ended, unless another frame is sent.
@@ -108,10 +133,18 @@ pub struct Unconfirmed {
 /// The queueing delay that the send window allows on top of the round trip. It grows with the round trip, because a
 /// long path's delay varies more: a lost packet or a full congestion window costs a round trip.
 fn queue_ms(round_trip_ms: u64) -> u64 {
-    QUEUE_MS_MIN + round_trip_ms / 2
+    (QUEUE_MS_MIN + round_trip_ms / 2).min(QUEUE_MS_MAX)
 }
 
 impl Unconfirmed {
+    /// The flow control for what a client sends to the relay. The default is that for the other direction.
+    pub fn for_uplink() -> Self {
+        Self {
+            is_uplink: true,
+            ..Self::default()
+        }
+    }
+
     /// Notes that a MEDIA frame is to be sent. Outside a call there are no pings and no limit.
     #[inline]
     pub fn note_media(&mut self, now_ms: u64) {
@@ -124,6 +157,40 @@ impl Unconfirmed {
         self.sent_bytes += bytes as u64;
     }
 
+    /// Notes that the peer was sending something else at this time, behind which its answers may be waiting.
+    #[inline]
+    pub fn heard(&mut self, at_ms: u64) {
+        self.heard_ms = at_ms;
+    }
+
+    /// Notes that so many frames were dropped because they had waited too long. Only the relay has such a queue.
+    #[inline]
+    pub fn note_shed(&mut self, frames: usize, now_ms: u64) {
+        match &mut self.state {
+            _ if frames == 0 => {}
+            State::Free => self.checks.note_shed(now_ms),
+            // The path is still too narrow, even if the transport's own limit happens to be below the window.
+            State::Windowed { full_ms, .. } => *full_ms = now_ms,
+            _ => {}
+        }
+    }
+
+    /// Notes that a long transfer is being sent beside the call. That fills any queue on the path faster than a check
+    /// could show it, so a late answer is enough to limit the sender.
+    pub fn note_download(&mut self, now_ms: u64) {
+        if self.state == State::Free && now_ms < self.call_until_ms && self.is_answer_late(now_ms) {
+            self.state = State::Draining;
+            self.checks.stop();
+        }
+    }
+
+    /// Counts bytes that the transport has sent a second time. The path is not empty until they are confirmed too.
+    pub fn resent(&mut self, bytes: usize) {
+        if self.state == State::Draining {
+            self.sent(bytes);
+        }
+    }
+
     /// The bytes that are sent and not yet confirmed.
     fn bytes(&self) -> u64 {
         self.sent_bytes.saturating_sub(self.confirmed.bytes)
@@ -134,7 +201,7 @@ impl Unconfirmed {
     #[inline]
     pub fn allowance(&self) -> usize {
         match self.state {
-            State::Free => usize::MAX,
+            State::Free if !self.is_pausing() => usize::MAX,
             // A window's worth of bytes is written in parts with pings between them, so that room in the window is
             // freed gradually rather than all at once.
             State::Windowed { .. } if self.bytes() < self.window_bytes => {
@@ -150,12 +217,29 @@ impl Unconfirmed {
         self.allowance() == 0
     }
 
-    /// Starts, continues or ends the limiting of the sender as time passes. Limiting starts when the answer to a ping
-    /// is overdue. It ends when the call does, when the peer stops answering, or when the send window has expired
-    /// without having been needed lately.
+    /// Whether the sender [holds back](Self::is_holding) its data only for a check. It must then keep its frames, and
+    /// send them as soon as the pause is over.
+    #[inline]
+    pub fn is_pausing(&self) -> bool {
+        self.pause_due_ms().is_some()
+    }
+
+    /// During a [pause](Self::is_pausing), when the sender has to try a write again even if it has no new frame.
+    #[inline]
+    pub fn pause_due_ms(&self) -> Option<u64> {
+        self.checks.pause_due_ms()
+    }
+
+    /// Whether the path is known to be too narrow, so that the send window applies or is being measured.
+    fn is_narrow(&self) -> bool {
+        !matches!(self.state, State::Free | State::Silent)
+    }
+
+    /// Starts, continues or ends checks and the limiting of the sender as time passes. Limiting ends when the call
+    /// does, when the peer stops answering, or when the send window has expired without having been needed lately.
     #[inline]
     pub fn advance(&mut self, now_ms: u64) {
-        if self.state == State::Free && self.pings.is_empty() {
+        if self.state == State::Free && self.pings.is_empty() && !self.checks.is_running() {
             return;
         }
         let Some(round_trip_ms) = self.round_trip_ms else {
@@ -165,13 +249,14 @@ impl Unconfirmed {
         // A full window is meant to cause one queueing delay, so twice that leaves a margin for a timely answer.
         let limit_ms = round_trip_ms + 2 * queue_ms(round_trip_ms);
         let due_ms = self.pings.front().map_or(now_ms, |ping| ping.at_ms + limit_ms);
-        // A peer that has stopped answering pings would otherwise never hear its call again.
-        let has_stopped_answering = now_ms > due_ms.max(self.confirmed.at_ms) + PATIENCE_MS;
+        let unanswered_ms = now_ms.saturating_sub(due_ms.max(self.confirmed.at_ms));
+        let is_silent = unanswered_ms > SILENCE_MS && now_ms > self.heard_ms + SILENCE_MS;
 
         self.state = match self.state {
-            _ if has_stopped_answering || now_ms >= self.call_until_ms => State::Free,
-            // So few bytes cannot show that the path lacks bandwidth, even if the answer is overdue.
-            State::Free if self.bytes() <= HARMLESS_BYTES => State::Free,
+            // A peer that has stopped answering pings would otherwise never hear its call again.
+            _ if unanswered_ms > PATIENCE_MS || now_ms >= self.call_until_ms => State::Free,
+            State::Free | State::Silent if is_silent && self.bytes() > HARMLESS_BYTES => State::Silent,
+            State::Free | State::Silent => State::Free,
             _ if now_ms > due_ms => State::Draining,
             // `pinged` ended the draining by sending the probe. Bytes written in a later millisecond queue behind it
             // in packets of their own, so they need not await its answer.
@@ -196,6 +281,24 @@ impl Unconfirmed {
             }
             state => state,
         };
+
+        self.advance_check(round_trip_ms, now_ms);
+    }
+
+    /// Starts, continues or gives up a check. Checks are needed only while a call is sent without limit.
+    fn advance_check(&mut self, round_trip_ms: u64, now_ms: u64) {
+        if self.is_narrow() {
+            self.checks.note_narrow(now_ms);
+        }
+        if self.state != State::Free || now_ms >= self.call_until_ms || self.pings.len() >= PINGS_MAX {
+            self.checks.stop();
+            return;
+        }
+
+        self.checks.advance(now_ms);
+        if self.is_answer_late(now_ms) && self.bytes() > HARMLESS_BYTES {
+            self.checks.start_if_late(round_trip_ms, now_ms);
+        }
     }
 
     /// Whether a ping should be sent now, before any other data. A ping is sent even if `allowance` is 0.
@@ -207,19 +310,32 @@ impl Unconfirmed {
         let Some(last) = &self.last_ping else {
             return true;
         };
+        if self.checks.is_running() {
+            return self.checks.wants_ping(now_ms);
+        }
 
         let new_bytes = self.sent_bytes.saturating_sub(last.bytes);
         match self.state {
-            State::Free => now_ms >= last.at_ms + PING_MS,
+            State::Free | State::Silent if self.is_uplink || self.is_answer_late(now_ms) => {
+                now_ms >= last.at_ms + PROMPT_PING_MS
+            }
+            State::Free | State::Silent => now_ms >= last.at_ms + PING_MS,
             State::Draining => new_bytes > 0 || self.pings.is_empty(),
             State::Probing { .. } => false,
             // The window is full. If an earlier ping is still unanswered, the next ping waits for that answer, so that
             // it can share a packet with the held frames for which the answer makes room.
             State::Windowed { .. } if self.is_holding() => self.pings.is_empty(),
             State::Windowed { .. } => {
-                new_bytes >= self.window_bytes / 4 || (new_bytes > 0 && now_ms >= last.at_ms + WINDOW_PING_MS)
+                new_bytes >= (self.window_bytes / 4).max(PING_GAP_BYTES_MIN)
+                    || (new_bytes > 0 && now_ms >= last.at_ms + WINDOW_PING_MS)
             }
         }
+    }
+
+    /// Whether the oldest unanswered ping should have been answered by now.
+    fn is_answer_late(&self, now_ms: u64) -> bool {
+        let awaited = self.pings.front().zip(self.round_trip_ms);
+        awaited.is_some_and(|(ping, round_trip_ms)| now_ms > ping.at_ms + round_trip_ms + LATE_MS)
     }
 
     /// The number of the next ping. Numbers wrap around.
@@ -244,6 +360,7 @@ impl Unconfirmed {
             at_ms: now_ms,
             bytes: self.confirmed.bytes.max(self.sent_bytes + queued_bytes as u64),
             confirmed_before: self.confirmed,
+            mark: self.checks.pinged(now_ms),
         };
         self.pings.push_back(ping);
         self.last_ping = Some(ping);
@@ -273,8 +390,8 @@ impl Unconfirmed {
         }
     }
 
-    /// Handles the answer to the oldest unanswered ping: confirms the bytes sent before it, and updates the round trip
-    /// and the send window.
+    /// Handles the answer to the oldest unanswered ping: confirms the bytes sent before it, and updates the round trip,
+    /// the send window and the running check.
     pub fn answer_oldest(&mut self, now_ms: u64) {
         let Some(ping) = self.pings.pop_front() else {
             return;
@@ -285,13 +402,36 @@ impl Unconfirmed {
         };
 
         let taken_ms = now_ms.saturating_sub(ping.at_ms);
+        self.measure(&ping, taken_ms, now_ms);
+
+        let round_trip_ms = self.round_trip_ms.unwrap_or(taken_ms);
+        let finding = self.checks.answered(ping.mark, taken_ms, round_trip_ms, now_ms);
+        match finding {
+            // The result of a check that overlapped an earlier one comes too late to matter.
+            _ if self.is_narrow() => {}
+            Some(Finding::OwnQueue) => self.state = State::Draining,
+            Some(Finding::LongerPath) => self.round_trip_ms = Some(taken_ms),
+            None => {}
+        }
+    }
+
+    /// Updates the round trip and the send window with the answer to `ping`.
+    fn measure(&mut self, ping: &Ping, taken_ms: u64, now_ms: u64) {
         let known_ms = self.round_trip_ms.unwrap_or(taken_ms);
         let delivered_bytes = ping.bytes.saturating_sub(ping.confirmed_before.bytes);
         if delivered_bytes <= PROBE_BYTES_MAX {
             // No data of ours was in flight ahead of this ping, so it has measured the path's own round trip.
-            self.round_trip_ms = Some(taken_ms);
             // Half of the allowed queueing delay is tolerated as ordinary variation of the round trip.
             let has_slowed = taken_ms > known_ms + queue_ms(known_ms) / 2;
+
+            // One slow probe may have been lost, or have waited for the transport to repair earlier losses.
+            self.is_probe_repeated = has_slowed && self.is_narrow() && !self.is_probe_repeated;
+            if self.is_probe_repeated {
+                self.state = State::Draining;
+                return;
+            }
+
+            self.round_trip_ms = Some(taken_ms);
             if has_slowed {
                 // Even the empty path has become slower, so our own queued bytes did not cause the delay. Holding
                 // frames back would gain nothing.

@@ -81,6 +81,8 @@ impl Call {
     /// key and stream.
     ///
     /// On an uplink that is too narrow, frames are [dropped](Self::dropped), so that speech has gaps and not a growing delay.
+    /// To find out whether it is, a few frames are held back for about 100 ms when the relay's answers are late. They leave
+    /// with a later frame, or else during [`Self::next`] or [`Self::leave`].
     ///
     /// # Errors
     /// [`Error::Invalid`] for more than 1500 bytes; connection failures. Refusals come as [`CallEvent::Refused`].

@@ -5,6 +5,7 @@
 //! [`Connection::recv`], and matches answers to requests by their order.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
@@ -321,32 +322,42 @@ impl Connection {
             return Err(Error::Invalid("frame over 1 052 672 bytes"));
         }
         self.sent_bytes = message.len();
+        self.feed_waiting_media().await?;
         Ok(self.socket.send(Message::Binary(message)).await?)
     }
 
-    /// Sends a MEDIA frame, unless it would wait behind too many others on the way to the relay. Returns whether it was sent.
+    /// Sends a MEDIA frame, unless it would wait behind too many others on the way to the relay. Returns `false` if it
+    /// was dropped.
     pub(crate) async fn send_media(&mut self, frame: &Frame<'_>) -> Result<bool, Error> {
         self.read_arrived()?;
 
+        // An offer may count a ping as sent, so the socket must be ready to take that without waiting.
+        poll_fn(|cx| self.socket.poll_ready_unpin(cx)).await?;
         let uplink = self.uplink.get_or_insert_with(Uplink::new);
-        let now_ms = uplink.now_ms();
-        let unconfirmed = &mut uplink.unconfirmed;
-        unconfirmed.note_media(now_ms);
-        unconfirmed.advance(now_ms);
-        if unconfirmed.wants_ping(now_ms) {
+        let decision = uplink.offer(encode(frame), self.socket.last_read().at());
+        if decision.is_ping_due {
             let ping = encode(&Frame::Wake(Wake::Query));
-            self.socket.feed(Message::Binary(ping)).await?;
-            unconfirmed.pinged(0, now_ms);
+            self.socket.start_send_unpin(Message::Binary(ping))?;
         }
 
-        let is_sent = !unconfirmed.is_holding();
-        if is_sent {
-            let message = encode(frame);
-            unconfirmed.sent(message.len());
-            self.socket.feed(Message::Binary(message)).await?;
+        if !uplink.unconfirmed.is_pausing() {
+            self.feed_waiting_media().await?;
         }
         self.socket.flush().await?;
-        Ok(is_sent)
+        Ok(!decision.is_dropped)
+    }
+
+    /// Passes the MEDIA frames that wait in `uplink` to the socket, without flushing it. Cancel-safe.
+    async fn feed_waiting_media(&mut self) -> Result<(), Error> {
+        while let Some(uplink) = &mut self.uplink
+            && let Some(frame) = uplink.waiting.front().cloned()
+        {
+            let bytes = frame.len();
+            self.socket.feed(Message::Binary(frame)).await?;
+            uplink.waiting.pop_front();
+            uplink.unconfirmed.sent(bytes);
+        }
+        Ok(())
     }
 
     /// While one of a call's pings is unanswered, reads the frames that have already arrived and moves them to the
@@ -406,7 +417,17 @@ impl Connection {
     /// Reads the next frame from the socket, bypassing the inbox.
     async fn next(&mut self) -> Result<Incoming, Error> {
         loop {
-            let message = self.socket.next().await;
+            let message = match self.uplink.as_ref().and_then(|uplink| uplink.deadline()) {
+                Some(deadline) => tokio::time::timeout_at(deadline.into(), self.socket.next()).await,
+                None => Ok(self.socket.next().await),
+            };
+            let Ok(message) = message else {
+                // The speaker has stopped in the middle of a pause.
+                self.feed_waiting_media().await?;
+                self.socket.flush().await?;
+                continue;
+            };
+
             if let Some(incoming) = self.accept(message)? {
                 return Ok(incoming);
             }

@@ -1,27 +1,77 @@
 //! Flow control for the audio that a call sends to the relay (docs/reference/media.md).
 
-use std::time::Instant;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use drover_media::internal::Unconfirmed;
+use drover_media::limits::LANE_FRAMES_MAX;
 use drover_wire::weald::frame::{Frame, Wake};
+
+/// A pause normally ends with one of the call's next frames. If none has come this long after it was due, the speaker
+/// has stopped, and the held frames leave by themselves.
+const NEXT_FRAME_MS: u64 = 40;
+
+/// What has to happen for a MEDIA frame.
+pub(crate) struct Decision {
+    /// A ping has to be sent, ahead of any frame.
+    pub(crate) is_ping_due: bool,
+    pub(crate) is_dropped: bool,
+}
 
 /// Tracks the media that a call has sent and that may still be on its way to the relay. The answer to a ping confirms
 /// that everything before the ping has arrived. WAKE queries serve as the pings, because every transport carries them.
 pub(crate) struct Uplink {
     pub(crate) unconfirmed: Unconfirmed,
+    /// The frames that are to be sent. They stay here only during a pause.
+    pub(crate) waiting: VecDeque<Bytes>,
     began: Instant,
 }
 
 impl Uplink {
     pub(crate) fn new() -> Box<Self> {
         Box::new(Self {
-            unconfirmed: Unconfirmed::default(),
+            unconfirmed: Unconfirmed::for_uplink(),
+            waiting: VecDeque::new(),
             began: Instant::now(),
         })
     }
 
-    pub(crate) fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    fn ms_of(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.began).as_millis() as u64
+    }
+
+    /// Drops a MEDIA frame or adds it to `waiting`. `last_read` is when a part of a message last came from the relay.
+    pub(crate) fn offer(&mut self, frame: Bytes, last_read: Instant) -> Decision {
+        let now_ms = self.ms_of(Instant::now());
+        self.unconfirmed.heard(self.ms_of(last_read));
+        self.unconfirmed.note_media(now_ms);
+        self.unconfirmed.advance(now_ms);
+
+        let is_ping_due = self.unconfirmed.wants_ping(now_ms);
+        if is_ping_due {
+            self.unconfirmed.pinged(0, now_ms);
+        }
+
+        let is_dropped = if self.unconfirmed.is_pausing() {
+            self.waiting.len() >= LANE_FRAMES_MAX
+        } else {
+            self.unconfirmed.is_holding()
+        };
+        if !is_dropped {
+            self.waiting.push_back(frame);
+        }
+        Decision {
+            is_ping_due,
+            is_dropped,
+        }
+    }
+
+    /// When the waiting frames have to be sent even if no further frame is offered. `None` if none is waiting.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.waiting.front()?;
+        let due_ms = self.unconfirmed.pause_due_ms().unwrap_or(0);
+        Some(self.began + Duration::from_millis(due_ms + NEXT_FRAME_MS))
     }
 
     /// Returns whether the frame answers one of the pings, and records the answer if so. The pings are WAKE queries.
@@ -30,7 +80,7 @@ impl Uplink {
         let is_answer =
             self.unconfirmed.awaits_answer() && matches!(frame, Frame::Wake(Wake::Capability { .. }));
         if is_answer {
-            self.unconfirmed.answer_oldest(self.now_ms());
+            self.unconfirmed.answer_oldest(self.ms_of(Instant::now()));
         }
         is_answer
     }

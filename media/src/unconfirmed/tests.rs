@@ -52,12 +52,13 @@ impl Outcome {
     }
 }
 
-/// A minute of a call whose sender drops each frame that it may not send at once.
+/// A minute of a call whose sender drops each frame that it may not send at once, except in a pause.
 fn call(path_at: impl Fn(u64) -> Path) -> Outcome {
     let mut unconfirmed = Unconfirmed::default();
     let mut outcome = Outcome::default();
     let mut answers = VecDeque::new();
     let mut empty_at_us = 0;
+    let mut held = 0;
     for now_ms in (0..60_000).step_by(FRAME_GAP_MS as usize) {
         let path = path_at(now_ms);
         empty_at_us = empty_at_us.max(now_ms * 1000);
@@ -75,7 +76,9 @@ fn call(path_at: impl Fn(u64) -> Path) -> Outcome {
             outcome.pings += 1;
         }
 
-        if !unconfirmed.is_holding() {
+        held += u64::from(unconfirmed.is_pausing() || !unconfirmed.is_holding());
+        while held > 0 && !unconfirmed.is_pausing() {
+            held -= 1;
             unconfirmed.sent(FRAME_BYTES as usize);
             empty_at_us += FRAME_BYTES * 1000 / path.bytes_per_ms;
             outcome.frames_ms.push((now_ms, empty_at_us / 1000 - now_ms));
@@ -90,8 +93,9 @@ fn a_narrow_path_stays_full_and_its_queue_short() {
         [(30, 2, 200), (30, 40, 250), (8, 40, 250), (30, 600, 700)]
     {
         let outcome = call(|_| path(bytes_per_ms, round_trip_ms));
-        let longest_ms = outcome.longest_ms(10_000..60_000);
-        let percent = outcome.percent_of(bytes_per_ms, 10_000..60_000);
+        // The slowest path has a fifth of the call's rate, so what was sent before it was recognised takes long to leave.
+        let longest_ms = outcome.longest_ms(25_000..60_000);
+        let percent = outcome.percent_of(bytes_per_ms, 25_000..60_000);
         assert!(
             longest_ms <= queued_ms_max && percent >= 85,
             "{bytes_per_ms} B/ms, {round_trip_ms} ms: {longest_ms} ms, {percent} %"
@@ -114,8 +118,8 @@ fn the_window_follows_the_rate_down_and_is_lifted_when_it_is_back() {
         10_000..30_000 => path(20, 40),
         _ => path(WIDE, 40),
     });
-    assert!(outcome.longest_ms(13_000..30_000) <= 250);
-    assert!(outcome.percent_of(20, 13_000..30_000) >= 85);
+    assert!(outcome.longest_ms(16_000..30_000) <= 250);
+    assert!(outcome.percent_of(20, 16_000..30_000) >= 85);
     assert_eq!(outcome.percent_of(CALL_BYTES_PER_MS, 38_000..60_000), 100);
     assert!(outcome.pings < 600, "{}", outcome.pings);
 }
@@ -169,24 +173,68 @@ fn a_peer_that_stops_answering_is_waited_for_only_once() {
         answers: now_ms < 10_000,
         ..path(WIDE, 40)
     });
-    assert_eq!(outcome.percent_of(CALL_BYTES_PER_MS, 11_000..15_000), 0);
-    assert_eq!(outcome.percent_of(CALL_BYTES_PER_MS, 16_000..60_000), 100);
+    assert_eq!(outcome.percent_of(CALL_BYTES_PER_MS, 0..14_000), 100);
+    assert_eq!(outcome.percent_of(CALL_BYTES_PER_MS, 15_000..18_000), 0);
+    assert_eq!(outcome.percent_of(CALL_BYTES_PER_MS, 19_000..60_000), 100);
 }
 
-#[test]
-fn the_limit_ends_with_the_call_and_an_unknown_answer_does_not_lift_it() {
+/// A sender in a call whose second ping, sent at 500 ms, is unanswered at `now_ms`.
+fn unanswered(now_ms: u64) -> Unconfirmed {
     let mut unconfirmed = Unconfirmed::default();
-    unconfirmed.note_media(0);
     unconfirmed.pinged(0, 0);
     unconfirmed.answer_number(0, 40);
     unconfirmed.sent(10_000);
     unconfirmed.pinged(0, 500);
+    unconfirmed.note_media(now_ms);
+    unconfirmed
+}
 
-    unconfirmed.answer_number(0, 900);
-    unconfirmed.answer_number(2, 900);
-    unconfirmed.advance(1000);
+#[test]
+fn the_limit_ends_with_the_call_and_an_unknown_answer_does_not_lift_it() {
+    let mut unconfirmed = unanswered(5000);
+    unconfirmed.answer_number(0, 5000);
+    unconfirmed.answer_number(2, 5000);
+    unconfirmed.advance(5000);
     assert!(unconfirmed.is_holding());
 
-    unconfirmed.advance(QUIET_MS);
-    assert!(!unconfirmed.is_holding() && !unconfirmed.wants_ping(QUIET_MS));
+    unconfirmed.advance(5000 + QUIET_MS);
+    assert!(!unconfirmed.is_holding() && !unconfirmed.wants_ping(5000 + QUIET_MS));
+}
+
+#[test]
+fn answers_may_wait_behind_a_message_of_any_length() {
+    for now_ms in (1000..30_000).step_by(500) {
+        let mut unconfirmed = unanswered(now_ms);
+        unconfirmed.heard(now_ms - 100);
+        unconfirmed.advance(now_ms);
+        assert!(!unconfirmed.is_holding(), "at {now_ms} ms");
+    }
+}
+
+/// Whether a sender finds its path narrow whose answers take 1 s longer from the fifth second on, and whose transport
+/// makes it drop frames during `shedding_ms`.
+fn is_found_narrow(shedding_ms: Range<u64>) -> bool {
+    let mut unconfirmed = Unconfirmed::default();
+    let mut answers_ms = VecDeque::new();
+    (0..10_000).step_by(20).any(|now_ms| {
+        while answers_ms.pop_front_if(|at_ms| *at_ms <= now_ms).is_some() {
+            unconfirmed.answer_oldest(now_ms);
+        }
+        unconfirmed.note_media(now_ms);
+        unconfirmed.note_shed(usize::from(shedding_ms.contains(&now_ms)), now_ms);
+        unconfirmed.advance(now_ms);
+        if unconfirmed.wants_ping(now_ms) {
+            unconfirmed.pinged(0, now_ms);
+            answers_ms.push_back(now_ms + if now_ms < 5_000 { 40 } else { 1_040 });
+        }
+        unconfirmed.sent(FRAME_BYTES as usize);
+        unconfirmed.is_narrow()
+    })
+}
+
+#[test]
+fn late_answers_need_no_check_only_if_frames_keep_being_dropped_anyway() {
+    assert!(is_found_narrow(5_000..10_000));
+    assert!(!is_found_narrow(6_000..6_800));
+    assert!(!is_found_narrow(0..4_000));
 }

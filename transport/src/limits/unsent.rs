@@ -33,10 +33,24 @@ const SAMPLE_MS: u64 = 250;
 /// them through. Media would otherwise take all the bandwidth of a slow path.
 const DURABLE_WAIT_MS: u64 = 500;
 /// Once durable (non-MEDIA) messages have waited for [`ANSWER_WAIT_MS`], short ones of up to this many bytes are sent
-/// ahead of the queued media. This lets pongs through. A client judges its uplink by how soon its pings are answered,
-/// so pongs that are delayed on a slow downlink would make it drop its own speech.
+/// ahead of the queued media. This lets pongs through. A client on a narrow uplink sends more only as its pings are
+/// answered, so pongs that are delayed on a slow downlink would make it drop more of its own speech.
 const ANSWER_BYTES_MAX: usize = 256;
 const ANSWER_WAIT_MS: u64 = 20;
+/// Writes of durable messages count as a *download* once they have gone on for this long, without a gap of
+/// [`DOWNLOAD_GAP_MS`] and at [`DOWNLOAD_BYTES_PER_MS_MIN`] or more. Chat, and a large message on a wide path, do not.
+const DOWNLOAD_MS: u64 = 400;
+const DOWNLOAD_GAP_MS: u64 = 250;
+const DOWNLOAD_BYTES_PER_MS_MIN: u64 = 16;
+
+/// The latest unbroken series of writes with durable messages.
+#[derive(Default)]
+struct Transfer {
+    began_ms: u64,
+    last_ms: u64,
+    bytes: u64,
+    is_download: bool,
+}
 
 /// Limits how many bytes a connection that carries MEDIA hands to the network at a time, according to the rate at which
 /// they are measured to leave. Times are monotonic milliseconds.
@@ -57,6 +71,7 @@ pub(crate) struct UnsentLimit {
     /// The outbox's free room before the last write. If there is more afterwards, durable messages have made progress.
     room: Room,
     durable_waits_since_ms: Option<u64>,
+    transfer: Transfer,
 }
 
 impl UnsentLimit {
@@ -73,6 +88,7 @@ impl UnsentLimit {
             blocked_since_ms: None,
             room: Room::ALL,
             durable_waits_since_ms: None,
+            transfer: Transfer::default(),
         }
     }
 
@@ -98,6 +114,8 @@ impl UnsentLimit {
 
     /// Records that `bytes` have left for the network. `is_blocked` says that further output is waiting for the path.
     pub(crate) fn sent(&mut self, bytes: usize, is_blocked: bool, now_ms: u64) {
+        // A pause for a check says nothing about the path.
+        let is_blocked = is_blocked && !self.unconfirmed.is_pausing();
         if let Some(since_ms) = mem::replace(&mut self.blocked_since_ms, is_blocked.then_some(now_ms)) {
             self.sample_blocked_ms += now_ms.saturating_sub(since_ms);
         }
@@ -156,7 +174,40 @@ impl UnsentLimit {
         if waited_ms >= DURABLE_WAIT_MS && outbox.room() == self.room {
             return outbox.expire_media(u64::MAX);
         }
-        outbox.expire_media(self.departure_ms(now_ms))
+        let shed = outbox.expire_media(self.departure_ms(now_ms));
+        self.unconfirmed.note_shed(shed, now_ms);
+        shed
+    }
+
+    /// Whether the outbox held durable messages at [`Self::before_write`].
+    pub(crate) fn had_durable(&self) -> bool {
+        self.room != Room::ALL
+    }
+
+    /// Records a write of `bytes` for which durable messages were waiting, and reports a [download](DOWNLOAD_MS).
+    pub(crate) fn wrote_durable(&mut self, bytes: usize, now_ms: u64) {
+        if bytes == 0 {
+            return;
+        }
+        let transfer = &mut self.transfer;
+        if now_ms > transfer.last_ms + DOWNLOAD_GAP_MS {
+            *transfer = Transfer {
+                began_ms: now_ms,
+                ..Transfer::default()
+            };
+        }
+        transfer.last_ms = now_ms;
+        transfer.bytes += bytes as u64;
+
+        // Only the latest stretch is judged, so that hours of chat do not hide a download, nor the reverse.
+        let elapsed_ms = now_ms.saturating_sub(transfer.began_ms);
+        if elapsed_ms >= DOWNLOAD_MS {
+            transfer.is_download = mem::take(&mut transfer.bytes) >= elapsed_ms * DOWNLOAD_BYTES_PER_MS_MIN;
+            transfer.began_ms = now_ms;
+        }
+        if transfer.is_download {
+            self.unconfirmed.note_download(now_ms);
+        }
     }
 
     /// Notes whether the outbox's durable (non-MEDIA) messages are stalled: some are queued, and they have freed no
@@ -325,5 +376,26 @@ mod tests {
         assert!(lens(&[200, 10], 0).is_empty());
         assert_eq!(lens(&[200, 5000, 10], 600), [200, 400]);
         assert_eq!(lens(&[200, 5000, 10], usize::MAX), [200, 5000, 10]);
+    }
+
+    /// Whether writes of durable messages, of so many bytes at this interval for a second, limit a sender whose pings
+    /// are late.
+    fn limits(bytes: usize, gap_ms: usize) -> bool {
+        let mut limit = UnsentLimit::new(0);
+        limit.unconfirmed.pinged(0, 0);
+        limit.unconfirmed.answer_oldest(40);
+        limit.unconfirmed.pinged(0, 500);
+        for now_ms in (1000..2000).step_by(gap_ms) {
+            limit.unconfirmed.note_media(now_ms);
+            limit.wrote_durable(bytes, now_ms);
+        }
+        limit.unconfirmed.is_holding()
+    }
+
+    #[test]
+    fn a_late_answer_limits_a_download_but_neither_chat_nor_single_messages() {
+        assert!(limits(1400, 20));
+        assert!(!limits(500, 50));
+        assert!(!limits(300_000, 400));
     }
 }

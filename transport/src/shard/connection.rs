@@ -229,6 +229,17 @@ impl<S> Conn<S> {
         }
     }
 
+    /// Tells the limit on unconfirmed output if the peer is sending a long message, behind which its pongs wait.
+    #[inline]
+    pub(crate) fn note_upload(&mut self, now_ms: u64) {
+        if self.unsent_limit.is_some()
+            && self.is_mid_message()
+            && let Some(limit) = &mut self.unsent_limit
+        {
+            limit.unconfirmed.heard(now_ms);
+        }
+    }
+
     /// Whether part of a message or TLS record has arrived.
     pub(crate) fn is_mid_message(&self) -> bool {
         self.framer.buffered_bytes() > 0 || self.tls.as_ref().is_some_and(|tls| tls.has_buffered())

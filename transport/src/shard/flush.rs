@@ -72,6 +72,7 @@ impl<D: Driver> ShardIo<D> {
             return None;
         }
 
+        conn.note_upload(self.now.mono_ms);
         let shed = match &mut conn.unsent_limit {
             Some(limit) => limit.before_write(&mut conn.outbox, self.now.mono_ms),
             None => conn.outbox.expire_media(self.now.mono_ms),
@@ -116,6 +117,9 @@ impl<D: Driver> ShardIo<D> {
             // earlier output has arrived.
             let is_waiting = conn.blocked || limit.unconfirmed.is_holding();
             limit.sent(bytes, is_waiting, self.now.mono_ms);
+            if limit.had_durable() {
+                limit.wrote_durable(bytes, self.now.mono_ms);
+            }
             // Note whether durable messages are stalled, in which case a later write drops media in their favour.
             limit.after_write(&conn.outbox, self.now.mono_ms);
             // The round-trip time matters only on a slow path and costs system calls, so it is read once, when the

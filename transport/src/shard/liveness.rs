@@ -125,6 +125,14 @@ impl<D: Driver> ShardIo<D> {
             self.timers
                 .start(Deadline::RetryWrite, now_ms + RETRY_WRITE_MS, id);
         }
+
+        // The frames that a pause holds back must leave after it, even if no further frame comes.
+        if let Some(limit) = &conn.unsent_limit
+            && let Some(due_ms) = limit.unconfirmed.pause_due_ms()
+        {
+            self.timers
+                .start(Deadline::RetryWrite, due_ms.max(now_ms + 1), id);
+        }
     }
 
     /// Schedules another write to a connection whose output is waiting, although the socket has not been reported

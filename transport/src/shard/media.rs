@@ -94,6 +94,9 @@ impl<D: Driver> ShardIo<D> {
             message = Bytes::copy_from_slice(&message);
         }
         let shed = conn.outbox.push_media(self.now.mono_ms, message);
+        if let Some(limit) = &mut conn.unsent_limit {
+            limit.unconfirmed.note_shed(shed, self.now.mono_ms);
+        }
         self.mark_dirty(id);
         self.metrics.media_shed.add(shed as u64);
         self.metrics.messages_out.add(1);

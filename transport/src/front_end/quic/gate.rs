@@ -8,8 +8,8 @@
 //!
 //! After a probe timeout, nothing is handed over until the peer acknowledges a packet: the data might have to wait for
 //! the next probe, and probes come at ever longer intervals. Nothing is handed over either while too many bytes are
-//! *unconfirmed*, which means that the peer has not answered a ping sent after them. That shows a queue in the network,
-//! which the congestion controller would fill.
+//! *unconfirmed*, which means that the peer has not answered a ping sent after them, if they are known to fill a queue
+//! in the network. The congestion controller would keep that queue full.
 //!
 //! On a very *slow* network path, the gate also caps the congestion window.
 
@@ -125,6 +125,7 @@ pub(super) struct Gate {
 struct Counts {
     /// The number of ack-eliciting frames sent, counting only the kinds that a probe packet may consist of.
     eliciting_frames: u64,
+    stream_frames: u64,
     mtu_probes: u64,
     lost_packets: u64,
 }
@@ -135,6 +136,7 @@ impl Counts {
         let sent = stats.frame_tx;
         Self {
             eliciting_frames: sent.stream + sent.datagram + sent.ping + sent.immediate_ack,
+            stream_frames: sent.stream,
             mtu_probes: stats.path.sent_plpmtud_probes,
             lost_packets: stats.path.lost_packets,
         }
@@ -212,10 +214,10 @@ impl Gate {
 
     /// The bytes that streams of `class` may send before they must wait for the peer to confirm earlier output. Once
     /// none are left, streams with a higher priority than downloads may still spend the credit that downloads have
-    /// earned.
+    /// earned, except in a pause, which has to stop all output.
     fn unconfirmed_allowance(&self, class: Class) -> usize {
         match self.limit.unconfirmed.allowance() {
-            0 if class < self.downloads => self.credit_bytes,
+            0 if class < self.downloads && !self.limit.unconfirmed.is_pausing() => self.credit_bytes,
             allowance => allowance,
         }
     }
@@ -289,6 +291,7 @@ impl Gate {
         {
             self.pop();
             self.shed += 1;
+            self.limit.unconfirmed.note_shed(1, now_ms);
         }
     }
 
@@ -474,6 +477,10 @@ impl Gate {
             && self.counts.eliciting_frames > before.eliciting_frames
             && self.counts.mtu_probes == before.mtu_probes;
         self.note_losses(quic, self.counts.lost_packets - before.lost_packets, now_ms);
+        // Stream data that was not just handed over has waited in quinn-proto, or was lost and is being repeated.
+        if !self.awaits_packet && self.counts.stream_frames > before.stream_frames {
+            self.limit.unconfirmed.resent(bytes);
+        }
         self.awaits_packet = false;
 
         if self.is_silent

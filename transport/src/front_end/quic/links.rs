@@ -643,7 +643,11 @@ impl Links {
         }
         port.stats().sample(link, now);
         // `mono_ms` rounds down, so add one to keep the timer from firing early.
-        let timer_ms = link.timeout().map(|at| clock::mono_ms(at) + 1);
+        let timeout_ms = link.timeout().map(|at| clock::mono_ms(at) + 1);
+        // The frames that a pause holds back must leave after it, even if no further frame comes.
+        let gate = link.output.gate.as_ref();
+        let pause_due_ms = gate.and_then(|gate| gate.limit.unconfirmed.pause_due_ms());
+        let timer_ms = timeout_ms.into_iter().chain(pause_due_ms).min();
         entry.set_timer(id, timer_ms, &mut self.timers);
     }
 

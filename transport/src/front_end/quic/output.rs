@@ -578,8 +578,12 @@ impl Output {
             }
         }
 
+        let do_groups_wait = !self.active.is_empty();
         let bytes = self.write(quic, outbox, framed, is_memory_short);
         if let Some(gate) = &mut self.gate {
+            if do_groups_wait || gate.limit.had_durable() {
+                gate.limit.wrote_durable(bytes, now_ms);
+            }
             // Note whether durable messages are stalled, in which case a later flush drops media in their favour.
             gate.limit.after_write(outbox, now_ms);
         }

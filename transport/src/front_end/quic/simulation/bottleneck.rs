@@ -30,6 +30,8 @@ struct Setup {
     /// Every other packet takes this much longer.
     reorder_ms: u32,
     outage_ms: Range<u64>,
+    /// During this time a queue grows on the way back, by half a millisecond in each. It then stays.
+    upload_ms: Range<u64>,
     /// The time between two frames, and the times in which there are none.
     frame_gap_ms: Option<u64>,
     pause_ms: Range<u64>,
@@ -155,8 +157,14 @@ impl World {
             pair.packets.push((leaves_at + delay, 0, transmit.ecn, packet));
         }
         while let Some(transmit) = pair.client.poll_transmit(pair.now, 1, buffer) {
-            pair.packets
-                .push((pair.now + DELAY, 1, transmit.ecn, buffer[..].into()));
+            let queued_ms =
+                (ms.clamp(setup.upload_ms.start, setup.upload_ms.end) - setup.upload_ms.start) / 2;
+            pair.packets.push((
+                pair.now + DELAY + MS * queued_ms as u32,
+                1,
+                transmit.ecn,
+                buffer[..].into(),
+            ));
             buffer.clear();
         }
     }
@@ -271,12 +279,30 @@ fn a_deep_queue_in_the_network_is_not_filled() {
                 queue_ms: 2000,
                 ..call(features, kbit_per_s, gap_ms)
             };
-            let outcome = run(12, setup);
-            let fitting = (kbit_per_s * 12_000 / 8) as usize / FRAME_BYTES;
+            // The first seconds are those in which the path is recognised and its queue emptied.
+            let mut outcome = run(16, setup);
+            outcome.frames_ms.retain(|(at_ms, _)| *at_ms >= 7000);
+            let fitting = (kbit_per_s * 9000 / 8) as usize / FRAME_BYTES;
             let percent = 100 * outcome.frames_ms.len() / fitting;
             let found = (outcome.age_ms(50), outcome.age_ms(90), percent);
             println!("{features:?}, {kbit_per_s} kbit/s: {found:?}");
             assert!(found.0 <= 450 && found.1 <= 1000 && found.2 >= 70);
+        }
+    }
+}
+
+#[test]
+fn a_queue_on_the_way_back_costs_no_frame() {
+    for features in [Features::NONE, STREAMS, Features::ALL] {
+        for gap_ms in [20, 5] {
+            let setup = Setup {
+                upload_ms: 2000..4000,
+                pause_ms: 11_000..12_000,
+                ..call(features, 20_000, gap_ms)
+            };
+            let outcome = run(12, setup);
+            assert_eq!(outcome.frames_ms.len() as u64, 11_000 / gap_ms, "{features:?}");
+            assert!(outcome.age_ms(90) <= 30, "{features:?}: {}", outcome.age_ms(90));
         }
     }
 }
