@@ -23,9 +23,6 @@ const SILENCE_MS = 10_000;
 /** No path is taken to be slower than this, which is 64 kbit/s. */
 const BYTES_PER_MS_MIN = 8;
 
-/** The longest that a MEDIA frame waits for others to share a packet with. */
-const GATHER_MS_MAX = 100;
-
 /** The frames that a relay sends without having been asked. */
 const EVENT_TAGS: number[] = [Tag.SUB_ACK, Tag.PUSH, Tag.HANDSHAKE, Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
@@ -59,9 +56,6 @@ export class Connection {
   /** What turns `performance.now()` into the relay's time, once the relay has told its time. */
   private relayClockOffsetMs: number | undefined;
   private hasUnconfirmedMedia = false;
-  /** MEDIA frames that wait to share a packet. */
-  private readonly gathered: Bytes[] = [];
-  private gatherTimer: ReturnType<typeof setTimeout> | undefined;
 
   private constructor(private readonly relay: string) {}
 
@@ -71,7 +65,12 @@ export class Connection {
       receive: (bytes) => connection.receive(bytes),
       ended: () => connection.close(),
     });
-    connection.uplink = new Uplink(connection.transport);
+    connection.uplink = new Uplink({
+      transport: connection.transport,
+      sendFrame: (frame) => connection.writeMedia(frame),
+      // A refused frame has left the uplink too, and a call repeats its signals until the relay accepts it again.
+      ping: (answered) => void connection.pingBehindMedia().then(answered, answered),
+    });
     connection.watchdog = setInterval(() => connection.checkSilence(), SILENCE_MS);
     return connection;
   }
@@ -141,19 +140,7 @@ export class Connection {
 
   /** Sends a MEDIA frame, unless it would have to queue behind too many others. Returns whether it was sent. */
   sendMedia(fields: Value[]): boolean {
-    const now = performance.now();
-    if (this.failure || !this.uplink.admit(now)) return false;
-
-    this.gathered.push(encodeFrame({ tag: Tag.MEDIA, fields }));
-    if (this.uplink.shouldGather(now)) {
-      this.gatherTimer ??= setTimeout(() => this.sendGathered(), GATHER_MS_MAX);
-    } else {
-      this.sendGathered();
-    }
-
-    this.hasUnconfirmedMedia = true;
-    if (this.uplink.needsPing) this.confirmMedia();
-    return true;
+    return !this.failure && this.uplink.send(encodeFrame({ tag: Tag.MEDIA, fields }));
   }
 
   /** Pings the relay unless it owes an answer anyway, so that `overdueMs` soon shows whether the path still works. */
@@ -182,27 +169,22 @@ export class Connection {
 
     const sampleMs = performance.now() - sentAt;
     this.roundTripMs = this.roundTripMs === 0 ? sampleMs : this.roundTripMs + (sampleMs - this.roundTripMs) / 8;
-    this.uplink.measured(sampleMs);
   }
 
-  private sendGathered(): void {
-    clearTimeout(this.gatherTimer);
-    this.gatherTimer = undefined;
+  private writeMedia(frame: Bytes): void {
     if (this.failure) return;
-    for (const frame of this.gathered) this.channel.sendMedia(frame);
-    this.gathered.length = 0;
+    this.channel.sendMedia(frame);
+    this.hasUnconfirmedMedia = true;
   }
 
-  /** Sends a ping behind the latest MEDIA frames, whose answer shows that they have left the uplink. */
+  /** Sends a ping behind the latest MEDIA frames, so that a refusal of theirs is not taken for that of a request. */
   private confirmMedia(): void {
-    if (!this.hasUnconfirmedMedia) return;
-    this.hasUnconfirmedMedia = false;
-    this.sendGathered();
+    if (this.hasUnconfirmedMedia) this.pingBehindMedia().catch(() => undefined);
+  }
 
-    // A refused frame has left the uplink too, and a call repeats its signals until the relay accepts it again.
-    const frames = this.uplink.takeUnpinged();
-    const confirm = () => this.uplink.confirmed(frames, performance.now());
-    this.ping().then(confirm, confirm);
+  private pingBehindMedia(): Promise<void> {
+    this.hasUnconfirmedMedia = false;
+    return this.ping();
   }
 
   private checkSilence(): void {
@@ -216,6 +198,7 @@ export class Connection {
     this.hasHeard = true;
     this.quietSince = performance.now();
     try {
+      this.uplink.heard();
       this.dispatch(decodeFrame(bytes));
       if (this.requests.length === 0) this.unansweredBytes = 0;
     } catch (error) {

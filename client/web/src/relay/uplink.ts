@@ -1,83 +1,88 @@
-// Decides which call frames to drop on a narrow uplink, so that speech has gaps instead of a growing delay.
-//
-// A page cannot see the queues in the kernel and the network. But a ping waits in them too, so its answer confirms the
-// frames before it. Only as many frames may be unconfirmed as the path has lately delivered in a round trip and a little.
+// Sends a call's frames, and drops some on a narrow uplink so that speech has gaps instead of a growing delay.
 
+import type { Bytes } from "../bytes.js";
 import type { Transport } from "./transport.js";
+import { Unconfirmed } from "./unconfirmed.js";
 
-const FRAMES_PER_PING = 3;
+/** A pause normally ends with one of the call's next frames. If the speaker stops, its frames leave after this time. */
+const HELD_MS_MAX = 160;
 
-/** A call is assumed to get this rate until the first second has shown the real one. */
-const FRAMES_PER_SECOND = 50;
-const SECOND_MS = 1000;
+/** No call produces more frames than this during a pause. */
+const HELD_FRAMES_MAX = 64;
 
-/** For this long after a dropped frame, the uplink counts as full. */
-const GATHER_FOR_MS = 2000;
+/** The longest that a frame waits for others to share a packet with. */
+const GATHER_MS_MAX = 100;
 
-/**
- * How long a frame may queue. Beside datagrams, a lost ping is sent again while the frames flow on, and the browser
- * drops old datagrams itself, so the allowance is larger.
- */
-const QUEUE_MS: Record<Transport, number> = { websocket: 80, webtransport: 200 };
+/** What an uplink needs of its connection. */
+export interface Outlet {
+  readonly transport: Transport;
+  sendFrame(frame: Bytes): void;
+  /** Sends a ping, and calls `answered` when the relay has dealt with everything before it. */
+  ping(answered: () => void): void;
+}
 
 export class Uplink {
-  private unconfirmed = 0;
-  private unpinged = 0;
-  private shortestRoundTripMs = Infinity;
-  private confirmations: { at: number; frames: number }[] = [];
-  private startedAt = -Infinity;
-  private lastFrameAt = -Infinity;
-  private droppedAt = -Infinity;
+  private readonly unconfirmed = new Unconfirmed();
+  /** The frames that a pause holds back. They do not count as sent yet. */
+  private readonly held: Bytes[] = [];
+  /** The frames that count as sent, and wait to share a packet. */
+  private readonly gathered: Bytes[] = [];
+  private timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(private readonly transport: Transport) {}
+  /** `clock` returns whole milliseconds. */
+  constructor(
+    private readonly outlet: Outlet,
+    private readonly clock = () => Math.floor(performance.now()),
+  ) {}
 
-  get needsPing(): boolean {
-    return this.unpinged >= FRAMES_PER_PING;
-  }
-
-  /** Whether frames should leave together with the next ping. In packets of their own, a third of the bytes are headers. */
-  shouldGather(now: number): boolean {
-    return this.transport === "websocket" && now - this.droppedAt < GATHER_FOR_MS;
-  }
-
-  /** Whether a frame may be sent now. If so, it counts as sent. */
-  admit(now: number): boolean {
-    // After a pause, the absence of confirmations says nothing about the path.
-    if (now - this.lastFrameAt > SECOND_MS) this.startedAt = now;
-    this.lastFrameAt = now;
-
-    if (this.unconfirmed >= this.window(now)) {
-      this.droppedAt = now;
-      return false;
+  /** Sends a frame now or after a short wait. Returns `false` if it was dropped. */
+  send(frame: Bytes): boolean {
+    const { unconfirmed } = this;
+    const now = this.clock();
+    unconfirmed.advance(now);
+    if (unconfirmed.wantsPing(now)) {
+      this.sendGathered();
+      unconfirmed.pinged(now);
+      this.outlet.ping(() => unconfirmed.answered(this.clock()));
     }
-    this.unconfirmed++;
-    this.unpinged++;
-    return true;
+
+    const isDropped = unconfirmed.isPausing ? this.held.length >= HELD_FRAMES_MAX : unconfirmed.isHolding;
+    if (!isDropped) this.held.push(frame);
+    if (unconfirmed.isPausing) {
+      this.timer ??= setTimeout(() => this.flush(), HELD_MS_MAX);
+      return !isDropped;
+    }
+
+    // On a narrow path, frames leave together with the next ping. In packets of their own, a third of the bytes are headers.
+    if (unconfirmed.isNarrow && !isDropped && this.outlet.transport === "websocket") {
+      this.gatherHeld();
+      this.timer ??= setTimeout(() => this.flush(), GATHER_MS_MAX);
+    } else {
+      this.flush();
+    }
+    return !isDropped;
   }
 
-  /** Returns the number of frames that a ping sent now will confirm. */
-  takeUnpinged(): number {
-    const frames = this.unpinged;
-    this.unpinged = 0;
-    return frames;
+  /** Notes that a frame has come from the relay, which shows that the path is not down. */
+  heard(): void {
+    this.unconfirmed.heard(this.clock());
   }
 
-  confirmed(frames: number, now: number): void {
-    this.unconfirmed -= frames;
-    this.confirmations.push({ at: now, frames });
+  private flush(): void {
+    this.gatherHeld();
+    this.sendGathered();
   }
 
-  measured(roundTripMs: number): void {
-    this.shortestRoundTripMs = Math.min(this.shortestRoundTripMs, roundTripMs);
+  private gatherHeld(): void {
+    for (const frame of this.held.splice(0)) {
+      this.unconfirmed.sent(frame.length);
+      this.gathered.push(frame);
+    }
   }
 
-  private window(now: number): number {
-    const roundTripMs = Number.isFinite(this.shortestRoundTripMs) ? this.shortestRoundTripMs : 0;
-    this.confirmations = this.confirmations.filter(({ at }) => now - at < SECOND_MS);
-    const delivered = this.confirmations.reduce((sum, { frames }) => sum + frames, 0);
-    const rate = now - this.startedAt < SECOND_MS + roundTripMs ? FRAMES_PER_SECOND : delivered;
-
-    // The first term keeps a ping on its way at all times, and lets the rate grow again when the path widens.
-    return FRAMES_PER_PING + (rate * (roundTripMs + QUEUE_MS[this.transport])) / SECOND_MS;
+  private sendGathered(): void {
+    clearTimeout(this.timer);
+    this.timer = undefined;
+    for (const frame of this.gathered.splice(0)) this.outlet.sendFrame(frame);
   }
 }
