@@ -277,6 +277,15 @@ pub(crate) fn end_loss() {
     }
 }
 
+/// Gives the emulated link other rates, delays and queues, as `--link` states them. Packets that are under way keep their
+/// times.
+pub(crate) fn reshape(pairs: &[String]) -> Result<(), Error> {
+    if let Some(link) = current() {
+        link.carrier.reshape(Shapes::parse(pairs)?);
+    }
+    Ok(())
+}
+
 /// Whether the emulated link sets ECN marks. Only then do the clients use ECN.
 pub(crate) fn marks_ecn() -> bool {
     current().is_some_and(|link| link.shapes.marks_ecn())

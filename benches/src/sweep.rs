@@ -76,6 +76,9 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let privileges = if is_linked {
         crate::options::network::check(args)?;
         namespace::gain_privileges()
+    } else if args.scenario.name == "call-paths" {
+        // This scenario sets up links of its own.
+        namespace::gain_privileges()
     } else {
         Ok(())
     };

@@ -232,6 +232,18 @@ async fn a_relay_logs_no_secrets_without_the_lab_setting() {
 }
 
 #[test]
+#[ignore = "needs the emulated link"]
+fn the_speakers_side_of_call_paths_has_a_row_for_each_path() {
+    let report = report("call-paths --spawn --parts speaker --transports wss --seconds 1 --runs 1");
+    let [busy, longer, narrow] = rows(&report, "call-speaker")[..] else {
+        panic!("{report:#}");
+    };
+    assert!(figure(busy, "p50_ms") > 19.9, "{busy:#}");
+    assert!(figure(longer, "p50_ms") > 119.9, "{longer:#}");
+    assert!(figure(narrow, "lost_percent") > 0.0, "{narrow:#}");
+}
+
+#[test]
 fn a_stalled_group_delays_a_call_on_its_websocket() {
     let report = report("call-beside-stall --spawn --transports wss,quic-streams --seconds 1 --runs 1");
     let calls = rows(&report, "call-beside-stall");

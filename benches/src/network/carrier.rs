@@ -106,6 +106,13 @@ impl Carrier {
         self.shared.records_lateness.store(true, Relaxed);
     }
 
+    /// Replaces the parameters of both directions.
+    pub(super) fn reshape(&self, shapes: Shapes) {
+        for (model, shape) in self.shared.models().iter_mut().zip([shapes.up, shapes.down]) {
+            model.shape = shape;
+        }
+    }
+
     /// Returns what each direction has counted since the last call. See [`Model::take_counts`].
     pub(super) fn take_counts(&self) -> [Counts; 2] {
         let mut models = self.shared.models();

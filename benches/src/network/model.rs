@@ -127,7 +127,7 @@ impl Counts {
 
 /// The model of one direction of the link.
 pub(super) struct Model {
-    shape: Shape,
+    pub(super) shape: Shape,
     /// Whether loss, outages and reordering apply. While they do not, no random numbers are used.
     pub(super) is_lossy: bool,
     /// Provides the seed of each connection's random numbers, in the order of the connections' first packets.

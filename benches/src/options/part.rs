@@ -40,6 +40,10 @@ pub(crate) enum Part {
     FanoutPaced,
     /// peers: calls, beside coturn
     Media,
+    /// call-paths: the listener is behind the link
+    Listener,
+    /// call-paths: the speaker is behind the link, and uses the Rust client library
+    Speaker,
 }
 
 impl Part {
@@ -48,6 +52,7 @@ impl Part {
         match self {
             Self::Console | Self::Pages | Self::Flood | Self::Delete | Self::Scale => "hosted",
             Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media => "peers",
+            Self::Listener | Self::Speaker => "call-paths",
             _ => "cluster",
         }
     }

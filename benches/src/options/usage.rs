@@ -370,6 +370,14 @@ pub(crate) static USAGES: &[Usage] = &[
         flags: &[SECONDS],
     },
     Usage {
+        example: "call-paths --spawn --seconds 15 --runs 1",
+        headings: &[TRANSPORTS, SPAWNED],
+        flags: &[
+            ("seconds", "Seconds of speech that count on each path"),
+            ("parts", "The sides to measure: listener, speaker [default: both]"),
+        ],
+    },
+    Usage {
         example: "call-beside-stall --spawn --link delay=20",
         headings: ANY_RELAY,
         flags: &[SECONDS],

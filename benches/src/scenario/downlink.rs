@@ -16,7 +16,7 @@ use crate::options::Options;
 use crate::peer::{self, Peer};
 use crate::wsframe::encoded;
 use drover_wire::id::CallId;
-use drover_wire::weald::frame::{Frame, Wake};
+use drover_wire::weald::frame::Frame;
 
 const FRAME_NS: u64 = 20_000_000;
 const FRAME_BYTES: usize = 160;
@@ -40,11 +40,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     let call_id = CallId(random());
     let join = |target: &Target, number| {
         let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root])?;
-        peer.send(&media::join(root, call_id))?;
-        // The relay does not acknowledge joining a call. It handles frames in order, so the answer to this query shows
-        // that the join is done.
-        peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
-        peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))?;
+        media::join_and_wait(&mut peer, root, call_id)?;
         Ok(peer)
     };
 

@@ -19,6 +19,7 @@ mod join;
 mod link;
 mod media;
 mod open;
+mod paths;
 mod recon;
 mod replay;
 mod skald;

@@ -1,7 +1,7 @@
 //! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`] and in [`crate::options::usage`].
 
 use super::{
-    access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, recon, replay,
+    access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, paths, recon, replay,
     transports,
 };
 use crate::error::Error;
@@ -138,6 +138,23 @@ impl Scenario {
                         ..self
                     });
                 }
+                parts
+            }
+            "call-paths" => {
+                let listener = Self {
+                    run: paths::listener::run,
+                    default_transports: &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
+                    ..self
+                };
+                let speaker = Self {
+                    run: paths::speaker::run,
+                    transports: paths::speaker::TRANSPORTS,
+                    default_transports: &[Transport::Wss, Transport::QuicDatagrams],
+                    ..self
+                };
+                let mut parts = Vec::new();
+                parts.extend(Part::Listener.is_selected(args).then_some(listener));
+                parts.extend(Part::Speaker.is_selected(args).then_some(speaker));
                 parts
             }
             "peers" => {
@@ -435,6 +452,11 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     .over(
         Transport::ALL,
         &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
+    ),
+    Scenario::new(
+        "call-paths",
+        "What is heard of a call, and how late, on narrow paths and on busy ones",
+        nothing,
     ),
     Scenario::new(
         "call-beside-stall",

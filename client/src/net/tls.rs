@@ -65,6 +65,12 @@ impl Tls {
         })
     }
 
+    /// Uses a configuration of the caller's own.
+    #[doc(hidden)]
+    pub fn internal_from_config(config: Arc<ClientConfig>) -> Self {
+        Self(config)
+    }
+
     fn verified_by(verifier: impl ServerCertVerifier + 'static) -> Result<Self, Error> {
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()

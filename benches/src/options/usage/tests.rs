@@ -79,6 +79,7 @@ fn sources(scenario: &str) -> Vec<&str> {
         "baseline" => vec!["../baseline"],
         "compare-transports" => vec!["transports", "media"],
         "call-downlink" => vec!["downlink"],
+        "call-paths" => vec!["paths", "table"],
         "call-beside-stall" => vec!["stall"],
         _ => vec![scenario],
     }

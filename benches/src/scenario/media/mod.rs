@@ -44,7 +44,7 @@ pub(super) use others::{baselines, coturn, coturn_capacity};
 pub(super) use plan::Plan;
 use replay::Replay;
 use room::Room;
-pub(super) use room::join;
+pub(super) use room::{join, join_and_wait};
 use saturate::{CONNECTIONS_MAX, Venue as _, saturate};
 use spread::Spread;
 

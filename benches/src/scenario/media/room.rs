@@ -116,6 +116,15 @@ pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
     })
 }
 
+/// Makes `peer` join this call, and waits until it has.
+pub(crate) fn join_and_wait(peer: &mut Peer, group: GroupId, call_id: CallId) -> Result<(), Error> {
+    peer.send(&join(group, call_id))?;
+    // The relay does not acknowledge joining a call. It handles frames in order, so the answer to this query shows
+    // that the join is done.
+    peer.send(&encoded(&Frame::Wake(Wake::Query)))?;
+    peer.answer(|frame| matches!(frame, Frame::Wake(_)).then_some(()))
+}
+
 /// Measures the plan on the raw TCP forwarder instead of a relay. `turn` is the shortest time between two iterations of
 /// the forwarder's event loop.
 pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {

@@ -1,0 +1,176 @@
+//! A listener behind the link hears four speakers who are beside the relay.
+
+use super::{AUDIO, Course, EVENT_FRAME, Event, Path};
+use crate::error::{Doing, Error};
+use crate::keys::random;
+use crate::link::Target;
+use crate::measure::Row;
+use crate::net::{Load, Net};
+use crate::network;
+use crate::options::Options;
+use crate::peer::{self, Peer};
+use crate::scenario::{Bench, media, stamped};
+use crate::wsframe::encoded;
+use drover_wire::id::CallId;
+use drover_wire::weald::frame::Frame;
+use std::io;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::thread;
+use std::time::Instant;
+
+pub(super) const SPEAKERS: usize = 4;
+
+/// A downlink of 20 Mbit/s, and an uplink of 1 Mbit/s with a queue of 1 s.
+const ASYMMETRIC: &str = "delay=20,down.rate=20000,down.queue=244,up.rate=1000,up.queue=122";
+const SHORT_QUEUE: &str = "delay=20,down.rate=256,down.queue=3.2";
+const LONG_QUEUE: &str = "delay=20,down.rate=256,down.queue=63";
+const WIDE: &str = "delay=20,down.rate=2000";
+
+const PATHS: [Path; 9] = [
+    Path::good(
+        "upload",
+        "The listener uploads a file, which fills a queue of 1 s on an uplink of 1 Mbit/s",
+        "delay=20,down.rate=20000,down.queue=244,up.rate=1000,up.queue=122,up.compete=tcp@0",
+        Event::None,
+    ),
+    Path::good(
+        "message",
+        "The listener sends a message of 300 kB over that uplink",
+        ASYMMETRIC,
+        Event::Message(300_000),
+    ),
+    Path::good(
+        "longer",
+        "The listener's round trip rises from 40 to 240 ms",
+        ASYMMETRIC,
+        Event::Link("delay=120"),
+    ),
+    Path {
+        // A new connection's congestion window has to grow first.
+        settling_frames: 50,
+        ..Path::good(
+            "long",
+            "20 Mbit/s with a round trip of 600 ms, after 3 s",
+            "delay=300,rate=20000,queue=244",
+            Event::None,
+        )
+    },
+    Path::narrow(
+        "deep-queue",
+        "A downlink of 256 kbit/s with a queue of 2 s",
+        LONG_QUEUE,
+        Event::None,
+    ),
+    Path::narrow("proxy", "The same behind a proxy", LONG_QUEUE, Event::None).behind_proxy(),
+    Path::narrow(
+        "proxy-short-queue",
+        "The same behind a proxy, with a queue of 100 ms",
+        SHORT_QUEUE,
+        Event::None,
+    )
+    .behind_proxy(),
+    Path::narrow(
+        "fall",
+        "A downlink that falls from 2000 to 160 kbit/s, with a queue of 2 s",
+        WIDE,
+        Event::Link("down.rate=160,down.queue=39"),
+    ),
+    Path::narrow(
+        "fall-short-queue",
+        "The same fall with a queue of 100 ms",
+        WIDE,
+        Event::Link("down.rate=160,down.queue=2"),
+    ),
+];
+
+/// Runs this part of the scenario.
+pub(crate) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+    super::measure("call-listener", &PATHS, args, call)
+}
+
+fn call(path: &Path, bench: &Bench, course: &mut Course) -> Result<(), Error> {
+    let root = bench.workspace.root();
+    let call_id = CallId(random());
+    let join = |target: &Target, number| {
+        let mut peer = Peer::authenticated(target, bench.workspace.device(number), &[root])?;
+        media::join_and_wait(&mut peer, root, call_id)?;
+        Ok(peer)
+    };
+
+    let mut net = Net::new()?;
+    for number in 0..SPEAKERS {
+        net.add(network::at_relay(|| join(&bench.target.websocket(), number))?)?;
+    }
+    let target = if path.has_proxy {
+        network::at_relay(|| proxy(bench))?
+    } else {
+        bench.target.clone()
+    };
+    let listener = net.add(join(&target, SPEAKERS)?)?;
+
+    for seq in course.begin() {
+        for speaker in 0..SPEAKERS as u8 {
+            while let Some(left) = course.due(seq, speaker).checked_duration_since(Instant::now()) {
+                net.turn_until(net.now_ns() + left.as_nanos() as u64, course)?;
+            }
+
+            course.speak(seq, speaker)?;
+            let frame = Frame::Media {
+                call_id,
+                stream: [speaker; 4],
+                seq,
+                ct: &AUDIO,
+            };
+            net.send(speaker.into(), &encoded(&frame))?;
+        }
+
+        if seq == EVENT_FRAME
+            && let Event::Message(bytes) = path.event
+        {
+            net.send(listener, &stamped::send(root, bytes, net.now_ns()))?;
+        }
+    }
+    Ok(())
+}
+
+impl Load for Course<'_> {
+    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
+        match peer::decode(message)? {
+            Frame::Media { seq, stream, .. } if connection == SPEAKERS => self.hear(seq, stream[0]),
+            // The speakers hear each other too.
+            Frame::Media { .. } | Frame::SendAck { .. } => {}
+            frame => return Err(peer::unexpected(&frame)),
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, _: usize, _: u64, _: &mut Vec<u8>) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// Starts a proxy for one connection to the relay, and returns its address. Like any reverse proxy, it reads what the
+/// relay writes long before the listener has it. Its threads end with the connection.
+fn proxy(bench: &Bench) -> Result<Target, Error> {
+    const DOING: &str = "start the proxy";
+    let relay = bench.spawned()?;
+    let upstream = TcpStream::connect(&relay.address).doing(DOING)?;
+    let listener = TcpListener::bind((network::relay_host(), 0)).doing(DOING)?;
+    let address = listener.local_addr().doing(DOING)?;
+
+    thread::spawn(move || -> io::Result<()> {
+        let (client, _) = listener.accept()?;
+        thread::scope(|scope| {
+            scope.spawn(|| pass_on(&client, &upstream));
+            pass_on(&upstream, &client)
+        })
+    });
+    Target::parse(&relay.url.replace(&relay.address, &address.to_string()))
+}
+
+fn pass_on(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
+    to.set_nodelay(true)?;
+    let copied = io::copy(&mut from, &mut to);
+    to.shutdown(Shutdown::Both)?;
+    copied.map(drop)
+}
