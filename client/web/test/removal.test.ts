@@ -147,3 +147,20 @@ test("a member on 0.3.0 follows a commit whose path ends below the root, and the
   await flush(erin, carol);
   assert.deepEqual([carol, erin].flatMap(warnings), []);
 });
+
+test("a regular renewal waits for the end of a call", SLOW, async (t) => {
+  const clock = clockOf(t);
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.redeem("Bob", await alice.invite());
+  const call = await bob.joinCall(() => undefined);
+  await until("Alice sees the call", () => alice.members.some(({ isInCall }) => isInCall));
+  const { safetyCode } = bob;
+
+  clock.advance(60_000);
+  await flush(bob, alice);
+  await flush(alice, bob);
+  assert.equal(bob.safetyCode, safetyCode);
+  await call.leave();
+  await until("Bob has new keys", () => bob.safetyCode !== safetyCode);
+});

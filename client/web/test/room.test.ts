@@ -4,11 +4,10 @@ import assert from "node:assert/strict";
 import { appendFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { hex } from "../src/bytes.js";
 import { Room, type Store } from "../src/index.js";
 import { asBytes } from "../src/relay/cbor.js";
-import { encodeFrame, Tag, type Frame } from "../src/relay/frames.js";
+import { Tag, type Frame } from "../src/relay/frames.js";
 import { PAST_EPOCHS } from "../src/room/group.js";
 import { names, SLOW, texts, until, warnings, World } from "./support.js";
 
@@ -194,37 +193,4 @@ test("an interrupted join is continued, and failures say whether to retry", SLOW
   await (await join("Bob")).ready();
   await assert.rejects(join("Carol"), { code: "invite-used", retryable: false });
   await assert.rejects(world.reopen("Carol"), { code: "no-room" });
-});
-
-test("on a narrow uplink, call frames are dropped and those that arrive are fresh", SLOW, async (t) => {
-  const world = await World.start(t);
-  const proxy = await world.proxy();
-  const alice = await world.found("Alice");
-  const bob = await world.add(alice, "Bob", { relay: proxy.url });
-
-  const ages: number[] = [];
-  await alice.joinCall(({ data }) => ages.push(performance.now() - new DataView(data.buffer).getFloat64(0)));
-  const call = await bob.joinCall(() => undefined);
-  await until("Alice sees Bob in the call", () => alice.members.every((member) => member.isInCall));
-
-  // The path carries about a third of the call, and queues without limit.
-  const bytesPerMs = 2.2;
-  let freeAt = 0;
-  proxy.toRelay = async (frame) => {
-    freeAt = Math.max(freeAt, performance.now() - 5) + encodeFrame(frame).length / bytesPerMs;
-    await sleep(freeAt - performance.now());
-    return [frame];
-  };
-  const speaker = setInterval(() => {
-    const frame = new Uint8Array(80);
-    new DataView(frame.buffer).setFloat64(0, performance.now());
-    call.send(frame);
-  }, 20);
-  await until("frames have arrived", () => ages.length >= 80).finally(() => clearInterval(speaker));
-
-  // Without dropping, the median would be above a second. A loaded machine can delay single frames by any time.
-  ages.sort((a, b) => a - b);
-  t.diagnostic(`age in ms: median ${ages[40]?.toFixed()}, highest ${ages.at(-1)?.toFixed()}`);
-  assert.ok((ages[40] ?? Infinity) < 500);
-  assert.ok(call.stats().dropped > 40);
 });

@@ -18,6 +18,9 @@ async function startCall(t: TestContext) {
   const call = await bob.joinCall(() => undefined);
   await until("Alice sees Bob in the call", () => alice.members.every((member) => member.isInCall));
 
+  // On a real path a second connection would be as slow as the first. Here it would be faster, and take over.
+  proxy.server.close();
+
   const speaker = setInterval(() => {
     const frame = new Uint8Array(80);
     new DataView(frame.buffer).setFloat64(0, performance.now());

@@ -92,6 +92,10 @@ export class Calls {
     this.id = hash(utf8("drover room v1 call id"), device.state.group).slice(0, 16);
   }
 
+  get isRunning(): boolean {
+    return this.own !== undefined || this.participants.size > 0;
+  }
+
   includes(member: string): boolean {
     return member === this.device.key ? this.own !== undefined : this.participants.has(member);
   }

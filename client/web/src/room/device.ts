@@ -42,6 +42,8 @@ export class Device {
   readonly reports = new Map<string, Report | undefined>();
   /** For a host: to compare the relay's access set, and its invites, with what they should be. */
   readonly chores = { access: new Chore(), invites: new Chore() };
+  /** Whether any member is in the room's call. */
+  hasCall: () => boolean = () => false;
   /** How far the relay's clock was ahead of this device's, when they were last compared. */
   clockSkewMs = 0;
 

@@ -68,11 +68,15 @@ export function adoptEarlierState(device: Device): void {
   state.replaced = [...new Set([...state.replaced, ...group.members.flatMap(claimedKeys)])];
 }
 
-export function isRenewalDue({ group, state }: Device): boolean {
+export function isRenewalDue({ group, state, hasCall }: Device): boolean {
+  const { renewAt, wantsNewKeys } = state;
   if (!group) return false;
-  const { renewAt = 0, wantsNewKeys } = state;
+  if (wantsNewKeys || renewAt === undefined) return true;
+
+  // New keys cost a call a moment of silence, so a regular renewal waits for its end, for a day at most.
+  const dueAt = hasCall() ? renewAt + DAY_MS : renewAt;
   // A date beyond the longest wait was set by a clock that has been corrected since.
-  return wantsNewKeys || Date.now() >= renewAt || renewAt - Date.now() > 2 * RENEWAL_MS + DAY_MS;
+  return Date.now() >= dueAt || renewAt - Date.now() > 2 * RENEWAL_MS + DAY_MS;
 }
 
 /** Applies a commit for the current epoch, if it is valid. The first valid one wins, and all members see one order. */

@@ -61,6 +61,7 @@ export class Session {
     this.outbox = new Outbox(device);
     this.presence = new Presence(device);
     this.calls = new Calls(device, () => this.writable);
+    device.hasCall = () => this.calls.isRunning;
   }
 
   /** The connection, if the device is up to date on it. */
