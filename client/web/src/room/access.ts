@@ -13,6 +13,7 @@ import { encodeAccessSet } from "../relay/records.js";
 import type { Device } from "./device.js";
 import { revokeAgain } from "./hosting.js";
 import { followsCommits } from "./rejoin.js";
+import { knownHosts } from "./trust.js";
 
 /** Hosts that publish at once take turns, and that is no failure. */
 const ATTEMPTS_MAX = 3;
@@ -60,7 +61,8 @@ async function publishUnlessCurrent(device: Device, connection: Connection, sign
   const members = [...group.members.map((member) => member.device), ...Object.keys(state.strays)];
   const keysOf = (list: string[]) => [...new Set([...list, hex(signer.publicKey)])].sort().map(unhex);
   const admitted = [state.group, ...keysOf(members)];
-  const authorizers = keysOf(state.hosts);
+  // The other side of a split may yet be the one that goes on, and its hosts must then be able to say so.
+  const authorizers = keysOf(knownHosts(device));
 
   const lists = hash(encode([admitted, authorizers]));
   const isOwn = access && previous && equal(access.digest, previous.digest);

@@ -13,7 +13,7 @@ import type { Device } from "./device.js";
 import type { Group } from "./group.js";
 import { Handshake } from "./handshake.js";
 import type { State } from "./state.js";
-import { isExpelled } from "./trust.js";
+import { allReports, forkEpoch, isExpelled } from "./trust.js";
 
 /** A device remembers this many of its earlier keys, and no more of another's are checked. */
 export const PREDECESSORS_MAX = 4;
@@ -28,6 +28,8 @@ export interface Report {
   /** The signer's epoch, and the ids of that one and those before it, oldest first. */
   epoch: number;
   epochIds: string[];
+  /** The first epoch in which the signer has seen another side, or else the one after its own. */
+  fork: number;
   /** The members whose addition the signer has seen. */
   newcomers: Newcomer[];
   hosts: string[];
@@ -82,6 +84,7 @@ export async function writeReport(
     encodePredecessors(group.member(device.key)?.profile?.predecessors ?? []),
     group.epoch,
     state.epochIds.map(unhex),
+    Math.min(group.epoch + 1, ...allReports(device).flatMap((report) => forkEpoch(device, report) ?? [])),
     newcomers,
     hosts.map(unhex),
     ...goneKeys(device),
@@ -93,12 +96,13 @@ export async function writeReport(
 export async function readReport(state: State, message: Bytes): Promise<Report | undefined> {
   try {
     const { signer, fields } = await open(state, Handshake.REPORT, message);
-    const [predecessors, epoch, epochIds, newcomers, hosts, expelled, replaced, keyPackage] = fields;
+    const [predecessors, epoch, epochIds, fork, newcomers, hosts, expelled, replaced, keyPackage] = fields;
     const report = {
       signer,
       predecessors: await proven(state.group, signer, decodePredecessors(asArray(predecessors))),
       epoch: asUint(epoch),
       epochIds: asArray(epochIds).map((id) => hex(asBytes(id))),
+      fork: asUint(fork),
       newcomers: asArray(newcomers).map(readNewcomer),
       hosts: keysIn(hosts),
       expelled: keysIn(expelled).slice(-REMOVALS_MAX),

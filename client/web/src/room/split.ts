@@ -15,6 +15,8 @@ import {
   allReports,
   claimedKeys,
   expel,
+  forkEpoch,
+  idIn,
   isExpelled,
   isFromHost,
   isGone,
@@ -34,7 +36,7 @@ type Asking = Report & { request: Request };
 /** Acts on a new report, at its place in the log. This runs inside `Device.change`. */
 export async function receiveReport(device: Device, group: Group, report: Report): Promise<void> {
   const { state } = device;
-  if (isFromHost(device, report)) adopt(device, group, report);
+  if (isFromHost(device, report)) adopt(device, report);
 
   const { epoch, id } = rankOf(report);
   if (isTrustedHost(device, report.signer) && id === idIn(state.epochIds, group.epoch, epoch)) {
@@ -51,14 +53,15 @@ export async function receiveReport(device: Device, group: Group, report: Report
 export async function weighReports(device: Device, group: Group): Promise<void> {
   const { state } = device;
   for (const [key, { expiresAt }] of Object.entries(state.strays)) {
-    if (Date.now() < expiresAt) continue;
+    // A device that is out of step needs the other side's hosts for as long as it waits.
+    if (Date.now() < expiresAt || state.rejoining) continue;
     Reflect.deleteProperty(state.strays, key);
     device.chores.access.request();
   }
 
   const reports = allReports(device);
   const asking = new Set(reports.filter(({ request }) => request).map(({ signer }) => signer));
-  const conflicting = reports.filter((report) => forkEpoch(device, group, report) !== undefined);
+  const conflicting = reports.filter((report) => forkEpoch(device, report) !== undefined);
   const rivals = conflicting.filter((report) => !asking.has(report.signer) && isFromHost(device, report));
   const own = ownRank(device, group, new Set([...asking, ...conflicting.map(({ signer }) => signer)]));
   if (rivals.some((rival) => outranks(rankOf(rival), own))) return fallOutOfStep(device, "split");
@@ -134,13 +137,15 @@ export function consent(device: Device, successor: string): void {
   const { predecessors, keyPackage } = report.request;
   const makesHost = predecessors.some((key) => state.hosts.includes(key) || state.strays[key]?.isHost);
   state.consents.push({ successor, predecessors, keyPackage, makesHost });
-  if (makesHost) adopt(device, group, report);
+  if (makesHost) adopt(device, report);
   else expel(device, report.expelled);
 }
 
 /** Takes over a host's removals, and its word for the devices that it has let in since the room split. */
-function adopt(device: Device, group: Group, report: Report): void {
-  const fork = forkEpoch(device, group, report) ?? Infinity;
+function adopt(device: Device, report: Report): void {
+  // A host that has joined since the split sees it begin later than it did, so the signer's view of that counts too.
+  const seenFork = forkEpoch(device, report);
+  const fork = seenFork === undefined ? Infinity : Math.min(seenFork, report.fork);
   for (const { device: key, epoch, predecessors } of report.newcomers) {
     const wasRemovedHere = isGone(device, key) || predecessors.some((earlier) => isExpelled(device, earlier));
     if (epoch >= fork && !wasRemovedHere) noteStray(device, key, report.hosts.includes(key));
@@ -158,15 +163,6 @@ function mayReadmitItself(device: Device): boolean {
   if (!followsCommits(device)) return false;
   const isAsking = (host: string) => allReports(device).some(({ signer, request }) => request && signer === host);
   return rejoining?.reason === "copy" || hosts.every((host) => isAsking(host) || !isTrustedHost(device, host));
-}
-
-/** The first epoch, of those that both have been in, in which the report's signer had other keys than this device. */
-function forkEpoch({ state }: Device, group: Group, report: Report): number | undefined {
-  const firstOfReport = report.epoch - report.epochIds.length + 1;
-  const at = report.epochIds.findIndex(
-    (id, index) => (idIn(state.epochIds, group.epoch, firstOfReport + index) ?? id) !== id,
-  );
-  return at < 0 ? undefined : firstOfReport + at;
 }
 
 /**
@@ -188,9 +184,4 @@ function rankOf({ epoch, epochIds }: Report): Rank {
 
 function outranks(one: Rank, other: Rank): boolean {
   return one.epoch === other.epoch ? one.id > other.id : one.epoch > other.epoch;
-}
-
-/** Looks an epoch up in a list of ids that ends with that of `lastEpoch`. */
-function idIn(epochIds: string[], lastEpoch: number, epoch: number): string | undefined {
-  return epochIds[epochIds.length - 1 - (lastEpoch - epoch)];
 }

@@ -85,7 +85,7 @@ export interface State {
   removals: string[];
   /** The requests for readmission that this host has granted, until their devices are members. */
   consents: Consent[];
-  /** The devices that have joined on the losing side of a split, and that may ask to be let in here. */
+  /** The devices that have joined on the other side of a split, and that may ask to be let in here. */
   strays: Record<string, { isHost: boolean; expiresAt: number }>;
   /** Set if this host has seen a sign of a split, and has not published a report since. */
   owesReport: boolean;

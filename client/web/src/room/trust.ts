@@ -14,16 +14,32 @@ export function isTrustedHost({ state }: Device, key: string): boolean {
   return state.hosts.includes(key) && !state.removals.includes(key);
 }
 
-/** Whether a report is from a trusted host, or from a key that has taken over from one. */
+/** Whether a report is from a known host, or from a key that has taken over from one. */
 export function isFromHost(device: Device, { signer, predecessors }: Report): boolean {
-  return !(signer in device.state.removed) && [signer, ...predecessors].some((key) => isTrustedHost(device, key));
+  const hosts = knownHosts(device);
+  return !isGone(device, signer) && [signer, ...predecessors].some((key) => hosts.includes(key));
 }
 
-/** The hosts that may let this device back in: its own, and those that one of them has reported from another side. */
+/** This device's hosts, and those that a known host has added on the other side of a split. */
 export function knownHosts(device: Device): string[] {
-  const { hosts } = device.state;
-  const reported = allReports(device).flatMap((report) => (isFromHost(device, report) ? report.hosts : []));
-  return [...new Set([...hosts, ...reported])].filter((key) => !isGone(device, key)).sort();
+  const { hosts, strays } = device.state;
+  const strayHosts = Object.keys(strays).filter((key) => strays[key]?.isHost);
+  return [...hosts, ...strayHosts].filter((key) => !isGone(device, key)).sort();
+}
+
+/** The first epoch, of those that both have been in, in which the report's signer had other keys than this device. */
+export function forkEpoch({ group, state }: Device, report: Report): number | undefined {
+  if (!group) return undefined;
+  const firstOfReport = report.epoch - report.epochIds.length + 1;
+  const at = report.epochIds.findIndex(
+    (id, index) => (idIn(state.epochIds, group.epoch, firstOfReport + index) ?? id) !== id,
+  );
+  return at < 0 ? undefined : firstOfReport + at;
+}
+
+/** Looks an epoch up in a list of ids that ends with that of `lastEpoch`. */
+export function idIn(epochIds: string[], lastEpoch: number, epoch: number): string | undefined {
+  return epochIds[epochIds.length - 1 - (lastEpoch - epoch)];
 }
 
 export function allReports({ reports }: Device): Report[] {
