@@ -105,5 +105,5 @@ test("an access set and an invite are signed into the published bytes", async ()
   const rest = { token, issuedAt, expiresAt: 1_700_604_800_000, sealKey: bytes("33*32"), epoch: 1 };
   const record = await encodeInvite({ ...known, ...rest }, signer);
   assert.deepEqual(record, bytes((vectors("codec").invite_record as Row).bytes));
-  assert.deepEqual(decodeInvite(record), known);
+  assert.deepEqual(decodeInvite(record), { ...known, issuer: hex(signer.publicKey), expiresAt: rest.expiresAt });
 });
