@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { hex } from "../src/bytes.js";
 import { Room, type Store } from "../src/index.js";
+import { epochOfCommit } from "../src/mls/message.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
 import { PAST_EPOCHS } from "../src/room/group.js";
@@ -113,7 +114,7 @@ test("hosts that commit at once end in the same epoch, with both changes made", 
   // Neither commit reaches the relay until both have been made for the same epoch.
   const commits = new Set<string>();
   proxy.toRelay = async (frame) => {
-    if (frame.tag !== Tag.HANDSHAKE) return [frame];
+    if (frame.tag !== Tag.HANDSHAKE || epochOfCommit(asBytes(frame.fields[2])) === undefined) return [frame];
     commits.add(hex(asBytes(frame.fields[2])));
     await until("the other commit is made", () => commits.size > 1);
     return [frame];
