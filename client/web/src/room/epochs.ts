@@ -101,7 +101,10 @@ export async function receiveCommit(device: Device, group: Group, message: Bytes
 
   const applied = await group.applyCommit(message, state.hosts).catch(() => undefined);
   if (applied?.sender === device.key) await fallOutOfStep(device, "copy");
-  if (applied?.group) return enterEpoch(device, group, applied.group, applied.hosts, applied.sender);
+
+  // The losing side of a split drops the keys that the other side has replaced, which is no removal from the room.
+  const isDropped = state.rejoining?.reason === "split" && !applied?.group?.member(device.key);
+  if (applied?.group && !isDropped) return enterEpoch(device, group, applied.group, applied.hosts, applied.sender);
   if (applied && state.rejoining) state.rejoining.canFollow = false;
 }
 

@@ -21,6 +21,7 @@ import {
   isFromHost,
   isGone,
   isTrustedHost,
+  knownHosts,
   noteReplaced,
   noteStray,
 } from "./trust.js";
@@ -159,10 +160,10 @@ function adopt(device: Device, report: Report): void {
  * split it waits for the others, unless none of them can go on either.
  */
 function mayReadmitItself(device: Device): boolean {
-  const { rejoining, hosts } = device.state;
+  const { rejoining } = device.state;
   if (!followsCommits(device)) return false;
   const isAsking = (host: string) => allReports(device).some(({ signer, request }) => request && signer === host);
-  return rejoining?.reason === "copy" || hosts.every((host) => isAsking(host) || !isTrustedHost(device, host));
+  return rejoining?.reason === "copy" || knownHosts(device).every(isAsking);
 }
 
 /**
