@@ -39,18 +39,24 @@ pub(crate) fn applied<'a>(mut columns: impl Iterator<Item = &'a str>, rows: &[Ro
     rows.first()?.columns.get(column)?.as_ref()?.as_boolean()
 }
 
-/// Reads a whole result. ScyllaDB cuts pages by size and by tombstones, so a short or empty page is not the end.
-pub(crate) async fn all_pages<R, E, F>(mut fetch: impl FnMut(PagingState) -> F) -> Result<Vec<R>, E>
+/// Passes every page of a result to `take`. ScyllaDB cuts pages by size and by tombstones, so a short or empty page is
+/// not the end.
+pub(crate) async fn all_pages<P, E, F>(
+    mut fetch: impl FnMut(PagingState) -> F,
+    mut take: impl FnMut(P) -> Result<(), E>,
+) -> Result<(), E>
 where
-    F: Future<Output = Result<(Vec<R>, PagingStateResponse), E>>,
+    F: Future<Output = Result<(P, PagingStateResponse), E>>,
 {
-    let (mut rows, mut next) = fetch(PagingState::start()).await?;
-    while let PagingStateResponse::HasMorePages { state } = next {
-        let (page, after_page) = fetch(state).await?;
-        rows.extend(page);
-        next = after_page;
+    let mut state = PagingState::start();
+    loop {
+        let (page, next) = fetch(state).await?;
+        take(page)?;
+        match next {
+            PagingStateResponse::HasMorePages { state: after_page } => state = after_page,
+            PagingStateResponse::NoMorePages => return Ok(()),
+        }
     }
-    Ok(rows)
 }
 
 /// Whether a warning or an error of Cassandra's says that a query met many tombstones. The text is searched because the
@@ -110,7 +116,7 @@ mod tests {
     #[tokio::test]
     async fn short_and_empty_pages_do_not_end_a_result() {
         let pages = [vec![], vec![1], vec![], vec![2, 3]];
-        let rows = all_pages(|state| {
+        let fetch = |state: PagingState| {
             let at = state.as_bytes_slice().map_or(0, |bytes| bytes[0]);
             let state = PagingState::new_from_raw_bytes(vec![at + 1]);
             let next = if at < 3 {
@@ -119,8 +125,15 @@ mod tests {
                 PagingStateResponse::NoMorePages
             };
             std::future::ready(Ok::<_, ()>((pages[usize::from(at)].clone(), next)))
-        });
-        assert_eq!(rows.await, Ok(vec![1, 2, 3]));
+        };
+
+        let mut rows = Vec::new();
+        let take = |page| {
+            rows.extend(page);
+            Ok(())
+        };
+        assert_eq!(all_pages(fetch, take).await, Ok(()));
+        assert_eq!(rows, [1, 2, 3]);
     }
 
     #[test]

@@ -5,33 +5,67 @@ use super::fault::{Failed, Fault, applied, cause, decode};
 use super::schema::Schema;
 use super::session::Cql;
 use super::statements::{Bound, Query, TABLES};
+
 use super::{dialect, simulation, threads};
+use crate::scylla::environment::{Environment, Response};
 use crate::scylla::error::Result;
 use drover_storage::StoreError;
 use scylla::deserialize::row::DeserializeRow;
 use scylla::errors::ExecutionError;
+use scylla::response::PagingState;
+use scylla::response::query_result::QueryResult;
 use scylla::statement::batch::{Batch, BatchType};
 use scylla::statement::{Consistency, SerialConsistency};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 /// The most attempts of an idempotent request.
 const ATTEMPTS: usize = 2;
 
+/// A page of a result, before its rows are decoded.
+enum Page<'a> {
+    Real(QueryResult),
+    Simulated(&'a dyn Environment, Response),
+}
+
 impl Cql {
     /// Every row of a query, and whether the database warned of the tombstones among them.
-    pub(crate) async fn read<R: for<'a> DeserializeRow<'a, 'a>>(
+    pub(crate) async fn read<R: for<'a> DeserializeRow<'a, 'a> + Send>(
         &self,
         query: Bound<'_>,
     ) -> Result<(Vec<R>, bool), Failed> {
+        let mut rows = Vec::new();
+        let mut take_page = |page: Page<'_>| {
+            let mut page = match page {
+                Page::Real(result) => decode(result)?,
+                Page::Simulated(simulated, response) => simulation::decode(simulated, &query, &response)?,
+            };
+            if rows.is_empty() {
+                rows = page;
+            } else {
+                rows.append(&mut page);
+            }
+            Ok(())
+        };
+
+        let was_crowded = self.read_pages(&query, &mut take_page).await?;
+        Ok((rows, was_crowded))
+    }
+
+    /// Passes each page of a query's result to `take_page`, and returns whether the database warned of tombstones. This
+    /// is apart from [`Self::read`] so that it is compiled once, and not for every type of row.
+    async fn read_pages(
+        &self,
+        query: &Bound<'_>,
+        take_page: &mut (dyn FnMut(Page<'_>) -> Result<()> + Send),
+    ) -> Result<bool, Failed> {
         if let Some(simulated) = &self.options.simulated {
             let attempt = |route| {
                 let write_timestamp = None;
                 simulation::execute(
                     &**simulated,
                     route,
-                    std::slice::from_ref(&query),
+                    std::slice::from_ref(query),
                     write_timestamp,
                     &self.options,
                 )
@@ -39,13 +73,12 @@ impl Cql {
             let response = self
                 .send(query.kind, Access::Read, attempt, accept_any_answer)
                 .await?;
-            return Ok((simulation::decode(&**simulated, &query, &response)?, false));
+            take_page(Page::Simulated(&**simulated, response))?;
+            return Ok(false);
         }
 
         let connection = self.connection();
-        let query = &query;
         let session = &connection.session;
-        let was_crowded = &AtomicBool::new(false);
 
         // A statement that was not prepared at the start is prepared for this one read.
         let rare;
@@ -60,30 +93,36 @@ impl Cql {
             }
         };
 
-        let rows = dialect::all_pages(|state| async move {
-            let fetch = |route: Arc<Route>| {
+        let fetch_page = |state: PagingState| {
+            let fetch = move |route: Arc<Route>| {
                 let mut statement = statement.clone();
                 let state = state.clone();
                 statement.set_load_balancing_policy(Some(route));
                 async move { session.execute_single_page(&statement, query, state).await }
             };
-            let (result, next) = self
-                .send(query.kind, Access::Read, fetch, accept_any_answer)
-                .await?;
-            was_crowded.fetch_or(result.warnings().any(dialect::is_about_tombstones), Relaxed);
-            Ok::<_, Failed>((decode(result)?, next))
-        });
-        Ok((rows.await?, was_crowded.load(Relaxed)))
+            self.send(query.kind, Access::Read, fetch, accept_any_answer)
+        };
+
+        let mut was_crowded = false;
+        dialect::all_pages(fetch_page, |result| {
+            was_crowded |= result.warnings().any(dialect::is_about_tombstones);
+            Ok(take_page(Page::Real(result))?)
+        })
+        .await?;
+        Ok(was_crowded)
     }
 
     /// Every row of a query.
-    pub(crate) async fn rows<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: Bound<'_>) -> Result<Vec<R>> {
+    pub(crate) async fn rows<R: for<'a> DeserializeRow<'a, 'a> + Send>(
+        &self,
+        query: Bound<'_>,
+    ) -> Result<Vec<R>> {
         let (rows, _) = self.read(query).await?;
         Ok(rows)
     }
 
     /// As [`Self::rows`]; `None` if the query hits the database's tombstone limit.
-    pub(crate) async fn try_rows<R: for<'a> DeserializeRow<'a, 'a>>(
+    pub(crate) async fn try_rows<R: for<'a> DeserializeRow<'a, 'a> + Send>(
         &self,
         query: Bound<'_>,
     ) -> Result<Option<Vec<R>>> {
@@ -95,7 +134,10 @@ impl Cql {
     }
 
     /// The row of a query that has at most one.
-    pub(crate) async fn row<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: Bound<'_>) -> Result<Option<R>> {
+    pub(crate) async fn row<R: for<'a> DeserializeRow<'a, 'a> + Send>(
+        &self,
+        query: Bound<'_>,
+    ) -> Result<Option<R>> {
         Ok(self.rows(query).await?.pop())
     }
 

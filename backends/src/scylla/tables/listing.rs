@@ -15,7 +15,7 @@ const LISTING_KEYS: usize = 64;
 
 /// Calls `visit` with every row of a table whose partitions are single rows. The bind markers of `query` are the two
 /// bounds of a token range.
-pub(crate) async fn each_row<R: for<'a> DeserializeRow<'a, 'a>>(
+pub(crate) async fn each_row<R: for<'a> DeserializeRow<'a, 'a> + Send>(
     cql: &Cql,
     query: Query,
     mut visit: impl FnMut(R),
@@ -70,7 +70,7 @@ where
 
 /// Reads the next page of a table's partitions, one row each, and advances `position`. Returns `None` at the end of the
 /// token ring. The bind markers of `keys` are the two bounds of a token range and a row limit.
-pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
+pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a> + Send>(
     cql: &Cql,
     keys: Query,
     position: &mut Option<Window>,
@@ -111,7 +111,7 @@ pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
 
 /// Lists the partitions of `control` in a token range that hold a record, by reading one range of record keys at a
 /// time. This is the fallback for when the usual query fails because a partition starts with too many tombstones.
-async fn partitions_by_slice<R: for<'a> DeserializeRow<'a, 'a>>(
+async fn partitions_by_slice<R: for<'a> DeserializeRow<'a, 'a> + Send>(
     cql: &Cql,
     from: i64,
     to: i64,
