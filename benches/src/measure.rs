@@ -17,7 +17,7 @@ const LATE_MS_MAX: f64 = 100.0;
 /// The minimum fraction of the scheduled frames that the generator must send for a run to be valid.
 const SENT_SHARE_MIN: f64 = 0.95;
 
-/// The figures for how late a paced load's frames were sent. [`Run::invalid`] reads them.
+/// The figures for how late a paced load's frames were sent. [`MeasuredRun::invalid`] reads them.
 pub(crate) fn lateness(late: &Latencies) -> [(&'static str, f64); 2] {
     [("late_p99_ms", 0.99), ("late_max_ms", 1.0)]
         .map(|(name, quantile)| (name, late.value_at_quantile(quantile) as f64 / 1e6))
@@ -31,7 +31,7 @@ struct ServerAtStart<'a> {
 }
 
 /// A measurement in progress: the stretch of time over which CPU time and operations are counted. Closing the window
-/// yields a [`Run`].
+/// yields a [`MeasuredRun`].
 pub(crate) struct Window<'a> {
     server: Option<ServerAtStart<'a>>,
     /// The generator's CPU time when the window opened.
@@ -43,6 +43,13 @@ pub(crate) struct Window<'a> {
     /// The server's CPU time from `started` until the last sample.
     sampled_ran_ns: u64,
     link: Option<Recorder>,
+}
+
+/// Which of the windows of one run is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    First,
+    Later,
 }
 
 impl<'a> Window<'a> {
@@ -65,8 +72,8 @@ impl<'a> Window<'a> {
 
     /// Starts one of several windows that will be merged into one run. Only the first restarts the emulated link's
     /// bandwidth traces and its cycle of outages. In later windows they continue.
-    pub(crate) fn open_part(server: Option<&'a Process>, is_first: bool) -> Result<Self, Error> {
-        Self::begin(server, is_first, Duration::MAX, None)
+    pub(crate) fn open_part(server: Option<&'a Process>, part: Part) -> Result<Self, Error> {
+        Self::begin(server, part == Part::First, Duration::MAX, None)
     }
 
     /// Opens a window. The other parameters concern the emulated link, if there is one: `restarts_link` rewinds its
@@ -142,12 +149,12 @@ impl<'a> Window<'a> {
     }
 
     /// Ends the measurement, during which `ops` operations finished.
-    pub(crate) fn close(self, ops: u64, latencies: Latencies) -> Result<Run, Error> {
+    pub(crate) fn close(self, ops: u64, latencies: Latencies) -> Result<MeasuredRun, Error> {
         // The emulated link loses packets from when a window opens. The next run's clients must connect without loss.
         crate::network::end_loss();
         let elapsed_ns = self.elapsed().as_nanos() as u64;
         let generator = process::this_thread()?;
-        let mut run = Run {
+        let mut run = MeasuredRun {
             ops,
             elapsed_ns,
             server: None,
@@ -186,7 +193,7 @@ impl<'a> Window<'a> {
         outcome: Result<(), Error>,
         ops: u64,
         latencies: Latencies,
-    ) -> Result<Run, Error> {
+    ) -> Result<MeasuredRun, Error> {
         let Err(error) = outcome else {
             return self.close(ops, latencies);
         };
@@ -238,7 +245,7 @@ pub(crate) fn quantiles(latencies: &Latencies, is_round_trip: bool) -> Vec<(&'st
 
 /// One measured run.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct MeasuredRun {
     pub(crate) ops: u64,
     pub(crate) elapsed_ns: u64,
     /// The CPU time that the server used during the run. `None` if no server process was measured.
@@ -264,7 +271,7 @@ pub(crate) struct Run {
     pub(crate) link: Option<Recording>,
 }
 
-impl Run {
+impl MeasuredRun {
     /// Returns the scenario-specific figure with this name, if the run has it.
     pub(crate) fn extra(&self, name: &str) -> Option<f64> {
         let found = self.extra.iter().find(|(extra, _)| *extra == name);
@@ -305,7 +312,7 @@ impl Run {
     }
 
     /// Combines several runs into one. Values are summed, and the load average is the latest.
-    pub(crate) fn merged(windows: impl IntoIterator<Item = Run>) -> Option<Run> {
+    pub(crate) fn merged(windows: impl IntoIterator<Item = MeasuredRun>) -> Option<MeasuredRun> {
         windows.into_iter().reduce(|mut sum, window| {
             sum.ops += window.ops;
             sum.elapsed_ns += window.elapsed_ns;
@@ -401,14 +408,14 @@ pub(crate) struct Row {
     pub(crate) settings: Settings,
     /// A description of one operation and of the settings.
     pub(crate) what: String,
-    pub(crate) runs: Vec<Run>,
+    pub(crate) runs: Vec<MeasuredRun>,
     /// The search for the highest load within `--until-p99`, if this row is the result of one.
     pub(crate) saturation: Option<Saturation>,
 }
 
 impl Row {
     /// A row without settings.
-    pub(crate) fn new(name: &'static str, what: String, runs: Vec<Run>) -> Self {
+    pub(crate) fn new(name: &'static str, what: String, runs: Vec<MeasuredRun>) -> Self {
         Self {
             name,
             settings: Settings::new(),
@@ -423,7 +430,7 @@ impl Row {
         is_baseline(self.name)
     }
 
-    /// The median over the runs of a figure, by the name [`Run::figures`] gives it.
+    /// The median over the runs of a figure, by the name [`MeasuredRun::figures`] gives it.
     pub(crate) fn median(&self, figure: &str) -> Option<f64> {
         median(self.runs.iter().filter_map(|run| {
             let figures = run.figures();
@@ -436,7 +443,7 @@ impl Row {
 
     /// Medians of every figure, in the order of the first run.
     pub(crate) fn medians(&self) -> Vec<(&'static str, f64)> {
-        let names = self.runs.first().map(Run::figures).unwrap_or_default();
+        let names = self.runs.first().map(MeasuredRun::figures).unwrap_or_default();
         names
             .into_iter()
             .filter_map(|(name, _)| Some((name, self.median(name)?)))
@@ -473,8 +480,8 @@ pub(crate) fn merge(rows: &mut Vec<Row>, measured: Vec<Row>) {
 mod tests {
     use super::*;
 
-    fn run(ops: u64, ran_ns: u64) -> Run {
-        Run {
+    fn run(ops: u64, ran_ns: u64) -> MeasuredRun {
+        MeasuredRun {
             ops,
             elapsed_ns: 2_000_000_000,
             server: Some(CpuTime { ran_ns, waited_ns: 0 }),
@@ -565,12 +572,12 @@ mod tests {
 
     #[test]
     fn windows_add_up() {
-        let sum = Run::merged([run(1, 10), run(2, 30)]).expect("two");
+        let sum = MeasuredRun::merged([run(1, 10), run(2, 30)]).expect("two");
         assert_eq!(
             (sum.ops, sum.elapsed_ns, sum.switches),
             (3, 4_000_000_000, Some(8))
         );
         assert_eq!(sum.server.map(|time| time.ran_ns), Some(40));
-        assert!(Run::merged([]).is_none());
+        assert!(MeasuredRun::merged([]).is_none());
     }
 }

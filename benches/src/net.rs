@@ -6,7 +6,7 @@
 use crate::error::{Doing, Error};
 use crate::link::shared::{self, CLIENTS_PER_SOCKET, Seat};
 use crate::link::udp::Udp;
-use crate::link::{Link, Target};
+use crate::link::{ByteStream, Target};
 use crate::peer::{Peer, upgrade_request, upgraded};
 use crate::wsframe::{self, Inbound};
 use bytes::BytesMut;
@@ -70,7 +70,7 @@ struct Packet {
 
 /// One connection of the loop, with its buffers.
 struct Conn {
-    link: Link,
+    link: ByteStream,
     /// The start of an incomplete frame.
     carry: Vec<u8>,
     out: Vec<u8>,
@@ -152,13 +152,13 @@ impl Net {
     /// Makes a new connection, whose handshake begins with the first frame that is sent on it. Over QUIC it shares a socket.
     /// `number` is the next free one, or that of a connection to replace. The replaced link is returned, and closes when
     /// it is dropped.
-    pub(crate) fn open(&mut self, number: usize, target: &Target) -> Result<Option<Link>, Error> {
+    pub(crate) fn open(&mut self, number: usize, target: &Target) -> Result<Option<ByteStream>, Error> {
         let link = self.prepare(number, target)?;
         self.install(number, target, link)
     }
 
     /// The first half of [`Self::open`], which takes most of its time. A connection with this number is not disturbed.
-    pub(crate) fn prepare(&mut self, number: usize, target: &Target) -> Result<Link, Error> {
+    pub(crate) fn prepare(&mut self, number: usize, target: &Target) -> Result<ByteStream, Error> {
         target.connect_sharing(|relay| self.seat(number, relay))
     }
 
@@ -167,10 +167,10 @@ impl Net {
         &mut self,
         number: usize,
         target: &Target,
-        link: Link,
-    ) -> Result<Option<Link>, Error> {
+        link: ByteStream,
+    ) -> Result<Option<ByteStream>, Error> {
         let mut conn = Conn::new(link, Vec::new());
-        if !matches!(conn.link, Link::Quic(_)) {
+        if !matches!(conn.link, ByteStream::Quic(_)) {
             conn.link.register(&self.poll, number)?;
             conn.out = upgrade_request(target).into_bytes();
             conn.held_until_upgrade = Some(Vec::new());
@@ -341,7 +341,7 @@ impl Net {
     ) -> Result<(), Error> {
         let conn = &mut self.conns[number];
         let has_streams = match &mut conn.link {
-            Link::Quic(quic) => quic.stall(group),
+            ByteStream::Quic(quic) => quic.stall(group),
             _ => false,
         };
         conn.is_stalled = group.is_some() && !has_streams;
@@ -406,7 +406,7 @@ fn read_shared(
             data,
         };
         match conns.get(number).map(|conn| &conn.link) {
-            Some(Link::Quic(quic)) if quic.is_handshaking() => handshake_packets.push_back(packet),
+            Some(ByteStream::Quic(quic)) if quic.is_handshaking() => handshake_packets.push_back(packet),
             _ => packet.deliver(now, conns, ready),
         }
     });
@@ -417,7 +417,7 @@ impl Packet {
     /// Gives the packet to its connection, and lists that as ready to be read.
     fn deliver(self, now: Instant, conns: &mut [Conn], ready: &mut Vec<Ready>) {
         let number = self.number;
-        let Some(Link::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link) else {
+        let Some(ByteStream::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link) else {
             return;
         };
         quic.deliver(now, self.from, self.ecn, self.data);
@@ -435,7 +435,7 @@ impl Packet {
 }
 
 impl Conn {
-    fn new(link: Link, carry: Vec<u8>) -> Self {
+    fn new(link: ByteStream, carry: Vec<u8>) -> Self {
         Self {
             link,
             carry,

@@ -1,7 +1,7 @@
 //! One blocking connection: upgrade, CONNECT, AUTH, and requests with one answer.
 
 use crate::error::{Doing, Error};
-use crate::link::{Link, Target};
+use crate::link::{ByteStream, Target};
 use crate::wsframe::encoded;
 use crate::wsframe::{self, Inbound};
 use drover_client::internal::advice;
@@ -19,12 +19,12 @@ const READ_BYTES: usize = 16 << 10;
 
 /// A blocking connection and its unread bytes.
 pub(crate) struct Peer {
-    link: Link,
+    link: ByteStream,
     inbound: Vec<u8>,
 }
 
-impl From<Link> for Peer {
-    fn from(link: Link) -> Self {
+impl From<ByteStream> for Peer {
+    fn from(link: ByteStream) -> Self {
         Self {
             link,
             inbound: Vec::new(),
@@ -37,13 +37,13 @@ impl Peer {
     /// the baseline of `media`, takes such streams.
     pub(crate) fn raw(stream: TcpStream) -> Result<Self, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
-        Ok(Link::Plain(stream).into())
+        Ok(ByteStream::Plain(stream).into())
     }
 
     /// Connects and upgrades.
     pub(crate) fn open(target: &Target) -> Result<Self, Error> {
         let mut peer = Self::from(target.connect()?);
-        if let Link::Quic(quic) = &mut peer.link {
+        if let ByteStream::Quic(quic) = &mut peer.link {
             quic.await_hello().doing("connect")?;
             return Ok(peer);
         }
@@ -150,11 +150,11 @@ impl Peer {
     }
 
     /// Returns the stream and the bytes that were read from it but not yet consumed.
-    pub(crate) fn into_parts(self) -> (Link, Vec<u8>) {
+    pub(crate) fn into_parts(self) -> (ByteStream, Vec<u8>) {
         (self.link, self.inbound)
     }
 
-    /// Acknowledges the QUIC packets that have arrived. See [`Link::acknowledge`].
+    /// Acknowledges the QUIC packets that have arrived. See [`ByteStream::acknowledge`].
     pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
         self.link.acknowledge()
     }

@@ -9,7 +9,7 @@ use crate::measure::{Row, merge};
 use crate::options::quic_client::NewQuicClient;
 use crate::options::tools::Tool;
 use crate::options::{Options, Round};
-use crate::report::Report;
+use crate::report::{Report, Targets};
 use crate::scenario::table::{Measure, Scenario};
 use crate::settings::Settings;
 use crate::spawn::DRIVER;
@@ -84,9 +84,13 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
 
 fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Write) -> Result<(), Error> {
     // The performance targets are stated for the default options, without an emulated link.
-    let checks_targets = args.is_reference() && !has_emulated_link;
+    let targets = if args.is_reference() && !has_emulated_link {
+        Targets::Checked
+    } else {
+        Targets::Unchecked
+    };
     let compared_row_names = crate::scenario::table::compared();
-    let mut report = Report::new(checks_targets, compared_row_names);
+    let mut report = Report::new(targets, compared_row_names);
     let mut errors = Vec::new();
     if let Some(link) = network::description() {
         args.shared.conditions().entry("Link".to_owned()).or_insert(link);
@@ -121,7 +125,7 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
 fn forecast(args: &Options) -> Result<String, Error> {
     let mut count = 0;
     for scenario in Scenario::named(args.scenario.name).parts(args) {
-        count += variants(args, scenario, &mut Report::new(false, Vec::new()))?.len();
+        count += variants(args, scenario, &mut Report::new(Targets::Unchecked, Vec::new()))?.len();
     }
     let lists = [
         args.calls.len(),
@@ -371,7 +375,7 @@ mod tests {
         let rows = rounds(
             &args,
             scenario,
-            &mut Report::new(false, Vec::new()),
+            &mut Report::new(Targets::Unchecked, Vec::new()),
             &mut Vec::new(),
         )
         .expect("rows");

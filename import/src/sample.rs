@@ -192,12 +192,12 @@ impl Tenant {
                 bytea(&self.entry("guest").0)
             ),
             "key_package" => {
-                let shelf = bytea(&Hash::of(&[&self.public("member").0]).0);
+                let device_hash = bytea(&Hash::of(&[&self.public("member").0]).0);
                 // The factor 20 keeps the ids of different workspaces apart. The ids 9 and 10 sort differently as
                 // numbers and as text.
                 let row = |n: u8| {
                     format!(
-                        "{}|{ws}|{shelf}|{}|{PAST}|\\N|{FUTURE}",
+                        "{}|{ws}|{device_hash}|{}|{PAST}|\\N|{FUTURE}",
                         20 * self.0 + u64::from(n),
                         bytea(&[n])
                     )

@@ -60,7 +60,7 @@ const QUIET_MS: u64 = 2_000;
 const SILENCE_MS: u64 = 4_000;
 /// How long the sender waits for an overdue answer to a ping. If the peer answers nothing for this long, the sender
 /// stops limiting itself, so that the peer still hears its call.
-const PATIENCE_MS: u64 = 8_000;
+const ANSWER_TIMEOUT_MS: u64 = 8_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
@@ -254,7 +254,7 @@ impl Unconfirmed {
 
         self.state = match self.state {
             // A peer that has stopped answering pings would otherwise never hear its call again.
-            _ if unanswered_ms > PATIENCE_MS || now_ms >= self.call_until_ms => State::Free,
+            _ if unanswered_ms > ANSWER_TIMEOUT_MS || now_ms >= self.call_until_ms => State::Free,
             State::Free | State::Silent if is_silent && self.bytes() > HARMLESS_BYTES => State::Silent,
             State::Free | State::Silent => State::Free,
             _ if now_ms > due_ms => State::Draining,

@@ -36,6 +36,7 @@ pub use sabotage::SABOTEURS;
 
 use crate::harness::{Summary, report};
 use crate::plan::{Plan, Seed};
+use crate::trace::Text;
 use drover_engine::Shard;
 use io::{At, Client, Delivery, Event, Io, Phase};
 use std::collections::BTreeMap;
@@ -52,9 +53,9 @@ const PHASE_MS_MAX: u64 = 90_000;
 const POLL_MS: u64 = 200;
 
 /// Runs one seed.
-pub fn run(seed: &Seed, saboteur: Option<&str>, with_text: bool) -> Summary {
+pub fn run(seed: &Seed, saboteur: Option<&str>, text: Text) -> Summary {
     report::guarded(|| {
-        let mut io = Io::new(Plan::draw(seed), saboteur, with_text);
+        let mut io = Io::new(Plan::draw(seed), saboteur, text);
         let mut world = World {
             workloads: workload::draw(&mut io),
             engines: BTreeMap::new(),

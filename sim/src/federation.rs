@@ -341,6 +341,7 @@ impl Scenario for World {
 mod tests {
     use super::*;
     use crate::plan::Seed;
+    use crate::trace::Text;
 
     #[test]
     fn the_rules_hold_under_faults() {
@@ -359,7 +360,7 @@ mod tests {
         for what in faults.into_iter().chain(outcomes) {
             assert!(totals.coverage.of(what) > 0, "{what}");
         }
-        let [first, again] = [1, 1].map(|seed| SIMULATION.run(&Seed::new(seed), None, false).hash);
+        let [first, again] = [1, 1].map(|seed| SIMULATION.run(&Seed::new(seed), None, Text::Dropped).hash);
         assert_eq!(first, again);
     }
 
@@ -371,7 +372,11 @@ mod tests {
             .iter()
             .zip([DURABLE, APPLIED, APPLIED, ROUTING, EPOCH, ORDER])
         {
-            let broken = |seed| SIMULATION.run(&Seed::new(seed), Some(saboteur), false).violation;
+            let broken = |seed| {
+                SIMULATION
+                    .run(&Seed::new(seed), Some(saboteur), Text::Dropped)
+                    .violation
+            };
             assert!(
                 (0..100).filter_map(broken).any(|broken| broken.rule == rule),
                 "{saboteur}"

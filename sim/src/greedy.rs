@@ -44,7 +44,7 @@ pub const SIMULATION: Simulation = Simulation {
 /// The number of the founder's actions in a run.
 const ACTIONS: u32 = 600;
 /// How long the founder waits for an answer.
-const PATIENCE_US: u64 = 60_000_000;
+const TIMEOUT_US: u64 = 60_000_000;
 
 struct World {
     limits: Limits,
@@ -113,7 +113,7 @@ impl World {
 
     fn send(&mut self, message: Bytes, host: &mut Host) {
         if let Some(line) = self.line {
-            self.waits_until_us = host.now_us() + PATIENCE_US;
+            self.waits_until_us = host.now_us() + TIMEOUT_US;
             host.send(line, message);
         }
     }

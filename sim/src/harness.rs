@@ -21,6 +21,7 @@ pub use net::{Line, Progress, messages};
 pub use report::{Summary, Violation};
 
 use crate::plan::{Plan, Seed};
+use crate::trace::Text;
 use bytes::Bytes;
 use drover_engine::core::effects::CodeCheck;
 use drover_engine::core::outbox::Outbound;
@@ -47,9 +48,9 @@ pub struct Simulation {
 
 impl Simulation {
     /// Runs one seed.
-    pub fn run(&self, seed: &Seed, saboteur: Option<&str>, with_text: bool) -> Summary {
+    pub fn run(&self, seed: &Seed, saboteur: Option<&str>, text: Text) -> Summary {
         report::guarded(|| {
-            let mut host = Host::new(Plan::draw(seed), saboteur, with_text);
+            let mut host = Host::new(Plan::draw(seed), saboteur, text);
             let scenario = (self.new)(&mut host);
             world::run(scenario, host)
         })

@@ -4,6 +4,7 @@ use clap::Parser;
 use drover_sim::database::faults;
 use drover_sim::plan::{Fault, Feature, Seed};
 use drover_sim::report::{self, Runner, Summary};
+use drover_sim::trace::Text;
 use drover_sim::{SIMULATIONS, cluster};
 use std::ops::Range;
 use std::process::ExitCode;
@@ -69,7 +70,7 @@ fn protocols() -> Vec<&'static str> {
 }
 
 /// The function that runs one seed of a protocol. Fails if the protocol has no such saboteur.
-fn runner(protocol: &str, saboteur: Option<&str>) -> Result<impl Fn(&Seed, bool) -> Summary, String> {
+fn runner(protocol: &str, saboteur: Option<&str>) -> Result<impl Fn(&Seed, Text) -> Summary, String> {
     let simulation = SIMULATIONS.iter().find(|simulation| simulation.name == protocol);
     let saboteurs = match simulation {
         Some(simulation) => simulation.saboteurs,
@@ -83,10 +84,10 @@ fn runner(protocol: &str, saboteur: Option<&str>) -> Result<impl Fn(&Seed, bool)
         ));
     }
 
-    Ok(move |seed: &Seed, with_text| match simulation {
-        Some(simulation) => simulation.run(seed, saboteur, with_text),
-        None if protocol == faults::NAME => faults::run(seed, saboteur, with_text),
-        None => cluster::run(seed, saboteur, with_text),
+    Ok(move |seed: &Seed, text| match simulation {
+        Some(simulation) => simulation.run(seed, saboteur, text),
+        None if protocol == faults::NAME => faults::run(seed, saboteur, text),
+        None => cluster::run(seed, saboteur, text),
     })
 }
 
@@ -111,15 +112,22 @@ fn main() -> ExitCode {
     };
     match arguments.seeds {
         Some(seeds) => many(seeds, arguments.threads, &seed, &run),
-        None => one(&seed, &run, arguments.trace),
+        None if arguments.trace => one(&seed, &run, PrintTrace::Always),
+        None => one(&seed, &run, PrintTrace::OnViolation),
     }
 }
 
+/// When a run's trace is printed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PrintTrace {
+    Always,
+    OnViolation,
+}
+
 /// Runs one seed, and prints its result.
-fn one(seed: &Seed, run: Runner<'_>, trace: bool) -> ExitCode {
-    let with_text = true;
-    let summary = run(seed, with_text);
-    if trace || summary.violation.is_some() {
+fn one(seed: &Seed, run: Runner<'_>, printed: PrintTrace) -> ExitCode {
+    let summary = run(seed, Text::Kept);
+    if printed == PrintTrace::Always || summary.violation.is_some() {
         for line in &summary.lines {
             println!("{line}");
         }
@@ -158,8 +166,7 @@ fn many(seeds: Range<u64>, threads: usize, restrictions: &Seed, run: Runner<'_>)
 
     println!("looking for a smaller world that breaks the same rule");
     let smallest = report::shrink(&failed, violation.rule, run);
-    let trace = true;
-    one(&smallest, run, trace);
+    one(&smallest, run, PrintTrace::Always);
     println!("first:    {failed}\nsmallest: {smallest}");
     ExitCode::FAILURE
 }

@@ -328,6 +328,7 @@ impl Scenario for Namespaces {
 mod tests {
     use super::*;
     use crate::plan::Seed;
+    use crate::trace::Text;
 
     fn run(seed: u64, saboteur: Option<&str>) -> crate::harness::Summary {
         SIMULATION.run(
@@ -336,7 +337,7 @@ mod tests {
                 ..Seed::default()
             },
             saboteur,
-            false,
+            Text::Dropped,
         )
     }
 

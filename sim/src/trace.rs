@@ -7,6 +7,15 @@ use xxhash_rust::xxh3::Xxh3;
 /// The number of most recent lines that are kept as text.
 const LINES_KEPT: usize = 4_000;
 
+/// Whether a trace keeps its last lines as text, which slows a run down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Text {
+    /// The last lines can be printed afterwards.
+    Kept,
+    /// Only the hash remains.
+    Dropped,
+}
+
 /// The running hash of all events, and the last lines of text.
 pub struct Trace {
     hash: Xxh3,
@@ -16,12 +25,12 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// An empty trace, which keeps lines of text only if `with_text` is set.
-    pub fn new(with_text: bool) -> Self {
+    /// An empty trace.
+    pub fn new(text: Text) -> Self {
         Self {
             hash: Xxh3::new(),
             entries: 0,
-            text: with_text.then(Default::default),
+            text: (text == Text::Kept).then(Default::default),
         }
     }
 

@@ -299,6 +299,7 @@ impl Scenario for World {
 mod tests {
     use super::*;
     use crate::plan::Seed;
+    use crate::trace::Text;
 
     #[test]
     fn the_rules_hold_under_every_fault() {
@@ -315,7 +316,8 @@ mod tests {
         for what in Fault::ALL.map(Fault::name).into_iter().chain(outcomes) {
             assert!(totals.coverage.of(what) > 0, "{what}");
         }
-        let [first, again, other] = [1, 1, 2].map(|seed| SIMULATION.run(&Seed::new(seed), None, false).hash);
+        let [first, again, other] =
+            [1, 1, 2].map(|seed| SIMULATION.run(&Seed::new(seed), None, Text::Dropped).hash);
         assert!(first == again && first != other);
     }
 
@@ -328,7 +330,11 @@ mod tests {
             model::QUOTA,
         ];
         for (saboteur, rule) in SIMULATION.saboteurs.iter().zip(rules) {
-            let broken = |seed| SIMULATION.run(&Seed::new(seed), Some(saboteur), false).violation;
+            let broken = |seed| {
+                SIMULATION
+                    .run(&Seed::new(seed), Some(saboteur), Text::Dropped)
+                    .violation
+            };
             assert!(
                 (0..200).filter_map(broken).any(|broken| broken.rule == rule),
                 "{saboteur}"

@@ -165,6 +165,14 @@ pub(crate) enum Source {
     Default,
 }
 
+/// The kind of process for which settings are checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    WealdRelay,
+    /// A command, or a server of another protocol that runs without Weald.
+    Other,
+}
+
 /// All settings, parsed and validated.
 #[derive(Clone)]
 pub(crate) struct Config {
@@ -362,13 +370,13 @@ impl Config {
     }
 
     /// Warnings about settings that are valid but probably unintended.
-    pub(crate) fn warnings(&self, serves_weald: bool) -> Vec<String> {
+    pub(crate) fn warnings(&self, role: Role) -> Vec<String> {
         let mut warnings = self.warnings.clone();
         warnings.extend(self.proxy().err().map(|unusable| unusable.to_string()));
         warnings.extend(self.secret_warnings());
         warnings.extend(self.token_warnings());
-        warnings.extend(unused::warnings(self, serves_weald));
-        if serves_weald {
+        warnings.extend(unused::warnings(self, role));
+        if role == Role::WealdRelay {
             warnings.extend(self.hostname_warning().map(str::to_owned));
         }
 

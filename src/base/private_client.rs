@@ -33,7 +33,7 @@ impl Payload for Vec<u8> {
     const TYPE: &'static str = "application/cbor-seq";
 }
 
-/// Sends a request to the private listener, and waits up to `patience` for each piece of the response.
+/// Sends a request to the private listener, and waits up to `timeout` for each piece of the response.
 ///
 /// # Errors
 /// If nothing listens there, a step times out, or the response is not HTTP.
@@ -43,13 +43,13 @@ pub(crate) fn ask(
     path: &str,
     bearer: Option<&str>,
     body: &(impl Payload + ?Sized),
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<Response> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (listener.host.trim_matches(['[', ']']), listener.port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&reachable(address), STEP) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(patience))?;
+                stream.set_read_timeout(Some(timeout))?;
                 return exchange(stream, method, path, bearer, body);
             }
             Err(error) => last = error,

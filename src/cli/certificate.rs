@@ -36,8 +36,8 @@ impl Command {
         })?;
 
         let body = json!({ "hostname": host, "wait": true }).to_string();
-        let patience = RENEWAL_WAIT + STEP;
-        let answer = request_with_retries(&config, "POST", "/certificates/renew", body.as_str(), patience)?;
+        let timeout = RENEWAL_WAIT + STEP;
+        let answer = request_with_retries(&config, "POST", "/certificates/renew", body.as_str(), timeout)?;
         let document: Value = match answer.status {
             202 => serde_json::from_str(&answer.body).map_err(|_| unexpected(&answer))?,
             409 => return Err(Failure::config(answer.body.trim())),

@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use drover_client::joining::invite_record;
 use drover_client::joining::pasted;
 use drover_client::{Connection, Endpoint, InviteLink, RelayUrl, Tls};
-use drover_vectors::{Error, Form, Invite, Options, PATIENCE, Target, conform};
+use drover_vectors::{ANSWER_TIMEOUT, Error, Form, Invite, Mode, Options, Target, conform};
 use drover_wire::id::Token;
 use std::fs::File;
 use std::io::Write;
@@ -59,8 +59,8 @@ pub(crate) struct ConformArgs {
     #[arg(long, global = true)]
     strict: bool,
     /// How long one answer may take
-    #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600), global = true)]
-    patience: u64,
+    #[arg(long = "patience", value_name = "SECONDS", default_value_t = ANSWER_TIMEOUT.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600), global = true)]
+    timeout_s: u64,
     /// Write JUnit XML
     #[arg(long, value_name = "FILE", global = true)]
     junit: Option<PathBuf>,
@@ -126,7 +126,8 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
     write(json, || format!("{:#}\n", report.json()))?;
     write(junit, || report.junit())?;
 
-    let failed = match report.failures(args.strict).count() {
+    let mode = if args.strict { Mode::Strict } else { Mode::Lenient };
+    let failed = match report.failures(mode).count() {
         0 => None,
         failed => Some(format!("{failed} rules are not kept")),
     };
@@ -242,7 +243,7 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
     Ok(Options {
         target: Target {
             endpoint: Endpoint { url, tls },
-            patience: Duration::from_secs(args.patience),
+            timeout: Duration::from_secs(args.timeout_s),
         },
         invites,
         only: args.only.clone(),

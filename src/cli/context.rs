@@ -1,6 +1,6 @@
 //! Where a command finds its settings.
 
-use crate::base::config::{Config, Environment, Key};
+use crate::base::config::{Config, Environment, Key, Role};
 use crate::base::failure::Failure;
 use crate::base::logging;
 use crate::server::services::load_config;
@@ -37,7 +37,7 @@ impl Context<'_> {
 }
 
 fn print_warnings(config: &Config) {
-    for warning in config.warnings(false) {
+    for warning in config.warnings(Role::Other) {
         logging::complain(format_args!("warning: {warning}"));
     }
 }

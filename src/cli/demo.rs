@@ -23,13 +23,13 @@ use drover_client::{
     Client, Connection, Cursor, Dialer, Endpoint, Event, Founding, Hello, Identity, InviteLink, RelayUrl,
     Reservation, SealedEnvelope, Subscription, Workspace, invites, joining,
 };
-use relay::Relay;
+use relay::{Listeners, Relay};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The timeout of a whole demo, long enough for a slow machine. The browser demo has none.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The first message's plaintext. The demo searches the relay's files for it.
 const SENTINEL: &str = "the launch code is swordfish";
 
@@ -83,14 +83,14 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
         runtime.map_err(|error| Failure::unavailable(format!("cannot start the runtime: {error}")))?;
     let shown = runtime.block_on(async {
         if let Some((url, log)) = args.relay.as_ref().zip(args.bootstrap_from_log.as_ref()) {
-            return tokio::time::timeout(PATIENCE, running::show(url, args.ca.as_deref(), log, out)).await;
+            return tokio::time::timeout(TIMEOUT, running::show(url, args.ca.as_deref(), log, out)).await;
         }
         match args.protocol {
-            Some(Protocol::Skald) => tokio::time::timeout(PATIENCE, skald::show(out)).await,
-            Some(Protocol::Trueseal) => tokio::time::timeout(PATIENCE, trueseal::show(out)).await,
-            Some(Protocol::Federation) => tokio::time::timeout(PATIENCE, federation::show(out)).await,
+            Some(Protocol::Skald) => tokio::time::timeout(TIMEOUT, skald::show(out)).await,
+            Some(Protocol::Trueseal) => tokio::time::timeout(TIMEOUT, trueseal::show(out)).await,
+            Some(Protocol::Federation) => tokio::time::timeout(TIMEOUT, federation::show(out)).await,
             None if args.browser => Ok(browser::show(out).await),
-            None => tokio::time::timeout(PATIENCE, show(args.quic, out)).await,
+            None => tokio::time::timeout(TIMEOUT, show(args.quic, out)).await,
         }
     });
     // The demo is over or has timed out, so nothing that is still running is worth waiting for.
@@ -108,7 +108,12 @@ pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure>
 }
 
 async fn show(quic: bool, out: &mut Output<'_>) -> anyhow::Result<()> {
-    let mut relay = Relay::start(quic, &[])?;
+    let listeners = if quic {
+        Listeners::TlsAndQuic
+    } else {
+        Listeners::Plain
+    };
+    let mut relay = Relay::start(listeners, &[])?;
     writeln!(
         out,
         "1. A relay serves on {}. Its first start printed an invite, the code only this once:\n",

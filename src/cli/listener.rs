@@ -62,10 +62,10 @@ impl<'a> Listener<'a> {
     /// The relay's response, whatever its status.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Result<Response, Failure> {
         let is_listing = method == "GET" && path.split('?').next() == Some("/workspaces");
-        let patience = if is_listing { LISTING } else { STEP };
+        let timeout = if is_listing { LISTING } else { STEP };
         match &self.remote {
-            Some(remote) => remote.ask(method, path, body, patience),
-            None => request_with_retries(self.config, method, path, body, patience),
+            Some(remote) => remote.ask(method, path, body, timeout),
+            None => request_with_retries(self.config, method, path, body, timeout),
         }
     }
 
@@ -143,7 +143,7 @@ impl Remote {
         })
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str, patience: Duration) -> Result<Response, Failure> {
+    fn ask(&self, method: &str, path: &str, body: &str, timeout: Duration) -> Result<Response, Failure> {
         let base = &self.base;
         // A reverse proxy may be in between, and may decode escapes or resolve `..` in a workspace's name.
         let path = for_a_proxy(path);
@@ -155,7 +155,7 @@ impl Remote {
             .map_err(|error| Failure::usage(format!("the request cannot be made: {error}")))?;
         request.headers_mut().extend(self.credentials.clone());
         // Despite its name, `post` sends the request with the method that it has.
-        let response = self.runtime.block_on(self.client.post(request, patience));
+        let response = self.runtime.block_on(self.client.post(request, timeout));
         let response =
             response.map_err(|error| Failure::unavailable(format!("no answer from {base}: {error}")))?;
 

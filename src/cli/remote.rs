@@ -124,13 +124,13 @@ pub(crate) fn ask_as_operator(
 }
 
 /// Sends a request with the operator key, for a caller that expects a relay to be running on the store. Only connecting
-/// is retried, once for each of the listener's addresses. `patience` is the timeout of each read of the answer.
+/// is retried, once for each of the listener's addresses. `timeout` applies to each read of the answer.
 pub(crate) fn request_with_retries(
     config: &Config,
     method: &str,
     path: &str,
     body: &(impl Payload + ?Sized),
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<private_client::Response, Failure> {
     let key = operator_key::read(&config.data_dir());
     let key = key.or_else(|error| {
@@ -143,7 +143,7 @@ pub(crate) fn request_with_retries(
         )))
     })?;
 
-    let answer = ask_patiently(config, method, path, Some(&key), body, patience)?;
+    let answer = ask_with_timeout(config, method, path, Some(&key), body, timeout)?;
     if answer.status == 401 && !config.is_embedded() {
         return Err(Failure::unavailable(format!(
             "the relay at {} does not run on {}: {} and {} must be those of one node",
@@ -175,19 +175,19 @@ pub(crate) fn ask(
     bearer: Option<&str>,
     body: &str,
 ) -> Result<private_client::Response, Failure> {
-    ask_patiently(config, method, path, bearer, body, private_client::STEP)
+    ask_with_timeout(config, method, path, bearer, body, private_client::STEP)
 }
 
-pub(crate) fn ask_patiently(
+pub(crate) fn ask_with_timeout(
     config: &Config,
     method: &str,
     path: &str,
     bearer: Option<&str>,
     body: &(impl Payload + ?Sized),
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<private_client::Response, Failure> {
     let listener = config.address(Key::ObservabilityListen);
-    let answer = private_client::ask(listener, method, path, bearer, body, patience);
+    let answer = private_client::ask(listener, method, path, bearer, body, timeout);
     answer.map_err(|error| {
         Failure::unavailable(format!(
             "no answer from the private listener at {listener}: {error}"

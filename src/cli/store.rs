@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long the relay may take to copy its store.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(24 * 3600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -82,7 +82,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     let copied = match database::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
             let body = serde_json::json!({ "folder": folder }).to_string();
-            let answer = request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_PATIENCE)?;
+            let answer = request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)?;
             match (answer.status, serde_json::from_str(&answer.body)) {
                 (201, Ok(copied)) => copied,
                 _ => return Err(unexpected(&answer)),

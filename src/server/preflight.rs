@@ -8,7 +8,7 @@
 //! missed settings file.
 
 use crate::base::config::sections::{federation, node};
-use crate::base::config::{Config, HostPort, Key, Storage, other_listeners};
+use crate::base::config::{Config, HostPort, Key, Role, Storage, other_listeners};
 use crate::base::failure::Failure;
 use crate::base::owner::{owner_hint, user};
 use drover_storage::Store;
@@ -36,12 +36,10 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     check_folders(config)?;
     check_duplicates(config)?;
     // The settings are checked for a relay that serves Weald, whose two listeners must not collide with any other.
-    let serves_weald = true;
-    let may_run_without_weald = false;
-    other_listeners(config, may_run_without_weald)?;
+    other_listeners(config, Role::WealdRelay)?;
     node::check_storage(config)?;
 
-    let mut warnings = config.warnings(serves_weald);
+    let mut warnings = config.warnings(Role::WealdRelay);
     // The service may be given a settings file that this check was not.
     let missed_file = config.check_for_missed_file();
     warnings.extend(missed_file.unwrap_or_else(|refusal| Some(refusal.to_string())));
@@ -151,17 +149,17 @@ fn uncreatable(key: Key, path: &Path) -> Option<String> {
 }
 
 /// Runs the checks of a start, and logs the warnings about settings.
-pub(super) fn before_start(config: &Config, serves_weald: bool) -> Result<(), Failure> {
+pub(super) fn before_start(config: &Config, role: Role) -> Result<(), Failure> {
     check_folders(config)?;
     check_duplicates(config)?;
     check_owners(config)?;
-    other_listeners(config, !serves_weald)?;
-    if serves_weald {
+    other_listeners(config, role)?;
+    if role == Role::WealdRelay {
         node::check_storage(config)?;
         crate::protocols::weald::quic::check_ports(config)?;
     }
 
-    let mut warnings = config.warnings(serves_weald);
+    let mut warnings = config.warnings(role);
     warnings.extend(config.check_for_missed_file()?);
     for warning in warnings {
         tracing::warn!("{warning}");

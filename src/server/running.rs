@@ -364,11 +364,11 @@ impl Running {
         }
     }
 
-    /// Sends a message to a shard, and waits up to `patience` for the reply. The closure `mail` is given the reply
+    /// Sends a message to a shard, and waits up to `timeout` for the reply. The closure `mail` is given the reply
     /// callback, and returns the shard's index and the message.
     pub(super) async fn post<T: Send + 'static>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         mail: impl FnOnce(Reply<T>) -> (usize, Mail),
     ) -> anyhow::Result<T> {
         let (sender, receiver) = oneshot::channel();
@@ -376,7 +376,7 @@ impl Running {
         if self.with_relay(|relay| relay.post(shard, mail)).is_none() {
             anyhow::bail!("the relay is not serving");
         }
-        Ok(tokio::time::timeout(patience, receiver).await??)
+        Ok(tokio::time::timeout(timeout, receiver).await??)
     }
 
     /// Copies the store into a folder, while it is in use. One at a time: `None` if another copy is being made.

@@ -12,7 +12,7 @@ mod reload;
 mod settings;
 
 use crate::base::config::sections::connections;
-use crate::base::config::{Config, HostPort, Key, Storage};
+use crate::base::config::{Config, HostPort, Key, Role, Storage};
 use crate::base::database;
 use crate::base::failure::Failure;
 use crate::base::folder::{make_private, probe_folder};
@@ -90,8 +90,12 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
     limits::raise_open_files(limits::connections(&config, alone), config.shards())?;
     limits::avoid_huge_pages();
     crate::base::syscall_filter::report();
-    let serves_weald = alone.is_none();
-    preflight::before_start(&config, serves_weald)?;
+    let role = if alone.is_none() {
+        Role::WealdRelay
+    } else {
+        Role::Other
+    };
+    preflight::before_start(&config, role)?;
 
     let runtime = runtime()?;
     let served = runtime.block_on(async {
@@ -386,12 +390,12 @@ impl Server {
 
         // The drain and the last push notifications share one timeout, so that the shutdown ends before a container
         // runtime kills the process. The notifications still get a little time after a slow drain.
-        let patience = LAST_WAKES_TIMEOUT
+        let wakes_timeout = LAST_WAKES_TIMEOUT
             .saturating_sub(drain_began.elapsed())
             .max(FINAL_STEP_TIMEOUT);
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + wakes_timeout;
         if let Some(wake_sender) = self.wake_sender {
-            wake_sender.finish(patience).await;
+            wake_sender.finish(wakes_timeout).await;
         }
         while self.running.services().any(Service::is_busy) && Instant::now() < deadline {
             tokio::time::sleep(BUSY_CHECK).await;

@@ -25,7 +25,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The interval between saves of the workspaces' usage totals. It is chosen so that a crash loses at most a minute of
 /// usage, even if one save is slow or fails.
@@ -49,7 +49,10 @@ impl Running {
         let tenant = self.ask(realm, Request::Delete).await?;
         // A failure to store the final totals is ignored, because a full disk must not keep the operator from deleting.
         // The background removal tries again to store them.
-        let kept = timeout(TIMEOUT, self.keep_bill(&tenant)).await.ok().flatten();
+        let kept = tokio::time::timeout(TIMEOUT, self.keep_bill(&tenant))
+            .await
+            .ok()
+            .flatten();
         Ok(kept.unwrap_or_else(|| inspect::document(&tenant)))
     }
 
@@ -86,12 +89,12 @@ impl Running {
     }
 
     /// Has every shard save the usage totals that it has counted so far. Returns whether all have done so within
-    /// `patience`.
-    pub(super) async fn save_totals_within(&self, patience: Duration) -> bool {
+    /// `timeout`.
+    pub(super) async fn save_totals_within(&self, timeout: Duration) -> bool {
         if self.media.get().is_none() {
             return true;
         }
-        let save = |shard| self.post(patience, move |reply| (shard, Mail::internal_save_totals(reply)));
+        let save = |shard| self.post(timeout, move |reply| (shard, Mail::internal_save_totals(reply)));
         let saved = join_all((0..self.config.shards()).map(save)).await;
         saved.iter().all(|saved| matches!(saved, Ok(true)))
     }
@@ -158,10 +161,10 @@ impl Upkeep {
         }))
     }
 
-    /// Wakes the task of a stopping relay, and waits up to `patience` for it to end and so release the store.
-    pub(super) async fn stop(mut self, running: &Running, patience: Duration) {
+    /// Wakes the task of a stopping relay, and waits up to `timeout` for it to end and so release the store.
+    pub(super) async fn stop(mut self, running: &Running, timeout: Duration) {
         running.deletions.notify_one();
-        let _ = timeout(patience, &mut self.0).await;
+        let _ = tokio::time::timeout(timeout, &mut self.0).await;
     }
 }
 

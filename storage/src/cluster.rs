@@ -148,10 +148,10 @@ pub struct View {
 impl View {
     /// Where the slot is served.
     pub fn owner(&self, slot: Slot) -> Owner {
-        let tenure = self.map.slots[slot.index()];
-        match tenure.node {
+        let assignment = self.map.slots[slot.index()];
+        match assignment.node {
             Some(node) if node != self.me => Owner::There(node),
-            Some(_) if !self.stopped.contains(slot) => Owner::Here(tenure.generation),
+            Some(_) if !self.stopped.contains(slot) => Owner::Here(assignment.generation),
             _ => Owner::Nobody,
         }
     }

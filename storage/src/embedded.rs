@@ -261,7 +261,7 @@ impl Embedded {
     /// After a read has met a damaged record, the store counts as unhealthy until it is reopened, although all other
     /// records are still served.
     pub fn ailment(&self) -> Option<&'static str> {
-        self.inner.log.ailment().or_else(|| self.inner.control.ailment())
+        self.inner.log.problem().or_else(|| self.inner.control.problem())
     }
 
     /// Whether the store refuses writes until it is reopened. That happens when a sync, a write of a `SYNCED` file

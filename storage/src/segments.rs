@@ -479,7 +479,7 @@ impl SegmentLog {
     }
 
     /// Describes the log's current fault for an operator, if it has one.
-    pub(crate) fn ailment(&self) -> Option<&'static str> {
+    pub(crate) fn problem(&self) -> Option<&'static str> {
         let core = &self.core;
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         if core.health.has_failed() {

@@ -12,7 +12,7 @@ use drover_client::{
     Connection, Endpoint, Founding, Hello, Identity, InviteLink, MemoryStore, SealedEnvelope, Tls, skald,
 };
 use drover_test_support::relay::{CASSANDRA, Process, Relay, free_address, program};
-use drover_test_support::wait::{PATIENCE, soon};
+use drover_test_support::wait::{TIMEOUT, soon};
 use drover_wire::federation::{self, Trust, body};
 use drover_wire::id::GroupId;
 use serde_json::json;
@@ -309,7 +309,7 @@ async fn a_bucket_and_a_key_bring_back_a_relay_that_every_client_accepts() {
     // The import asks there for a running relay, and the default port may be somebody else's.
     new_machine.env("WEALD_RELAY_OBSERVABILITY_LISTEN", &private);
     let mut relay = Process::start(&mut new_machine).unwrap();
-    let said = relay.await_output(launch::is_listening, PATIENCE, drop).unwrap();
+    let said = relay.await_output(launch::is_listening, TIMEOUT, drop).unwrap();
     assert!(
         said.iter()
             .any(|line| line.starts_with("restored relay.example from")),

@@ -34,9 +34,9 @@ pub(crate) struct Member {
 
 /// A connection that waits for an answer beyond the client's own timeout. The relay joins the parts of a large object
 /// before it answers, on a thread of low priority, which takes long in a debug build on a busy machine.
-struct Patient<'a>(&'a mut Connection);
+struct LongTimeout<'a>(&'a mut Connection);
 
-impl Exchange for Patient<'_> {
+impl Exchange for LongTimeout<'_> {
     async fn exchange(&mut self, frame: Bytes, answer_tag: u8) -> Result<Incoming, Error> {
         match self.0.exchange(frame, answer_tag).await {
             Err(Error::Timeout) => Wait::USUAL.at_most_s(600).soon(self.0.recv()).await,
@@ -119,7 +119,7 @@ impl Member {
     }
 
     pub(crate) async fn upload(&mut self, content: &[u8]) -> Result<Hash, Error> {
-        let mut conn = Patient(&mut self.conn);
+        let mut conn = LongTimeout(&mut self.conn);
         self.transfer.upload(&mut conn, file(content).path()).await
     }
 
@@ -170,7 +170,7 @@ impl Member {
 
     /// The payload of the answer.
     pub(crate) async fn exchange(&mut self, request: &Request<'_>) -> Vec<u8> {
-        let answer = Patient(&mut self.conn)
+        let answer = LongTimeout(&mut self.conn)
             .exchange(
                 encode(&Frame::Blob {
                     payload: &request.encode(),

@@ -6,7 +6,7 @@ use drover_client::invites::{InviteDraft, create_invite};
 use drover_client::joining::SealedBundle;
 use drover_client::{Connection, Hello, InviteLink};
 use drover_test_support::relay::{Banner, Relay, banner, program};
-use drover_vectors::{Form, Invite, Options, PATIENCE, Report, Target, Verdict, conform};
+use drover_vectors::{ANSWER_TIMEOUT, Form, Invite, Mode, Options, Report, Target, Verdict, conform};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::io;
@@ -155,7 +155,7 @@ async fn an_ordinary_invite_is_told_apart() {
     let options = Options {
         target: Target {
             endpoint: relay.endpoint(),
-            patience: PATIENCE,
+            timeout: ANSWER_TIMEOUT,
         },
         invites: vec![Invite {
             token: issued.token.0,
@@ -400,7 +400,7 @@ async fn through(relay: &Relay, name: &str, sabotage: Sabotage, only: &[&str]) -
     let options = Options {
         target: Target {
             endpoint: proxy.url().into(),
-            patience: Duration::from_secs(2),
+            timeout: Duration::from_secs(2),
         },
         invites: vec![invite(&banner(&said).unwrap())],
         only: only.iter().map(|rule| (*rule).to_owned()).collect(),
@@ -430,7 +430,7 @@ async fn a_relay_broken_in_any_of_ten_ways_is_noticed() {
     let relay = Relay::start(&[]);
     let rules: Vec<&str> = WAYS.iter().map(|(_, rule)| *rule).collect();
     let sound = through(&relay, "sound.example", Sabotage::None, &rules).await;
-    assert_eq!(sound.failures(true).count(), 0, "{}", sound.table());
+    assert_eq!(sound.failures(Mode::Strict).count(), 0, "{}", sound.table());
     for (number, (sabotage, rule)) in WAYS.into_iter().enumerate() {
         let report = through(&relay, &format!("w{number}.example"), sabotage, &[rule]).await;
         let line = report.lines.iter().find(|line| line.rule == rule).unwrap();
@@ -438,7 +438,7 @@ async fn a_relay_broken_in_any_of_ten_ways_is_noticed() {
             matches!(line.verdict, Verdict::Failed(_)),
             "{sabotage:?} was not noticed by {rule}"
         );
-        assert!(report.failures(false).count() > 0, "{sabotage:?}");
+        assert!(report.failures(Mode::Lenient).count() > 0, "{sabotage:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use drover_client::internal::launch::is_listening;
 use drover_test_support::relay::{Process, free_address, program, settings};
-use drover_test_support::wait::PATIENCE;
+use drover_test_support::wait::TIMEOUT;
 use std::process::Command;
 
 /// Operators rarely know the soft limit; where the hard one is too low as well, they are told both numbers.
@@ -19,7 +19,7 @@ fn open_files_are_raised_and_too_few_are_told() {
         command.args(["-c", &script, program()]);
         settings(&mut command, data.path(), &free_address(), &free_address(), &[]);
         let mut child = Process::start(&mut command).unwrap();
-        let said = child.await_output(is_listening, PATIENCE, drop).unwrap();
+        let said = child.await_output(is_listening, TIMEOUT, drop).unwrap();
         let now = std::fs::read_to_string(format!("/proc/{}/limits", child.id())).unwrap();
         let soft = now
             .lines()

@@ -1,4 +1,4 @@
-//! The client's calls beyond the log: shelves, wraps, wakes, refreshed bundles, compaction.
+//! The client's calls beyond the log: key packages, wraps, wakes, refreshed bundles, compaction.
 
 use bytes::Bytes;
 use drover_client::call::{self, Call, CallEvent};
@@ -36,7 +36,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Error>) -> Option<Code> {
 
 /// Key packages, wraps and wakes from the client's side.
 #[tokio::test(flavor = "multi_thread")]
-async fn shelves_wraps_and_wakes() {
+async fn key_packages_wraps_and_wakes() {
     let relay = Relay::start(&[]);
     let (workspace, founder) = relay.found(&[]).await;
     let root = workspace.root();

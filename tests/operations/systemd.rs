@@ -3,7 +3,7 @@
 use crate::{Process, assert_ends, skip, until};
 use drover_test_support::http::{self, Answer};
 use drover_test_support::relay::{free_address, program, settings};
-use drover_test_support::wait::PATIENCE;
+use drover_test_support::wait::TIMEOUT;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use rustix::process::{Pid, Signal, kill_process};
@@ -44,7 +44,7 @@ fn connections_during_a_restart_are_served_by_the_next_process() {
         socket.local_addr().unwrap().to_string(),
         UnixDatagram::bind(&notify).unwrap(),
     );
-    notices.set_read_timeout(Some(PATIENCE)).unwrap();
+    notices.set_read_timeout(Some(TIMEOUT)).unwrap();
     let notice = || {
         let mut text = [0; 64];
         let length = notices.recv(&mut text).unwrap();

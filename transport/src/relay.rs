@@ -15,7 +15,7 @@ use crate::front_end::accept::Shards as _;
 use crate::front_end::bound::{Bound, FrontEnds};
 use crate::front_end::quic::{PathReport, Posted, Profile, ProfileReport, Quic};
 use crate::front_end::tls::Certificates;
-use crate::limits::half_open::{self, HalfOpenLimit};
+use crate::limits::half_open::{self, Clients, HalfOpenLimit};
 use crate::limits::outbound::OutboundLimit;
 use crate::metrics::causes::CauseLog;
 use crate::metrics::connections::{ConnectionPage, ConnectionQuery};
@@ -392,14 +392,17 @@ impl Bound {
             mailboxes.push(Arc::new(Mailbox::new(waker)));
         }
 
-        // Clients behind a proxy share its address, so half-open sockets are not limited per address then.
-        let behind_proxy = options.trusted_proxy_hops > 0;
+        let clients = if options.trusted_proxy_hops > 0 {
+            Clients::BehindProxy
+        } else {
+            Clients::Direct
+        };
         let shared = Arc::new(Shared {
             mailboxes: mailboxes.into(),
             store: options.store.clone(),
             commits: Arc::default(),
             offload: Offload::start()?,
-            half_open_limit: HalfOpenLimit::new(connections_max, behind_proxy, self.sockets_max),
+            half_open_limit: HalfOpenLimit::new(connections_max, clients, self.sockets_max),
             // The first limit is the relay's own, `RelayOptions::max_connections`.
             connection_limit: self.limits[0].clone(),
             limits: self.limits,

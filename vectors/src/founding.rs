@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::frames::{Fields, Form};
 use crate::interpret::{Interpreter, digest, sign};
 use crate::link::{Stop, Target, fail};
-use crate::run::{Head, Run, Workspace};
+use crate::run::{Head, RunState, Workspace};
 use crate::script::{Script, steps};
 use crate::values::{Bad, Scope};
 use serde_json::json;
@@ -35,7 +35,7 @@ impl std::fmt::Debug for Invite {
 /// Redeems the invite, publishes the workspace's first access set, and adds the workspace to the run.
 pub(crate) async fn found(
     target: &Target,
-    run: &mut Run,
+    run: &mut RunState,
     invite: &Invite,
     scripts: &[(Script, Form)],
 ) -> Result<(), Error> {
@@ -139,7 +139,7 @@ pub(crate) async fn found(
 /// Builds access set version 0: the founder as sole authorizer, an entry for each member, and a quorum of two out of
 /// three. The set is for the workspace that was added to `run` last. `root` is the script expression for that
 /// workspace's first group, whose id is also the workspace's.
-fn genesis(run: &Run, founder: &str, root: &str, scripts: &[(Script, Form)]) -> Result<Fields, Bad> {
+fn genesis(run: &RunState, founder: &str, root: &str, scripts: &[(Script, Form)]) -> Result<Fields, Bad> {
     let own = Scope::new(run, founder, &[]);
     let is_outsiders_workspace = run.workspaces.len() > 1;
     let salt = run

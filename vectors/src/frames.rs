@@ -237,7 +237,7 @@ impl Schema {
     }
 
     /// Describes a message from the relay, for a failure report.
-    pub fn describe(&self, form: Form, got: &Item, run: &crate::run::Run) -> String {
+    pub fn describe(&self, form: Form, got: &Item, run: &crate::run::RunState) -> String {
         if let Some(error) = Refusal::of(got, form) {
             return error.to_string();
         }

@@ -10,7 +10,7 @@ pub(crate) use publish::{digest, sign};
 
 use crate::cbor::Item;
 use crate::frames::{Fields, Form, Refusal, Schema, detail_in};
-use crate::link::{Link, Next, Stop, Target, fail};
+use crate::link::{Next, ScriptConnection, Stop, Target, fail};
 use crate::script::{Frame, Message, NEWEST_VERSION, Script, Step, Until, What};
 use crate::values::{Bad, Scope, uint};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub(crate) struct Interpreter<'r> {
     scope: Scope<'r>,
     rule: &'r str,
     form: Form,
-    links: BTreeMap<String, Link>,
+    links: BTreeMap<String, ScriptConnection>,
 }
 
 /// Runs a script in one wire form.
@@ -39,7 +39,7 @@ pub(crate) async fn run(
     script: &Script,
     form: Form,
     target: &Target,
-    run: &crate::run::Run,
+    run: &crate::run::RunState,
 ) -> Result<(), Stop> {
     // Some rate limits reset at each full minute, which must not happen while the script uses one up. If the minute is
     // nearly over, wait for the next, and a second more, since the relay's clock is known only to within a second.
@@ -102,7 +102,7 @@ impl<'r> Interpreter<'r> {
         Ok(())
     }
 
-    fn link(&mut self, who: &str) -> Result<&mut Link, Stop> {
+    fn link(&mut self, who: &str) -> Result<&mut ScriptConnection, Stop> {
         match self.links.get_mut(who) {
             Some(link) => Ok(link),
             None => Err(Bad(format!("{who} never opened a connection")).into()),
@@ -121,7 +121,7 @@ impl<'r> Interpreter<'r> {
                 form,
             } => {
                 let form = form.unwrap_or(self.form);
-                let link = Link::open(self.target, form).await?;
+                let link = ScriptConnection::open(self.target, form).await?;
                 self.links.insert(who.to_owned(), link);
 
                 // By default an actor names the script's group `main` and the root group of its own workspace. That is
@@ -328,7 +328,8 @@ impl<'r> Interpreter<'r> {
         retry_after: &Json,
         detail: &Json,
     ) -> Result<(), Stop> {
-        // `Link::refusal` accepts any ERROR. It needs `code` and `run` only to word the failure if none comes.
+        // `ScriptConnection::refusal` accepts any ERROR. It needs `code` and `run` only to word the failure if none
+        // comes.
         let run = self.scope.run;
         let refusal = self.link(who)?.refusal(code, run).await?;
         if refusal.code != code {

@@ -35,5 +35,5 @@ pub mod values;
 pub use founding::Invite;
 pub use frames::Form;
 pub use link::{Stop, Target};
-pub use report::{Counts, Report, Verdict};
-pub use runner::{Error, Options, PATIENCE, conform};
+pub use report::{Counts, Mode, Report, Verdict};
+pub use runner::{ANSWER_TIMEOUT, Error, Options, conform};

@@ -4,7 +4,7 @@
 
 use crate::cbor::Item;
 use crate::frames::{Fields, Form, Refusal, Schema};
-use crate::run::Run;
+use crate::run::RunState;
 use crate::values::Bad;
 use bytes::Bytes;
 use drover_client::Endpoint;
@@ -46,7 +46,7 @@ pub struct Target {
     /// The relay.
     pub endpoint: Endpoint,
     /// The timeout for one answer. Only a failing relay makes the runner wait this long.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// The next event on a connection.
@@ -57,9 +57,9 @@ pub(crate) enum Next {
 }
 
 /// A script's connection to the relay.
-pub(crate) struct Link {
+pub(crate) struct ScriptConnection {
     raw: RawConnection,
-    patience: Duration,
+    timeout: Duration,
     /// The form of the connection's CONNECT, and therefore the form expected from the relay.
     pub(crate) form: Form,
     /// Whether the relay has answered CONNECT. Until then, a refusal may be encoded as a CBOR array or as a map.
@@ -76,12 +76,12 @@ pub(crate) struct Link {
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRIES_MAX: u32 = 40;
 
-impl Link {
+impl ScriptConnection {
     pub(crate) async fn open(target: &Target, form: Form) -> Result<Self, Stop> {
         match RawConnection::open_explained(&target.endpoint).await {
             Ok(raw) => Ok(Self {
                 raw,
-                patience: target.patience,
+                timeout: target.timeout,
                 form,
                 negotiated: false,
                 ready: false,
@@ -105,7 +105,7 @@ impl Link {
     }
 
     async fn write(&mut self, message: Outgoing) -> Result<(), Stop> {
-        match tokio::time::timeout(self.patience, self.raw.send(message)).await {
+        match tokio::time::timeout(self.timeout, self.raw.send(message)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => fail(format!("could not send: {error}")),
             Err(_) => fail("the relay does not read"),
@@ -121,7 +121,7 @@ impl Link {
     pub(crate) async fn check_alive(&mut self) -> Result<(), Stop> {
         let token = Fields::from([("token".into(), Item::Bytes(vec![0; 16]))]);
         self.send_frame("JOIN_RECORD", &token, self.form).await?;
-        match tokio::time::timeout(self.patience, self.raw.receive()).await {
+        match tokio::time::timeout(self.timeout, self.raw.receive()).await {
             Ok(_) => Ok(()),
             Err(_) => fail("it takes connections and answers nothing"),
         }
@@ -129,7 +129,7 @@ impl Link {
 
     /// Receives the next event. `what` describes the expected one, for error messages.
     pub(crate) async fn next(&mut self, what: &str) -> Result<Next, Stop> {
-        let received = match tokio::time::timeout(self.patience, self.raw.receive()).await {
+        let received = match tokio::time::timeout(self.timeout, self.raw.receive()).await {
             Ok(Ok(received)) => received,
             Ok(Err(error)) => return fail(format!("{error} instead of {what}")),
             Err(_) => return fail(format!("nothing came instead of {what}")),
@@ -194,7 +194,7 @@ impl Link {
     }
 
     /// Receives the next message, which must be an ERROR.
-    pub(crate) async fn refusal(&mut self, what: &str, run: &Run) -> Result<Refusal, Stop> {
+    pub(crate) async fn refusal(&mut self, what: &str, run: &RunState) -> Result<Refusal, Stop> {
         let item = self.message(what).await?;
         let either = Form::ALL
             .into_iter()
@@ -210,7 +210,7 @@ impl Link {
 
     /// Expects the connection to close with no further message, and returns the close status; `None` if the close was
     /// read earlier.
-    pub(crate) async fn end(&mut self, run: &Run) -> Result<Option<u16>, Stop> {
+    pub(crate) async fn end(&mut self, run: &RunState) -> Result<Option<u16>, Stop> {
         if self.closed {
             return Ok(None);
         }

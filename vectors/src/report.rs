@@ -94,6 +94,15 @@ struct Label {
     form: &'static str,
 }
 
+/// Which rules can fail a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Only those of [`Level::Required`].
+    Lenient,
+    /// Those of [`Level::Drover`] too.
+    Strict,
+}
+
 impl Report {
     /// The names under which the report shows the tested protocol and the wire form `form`. Skald has only one wire
     /// form, and its results are recorded as [`Form::Array`].
@@ -110,17 +119,17 @@ impl Report {
         Label { protocol, form }
     }
 
-    /// The failed rules. Those of [`Level::Drover`] count only if `strict` is set.
-    pub fn failures(&self, strict: bool) -> impl Iterator<Item = &Line> {
+    /// The failed rules.
+    pub fn failures(&self, mode: Mode) -> impl Iterator<Item = &Line> {
         self.lines.iter().filter(move |line| {
-            matches!(line.verdict, Verdict::Failed(_)) && (strict || line.level == Level::Required)
+            matches!(line.verdict, Verdict::Failed(_))
+                && (mode == Mode::Strict || line.level == Level::Required)
         })
     }
 
     /// The failed rules of [`Level::Required`].
     pub(crate) fn required_failures(&self) -> impl Iterator<Item = &Line> {
-        let strict = false;
-        self.failures(strict)
+        self.failures(Mode::Lenient)
     }
 
     /// The number of lines with each verdict.
@@ -392,7 +401,10 @@ mod tests {
             ("c", None, Verdict::Skipped("no calls".into())),
         ]);
         assert_eq!(
-            (report.failures(false).count(), report.failures(true).count()),
+            (
+                report.failures(Mode::Lenient).count(),
+                report.failures(Mode::Strict).count()
+            ),
             (0, 1)
         );
         let counts = report.counts();
@@ -413,7 +425,7 @@ mod tests {
         assert_eq!(report.json()["failed_required"], 0);
 
         let report = super::tests::report(vec![("a", None, failed())]);
-        assert_eq!(report.failures(false).count(), 1);
+        assert_eq!(report.failures(Mode::Lenient).count(), 1);
         assert!(report.junit().contains("<failure "));
     }
 
@@ -426,7 +438,10 @@ mod tests {
             ("c", None, Verdict::NotRun),
         ]);
         report.gone = Some("no connection: refused".into());
-        assert_eq!((report.failures(true).count(), report.counts().not_run), (0, 2));
+        assert_eq!(
+            (report.failures(Mode::Strict).count(), report.counts().not_run),
+            (0, 2)
+        );
         let said = report.ended_early().unwrap();
         assert_eq!(
             said,

@@ -38,7 +38,7 @@ pub struct Head {
 
 /// The keys, ids and workspaces of one run.
 #[derive(Debug)]
-pub struct Run {
+pub struct RunState {
     id: [u8; 16],
     /// The private key of every actor named so far, by public key.
     keys: Mutex<HashMap<[u8; 32], SigningKey>>,
@@ -52,7 +52,7 @@ pub struct Run {
     pub workspaces: Vec<Workspace>,
 }
 
-impl Run {
+impl RunState {
     /// Creates a run. The id must be unique, since all keys and groups are derived from it.
     pub fn new(id: [u8; 16]) -> Self {
         Self {

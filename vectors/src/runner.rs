@@ -9,9 +9,9 @@ pub use crate::error::Error;
 use crate::founding::{Invite, found};
 use crate::frames::Form;
 use crate::interpret;
-use crate::link::{FULL, Link, Stop, Target};
+use crate::link::{FULL, ScriptConnection, Stop, Target};
 use crate::report::{Line, Report, Verdict};
-use crate::run::Run;
+use crate::run::RunState;
 use crate::script::{self, Script};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -73,7 +73,7 @@ pub async fn conform(options: &Options) -> Result<Report, Error> {
 
     let mut id = [0; 16];
     getrandom::fill(&mut id).expect("the operating system's random source");
-    let mut run = Run::new(id);
+    let mut run = RunState::new(id);
     // Scripts use at most two workspaces: the shared one, and one for the devices that must be foreign to it.
     for invite in options.invites.iter().take(2) {
         found(&options.target, &mut run, invite, &chosen).await?;
@@ -179,7 +179,7 @@ fn matches_filter(script: &Script, word: &str) -> bool {
 
 #[derive(Clone)]
 struct Runner {
-    run: Arc<Run>,
+    run: Arc<RunState>,
     target: Target,
     /// Why the relay is considered gone, if it is. The lock is held during the liveness check, so no script starts
     /// meanwhile.
@@ -237,7 +237,7 @@ impl Runner {
 
     /// Whether the relay still accepts new connections, allowing for a short delay.
     async fn accepts_connections(&self) -> bool {
-        Link::open(&self.target, Form::Array).await.is_ok() || !self.is_gone().await
+        ScriptConnection::open(&self.target, Form::Array).await.is_ok() || !self.is_gone().await
     }
 
     /// The verdict for a script whose connection closed as expected, after which the relay accepted no new one. The
@@ -272,7 +272,10 @@ impl Runner {
     }
 
     async fn check_alive(&self) -> Result<(), Stop> {
-        Link::open(&self.target, Form::Array).await?.check_alive().await
+        ScriptConnection::open(&self.target, Form::Array)
+            .await?
+            .check_alive()
+            .await
     }
 
     async fn run_concurrently(&self, checks: Vec<Check>) -> Vec<Line> {
@@ -291,4 +294,4 @@ impl Runner {
 }
 
 /// The default timeout for one answer. A working relay needs a fraction of it.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

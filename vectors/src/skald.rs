@@ -180,7 +180,7 @@ impl Player<'_> {
 
             let connection = self.connections.get_mut(name).ok_or("no such connection")?;
             for _ in 0..count.parse().unwrap_or(1) {
-                let result = tokio::time::timeout(self.target.patience, act(connection, verb, frame)).await;
+                let result = tokio::time::timeout(self.target.timeout, act(connection, verb, frame)).await;
                 result
                     .unwrap_or_else(|_| Err("timed out".into()))
                     .map_err(|why| format!("{step}: {why}"))?;

@@ -3,7 +3,7 @@
 
 use crate::cbor::Item;
 use crate::hex;
-use crate::run::{Run, blake3};
+use crate::run::{RunState, blake3};
 use serde_json::Value as Json;
 use std::collections::HashMap;
 
@@ -28,7 +28,7 @@ const SHARED: &[&str] = &[
 /// Resolves the names that one script uses: those of its actors (simulated devices), its groups and its saved values.
 pub struct Scope<'r> {
     /// The state that all scripts share.
-    pub run: &'r Run,
+    pub run: &'r RunState,
     /// The prefix of the script's actor and group names, such as `array/send.duplicate`. It keeps two scripts from
     /// having an actor or a group in common, except for the actors and groups in [`SHARED`].
     name: String,
@@ -39,7 +39,7 @@ pub struct Scope<'r> {
 
 impl<'r> Scope<'r> {
     /// Creates the scope of the named script. `outsiders` are its actors in the second workspace.
-    pub fn new(run: &'r Run, name: impl Into<String>, outsiders: &[String]) -> Self {
+    pub fn new(run: &'r RunState, name: impl Into<String>, outsiders: &[String]) -> Self {
         Self {
             run,
             name: name.into(),
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn expressions_values_and_patterns() {
-        let run = Run::new([7; 16]);
+        let run = RunState::new([7; 16]);
         let mut scope = Scope::new(&run, "array/x", &[]);
         let hex_of = |scope: &Scope<'_>, text: &str| hex::encode(&scope.bytes(text).unwrap());
         assert_eq!(

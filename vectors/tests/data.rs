@@ -16,7 +16,7 @@ mod scripts;
 
 use drover_vectors::cbor::Item;
 use drover_vectors::frames::Fields;
-use drover_vectors::run::Run;
+use drover_vectors::run::RunState;
 use drover_vectors::values::Scope;
 use serde_json::{Map, Value as Json};
 use std::path::Path;
@@ -48,7 +48,7 @@ fn object(json: &Json) -> Map<String, Json> {
 
 /// Converts fields to items. Static vectors use no actor names or saved values.
 fn items(json: &Json) -> Fields {
-    let run = Run::new([0; 16]);
+    let run = RunState::new([0; 16]);
     let scope = Scope::new(&run, "", &[]);
     object(json)
         .into_iter()

@@ -36,7 +36,7 @@ impl Admin {
     /// [`AdminError::Unavailable`].
     pub fn owner(&self, realm: &RealmId) -> Result<Option<NodeId>, AdminError> {
         let slot = Slot::of(realm);
-        self.run(|cql| async move { Ok(admin::read_map(&cql).await?.tenure(slot).node) })
+        self.run(|cql| async move { Ok(admin::read_map(&cql).await?.assignment(slot).node) })
     }
 
     /// Asks the node to drain, and returns when it has no slots and no clients, or is gone. If it cannot hand over its

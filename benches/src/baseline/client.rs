@@ -4,7 +4,7 @@ use super::socket::Socket;
 use super::{ACK_BYTES, Plan, RAMP, READ_BYTES, STREAM_BATCH, TICK, Work};
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, Pacer, latencies};
-use crate::measure::{Run, Window, lateness};
+use crate::measure::{MeasuredRun, Window, lateness};
 use crate::process::Process;
 use mio::{Events, Poll, Token};
 use std::io;
@@ -67,7 +67,7 @@ impl Client {
     }
 
     /// Measures one run of this length.
-    pub(super) fn measure(&mut self, server: &Process, length: Duration) -> Result<Run, Error> {
+    pub(super) fn measure(&mut self, server: &Process, length: Duration) -> Result<MeasuredRun, Error> {
         self.is_sending = true;
         if let Some(pacer) = &mut self.pacer {
             pacer.restart();

@@ -20,7 +20,7 @@ mod socket;
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
 use crate::lane::Lane;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::process::Process;
 use client::Client;
@@ -211,7 +211,7 @@ impl Plan {
 
         let runs = (0..args.runs)
             .map(|_| client.measure(&process, length(args)))
-            .collect::<Result<Vec<Run>, Error>>()?;
+            .collect::<Result<Vec<MeasuredRun>, Error>>()?;
         // Closing the connections ends the server's loop.
         drop(client);
         serving

@@ -1,13 +1,13 @@
 //! A socket of a baseline, on either side.
 
 use crate::error::{Doing, Error};
-use crate::link::Link;
+use crate::link::ByteStream;
 use mio::Poll;
 use std::io::{self, Read, Write};
 
 /// A socket and its unwritten output.
 pub(crate) struct Socket {
-    stream: Link,
+    stream: ByteStream,
     pub(crate) out: Vec<u8>,
     /// Bytes received of an incomplete message.
     partial: usize,
@@ -17,11 +17,11 @@ impl Socket {
     /// Registers the socket with `poll` under this number.
     pub(crate) fn new(poll: &Poll, stream: std::net::TcpStream, number: usize) -> Result<Self, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
-        Self::over(poll, Link::Plain(stream), number)
+        Self::over(poll, ByteStream::Plain(stream), number)
     }
 
     /// Registers a connection of any transport with `poll` under this number. [`Self::new`] takes plain TCP only.
-    pub(crate) fn over(poll: &Poll, mut stream: Link, number: usize) -> Result<Self, Error> {
+    pub(crate) fn over(poll: &Poll, mut stream: ByteStream, number: usize) -> Result<Self, Error> {
         stream.register(poll, number)?;
         Ok(Self {
             stream,
@@ -41,7 +41,7 @@ impl Socket {
         }
     }
 
-    /// Whether a read that did not fill its buffer has left nothing to read. See [`Link::short_read_is_last`].
+    /// Whether a read that did not fill its buffer has left nothing to read. See [`ByteStream::short_read_is_last`].
     pub(crate) fn short_read_is_last(&self) -> bool {
         self.stream.short_read_is_last()
     }

@@ -194,11 +194,11 @@ impl Target {
     }
 
     /// Connects. The link is blocking; a TLS or QUIC handshake completes at its first use.
-    pub(crate) fn connect(&self) -> Result<Link, Error> {
+    pub(crate) fn connect(&self) -> Result<ByteStream, Error> {
         let address = self.address().doing("resolve the relay's address")?;
         if let Some(features) = self.transport.quic() {
             let link = quic::Quic::connect(self, address, features, None).doing("connect")?;
-            return Ok(Link::Quic(Box::new(link)));
+            return Ok(ByteStream::Quic(Box::new(link)));
         }
         self.secure(TcpStream::connect_timeout(&address, SETUP_TIMEOUT).doing("connect")?)
     }
@@ -208,31 +208,31 @@ impl Target {
     pub(crate) fn connect_sharing(
         &self,
         seat: impl FnOnce(SocketAddr) -> Result<shared::Seat, Error>,
-    ) -> Result<Link, Error> {
+    ) -> Result<ByteStream, Error> {
         let Some(features) = self.transport.quic() else {
             return self.connect();
         };
         let address = self.address().doing("resolve the relay's address")?;
         let mut link = quic::Quic::connect(self, address, features, Some(seat(address)?)).doing("connect")?;
         link.is_blocking = false;
-        Ok(Link::Quic(Box::new(link)))
+        Ok(ByteStream::Quic(Box::new(link)))
     }
 
     /// A link over this TCP connection, with TLS if the relay has it.
-    pub(crate) fn secure(&self, stream: TcpStream) -> Result<Link, Error> {
+    pub(crate) fn secure(&self, stream: TcpStream) -> Result<ByteStream, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
         stream
             .set_read_timeout(Some(SETUP_TIMEOUT))
             .doing("set a timeout")?;
         if self.transport == Transport::Ws {
-            return Ok(Link::Plain(stream));
+            return Ok(ByteStream::Plain(stream));
         }
 
         let name = ServerName::try_from(self.host().to_owned())
             .map_err(|_| Error::Usage(format!("{} is no server name", self.host())))?;
         let session = ClientConnection::new(Arc::clone(&self.tls), name)
             .map_err(|error| Error::Unexpected(format!("TLS: {error}")))?;
-        Ok(Link::Tls(Box::new(TlsStream {
+        Ok(ByteStream::Tls(Box::new(TlsStream {
             inner: StreamOwned::new(session, stream),
             is_drained: false,
         })))
@@ -274,7 +274,7 @@ fn first_to_answer(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
 }
 
 /// The byte stream of one connection.
-pub(crate) enum Link {
+pub(crate) enum ByteStream {
     /// TCP.
     Plain(TcpStream),
     /// TLS over TCP.
@@ -285,21 +285,21 @@ pub(crate) enum Link {
     Turn(turn::Participant),
 }
 
-impl Link {
+impl ByteStream {
     /// Whether the latest read, provided that it did not fill its buffer, has left nothing to read. If so, the caller
     /// need not read again.
     pub(crate) fn short_read_is_last(&self) -> bool {
         match self {
-            Link::Plain(_) | Link::Quic(_) => true,
-            Link::Tls(stream) => stream.is_drained,
-            Link::Turn(_) => false,
+            ByteStream::Plain(_) | ByteStream::Quic(_) => true,
+            ByteStream::Tls(stream) => stream.is_drained,
+            ByteStream::Turn(_) => false,
         }
     }
 
     /// When the link has to be read and flushed even if its socket is not ready.
     pub(crate) fn deadline(&mut self) -> Option<Instant> {
         match self {
-            Link::Quic(quic) => quic.deadline(),
+            ByteStream::Quic(quic) => quic.deadline(),
             _ => None,
         }
     }
@@ -307,7 +307,7 @@ impl Link {
     /// The number of QUIC keep-alives that have arrived. They do not show as WebSocket messages.
     pub(crate) fn keep_alives(&self) -> u64 {
         match self {
-            Link::Quic(quic) => quic.keep_alives,
+            ByteStream::Quic(quic) => quic.keep_alives,
             _ => 0,
         }
     }
@@ -315,7 +315,7 @@ impl Link {
     /// Acknowledges the QUIC packets that have arrived. Other transports need no such call: for TCP the kernel does it.
     pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
         match self {
-            Link::Quic(quic) => quic.receive().and_then(|()| quic.flush()).doing("acknowledge"),
+            ByteStream::Quic(quic) => quic.receive().and_then(|()| quic.flush()).doing("acknowledge"),
             _ => Ok(()),
         }
     }
@@ -324,7 +324,7 @@ impl Link {
     pub(crate) fn register(&mut self, poll: &mio::Poll, token: usize) -> Result<(), Error> {
         self.set_nonblocking()?;
         let interest = match self {
-            Link::Quic(_) | Link::Turn(_) => mio::Interest::READABLE,
+            ByteStream::Quic(_) | ByteStream::Turn(_) => mio::Interest::READABLE,
             _ => mio::Interest::READABLE | mio::Interest::WRITABLE,
         };
         poll.registry()
@@ -339,10 +339,10 @@ impl Link {
     /// Makes reads and writes return instead of waiting.
     pub(crate) fn set_nonblocking(&mut self) -> Result<(), Error> {
         match self {
-            Link::Plain(stream) => stream.set_nonblocking(true),
-            Link::Tls(stream) => stream.inner.sock.set_nonblocking(true),
-            Link::Turn(turn) => turn.socket.set_nonblocking(true),
-            Link::Quic(quic) => {
+            ByteStream::Plain(stream) => stream.set_nonblocking(true),
+            ByteStream::Tls(stream) => stream.inner.sock.set_nonblocking(true),
+            ByteStream::Turn(turn) => turn.socket.set_nonblocking(true),
+            ByteStream::Quic(quic) => {
                 quic.is_blocking = false;
                 Ok(())
             }
@@ -351,44 +351,44 @@ impl Link {
     }
 }
 
-impl AsRawFd for Link {
+impl AsRawFd for ByteStream {
     fn as_raw_fd(&self) -> RawFd {
         match self {
-            Link::Plain(stream) => stream.as_raw_fd(),
-            Link::Tls(stream) => stream.inner.sock.as_raw_fd(),
-            Link::Turn(turn) => turn.socket.as_raw_fd(),
-            Link::Quic(quic) => quic.udp.socket.as_raw_fd(),
+            ByteStream::Plain(stream) => stream.as_raw_fd(),
+            ByteStream::Tls(stream) => stream.inner.sock.as_raw_fd(),
+            ByteStream::Turn(turn) => turn.socket.as_raw_fd(),
+            ByteStream::Quic(quic) => quic.udp.socket.as_raw_fd(),
         }
     }
 }
 
-impl Read for Link {
+impl Read for ByteStream {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
-            Link::Plain(stream) => stream.read(into),
-            Link::Tls(stream) => stream.read(into),
-            Link::Quic(quic) => quic.read(into),
-            Link::Turn(turn) => turn.read(into),
+            ByteStream::Plain(stream) => stream.read(into),
+            ByteStream::Tls(stream) => stream.read(into),
+            ByteStream::Quic(quic) => quic.read(into),
+            ByteStream::Turn(turn) => turn.read(into),
         }
     }
 }
 
-impl Write for Link {
+impl Write for ByteStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Link::Plain(stream) => stream.write(bytes),
-            Link::Tls(stream) => stream.inner.write(bytes),
-            Link::Quic(quic) => quic.write(bytes),
-            Link::Turn(turn) => turn.write(bytes),
+            ByteStream::Plain(stream) => stream.write(bytes),
+            ByteStream::Tls(stream) => stream.inner.write(bytes),
+            ByteStream::Quic(quic) => quic.write(bytes),
+            ByteStream::Turn(turn) => turn.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Link::Plain(_) => Ok(()),
-            Link::Tls(stream) => stream.inner.flush(),
-            Link::Quic(quic) => quic.flush(),
-            Link::Turn(turn) => turn.flush(),
+            ByteStream::Plain(_) => Ok(()),
+            ByteStream::Tls(stream) => stream.inner.flush(),
+            ByteStream::Quic(quic) => quic.flush(),
+            ByteStream::Turn(turn) => turn.flush(),
         }
     }
 }

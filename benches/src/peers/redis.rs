@@ -5,7 +5,7 @@ use crate::baseline::Socket;
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, Pacer, latencies};
 use crate::link::Target;
-use crate::measure::{Run, Window, lateness};
+use crate::measure::{MeasuredRun, Window, lateness};
 use crate::options::Options;
 use crate::process::Process;
 use mio::{Events, Poll, Token};
@@ -96,7 +96,7 @@ pub(super) fn measure(
     work: Work,
     connections: usize,
     size_bytes: usize,
-) -> Result<Vec<Run>, Error> {
+) -> Result<Vec<MeasuredRun>, Error> {
     // The payload is pseudorandom, like the ciphertext that the relay gets.
     let value: Vec<u8> = (0..size_bytes as u64)
         .map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
@@ -160,7 +160,7 @@ pub(super) fn measure(
 }
 
 impl Client {
-    fn run(&mut self, process: &Process, length: Duration) -> Result<Run, Error> {
+    fn run(&mut self, process: &Process, length: Duration) -> Result<MeasuredRun, Error> {
         self.is_sending = true;
         if let Some(pacer) = &mut self.pacer {
             pacer.restart();

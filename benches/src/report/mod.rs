@@ -40,28 +40,32 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Options whose values are secret, and so are left out of reports.
 const SECRET_OPTIONS: [&str; 2] = ["--invite", "--code"];
 
+/// Whether a report's rows are checked against the performance targets in [`bounds`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Targets {
+    Checked,
+    Unchecked,
+}
+
 /// Collects the results of a command while it runs: the rows in the order they were measured, and what was skipped or
 /// failed.
 pub(crate) struct Report {
     rows: Vec<RowDocument>,
     skipped: Vec<Skipped>,
     failures: Vec<String>,
-    /// Whether the options are the defaults, for which the performance targets are stated. Only then are the targets
-    /// checked.
-    reference: bool,
+    targets: Targets,
     /// Pairs of row names whose ratio is reported.
     compared: Vec<(&'static str, &'static str)>,
 }
 
 impl Report {
-    /// An empty report. `reference` says whether the options are the defaults. Only then are the rows checked against
-    /// the performance targets in `bounds`.
-    pub(crate) fn new(reference: bool, compared: Vec<(&'static str, &'static str)>) -> Self {
+    /// An empty report.
+    pub(crate) fn new(targets: Targets, compared: Vec<(&'static str, &'static str)>) -> Self {
         Self {
             rows: Vec::new(),
             skipped: Vec::new(),
             failures: Vec::new(),
-            reference,
+            targets,
             compared,
         }
     }
@@ -113,7 +117,7 @@ impl Report {
             multiples: bounds::multiples(&self.rows, &self.compared),
             variants: bounds::variants(&self.rows),
             conditions,
-            must_reach: if self.reference {
+            must_reach: if self.targets == Targets::Checked {
                 bounds::judged(&self.rows)
             } else {
                 Vec::new()
@@ -214,15 +218,15 @@ pub(crate) fn without_secrets(words: impl Iterator<Item = String>) -> String {
 pub(crate) mod tests {
     use super::*;
     use crate::inflight::{latencies, record};
-    use crate::measure::Run;
+    use crate::measure::MeasuredRun;
     use crate::process::CpuTime;
     use crate::settings::{Saturation, Step};
 
     /// A run that lasted one second.
-    pub(crate) fn run(ops: u64, cpu_ms: u64, p99_ms: f64) -> Run {
+    pub(crate) fn run(ops: u64, cpu_ms: u64, p99_ms: f64) -> MeasuredRun {
         let mut latencies = latencies();
         record(&mut latencies, (p99_ms * 1e6) as u64, 1000);
-        Run {
+        MeasuredRun {
             ops,
             elapsed_ns: 1_000_000_000,
             server: Some(CpuTime {
@@ -285,8 +289,7 @@ pub(crate) mod tests {
         let mut baseline = Row::new("raw-forward", "raw".into(), vec![run(ops, cpu_ms, p99_ms)]);
         baseline.settings.insert("calls".into(), 80usize.into());
 
-        let checks_targets = true;
-        let mut report = Report::new(checks_targets, crate::scenario::table::compared());
+        let mut report = Report::new(Targets::Checked, crate::scenario::table::compared());
         report.add([
             media("epoll", "ws", 80, &[3.0, 3.25, 3.5]),
             media("uring", "wss", 20, &[4.0]),

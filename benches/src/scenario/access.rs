@@ -5,7 +5,7 @@ use super::{Bench, row};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::new_key;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::peer::Peer;
 use crate::workspace::DEVICES_MAX;
@@ -40,7 +40,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     Ok(row("access", what, runs))
 }
 
-fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Error> {
+fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<MeasuredRun, Error> {
     let mut publisher = bench.workspace.connect_founder(&bench.target, &[])?;
 
     let started = Instant::now();
@@ -58,7 +58,8 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
     }
 
     // The loop has made at least one window, so the merge cannot fail and this error is never shown.
-    let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
+    let mut run =
+        MeasuredRun::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
         ("open_at_answer_max", still_connected_max as f64),
         ("last_eviction_ms_max", eviction_delay_max.as_secs_f64() * 1e3),
@@ -71,7 +72,7 @@ fn measure(args: &Options, bench: &mut Bench, dropped: usize) -> Result<Run, Err
 }
 
 struct Publication {
-    run: Run,
+    run: MeasuredRun,
     /// How many of the removed devices were still connected when the relay's answer to the publication was read.
     open_at_answer: usize,
     /// The time from the relay's answer until the last removed device was seen disconnected. The connections are polled

@@ -6,7 +6,7 @@ use super::steady::{self, Steady};
 use super::{Bench, DRAIN_TIMEOUT, LOADERS, RAMP, joined, row, turn_until};
 use crate::error::{Doing, Error};
 use crate::inflight::latencies;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::Net;
 use crate::options::Options;
 use crate::spawn::Relay;
@@ -97,7 +97,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Runs and times a command of the relay's executable, such as `export`. The result counts as `ops` operations.
-fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<Run, Error> {
+fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<MeasuredRun, Error> {
     let window = Window::open(None)?;
     let done = relay.command(arguments).output().doing("run the command")?;
     if !done.status.success() {
@@ -111,7 +111,7 @@ fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<Run, Error> {
 /// Imports `archive` into a new relay with `import --add`. Meanwhile a workspace that is already on that relay sends at
 /// a fixed rate, and the run's latencies are those of its SENDs. For comparison, they are first measured for
 /// `--seconds` without the import.
-fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<Run, Error> {
+fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<MeasuredRun, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
     let relay = bench.spawned()?;
     let groups = bench.workspace.groups(steady::WRITERS);

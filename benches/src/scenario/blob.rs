@@ -10,7 +10,7 @@ use crate::children;
 use crate::error::{Doing, Error};
 use crate::inflight::latencies;
 use crate::keys::random;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::Net;
 use crate::options::Options;
 use crate::peer::Peer;
@@ -162,14 +162,14 @@ fn object_path(bench: &Bench, url: &[u8]) -> Result<PathBuf, Error> {
         .join(name.unwrap_or_default()))
 }
 
-fn timed<T>(ops: u64, work: impl FnOnce() -> Result<T, Error>) -> Result<(Run, T), Error> {
+fn timed<T>(ops: u64, work: impl FnOnce() -> Result<T, Error>) -> Result<(MeasuredRun, T), Error> {
     let window = Window::open(None)?;
     let value = work()?;
     Ok((window.close(ops, latencies())?, value))
 }
 
 /// Downloads the object twice, and measures the second time, when the file is in the page cache.
-fn download(url: &[u8]) -> Result<Run, Error> {
+fn download(url: &[u8]) -> Result<MeasuredRun, Error> {
     let once = || match transfer(url, 0, || true).doing("download")? {
         OBJECT_MIB => Ok(()),
         short => Err(Error::Unexpected(format!("a download of {short} MiB"))),
@@ -239,7 +239,7 @@ pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Measures a download of `file` from nginx. Returns `None` if nginx is not installed.
-fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
+fn nginx(file: &Path, scratch: &Path) -> Result<Option<MeasuredRun>, Error> {
     let address = free_address()?;
     // nginx creates these folders when it starts. Their default places may be writable only by root.
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -275,7 +275,7 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<Run>, Error> {
 
 /// Measures SENDs at a fixed rate, first alone and then while each of the `jobs` repeats its transfer. A job is a URL
 /// and the MiB to upload to it, or 0 for a download.
-fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Result<Run, Error> {
+fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Result<MeasuredRun, Error> {
     let groups = bench.workspace.groups(steady::WRITERS);
     let mut net = Net::new()?;
     let mut load = Steady::new(groups.iter().copied());
@@ -320,7 +320,7 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
         measured
     })?;
 
-    let p99_ms = |run: &Run| run.latency_ms(0.99).unwrap_or(f64::NAN);
+    let p99_ms = |run: &MeasuredRun| run.latency_ms(0.99).unwrap_or(f64::NAN);
     busy.extra = vec![
         ("p99_ms_idle", p99_ms(&idle)),
         ("p99_times", p99_ms(&busy) / p99_ms(&idle)),

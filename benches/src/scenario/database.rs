@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::inflight::latencies;
 use crate::keys::random;
 use crate::keyspace::Keyspace;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::options::env::{self, URL};
 use bytes::Bytes;
@@ -115,7 +115,12 @@ fn measure(args: &Options, hosts: &str) -> Result<Vec<Row>, Failed> {
 }
 
 /// Measures writes through the bare driver. Each of `streams` writers keeps one batch of `rows` rows in flight.
-async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usize) -> Result<Run, Failed> {
+async fn write(
+    args: &Options,
+    session: &Arc<Session>,
+    streams: usize,
+    rows: usize,
+) -> Result<MeasuredRun, Failed> {
     let insert =
         "INSERT INTO records (stream, bucket, position, id, size, budget, data) VALUES (?, ?, ?, ?, ?, ?, ?)";
     let batch = Batch::new_with_statements(
@@ -162,7 +167,7 @@ async fn write(args: &Options, session: &Arc<Session>, streams: usize, rows: usi
 
 /// Measures reads through the bare driver, which reads every bucket of the `records` table over and over. A page has as
 /// many rows as the relay sends at most in answer to one SUB.
-async fn read(args: &Options, session: &Session) -> Result<Run, Failed> {
+async fn read(args: &Options, session: &Session) -> Result<MeasuredRun, Failed> {
     let buckets = session
         .query_unpaged("SELECT DISTINCT stream, bucket FROM records", ())
         .await?

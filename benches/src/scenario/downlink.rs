@@ -8,7 +8,7 @@ use super::{Bench, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::options::Options;
@@ -34,7 +34,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
 /// Measures the frames that arrive while the speaker talks. Frames that are still under way at the end are not counted,
 /// neither as older than `OLD_NS` nor as lost: a frame counts as lost only if a later one has arrived.
-fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
+fn call(args: &Options, bench: &Bench) -> Result<MeasuredRun, Error> {
     let call_id = CallId(random());
     let mut net = Net::new()?;
     // The speaker connects from the relay's network namespace, so its frames do not cross the emulated link. Only the

@@ -31,21 +31,29 @@ pub(super) fn is_answer(message: &[u8]) -> bool {
     matches!(Frame::decode(message), Ok(Frame::Wake(Wake::Capability { .. })))
 }
 
+/// What a load is sent to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ServerKind {
+    Relay,
+    /// A raw forwarder or coturn.
+    Other,
+}
+
 /// Runs the event loop until `missing` counts no more outstanding frames, or until those frames can no longer arrive.
 ///
 /// A relay answers a `probe` only after the frames that came before it, which shows that those are no longer in
-/// transit. Other servers do not answer, so unless `is_relay` is set, this just waits for silence.
+/// transit. Other servers do not answer, so with them this just waits for silence.
 pub(super) fn drain<L: Load>(
     net: &mut Net,
     load: &mut L,
-    is_relay: bool,
+    server: ServerKind,
     missing: impl Fn(&L) -> u64,
 ) -> Result<(), Error> {
     await_silence(net, load, QUIET + network::round_trip(), &missing)?;
 
     let mut round_trip = Duration::ZERO;
     for _ in 0..2 {
-        if is_relay && missing(load) > 0 {
+        if server == ServerKind::Relay && missing(load) > 0 {
             // By now every frame has been exposed to the emulated link's packet loss. Turn the loss off, since it would
             // only delay the probes.
             network::end_loss();

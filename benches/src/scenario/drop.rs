@@ -8,7 +8,7 @@ use super::{Bench, RAMP, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::new_key;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::peer::{Peer, public_key};
@@ -110,7 +110,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
     }
 
     let compactions = windows.len() as f64;
-    let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs: at least 1".into()))?;
+    let mut run = MeasuredRun::merged(windows).ok_or_else(|| Error::Usage("--runs: at least 1".into()))?;
     let p99_ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
     let ratio_to_idle = p99_ms(&run.latencies) / p99_ms(&idle).max(1e-6);
     run.extra = vec![
@@ -224,7 +224,7 @@ impl Log {
         })
     }
 
-    fn drop_alone(mut self, bench: &Bench) -> Result<Run, Error> {
+    fn drop_alone(mut self, bench: &Bench) -> Result<MeasuredRun, Error> {
         let mut latencies = latencies();
         let window = Window::open(bench.server.as_ref())?;
         self.peer.send(&self.drop_frame)?;
@@ -245,7 +245,7 @@ impl Log {
 
     /// Returns the latencies of SENDs before the DROP, and a run of SENDs that lasts from the end of the DROP until
     /// compaction has removed a segment file.
-    fn compact_beside_sends(self, args: &Options, bench: &Bench) -> Result<(Latencies, Run), Error> {
+    fn compact_beside_sends(self, args: &Options, bench: &Bench) -> Result<(Latencies, MeasuredRun), Error> {
         let (mut net, mut load, dropper, drop_frame) = self.connect_writers(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;
         load.steady.latencies.reset();
@@ -299,7 +299,7 @@ impl Log {
     }
 
     /// Measures SEND latency for half a run's length before the DROP, and then during it.
-    fn drop_beside_sends(self, args: &Options, bench: &Bench) -> Result<Run, Error> {
+    fn drop_beside_sends(self, args: &Options, bench: &Bench) -> Result<MeasuredRun, Error> {
         let envelopes = self.envelopes;
         let (mut net, mut load, dropper, drop_frame) = self.connect_writers(bench)?;
         steady::turn_for(&mut net, &mut load, RAMP)?;

@@ -10,7 +10,7 @@ use super::{Bench, DRAIN_TIMEOUT, TAG_PUSH, TICK, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::lane::Lane;
-use crate::measure::{Row, Run, Window, lateness};
+use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::options::Options;
@@ -74,7 +74,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     Ok(row(name, what, runs))
 }
 
-fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<Run, Error> {
+fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<MeasuredRun, Error> {
     // An emulated link is recorded from the warm-up on, so that its time series shows slow start.
     let warm_up_recorder = network::ramp_begins();
     let mut pace = Schedule::new(args.rate, net.now_ns());

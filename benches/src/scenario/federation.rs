@@ -5,7 +5,7 @@
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, latencies};
 use crate::keys::random;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::process::Process;
 use crate::spawn::Relay;
@@ -102,7 +102,7 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
             bursts.push(measured.close((envelopes_per_edge * count) as u64, all)?);
         }
 
-        let mut run = Run::merged(bursts).expect("at least one burst");
+        let mut run = MeasuredRun::merged(bursts).expect("at least one burst");
         let bare_us = bare_ns as f64 / 1000.0 / run.ops as f64;
         run.extra.push(("bare_verify_us", bare_us));
         // `cpu_ms` is in ms per 1000 operations, which is the same as µs per operation.

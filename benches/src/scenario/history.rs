@@ -6,7 +6,7 @@ use super::steady::{self, Steady};
 use super::{Bench, DRAIN_TIMEOUT, FILL_TIMEOUT, LOADERS, RAMP, recon, row, turn_until};
 use crate::error::Error;
 use crate::inflight::latencies;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::Net;
 use crate::options::Options;
 use drover_wire::id::GroupId;
@@ -59,7 +59,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let other = reconcile(&mut client, &bench)?;
 
         // `cpu_ms_each` is the report's figure for CPU time per reconciliation, of which `first` has only one.
-        let cpu_ms = |run: &Run| run.server.map_or(f64::NAN, |time| time.ran_ns as f64 / 1e6);
+        let cpu_ms = |run: &MeasuredRun| run.server.map_or(f64::NAN, |time| time.ran_ns as f64 / 1e6);
         let cpu = [
             ("cpu_ms_each", cpu_ms(&first)),
             ("repeat_cpu_ms", cpu_ms(&repeat)),
@@ -82,7 +82,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-fn first_send(bench: &Bench, group: GroupId) -> Result<Run, Error> {
+fn first_send(bench: &Bench, group: GroupId) -> Result<MeasuredRun, Error> {
     let mut net = Net::new()?;
     let mut load = Ingest::new(1);
     net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
@@ -102,8 +102,8 @@ fn first_send(bench: &Bench, group: GroupId) -> Result<Run, Error> {
 fn beside_sends(
     args: &Options,
     bench: &Bench,
-    work: impl FnOnce(&Bench) -> Result<Run, Error> + Send,
-) -> Result<Run, Error> {
+    work: impl FnOnce(&Bench) -> Result<MeasuredRun, Error> + Send,
+) -> Result<MeasuredRun, Error> {
     let groups = bench.workspace.groups(steady::WRITERS);
     let mut net = Net::new()?;
     let mut load = Steady::new(groups.iter().copied());

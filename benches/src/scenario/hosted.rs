@@ -19,7 +19,7 @@ use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
 use crate::link::Target;
 use crate::login::{Device, Logins};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::peer::{self, Peer};
@@ -250,7 +250,12 @@ fn create_tenant(bench: &Bench, name: &str, devices: usize) -> Result<Tenant, Er
 }
 
 /// Measures one run of the mixed traffic, while other threads reconnect devices and sample the relay's memory.
-fn measure(args: &Options, bench: &Bench, tenants: &[Tenant], traffic: &mut Traffic) -> Result<Run, Error> {
+fn measure(
+    args: &Options,
+    bench: &Bench,
+    tenants: &[Tenant],
+    traffic: &mut Traffic,
+) -> Result<MeasuredRun, Error> {
     let length = Duration::from_secs_f64(args.seconds);
     let mut arrivals = Arrivals::new();
     traffic.run_for(WARM_UP, &mut Arrivals::new(), |_| ())?;

@@ -25,7 +25,7 @@ use super::{Bench, DRAIN_TIMEOUT, row, turn_until};
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies};
 use crate::link::Target;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Attack;
 use crate::options::Options;
@@ -104,7 +104,7 @@ fn measure(args: &Options, attack: Attack) -> Result<Row, Error> {
             opens_per_s,
         } = beside(&bench, &mut client, &scene, &bench.target, length)?;
 
-        let cores = |run: &Run| {
+        let cores = |run: &MeasuredRun| {
             run.server
                 .map_or(0.0, |time| time.ran_ns as f64 / run.elapsed_ns as f64)
         };
@@ -161,7 +161,7 @@ fn wait_for_ephemeral_ports(client: &mut Client) -> Result<(), Error> {
 
 /// The well-behaved client's results during an attack, and the intensity of that attack.
 struct Beside {
-    run: Run,
+    run: MeasuredRun,
     /// The attackers' write throughput and connection rate.
     mb_per_s: f64,
     opens_per_s: f64,
@@ -195,7 +195,7 @@ fn beside(
 
 /// Measures the well-behaved client for `length`. Returns the run, which includes the relay's CPU time, and the
 /// wall-clock time that it took.
-fn window(bench: &Bench, client: &mut Client, length: Duration) -> Result<(Run, Duration), Error> {
+fn window(bench: &Bench, client: &mut Client, length: Duration) -> Result<(MeasuredRun, Duration), Error> {
     let window = Window::open(bench.server.as_ref())?;
     let (sent, latencies) = client.work(length)?;
     let elapsed = window.elapsed();

@@ -6,7 +6,7 @@ use crate::baseline::quic;
 use crate::error::Error;
 use crate::inflight::latencies;
 use crate::login::{Device, Logins};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::tools::Stack;
 use crate::options::{Options, Transport};
@@ -91,7 +91,7 @@ impl Load for Silence {
 
 /// Measures the memory per idle connection like [`measure`], with the devices of the bench's workspace. Their
 /// connections are served by the bench's event loop, which answers the relay's pings however long the logins take.
-fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<Run, Error> {
+fn measure_devices(args: &Options, bench: &Bench, server: &Process) -> Result<MeasuredRun, Error> {
     // The relay finds a connection's workspace by the groups that it names in CONNECT, so `named` adds a known one.
     let group_count = 1;
     let named = bench.workspace.named(bench.workspace.groups(group_count)[0]);
@@ -136,7 +136,7 @@ fn close_with_memory_per_connection(
     args: &Options,
     window: Window<'_>,
     added_bytes: u64,
-) -> Result<Run, Error> {
+) -> Result<MeasuredRun, Error> {
     let mut run = window.close(0, latencies())?;
     let each = added_bytes as f64 / connections(args) as f64 / 1024.0;
     run.extra = vec![("kib_per_connection", each)];
@@ -148,7 +148,7 @@ pub(super) fn measure(
     args: &Options,
     server: &Process,
     open: impl Fn(usize) -> Result<Peer, Error> + Sync,
-) -> Result<Run, Error> {
+) -> Result<MeasuredRun, Error> {
     let grow = || {
         let mut peers = open_all(connections(args), &open)?;
         for _ in 0..20 {

@@ -5,7 +5,7 @@ use super::writer::Writer;
 use super::{Bench, DRAIN_TIMEOUT, TICK, WARM_UP, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::options::Options;
@@ -86,7 +86,7 @@ pub(super) fn measure(
     server: Option<&Process>,
     net: &mut Net,
     load: &mut Ingest,
-) -> Result<Run, Error> {
+) -> Result<MeasuredRun, Error> {
     // An emulated link is recorded from the start of the ramp-up, so that the run's time series shows slow start.
     let recorded_ramp = network::ramp_begins();
     load.start(net)?;

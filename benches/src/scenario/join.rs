@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
 use crate::link::Target;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::peer::Peer;
@@ -127,7 +127,7 @@ fn reservation(invite: &Invite) -> Vec<u8> {
 
 /// Measures one run: up to [`RACES`] races, in each of which `racers` connections try to reserve the same single-use
 /// invite.
-fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> {
+fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<MeasuredRun, Error> {
     let root = bench.workspace.root();
     let other_groups = [];
     let mut founder = bench.workspace.connect_founder(&bench.target, &other_groups)?;
@@ -183,7 +183,8 @@ fn race(args: &Options, bench: &mut Bench, racers: usize) -> Result<Run, Error> 
 
     let races = windows.len() as f64;
     // `merged` fails only without any window, which cannot happen because the first race always takes place.
-    let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
+    let mut run =
+        MeasuredRun::merged(windows).ok_or_else(|| Error::Usage("--runs has to be above 0".into()))?;
     run.extra = vec![
         ("winners_each", winners_sum as f64 / races),
         ("races", races),
@@ -217,7 +218,7 @@ impl Load for Race {
 
 /// Measures SENDs at a fixed rate: alone for half of `--seconds`, and for the other half while JOINs keep the relay
 /// hashing invite codes.
-fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<Run, Error> {
+fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<MeasuredRun, Error> {
     let root = bench.workspace.root();
     let mut founder = bench.workspace.connect_founder(&bench.target, &[])?;
     let invite = bench

@@ -7,7 +7,7 @@
 use super::{joined, row};
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
-use crate::measure::{Row, Run, Window, lateness};
+use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::network::{self, shape::Shapes};
 use crate::options::Options;
 use std::io::ErrorKind;
@@ -81,7 +81,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
 /// Sends evenly spaced packets from one socket to the other, and measures their latencies. `delay_ms` is the stated
 /// delay of the link between them, which is left out of the run's duration so that it does not lower the rate.
-fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Result<Run, Error> {
+fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Result<MeasuredRun, Error> {
     let size = args.size_or(SIZE_BYTES);
     let rate = args.rate.unwrap_or(RATE);
     let packets = (rate * args.seconds).ceil() as u64;

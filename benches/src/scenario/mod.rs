@@ -36,7 +36,7 @@ pub(crate) use media::{emodel, with_presets};
 
 use crate::error::Error;
 use crate::link::Target;
-use crate::measure::{Row, Run};
+use crate::measure::{MeasuredRun, Row};
 use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::peer::Peer;
@@ -161,7 +161,10 @@ impl Bench {
 
     /// Runs `work`, and adds to its figures how many event loop iterations (turns) the relay's shards made meanwhile,
     /// and how many of those took over 2 ms and over 5 ms.
-    fn counting_turns(&self, work: impl FnOnce() -> Result<Run, Error>) -> Result<Run, Error> {
+    fn counting_turns(
+        &self,
+        work: impl FnOnce() -> Result<MeasuredRun, Error>,
+    ) -> Result<MeasuredRun, Error> {
         let read = || {
             let page = self.metrics()?;
             let up_to = |bound| {
@@ -247,9 +250,9 @@ fn keeping<T>(args: &Options, work: impl FnOnce(&mut Vec<T>) -> Result<(), Error
 /// Measures `--runs` runs, or until one fails. `measure` gets the options of its run.
 fn repeat(
     args: &Options,
-    mut measure: impl FnMut(&Options) -> Result<Run, Error>,
-) -> Result<Vec<Run>, Error> {
-    keeping(args, |runs: &mut Vec<Run>| {
+    mut measure: impl FnMut(&Options) -> Result<MeasuredRun, Error>,
+) -> Result<Vec<MeasuredRun>, Error> {
+    keeping(args, |runs: &mut Vec<MeasuredRun>| {
         while runs.len() < args.runs && runs.last().is_none_or(|run| run.cut_short.is_none()) {
             let args = args.later(runs.len());
             crate::network::begin_run(&args);
@@ -289,6 +292,6 @@ fn turn_until<L: Load>(
 }
 
 /// Shorthand for [`Row::new`].
-fn row(name: &'static str, what: String, runs: Vec<Run>) -> Row {
+fn row(name: &'static str, what: String, runs: Vec<MeasuredRun>) -> Row {
     Row::new(name, what, runs)
 }

@@ -4,7 +4,7 @@
 use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row};
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies, record};
-use crate::link::Link;
+use crate::link::ByteStream;
 use crate::measure::{Row, Window};
 use crate::options::Options;
 use crate::peer::{self, auth_frame, connect_frame, upgrade_request, upgraded};
@@ -63,7 +63,7 @@ struct Opener<'a> {
 
 /// One connection on its way to AUTH_ACK.
 struct Attempt {
-    link: Link,
+    link: ByteStream,
     started: Instant,
     inbound: Vec<u8>,
     out: Vec<u8>,
@@ -90,7 +90,7 @@ impl<'a> Opener<'a> {
         link.register(&self.poll, index)?;
 
         // A QUIC connection needs no WebSocket upgrade, so it counts as upgraded from the start.
-        let upgraded = matches!(link, Link::Quic(_));
+        let upgraded = matches!(link, ByteStream::Quic(_));
         let mut out = Vec::new();
         if upgraded {
             wsframe::put_message(&connect_frame(&self.connect_groups), &mut out);

@@ -11,7 +11,7 @@ pub(super) mod speaker;
 use super::{Bench, keeping, row};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::{Options, Transport};
 use crate::{competitor, network};
 use proxy::Proxy;
@@ -185,7 +185,7 @@ impl<'a> Course<'a> {
         }
     }
 
-    fn finish(self) -> Result<Run, Error> {
+    fn finish(self) -> Result<MeasuredRun, Error> {
         let heard = self.ages.len();
         let window = self.window.expect("the call has passed its first counted frame");
         let mut run = window.close(heard, self.ages)?;

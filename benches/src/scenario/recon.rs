@@ -8,7 +8,7 @@ use super::ingest::Ingest;
 use super::{Bench, row};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Part, Row, Window};
 use crate::options::Options;
 use crate::peer::Peer;
 use crate::wsframe::encoded;
@@ -50,7 +50,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 
         // The loop makes at least one window, so this error cannot occur.
         let mut run =
-            Run::merged(windows).ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
+            MeasuredRun::merged(windows).ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
         run.extra = vec![("rounds_max", rounds_max as f64)];
         if let Some(server) = run.server {
             run.extra
@@ -105,7 +105,8 @@ pub(super) fn cold(args: &Options) -> Result<Row, Error> {
             rounds_max = rounds_max.max(rounds);
         }
 
-        let mut run = Run::merged(windows).ok_or_else(|| Error::Usage("--groups: at least 1".into()))?;
+        let mut run =
+            MeasuredRun::merged(windows).ok_or_else(|| Error::Usage("--groups: at least 1".into()))?;
         let ms = |quantile| run.latencies.value_at_quantile(quantile) as f64 / 1e6;
         run.extra = vec![
             ("p50_ms", ms(0.5)),
@@ -164,7 +165,7 @@ impl Client {
     }
 
     /// Measures a single reconciliation on a new connection. Returns the run, and the rounds that it took.
-    fn reconcile_once(&mut self, bench: &Bench) -> Result<(Run, usize), Error> {
+    fn reconcile_once(&mut self, bench: &Bench) -> Result<(MeasuredRun, usize), Error> {
         let limit = 1;
         self.connection(bench, Duration::ZERO, limit)
     }
@@ -176,13 +177,18 @@ impl Client {
         bench: &Bench,
         length: Duration,
         limit: u64,
-    ) -> Result<(Run, usize), Error> {
+    ) -> Result<(MeasuredRun, usize), Error> {
         let mut peer = bench.workspace.connect(&bench.target, 0, self.group)?;
         let mut latencies = latencies();
         let mut rounds_max = 0;
         let mut done = 0;
 
-        let window = Window::open_part(bench.server.as_ref(), !self.continues_run)?;
+        let part = if self.continues_run {
+            Part::Later
+        } else {
+            Part::First
+        };
+        let window = Window::open_part(bench.server.as_ref(), part)?;
         while done == 0 || (done < limit && window.elapsed() < length) {
             rounds_max = rounds_max.max(self.reconcile(&mut peer, &mut latencies)?);
             done += 1;

@@ -13,7 +13,7 @@ use super::ingest::Ingest;
 use super::{Bench, TAG_SUB_ACK, row};
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Part, Row, Window};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::options::Options;
@@ -56,8 +56,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
     // The first pass over the log warms the relay up. It also finds out how many envelopes the relay really sends for
     // one SUB, which depends on how much queue space the relay reserves.
-    let restarts_link_traces = true;
-    let warm_up = pass(args, bench, group, batch_max, restarts_link_traces)?;
+    let warm_up = pass(args, bench, group, batch_max, Part::First)?;
     // A lower limit would cut backfills short repeatedly, so a single short one is not taken for it.
     if warm_up.stalls > 1 {
         batch_max = warm_up.longest_short_backfill;
@@ -68,15 +67,19 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
         let mut left = Duration::from_secs_f64(args.seconds);
         while left > Duration::ZERO {
             let started = Instant::now();
-            let restarts_link_traces = passes.is_empty();
-            passes.push(pass(args, bench, group, batch_max, restarts_link_traces)?);
+            let part = if passes.is_empty() {
+                Part::First
+            } else {
+                Part::Later
+            };
+            passes.push(pass(args, bench, group, batch_max, part)?);
             left = left.saturating_sub(started.elapsed());
         }
 
         let stalls = passes.iter().map(|pass| pass.stalls as f64).sum();
         let duplicates = passes.iter().map(|pass| pass.duplicates as f64).sum();
         let count = passes.len() as f64;
-        let mut run = Run::merged(passes.into_iter().map(|pass| pass.run))
+        let mut run = MeasuredRun::merged(passes.into_iter().map(|pass| pass.run))
             .ok_or_else(|| Error::Usage("--seconds has to be above 0".into()))?;
         let mb = run.ops as f64 * size_bytes as f64 / 1e6;
         run.extra = vec![
@@ -100,7 +103,7 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
 
 /// One pass over the log.
 struct Pass {
-    run: Run,
+    run: MeasuredRun,
     /// How often the relay sent fewer envelopes for a SUB than expected. Each time, the reader had to wait to be sure
     /// that no more were coming.
     stalls: usize,
@@ -109,14 +112,8 @@ struct Pass {
     duplicates: u64,
 }
 
-/// Fetches the whole log once. If `starts_run` is set, the emulated link's traces and outages start over.
-fn pass(
-    args: &Options,
-    bench: &Bench,
-    group: GroupId,
-    batch_max: usize,
-    starts_run: bool,
-) -> Result<Pass, Error> {
+/// Fetches the whole log once. In the first part of a run, the emulated link's traces and outages start over.
+fn pass(args: &Options, bench: &Bench, group: GroupId, batch_max: usize, part: Part) -> Result<Pass, Error> {
     let connect = || {
         let mut net = Net::new()?;
         net.add(bench.workspace.connect(&bench.target, 0, group)?)?;
@@ -141,7 +138,7 @@ fn pass(
 
     let mut stalls = 0;
     let mut longest_short_backfill = 0;
-    let window = Window::open_part(bench.server.as_ref(), starts_run)?;
+    let window = Window::open_part(bench.server.as_ref(), part)?;
     // A nudge calls `Replay::settle`, which sends the SUB that is due.
     net.nudge(0, &mut load)?;
     let mut last_received = 0;

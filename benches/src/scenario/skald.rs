@@ -5,7 +5,7 @@ use super::{DRAIN_TIMEOUT, RAMP, TICK, fanout, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies, record};
 use crate::link::Target;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;
 use crate::peer::{Peer, open_all};
@@ -156,7 +156,7 @@ pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Measures how long a phone takes to log in and disconnect, until its agent has had both presence events.
-fn transitions(args: &Options, site: &Site) -> Result<Run, Error> {
+fn transitions(args: &Options, site: &Site) -> Result<MeasuredRun, Error> {
     let pair = &site.pair(1)?[0];
     let mut agent = site.login(pair, Role::Agent)?;
     let mut taken = latencies();
@@ -340,7 +340,7 @@ struct Traffic {
 }
 
 impl Traffic {
-    fn measure(&mut self, args: &Options, site: &Site, net: &mut Net) -> Result<Run, Error> {
+    fn measure(&mut self, args: &Options, site: &Site, net: &mut Net) -> Result<MeasuredRun, Error> {
         self.window = args.window.max(1);
         self.drive(net, RAMP)?;
         self.finished = 0;

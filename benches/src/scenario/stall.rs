@@ -3,12 +3,12 @@
 //! The speaker also writes to that group. The speaker is on the relay's side of the emulated network link, so a frame
 //! crosses the link only once, on its way to a listener.
 
-use super::drain::drain;
+use super::drain::{ServerKind, drain};
 use super::{Bench, row, stamped};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
-use crate::measure::{Row, Run, Window, lateness};
+use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::options::Options;
@@ -34,7 +34,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Measures one run. A stall stops only the busy group's stream if it has one, and otherwise the whole connection.
-fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
+fn call(args: &Options, bench: &Bench) -> Result<MeasuredRun, Error> {
     let group = bench.workspace.groups(1)[0];
     let call_id = CallId(random());
 
@@ -92,8 +92,7 @@ fn call(args: &Options, bench: &Bench) -> Result<Run, Error> {
     // afterwards, to include late frames.
     let mut run = window.close(0, latencies())?;
     // A relay can be probed to learn that no more frames will come.
-    let is_relay = true;
-    drain(&mut net, &mut load, is_relay, |load| {
+    drain(&mut net, &mut load, ServerKind::Relay, |load| {
         expected.saturating_sub(load.latencies.len())
     })?;
 

@@ -13,7 +13,7 @@ use super::{Bench, DRAIN_TIMEOUT, media, row, stamped, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::link::Target;
-use crate::measure::{Row, Run, Window, lateness};
+use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::net::{Load, Net};
 use crate::options::{Options, Transport};
 use crate::peer::{self, Peer, open_all};
@@ -139,7 +139,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Measures the PUSHes of one group, while a second group of the same subscribers is disturbed as `other` says.
-fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Result<Run, Error> {
+fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Result<MeasuredRun, Error> {
     let groups = bench.workspace.groups(2);
     // The relay finds the workspace by its root group, since it may not know the other two yet.
     let named = [bench.workspace.root(), groups[0], groups[1]];

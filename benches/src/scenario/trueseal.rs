@@ -4,7 +4,7 @@
 use super::{WARM_UP, ingest, replay};
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::{Options, Transport};
 use crate::ports::free_address;
 use crate::process::Process;
@@ -261,7 +261,7 @@ async fn idle(args: &Options) -> Result<Row, Error> {
         "kib_per_connection",
         (resident[1] - resident[0]) / count as f64 / 1024.0,
     )];
-    let run = Run {
+    let run = MeasuredRun {
         extra,
         ..window.close(0, latencies())?
     };

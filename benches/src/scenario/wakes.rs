@@ -10,7 +10,7 @@ use super::{Bench, row, stamped};
 use crate::authority::exchange;
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies, record};
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::peer::Peer;
 use crate::wait;
@@ -213,7 +213,7 @@ fn measure(
     bench: &Bench,
     tenants: &mut [Tenant],
     received: &Mutex<Received>,
-) -> Result<Run, Error> {
+) -> Result<MeasuredRun, Error> {
     let rounds = ((args.seconds / ROUND.as_secs_f64()) as usize).max(ROUNDS_MIN);
     let messages = rounds * WORKSPACES;
 

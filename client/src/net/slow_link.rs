@@ -37,16 +37,16 @@ impl LastRead {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for `answer`, and times out once nothing has arrived for `patience`.
+    /// Waits for `answer`, and times out once nothing has arrived for `timeout`.
     pub(crate) async fn timeout<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         answer: impl Future<Output = T>,
     ) -> Result<T, Error> {
         let mut answer = std::pin::pin!(answer);
         let mut since = Instant::now();
         loop {
-            match tokio::time::timeout_at((since + patience).into(), &mut answer).await {
+            match tokio::time::timeout_at((since + timeout).into(), &mut answer).await {
                 Ok(answer) => return Ok(answer),
                 Err(_) if self.at() > since => since = self.at(),
                 Err(_) => return Err(Error::Timeout),

@@ -16,7 +16,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// length prefix is zero. A reply that starts with another byte is no handshake message.
 const RECORD_BYTES_MAX: usize = 256;
 
-pub(super) struct Link {
+pub(super) struct NoiseConnection {
     pub(super) variant: Variant,
     stream: TcpStream,
     channel: Channel,
@@ -24,7 +24,7 @@ pub(super) struct Link {
     output: Vec<u8>,
 }
 
-impl Link {
+impl NoiseConnection {
     /// Connects with the `TSP` variant of the protocol. Falls back to the `TSEAL` variant if the relay is an older
     /// release of Drover that supports only that one.
     pub(super) async fn connect(relay: &RelayAddress, port: Port, role: Role<'_>) -> Result<Self, Error> {
@@ -91,7 +91,8 @@ impl Link {
         Ok(link)
     }
 
-    /// Encrypts a request into the output buffer. The next [`Link::flush`] or [`Link::wait`] sends it.
+    /// Encrypts a request into the output buffer. The next [`NoiseConnection::flush`] or [`NoiseConnection::wait`]
+    /// sends it.
     pub(super) fn queue(&mut self, request: Request<'_>) {
         self.channel.seal(&mut self.output, |out| request.encode(out));
     }

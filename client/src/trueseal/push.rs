@@ -1,7 +1,7 @@
 //! The client's side of a push session: a short-lived, anonymous connection on which several pushes can be sent before
 //! their replies arrive.
 
-use super::link::Link;
+use super::link::NoiseConnection;
 use super::{Error, Key, Reason, RelayAddress};
 use drover_wire::trueseal::noise::Role;
 use drover_wire::trueseal::{ENVELOPE_BYTES_MAX, Port, Request, Response, Variant, envelope};
@@ -18,7 +18,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// those of [`envelope::encode`]. To push other bytes, the session reconnects with the `TSEAL` variant, which only
 /// Drover accepts. Any other relay refuses such bytes as [`Reason::MALFORMED`].
 pub struct PushSession {
-    link: Link,
+    link: NoiseConnection,
     /// The number of pushes on `link` that have no reply yet.
     unanswered: usize,
     /// The relay's address, kept for reconnecting with the `TSEAL` variant of the protocol. `None` once that has been
@@ -35,7 +35,7 @@ impl PushSession {
     /// # Errors
     /// If the relay is unreachable, has another key or speaks another version.
     pub async fn connect(relay: &RelayAddress) -> Result<Self, Error> {
-        let link = Link::connect(relay, Port::Push, Role::Pusher(&relay.key)).await?;
+        let link = NoiseConnection::connect(relay, Port::Push, Role::Pusher(&relay.key)).await?;
         Ok(Self {
             fallback: (link.variant == Variant::Tsp).then(|| relay.clone()),
             link,
@@ -80,7 +80,9 @@ impl PushSession {
 
     async fn send_deferred(&mut self) -> Result<(), Error> {
         if let Some(relay) = &self.fallback {
-            match Link::connect_as(Variant::Tseal, relay, Port::Push, Role::Pusher(&relay.key)).await {
+            match NoiseConnection::connect_as(Variant::Tseal, relay, Port::Push, Role::Pusher(&relay.key))
+                .await
+            {
                 Err(Error::Unsupported { .. }) => {}
                 connected => self.link = connected?,
             }

@@ -1,6 +1,6 @@
 //! A receive session, and the loop that keeps one open and feeds a handler.
 
-use super::link::Link;
+use super::link::NoiseConnection;
 use super::{BlobId, Error, Keypair, RelayAddress, backoff};
 use bytes::Bytes;
 use drover_wire::trueseal::noise::Role;
@@ -40,7 +40,7 @@ pub enum Verdict {
 
 /// One connection to the receive port.
 pub struct ReceiveSession {
-    link: Link,
+    link: NoiseConnection,
     heartbeat_at: Instant,
     silent_intervals: u32,
 }
@@ -51,7 +51,7 @@ impl ReceiveSession {
     /// # Errors
     /// If the relay is unreachable, has another key or speaks another version.
     pub async fn connect(relay: &RelayAddress, device: &Keypair) -> Result<Self, Error> {
-        let link = Link::connect(relay, Port::Receive, Role::Receiver(device)).await?;
+        let link = NoiseConnection::connect(relay, Port::Receive, Role::Receiver(device)).await?;
         Ok(Self {
             link,
             heartbeat_at: Instant::now() + HEARTBEAT,

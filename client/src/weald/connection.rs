@@ -436,8 +436,8 @@ impl Connection {
 
     /// Reads the next frame from the socket with a timeout. An ERROR frame becomes an `Err`.
     async fn answer(&mut self) -> Result<Incoming, Error> {
-        let patience = ANSWER_TIMEOUT + upload_time(self.sent_bytes);
-        let incoming = self.socket.last_read().timeout(patience, self.next()).await??;
+        let timeout = ANSWER_TIMEOUT + upload_time(self.sent_bytes);
+        let incoming = self.socket.last_read().timeout(timeout, self.next()).await??;
         match refusal(&incoming) {
             Some(refusal) => Err(Error::Refused(refusal)),
             None => Ok(incoming),

@@ -1,4 +1,4 @@
-//! Key material that the relay stores but cannot read: one-time key packages on each device's shelf (its queue of unused
+//! Key material that the relay stores but cannot read: one-time key packages in each device's list (its queue of unused
 //! packages), and group secrets sealed for recovery.
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use crate::weald::connection::{Exchange, encode};
 const WRAP: u8 = 16;
 const KEYS: u8 = 22;
 
-/// Atomically adds key packages to this device's shelf for 90 days, and returns how many it now holds. The limit is 100.
+/// Atomically adds key packages to this device's list for 90 days, and returns how many it now holds. The limit is 100.
 /// Needs protocol version 2.
 ///
 /// A publish whose answer was lost may have been stored, and sending it again stores it twice. So first check
@@ -23,7 +23,7 @@ const KEYS: u8 = 22;
 ///
 /// # Errors
 /// [`Error::Invalid`] for a package over 131 072 bytes, or packages that together don't fit into one frame;
-/// [`Error::Refused`] with `quota/seats_exhausted` for a full shelf; connection failures.
+/// [`Error::Refused`] with `quota/seats_exhausted` for a full list; connection failures.
 pub async fn publish_key_packages<T: AsRef<[u8]>>(
     exchange: &mut impl Exchange,
     packages: &[T],
@@ -50,8 +50,8 @@ pub async fn publish_key_packages<T: AsRef<[u8]>>(
     }
 }
 
-/// Takes up to `count` key packages, 1 to 8, from a device's shelf, oldest first. None is served twice. The result is
-/// empty if the shelf is empty.
+/// Takes up to `count` key packages, 1 to 8, from a device's list, oldest first. None is served twice. The result is
+/// empty if the list is empty.
 ///
 /// # Errors
 /// [`Error::Invalid`] for another count; [`Error::Refused`] with `denied/writer_not_in_access_set` for a device that is

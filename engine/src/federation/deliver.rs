@@ -19,7 +19,7 @@ const FETCH_ENTRIES_MAX: usize = 256;
 const TEXT_FRAME: u8 = 0x81;
 
 /// The frames for one connection in one turn.
-struct Run {
+struct FrameBatch {
     room: Room,
     bytes: Vec<u8>,
     messages: usize,
@@ -30,7 +30,7 @@ struct Run {
     scratch: String,
 }
 
-impl Run {
+impl FrameBatch {
     /// Adds the text frame that `write` produces. Returns whether it fitted into the connection's room.
     fn push(&mut self, write: impl FnOnce(&mut String)) -> bool {
         self.scratch.clear();
@@ -79,7 +79,7 @@ impl Hub {
         let Some(session) = self.sessions.get_mut(conn) else {
             return;
         };
-        let mut run = Run {
+        let mut run = FrameBatch {
             room: fx.room(conn),
             bytes: Vec::new(),
             messages: 0,
@@ -148,7 +148,7 @@ impl Hub {
     }
 
     /// Adds an edge's unsent outbox entries to this turn's frames, `run`, if they are durable and fit into the window.
-    fn deliver(&mut self, now: Now, conn: ConnId, id: EdgeId, run: &mut Run, fx: &mut dyn Effects) {
+    fn deliver(&mut self, now: Now, conn: ConnId, id: EdgeId, run: &mut FrameBatch, fx: &mut dyn Effects) {
         let sent = self.sessions.get(conn).map_or(0, |session| session.sent);
         let epoch = self.edges[id].outbox.epoch().to_string();
 

@@ -158,10 +158,7 @@ impl Namespace {
             .purges
             .iter()
             .filter(|purge| purge.batch <= cx.shard.done(self.index));
-        let keep_record = false;
-        let mut changes: Vec<_> = emptied
-            .map(|purge| Change::Purge(purge.queue, keep_record))
-            .collect();
+        let mut changes: Vec<_> = emptied.map(|purge| Change::ClearPurgeMark(purge.queue)).collect();
         // Without a header, the namespace does not exist.
         let Some(header) = self.header else { return changes };
 
@@ -440,9 +437,9 @@ impl Namespace {
             },
             // The record that marks a queue for emptying was written. The same commit removes the queue's member, and
             // `remove` starts emptying the queue.
-            Change::Purge(_, true) => {}
+            Change::SetPurgeMark(_) => {}
             // The record was deleted, because the queue is empty.
-            Change::Purge(queue, false) => self.purges.retain(|purge| purge.queue != queue),
+            Change::ClearPurgeMark(queue) => self.purges.retain(|purge| purge.queue != queue),
         }
     }
 
@@ -526,6 +523,6 @@ fn update(member: &Member, edit: impl FnOnce(&mut Membership)) -> Option<Change>
 /// The changes that remove a member, or replace it with `successor`, and mark its queue for purging. A pending device
 /// has never had a message, so its queue is not marked.
 fn replace(member: &Member, successor: Option<Membership>) -> impl Iterator<Item = Change> {
-    let purge = (!member.is(MemberKind::Pending)).then_some(Change::Purge(member.record.queue, true));
+    let purge = (!member.is(MemberKind::Pending)).then_some(Change::SetPurgeMark(member.record.queue));
     purge.into_iter().chain([Change::Member(member.key, successor)])
 }

@@ -69,7 +69,7 @@ impl Loading {
             (Answer::Load(records), _) => {
                 for (key, value) in records? {
                     match Change::decode(&key, &value).ok_or(StoreError::Damaged)? {
-                        Change::Purge(queue, _) => {
+                        Change::SetPurgeMark(queue) | Change::ClearPurgeMark(queue) => {
                             let no_member = None;
                             self.queues.push((queue, no_member));
                         }

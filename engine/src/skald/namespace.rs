@@ -5,7 +5,7 @@ use super::control::Job;
 use super::queue::Queue;
 use super::receipt::Receipt;
 use super::records::{Header, MemberKind, Membership, QueueKey};
-use super::session::{End, Link, Stage, encoded, outbound};
+use super::session::{End, MemberConnection, Stage, encoded, outbound};
 use crate::core::{Cause, CloseHow, ConnId, Placement};
 use drover_storage::cluster::{self, Owner};
 use drover_storage::{Generation, RealmId};
@@ -224,7 +224,7 @@ impl Namespace {
 
         let config = cx.shard.config.clone();
         let is_agent = member.is(MemberKind::Agent);
-        let link = Link {
+        let link = MemberConnection {
             index: self.index,
             key: member.key,
             is_agent,

@@ -38,7 +38,7 @@ pub(super) fn stream(key: QueueKey) -> Stream {
     }
 }
 
-/// Where the bytes of a [`Run`], a group of messages for one recipient, are kept.
+/// Where the bytes of a [`MessageRun`], a group of messages for one recipient, are kept.
 enum Body {
     /// The bytes are in a buffer to which further messages of this turn may be added.
     Open(Vec<u8>),
@@ -46,7 +46,7 @@ enum Body {
     InStore,
 }
 
-struct Run {
+struct MessageRun {
     /// The run's number in the stream; `None` for live messages.
     seq: Option<u64>,
     /// The number of the commit batch that makes the run durable; `NO_BATCH` if it needs none.
@@ -59,7 +59,7 @@ struct Run {
     unannounced: bool,
 }
 
-impl Run {
+impl MessageRun {
     fn cost(&self) -> usize {
         self.bytes + self.messages * outbox::MESSAGE_COST
     }
@@ -79,7 +79,7 @@ pub(super) struct Horizon {
 }
 
 impl Horizon {
-    fn has_expired(self, run: &Run) -> bool {
+    fn has_expired(self, run: &MessageRun) -> bool {
         run.seq.is_some() && run.accepted_ms < self.oldest_ms
     }
 }
@@ -88,7 +88,7 @@ impl Horizon {
 pub(super) struct Queue {
     /// The head of the queue's stream in the store: at least the highest sequence number that the stream has used.
     pub(super) head: u64,
-    runs: VecDeque<Run>,
+    runs: VecDeque<MessageRun>,
     /// The number of entries at the front of `runs` that are in the recipient's outbox.
     sent: usize,
     stored_messages: usize,
@@ -128,7 +128,7 @@ impl Queue {
         let messages = bytes::Buf::get_u32(&mut id) as usize;
 
         self.stored_messages += messages;
-        self.runs.push_back(Run {
+        self.runs.push_back(MessageRun {
             seq: Some(entry.seq),
             batch: NO_BATCH,
             accepted_ms,
@@ -147,7 +147,7 @@ impl Queue {
     /// The number of stored messages that are durable, but have not yet been put into the recipient's outbox.
     pub(super) fn backlog(&self, durable: u64) -> usize {
         let waiting = self.runs.range(self.sent..).filter(|run| run.batch <= durable);
-        waiting.map(Run::stored_messages).sum()
+        waiting.map(MessageRun::stored_messages).sum()
     }
 
     /// The memory that the queue's messages have occupied since they were accepted. Messages that were read back from
@@ -190,7 +190,7 @@ impl Queue {
             if !message.live {
                 self.head += 1;
             }
-            self.runs.push_back(Run {
+            self.runs.push_back(MessageRun {
                 seq: (!message.live).then_some(self.head),
                 batch: if message.live { NO_BATCH } else { batch },
                 accepted_ms: wall_ms,
@@ -249,7 +249,7 @@ impl Queue {
 
     /// Drops the expired messages at the front of the queue. Does nothing while messages are in the recipient's outbox.
     pub(super) fn expire(&mut self, horizon: Horizon) {
-        let is_due = |run: &Run| run.batch <= horizon.durable && horizon.has_expired(run);
+        let is_due = |run: &MessageRun| run.batch <= horizon.durable && horizon.has_expired(run);
         while self.sent == 0 && self.runs.front().is_some_and(is_due) {
             self.pop();
         }
@@ -389,7 +389,7 @@ impl Queue {
     }
 
     /// The longest sequence of runs at the end of the queue that all satisfy `is_part`.
-    fn suffix(&mut self, is_part: impl Fn(&Run) -> bool) -> impl Iterator<Item = &mut Run> {
+    fn suffix(&mut self, is_part: impl Fn(&MessageRun) -> bool) -> impl Iterator<Item = &mut MessageRun> {
         let from = self
             .runs
             .iter()

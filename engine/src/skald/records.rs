@@ -50,7 +50,12 @@ pub fn queue_of(key: &[u8], value: &[u8]) -> Option<[u8; 32]> {
 /// Returns the write that sets or clears a queue's purge mark. A marked queue is emptied when its namespace is next
 /// loaded.
 pub fn purge_mark(queue: [u8; 32], is_set: bool) -> Write {
-    Change::Purge(queue, is_set).encode()
+    let change = if is_set {
+        Change::SetPurgeMark(queue)
+    } else {
+        Change::ClearPurgeMark(queue)
+    };
+    change.encode()
 }
 
 /// The record that exists for as long as its namespace does.
@@ -108,7 +113,8 @@ pub(super) struct Membership {
 pub(super) enum Change {
     Header(Option<Header>),
     Member(PublicKey, Option<Membership>),
-    Purge(QueueKey, bool),
+    SetPurgeMark(QueueKey),
+    ClearPurgeMark(QueueKey),
 }
 
 impl Change {
@@ -116,7 +122,8 @@ impl Change {
         let (tag, name, value): (u8, &[u8], _) = match self {
             Self::Header(header) => (b'h', &[], header.map(minicbor::to_vec)),
             Self::Member(key, member) => (b'm', &key.0, member.as_ref().map(minicbor::to_vec)),
-            Self::Purge(queue, due) => (b'p', queue, due.then_some(0).map(minicbor::to_vec)),
+            Self::SetPurgeMark(queue) => (b'p', queue, Some(minicbor::to_vec(0))),
+            Self::ClearPurgeMark(queue) => (b'p', queue, None),
         };
         Write {
             key: [&[tag], name].concat(),
@@ -131,7 +138,7 @@ impl Change {
             [b'm', key @ ..] => {
                 Self::Member(PublicKey::from_slice(key)?, Some(minicbor::decode(value).ok()?))
             }
-            [b'p', queue @ ..] => Self::Purge(queue.try_into().ok()?, true),
+            [b'p', queue @ ..] => Self::SetPurgeMark(queue.try_into().ok()?),
             _ => return None,
         })
     }

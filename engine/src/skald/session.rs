@@ -42,12 +42,12 @@ pub(super) enum Stage {
     },
     /// The signature of the first message is valid, and the namespace has yet to admit or refuse the connection.
     Admitting,
-    Member(Link),
+    Member(MemberConnection),
     Pipe(Box<PipeEnd>),
 }
 
 /// A member's connection.
-pub(super) struct Link {
+pub(super) struct MemberConnection {
     pub(super) index: NamespaceIdx,
     pub(super) key: PublicKey,
     pub(super) is_agent: bool,
@@ -71,7 +71,7 @@ pub(super) struct Link {
     pub(super) closing: Option<End>,
 }
 
-impl Link {
+impl MemberConnection {
     /// Counts a frame against the rate limit, whose first window opens at the login.
     pub(super) fn charge(&mut self, mono_ms: u64, limit: u64) -> Result<(), End> {
         if mono_ms >= self.window_start_ms + RATE_WINDOW_MS {
@@ -127,7 +127,7 @@ impl Session {
         }
     }
 
-    pub(super) fn link(&mut self) -> Option<&mut Link> {
+    pub(super) fn link(&mut self) -> Option<&mut MemberConnection> {
         match &mut self.stage {
             Stage::Member(link) => Some(link),
             _ => None,
@@ -175,7 +175,7 @@ pub(super) fn encoded(frame: &Frame) -> Outbound {
 }
 
 impl Context<'_> {
-    pub(super) fn link(&mut self, conn: ConnId) -> Option<&mut Link> {
+    pub(super) fn link(&mut self, conn: ConnId) -> Option<&mut MemberConnection> {
         self.shard.sessions.get_mut(conn)?.link()
     }
 

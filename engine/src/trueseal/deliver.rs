@@ -4,7 +4,7 @@
 use super::commit::change;
 use super::inbox::{Inbox, Waiter};
 use super::index::stream;
-use super::session::Run;
+use super::session::FrameBatch;
 use super::{Pending, TrueSeal};
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Now, Request, Tickets};
 use drover_storage::StoreError;
@@ -52,7 +52,7 @@ impl Receiver {
 
     /// Adds a Deliver frame to `run` for each blob in `page`, and empties `page`. Blobs that were deleted or have
     /// expired since they were read are left out.
-    pub(super) fn send_page(&mut self, now: Now, inbox: &Inbox, run: &mut Run) {
+    pub(super) fn send_page(&mut self, now: Now, inbox: &Inbox, run: &mut FrameBatch) {
         let page = std::mem::take(&mut self.page);
         let Some(first) = page.first() else { return };
         run.reserve(page.len(), page.iter().map(|record| record.bytes.len()).sum());

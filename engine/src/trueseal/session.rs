@@ -70,12 +70,12 @@ pub(super) struct Session {
 
 /// Frames for one [`Effects::send`].
 #[derive(Default)]
-pub(super) struct Run {
+pub(super) struct FrameBatch {
     bytes: Vec<u8>,
     messages: usize,
 }
 
-impl Run {
+impl FrameBatch {
     pub(super) fn reserve(&mut self, frames: usize, envelope_bytes: usize) {
         let overhead = ws::head_len(u16::MAX.into()) + Response::Deliver(BlobId(0), &[]).encoded_len();
         self.bytes.reserve(frames * overhead + envelope_bytes);
@@ -166,7 +166,7 @@ impl Session {
     fn send_replies(
         &mut self,
         conn: ConnId,
-        run: &mut Run,
+        run: &mut FrameBatch,
         room: usize,
         metrics: &Metrics,
         fx: &mut dyn Effects,
@@ -397,7 +397,7 @@ impl TrueSeal {
         };
         session.is_dirty = false;
 
-        let mut run = Run::default();
+        let mut run = FrameBatch::default();
         let room = fx.room(conn).messages;
         let mut is_loading = false;
         if let Some(receiver) = &mut session.receiver {
@@ -423,7 +423,7 @@ impl TrueSeal {
         }
 
         session.send_replies(conn, &mut run, room, &self.metrics, fx);
-        let Run { bytes, messages } = run;
+        let FrameBatch { bytes, messages } = run;
         if messages > 0 {
             fx.send(
                 conn,

@@ -17,7 +17,7 @@ use crate::weald::limits;
 use crate::weald::limits::ANSWERS_WAITING_MAX;
 use crate::weald::realm::Realm;
 use crate::weald::realm::meter::Meter;
-use crate::weald::realm::records::ShelfEntry;
+use crate::weald::realm::records::PackageEntry;
 use crate::weald::refusal::FrameTag;
 use bytes::Bytes;
 use drover_media::Sender;
@@ -543,14 +543,14 @@ impl Session {
     }
 }
 
-/// Key packages that a KEYS fetch has taken from a device's stored ones (its *shelf*). They are tracked until the
+/// Key packages that a KEYS fetch has taken from a device's stored ones. They are tracked until the
 /// response reaches the outbox, so that they can be put back if it never does.
 #[derive(Debug)]
 pub(crate) struct FetchedPackages {
     pub(crate) realm: RealmIdx,
     pub(crate) generation: Generation,
-    pub(crate) shelf: Hash,
-    pub(crate) entries: Vec<ShelfEntry>,
+    pub(crate) device_hash: Hash,
+    pub(crate) entries: Vec<PackageEntry>,
 }
 
 /// The input that was [read ahead](crate::weald::session::read_ahead) on a connection while its BLOB request waits for

@@ -40,7 +40,7 @@ pub(crate) const DELETES_PER_COMMIT: usize = 2048;
 /// Size of one key package.
 pub(crate) const KEY_PACKAGE_BYTES_MAX: usize = 131_072;
 /// The most unexpired key packages that are stored for one device.
-pub(crate) const KEY_PACKAGES_PER_SHELF: usize = 100;
+pub(crate) const KEY_PACKAGES_PER_DEVICE: usize = 100;
 /// A key package's life: 90 days.
 pub(crate) const KEY_PACKAGE_LIFE_MS: u64 = 90 * 86_400_000;
 /// Key packages one KEYS fetch may ask for.

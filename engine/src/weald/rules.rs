@@ -55,14 +55,14 @@ impl Rules for Weald {
         self.env.now = now;
         match forwarded_session(&session, &self.env) {
             Some(session) => self.adopt(conn, Box::new(session), fx),
-            None => self.strand(conn, fx),
+            None => self.close_for_retry(conn, fx),
         }
         self.settle(fx);
     }
 
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
-        self.strand(conn, fx);
+        self.close_for_retry(conn, fx);
         self.settle(fx);
     }
 

@@ -585,15 +585,15 @@ fn expired_key_packages_are_deleted() {
     assert_eq!(pass(&mut w, true), NOTHING);
 }
 
-/// A listing pass deletes packages that are on no shelf, except those of a fetch in progress, which may be put back.
+/// A listing pass deletes packages that are on no list, except those of a fetch in progress, which may be put back.
 #[test]
 fn orphaned_packages_are_deleted_and_fetched_ones_stay() {
     let member = Device::new(5);
     let (mut w, ws, c) = founded(&[&member]);
     w.ask(c, publish(&[b"a", b"b", b"c"]));
-    let shelf = Hash::of(&[&ws.founder.public().0]);
+    let device_hash = Hash::of(&[&ws.founder.public().0]);
     let stray = Write {
-        key: [&shelf.0[..], &99_u64.to_be_bytes()].concat(),
+        key: [&device_hash.0[..], &99_u64.to_be_bytes()].concat(),
         value: Some(Bytes::from_static(b"stray")),
     };
     let batch = ControlBatch {

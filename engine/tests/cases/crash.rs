@@ -43,7 +43,7 @@ struct Facts {
     seats: BTreeMap<([u8; 16], [u8; 16]), Seat>,
     commits: BTreeSet<Vec<u8>>,
     grants: BTreeMap<[u8; 32], Grant>,
-    shelves: BTreeMap<[u8; 32], Vec<u64>>,
+    package_lists: BTreeMap<[u8; 32], Vec<u64>>,
     genesis_token: [u8; 16],
     redeemed: bool,
     transparency: u64,
@@ -129,7 +129,7 @@ fn facts(w: &World, realm: &RealmId) -> Facts {
             let _seen = optional(&mut d, n > 1);
             let voided = optional(&mut d, n > 2).is_some();
             f.grants.insert(fixed(hash), Grant { expires_ms, voided });
-        } else if let Some(shelf) = tail(b"shelf/") {
+        } else if let Some(device_hash) = tail(b"shelf/") {
             d.array().unwrap();
             let next = d.u64().unwrap();
             let ids: Vec<u64> = (0..d.array().unwrap().unwrap())
@@ -142,7 +142,7 @@ fn facts(w: &World, realm: &RealmId) -> Facts {
                 .collect();
             assert!(ids.iter().all(|id| *id < next));
             assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());
-            f.shelves.insert(fixed(shelf), ids);
+            f.package_lists.insert(fixed(device_hash), ids);
         } else if let Some(seq) = tail(b"transparency/") {
             assert_eq!(u64::from_be_bytes(fixed(seq)), f.transparency, "no gaps");
             d.array().unwrap();
@@ -232,9 +232,9 @@ fn check(w: &World, realm: &RealmId, what: &str) {
         w.records(&partition).into_iter().map(|(key, _)| key).collect()
     };
     let packages = beside("packages");
-    for (shelf, ids) in &f.shelves {
+    for (device_hash, ids) in &f.package_lists {
         for id in ids {
-            let key = [&shelf[..], &id.to_be_bytes()].concat();
+            let key = [&device_hash[..], &id.to_be_bytes()].concat();
             assert!(packages.contains(&key), "{what}: a listed package is there");
         }
     }
@@ -667,8 +667,8 @@ fn key_packages() {
         done: |case| {
             // A publication with an unknown outcome may have been stored, in which case the retry stores it twice.
             let f = facts(&case.w, &case.realm);
-            let shelf = Hash::of(&[&Device::new(5).public().0]);
-            matches!(f.shelves.get(&shelf.0).map(Vec::len), Some(6 | 12))
+            let device_hash = Hash::of(&[&Device::new(5).public().0]);
+            matches!(f.package_lists.get(&device_hash.0).map(Vec::len), Some(6 | 12))
         },
     });
     run(&Flow {
@@ -698,7 +698,7 @@ fn key_packages() {
         },
         done: |case| {
             let f = facts(&case.w, &case.realm);
-            f.shelves.values().all(Vec::is_empty)
+            f.package_lists.values().all(Vec::is_empty)
         },
     });
 }

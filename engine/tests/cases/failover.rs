@@ -164,12 +164,12 @@ fn the_clients_of_a_dead_owner_are_told_to_retry_in_their_form_until_the_takeove
 fn a_node_that_gives_up_its_clients_closes_them_at_once() {
     let (mut w, ws) = founded();
     let (fresh, writer) = (w.open(), w.login(&ws.founder, &[group(1)]));
-    w.strand(fresh);
+    w.close_for_retry(fresh);
     assert_failed_over(&mut w, fresh);
     w.hold(Kind::Append);
     w.say(writer, send(group(1), b"in flight"));
     w.stop(&ws.minted.realm, 0);
-    w.strand(writer);
+    w.close_for_retry(writer);
     let codes: Vec<_> = w.got(writer).iter().map(Got::code).collect();
     assert_eq!(codes, [Some(Code::Backpressure), Some(Code::Failover)]);
     assert_eq!(w.closed(writer), RESTART);

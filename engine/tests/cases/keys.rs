@@ -1,4 +1,4 @@
-//! KEYS: shelves of one-time packages, and that none is served twice (docs/protocol/keys.md).
+//! KEYS: lists of one-time packages, and that none is served twice (docs/protocol/keys.md).
 
 use crate::world::*;
 use drover_engine::core::effects::CloseReason;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 const LIFE_MS: u64 = 90 * DAY_MS;
 
-/// A workspace whose members 5 and 6 are connected: the owner of a shelf, and a peer that fetches from it.
+/// A workspace whose members 5 and 6 are connected: the owner of a list, and a peer that fetches from it.
 fn pair() -> (World, Workspace, Device, C, C) {
     let mut w = World::new();
     let (owner, peer) = (Device::new(5), Device::new(6));
@@ -31,7 +31,7 @@ fn publish_all(packages: &[Vec<u8>]) -> bytes::Bytes {
     keys_publish(&slices)
 }
 
-/// What is left on a device's shelf, taken eight at a time.
+/// What is left on a device's list, taken eight at a time.
 fn drained(w: &mut World, c: C, owner: &Device) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     loop {
@@ -69,7 +69,7 @@ fn packages_are_served_once_oldest_first() {
     assert_eq!(w.ask1(p, fetch()), bundles(&[b"kp2"]));
     assert_eq!(w.ask1(p, fetch()), Got::NoBundles);
     assert_eq!(w.beside(&ws, "packages").len(), 0);
-    // A device may fetch from its own shelf, and identical packages are not de-duplicated.
+    // A device may fetch from its own list, and identical packages are not de-duplicated.
     let o = w.login(&owner, &[group(1)]);
     assert_eq!(w.ask1(o, keys_publish(&[b"same", b"same"])), Got::Published(2));
     assert_eq!(
@@ -80,7 +80,7 @@ fn packages_are_served_once_oldest_first() {
 
 /// Eight fetches of two at once share out sixteen packages, each to one.
 #[test]
-fn concurrent_fetches_share_out_the_shelf() {
+fn concurrent_fetches_share_out_the_packages() {
     let (mut w, _, owner, o, _) = pair();
     assert_eq!(w.ask1(o, publish_all(&packages(0, 16))), Got::Published(16));
     let conns: Vec<C> = (0..8).map(|_| w.login(&Device::new(6), &[group(1)])).collect();
@@ -107,10 +107,10 @@ fn concurrent_fetches_share_out_the_shelf() {
     assert_eq!(seen, packages(0, 16).into_iter().collect());
 }
 
-/// The hundred-and-first package is refused with the limit 100 and the shelf is intact; of two publications of 51 at once
-/// one is refused, whole.
+/// The hundred-and-first package is refused with the limit 100 and the list is intact; of two publications of 51 at
+/// once one is refused, whole.
 #[test]
-fn a_shelf_holds_a_hundred() {
+fn a_device_keeps_a_hundred_packages() {
     let (mut w, _, owner, o, p) = pair();
     assert_eq!(w.ask1(o, publish_all(&packages(0, 100))), Got::Published(100));
     assert_eq!(
@@ -194,8 +194,8 @@ fn fetch_target_is_admitted() {
     assert_eq!(w.ask1(p, keys_fetch(owner.public(), 1)), denied);
 }
 
-/// If the connection ends before the answer could be queued, the packages return to the end of the shelf, even beyond the
-/// limit of 100. They keep their remaining lifetime in whole seconds; one with none left is dropped.
+/// If the connection ends before the answer could be queued, the packages return to the end of the list, even beyond
+/// the limit of 100. They keep their remaining lifetime in whole seconds; one with none left is dropped.
 #[test]
 fn an_undelivered_fetch_puts_them_back() {
     for hang_up in [false, true] {
@@ -281,9 +281,9 @@ fn an_unreadable_fetch_puts_them_back() {
     assert_eq!(w.ask1(p, keys_fetch(owner.public(), 2)), bundles(&[b"a", b"b"]));
 }
 
-/// One device key in two workspaces has two shelves. AUTH_ACK counts this workspace's.
+/// One device key in two workspaces has two lists. AUTH_ACK counts this workspace's.
 #[test]
-fn shelves_are_per_workspace() {
+fn packages_are_per_workspace() {
     let mut w = World::new();
     let both = Device::new(5);
     w.found("ws:one", &[&both], &[group(1)]);
@@ -309,9 +309,9 @@ fn shelves_are_per_workspace() {
     );
 }
 
-/// The count in AUTH_ACK is the shelf's depth: without what was taken and what is expired.
+/// The count in AUTH_ACK is the list's length: without what was taken and what is expired.
 #[test]
-fn auth_ack_counts_the_shelf() {
+fn auth_ack_counts_the_packages() {
     let (mut w, _, owner, o, p) = pair();
     assert_eq!(depth(&mut w, &owner), 0);
     w.ask1(o, publish_all(&packages(0, 5)));

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub enum Input {
     Event(Event),
     Joined(ConnId, Bytes),
-    Stranded(ConnId),
+    Orphaned(ConnId),
     Written(ConnId),
     Called(Protocol, Caller, Bytes),
     Replied(Ticket, Result<Bytes, CallError>),
@@ -158,7 +158,7 @@ impl Io {
                 self.inputs.push_back((at, Input::Event(Event::Closed { conn })));
             } else if at.0 == node {
                 client.at = None;
-                self.inputs.push_back((client.accepted, Input::Stranded(conn)));
+                self.inputs.push_back((client.accepted, Input::Orphaned(conn)));
             }
         }
         for (_, call) in self.calls.extract_if(.., |_, call| call.to.0 == node) {
@@ -193,11 +193,11 @@ impl Io {
 
     /// Whether the writer still owns the realm.
     fn may_write(&self, realm: &RealmId, generation: Generation) -> bool {
-        let tenure = self.map.slots[Slot::of(realm).index()];
-        let is_owner = tenure.node.is_some_and(|node| node.0 as usize == self.at.0);
+        let assignment = self.map.slots[Slot::of(realm).index()];
+        let is_owner = assignment.node.is_some_and(|node| node.0 as usize == self.at.0);
         assert!(generation > Generation::FIRST, "a write without its generation");
-        assert!(generation < tenure.generation || is_owner && generation == tenure.generation);
-        generation == tenure.generation
+        assert!(generation < assignment.generation || is_owner && generation == assignment.generation);
+        generation == assignment.generation
     }
 
     fn append(&mut self, part: Part, failure: Option<StoreError>) -> Result<(), StoreError> {
@@ -325,7 +325,7 @@ impl Effects for Io {
         self.sessions.push(session.clone());
         self.inputs.push_back(match self.resolve(to) {
             Some(owner) => (owner, Input::Joined(conn, session)),
-            None => (self.at, Input::Stranded(conn)),
+            None => (self.at, Input::Orphaned(conn)),
         });
     }
 

@@ -29,14 +29,14 @@ impl Nodes {
             address: None,
             weight: 1,
         };
-        let tenure = Tenure {
+        let assignment = Tenure {
             node: Some(NodeId(0)),
             generation: Generation(2),
         };
         let map = Map {
             version: 2,
             members: (0..count as u64).map(member).collect(),
-            slots: Box::new([tenure; SLOTS]),
+            slots: Box::new([assignment; SLOTS]),
         };
         let mut nodes = Self {
             now: Now {
@@ -264,7 +264,7 @@ impl Nodes {
                 client.at = Some(at);
                 shard.joined(now, conn, client.protocol, session, io);
             }
-            Input::Stranded(conn) => {
+            Input::Orphaned(conn) => {
                 io.clients[conn.slot as usize].at = Some(at);
                 shard.stranded(now, conn, io);
             }

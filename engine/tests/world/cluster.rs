@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// What arrives over a link.
 pub(super) enum FromPeer {
     Joined(usize, Bytes),
-    Stranded(usize),
+    Orphaned(usize),
     Called(Caller, Bytes),
     Replied(Ticket, Result<Bytes, CallError>),
 }
@@ -134,7 +134,7 @@ impl View<'_> {
         self.cluster().sessions.push(session.clone());
         match self.cluster().resolve(to) {
             Some(owner) => self.send_to(owner, FromPeer::Joined(at, session)),
-            None => self.send_to(me, FromPeer::Stranded(at)),
+            None => self.send_to(me, FromPeer::Orphaned(at)),
         }
     }
 
@@ -180,14 +180,14 @@ impl World {
             address: None,
             weight: 1,
         };
-        let tenure = Tenure {
+        let assignment = Tenure {
             node: Some(NodeId(0)),
             generation: Generation(2),
         };
         let map = Arc::new(Map {
             version: 2,
             members: ids.clone().map(member).collect(),
-            slots: Box::new([tenure; SLOTS]),
+            slots: Box::new([assignment; SLOTS]),
         });
         let node = |me| Node {
             directory: Arc::new(Directory::shared()),
@@ -336,7 +336,7 @@ impl World {
                 self.out.closed.push_back(at);
             } else if shards.contains(&conn.shard) {
                 conn.phase = Phase::Gone;
-                self.out.letters[accepted].push_back(ShardEvent::FromPeer(FromPeer::Stranded(at)));
+                self.out.letters[accepted].push_back(ShardEvent::FromPeer(FromPeer::Orphaned(at)));
             }
         }
         let lost: Vec<_> = self
@@ -352,7 +352,7 @@ impl World {
     }
 
     /// The node gives up this client, as when it has drained.
-    pub fn strand(&mut self, c: super::C) {
+    pub fn close_for_retry(&mut self, c: super::C) {
         let (me, id) = (self.out.conns[c.0].shard, self.out.conns[c.0].id);
         self.shards[me].stranded(
             self.now,
@@ -434,7 +434,7 @@ impl World {
                 view.out.attach(at, me, id);
                 shard.joined(now, id, PROTOCOL, session, &mut view);
             }
-            FromPeer::Stranded(at) => {
+            FromPeer::Orphaned(at) => {
                 let (_, id) = view.out.conns[at].accepted.expect("it was forwarded");
                 view.out.attach(at, me, id);
                 shard.stranded(now, id, &mut view);

@@ -92,7 +92,7 @@ pub enum Got {
     Cleared,
     Invite(Vec<u8>),
     Wrap(Vec<u8>),
-    /// KEYS published: the depth of the shelf.
+    /// KEYS published: the number of stored packages.
     Published(u32),
     /// KEYS bundles.
     Bundles(Vec<Vec<u8>>),

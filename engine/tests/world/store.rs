@@ -151,7 +151,7 @@ impl Store {
 }
 
 /// Timeout for the store's threads, so that a hang fails the test.
-const STORE_PATIENCE: Duration = Duration::from_secs(20);
+const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Kind {
     pub fn of(request: &Request) -> Self {
@@ -243,7 +243,7 @@ impl Store {
     fn ask(&self, request: Request) -> Answer {
         let (done, answer) = mpsc::channel();
         request.submit(&*self.inner, move |answer| drop(done.send(answer)));
-        let answer = answer.recv_timeout(STORE_PATIENCE).expect("the store answers");
+        let answer = answer.recv_timeout(STORE_TIMEOUT).expect("the store answers");
         if let Answer::Index(Ok(entries)) = &answer {
             self.plan().index_entries += entries.len();
         }

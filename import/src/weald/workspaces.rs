@@ -18,8 +18,8 @@ use drover_wire::weald::frame::FRAME_BYTES_MAX;
 use ed25519_dalek::{Signature, Verifier as _, VerifyingKey};
 
 /// The most key packages that are imported for one device, expired ones included. There is a limit because the list of
-/// a device's packages, its *shelf*, is stored as a single record.
-const SHELF_PACKAGES_MAX: usize = 16_384;
+/// a device's packages is stored as a single record.
+const DEVICE_PACKAGES_MAX: usize = 16_384;
 /// The last release of `wealdrelay` in which a workspace had no media limit of its own. Up to this release, the limit
 /// in the database was only a copy of the relay-wide setting, so it is not imported.
 const LAST_WITHOUT_OWN_LIMITS: [u64; 3] = [0, 1, 34];
@@ -39,7 +39,7 @@ struct Workspace {
     last_log_hash: Hash,
     /// The device whose key packages are being converted, by the hash of its key, with the id and expiry of each of its
     /// packages so far.
-    shelf: Option<(Hash, Vec<(u64, u64)>)>,
+    package_list: Option<(Hash, Vec<(u64, u64)>)>,
     last_rotation: Option<PublicKey>,
     last_object: Option<(GroupId, Hash)>,
     /// The total size of the workspace's messages as `wealdrelay` recorded it, and the row that states it.
@@ -97,7 +97,7 @@ impl Workspace {
             unredeemed: None,
             next_log_seq: 0,
             last_log_hash: Hash([0; 32]),
-            shelf: None,
+            package_list: None,
             last_rotation: None,
             last_object: None,
             counted: None,
@@ -204,22 +204,22 @@ impl Workspace {
             }
             Id::KeyPackage if row.is_set("consumed_at") => report.leave("used key packages"),
             Id::KeyPackage => {
-                let shelf = Hash(row.fixed("device_hash")?);
+                let device_hash = Hash(row.fixed("device_hash")?);
                 let id = row.number("id")?;
                 // The rows are sorted by device. A package of another device therefore means that the previous device's
-                // list of packages (its shelf) is complete and can be written.
-                if let Some((full, packages)) = self.shelf.take_if(|(open, _)| *open != shelf) {
+                // list of packages is complete and can be written.
+                if let Some((full, packages)) = self.package_list.take_if(|(open, _)| *open != device_hash) {
                     out.shelf(&full, &packages);
                 }
 
-                let (_, packages) = self.shelf.get_or_insert((shelf, Vec::new()));
-                if packages.len() == SHELF_PACKAGES_MAX {
+                let (_, packages) = self.package_list.get_or_insert((device_hash, Vec::new()));
+                if packages.len() == DEVICE_PACKAGES_MAX {
                     return Err(place.refuse(format_args!(
-                        "its device exceeds the limit of {SHELF_PACKAGES_MAX} key packages"
+                        "its device exceeds the limit of {DEVICE_PACKAGES_MAX} key packages"
                     )));
                 }
                 packages.push((id, row.time_ms("expires_at")?));
-                out.key_package(&shelf, id, row.bytes("package", KEY_PACKAGE_BYTES_MAX)?);
+                out.key_package(&device_hash, id, row.bytes("package", KEY_PACKAGE_BYTES_MAX)?);
                 report.take("key packages", 1);
             }
             Id::PushHandle => {
@@ -288,9 +288,9 @@ impl Workspace {
         if let Some(head) = &self.head {
             out.access_head(head.version);
         }
-        // `row` writes a device's shelf when the next device's rows begin, which leaves the last one.
-        if let Some((shelf, packages)) = &self.shelf {
-            out.shelf(shelf, packages);
+        // `row` writes a device's list when the next device's rows begin, which leaves the last one.
+        if let Some((device_hash, packages)) = &self.package_list {
+            out.shelf(device_hash, packages);
         }
         if self.log_bytes > 0 {
             out.log_bytes(self.log_bytes);

@@ -12,7 +12,7 @@ use crate::harness::{Line, Summary, Violation};
 use crate::log::hex;
 use crate::plan::Plan;
 use crate::rng::Rng;
-use crate::trace::Trace;
+use crate::trace::{Text, Trace};
 use bytes::Bytes;
 use drover_backends::scylla::NodeState;
 use drover_backends::scylla::simulated::Response;
@@ -75,7 +75,7 @@ pub(super) struct Client {
     pub(super) number: usize,
     line: Option<Line>,
     /// The client gives up its connection after this much silence.
-    patience_ms: u64,
+    timeout_ms: u64,
     heard_ms: u64,
 }
 
@@ -97,7 +97,7 @@ pub(super) struct Conn {
     /// The shard whose engine holds the connection's session. It is `None` while the session moves to another shard or
     /// node, and after the connection has ended.
     pub(super) holder: Option<At>,
-    /// Set from the engine's request to forward the connection, even before an `owner` is found, until it is stranded.
+    /// Set from the engine's request to forward the connection, even before an `owner` is found, until it is orphaned.
     pub(super) is_forwarded: bool,
     /// The process that the connection was forwarded to.
     pub(super) owner: Option<usize>,
@@ -145,7 +145,7 @@ pub(super) struct Io {
 }
 
 impl Io {
-    pub(super) fn new(plan: Plan, saboteur: Option<&str>, with_text: bool) -> Self {
+    pub(super) fn new(plan: Plan, saboteur: Option<&str>, text: Text) -> Self {
         let mut faults = Rng::new(plan.seed.seed, "faults");
         // The shape of the cluster is drawn from `faults`, since `rng` is for the clients. Leases are short, so that
         // many of them run out within the faulty phase.
@@ -174,7 +174,7 @@ impl Io {
             current_client: 0,
             events: BTreeMap::new(),
             events_added: 0,
-            trace: Trace::new(with_text),
+            trace: Trace::new(text),
             faults,
             plan,
         }
@@ -247,11 +247,9 @@ impl Io {
         self.after(pause_ms, Event::Acts(client));
 
         let Client {
-            heard_ms,
-            patience_ms,
-            ..
+            heard_ms, timeout_ms, ..
         } = self.clients[client];
-        if self.now_ms > heard_ms + patience_ms {
+        if self.now_ms > heard_ms + timeout_ms {
             self.hang_up();
         }
         self.clients[client]
@@ -299,18 +297,18 @@ impl Io {
         });
         self.open.insert(line);
 
-        // The client hangs up once it has heard nothing for its patience. A fault can last four leases, so while faults
+        // The client hangs up once it has heard nothing for its timeout. A fault can last four leases, so while faults
         // strike, some clients wait long enough to outlast it.
-        let patience_ms_max = if self.phase == Phase::Faulty {
+        let timeout_ms_max = if self.phase == Phase::Faulty {
             5 * self.lease_ms
         } else {
             4_000
         };
-        let patience_ms = self.rng.between(1_000, patience_ms_max);
+        let timeout_ms = self.rng.between(1_000, timeout_ms_max);
         let state = &mut self.clients[client];
         state.line = Some(line);
         state.heard_ms = self.now_ms;
-        state.patience_ms = patience_ms;
+        state.timeout_ms = timeout_ms;
 
         self.note(line, || {
             format!("client {client} opens connection {line} to {at:?}, {protocol:?}")

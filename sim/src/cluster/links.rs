@@ -182,15 +182,15 @@ impl Io {
     }
 
     /// Sends those of the shard's waiting sessions and calls whose destination can be reached. The others keep waiting,
-    /// and fail once `RETRY_MS` has passed. A session fails by being stranded, which sends its client away to retry.
+    /// and fail once `RETRY_MS` has passed. A session fails by being orphaned, which sends its client away to retry.
     pub(super) fn route(&mut self, from: At) {
         let (from_process, _) = from;
         for route in mem::take(&mut self.shard(from).routes) {
             match (self.resolve(from_process, route.to), &route.cargo) {
-                // `forward` set the flag when it queued this session, so the connection has been stranded since.
+                // `forward` set the flag when it queued this session, so the connection has been orphaned since.
                 (_, &Cargo::Session(line)) if !self.conns[line].is_forwarded => {}
                 (None, _) if self.now_ms < route.until_ms => self.shard(from).routes.push(route),
-                (None, &Cargo::Session(line)) => self.strand(line),
+                (None, &Cargo::Session(line)) => self.close_for_retry(line),
                 (None, &Cargo::Call(ticket)) => {
                     self.post(from, Input::Replied(ticket, Err(CallError::NotDelivered)))
                 }
@@ -240,7 +240,7 @@ impl Io {
 
     /// Ends the forwarding of a connection. The node that held its session is told that it has closed, and the shard
     /// that accepted it is told to send the client away to try again.
-    pub(super) fn strand(&mut self, line: Line) {
+    pub(super) fn close_for_retry(&mut self, line: Line) {
         let conn = &mut self.conns[line];
         let holder = conn.holder.take();
         let accepted = conn.accepted;
@@ -252,7 +252,7 @@ impl Io {
             self.post(holder, Input::Event(ShardEvent::Closed { conn: conn_id(line) }));
         }
         self.coverage.add("stranded connections", 1);
-        self.post(accepted, Input::Stranded(line));
+        self.post(accepted, Input::Orphaned(line));
         if self.processes[accepted.0].runtime.is_none() {
             self.open.remove(&line);
         }
@@ -268,7 +268,7 @@ impl Io {
         for line in self.open.clone() {
             let conn = &self.conns[line];
             if conn.owner.is_some_and(|owner| crosses(conn.accepted.0, owner)) {
-                self.strand(line);
+                self.close_for_retry(line);
             }
         }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const RULE: &str = "a realm's commit waits for, and fails with, only its own writes";
 
 /// How long a write to a healthy realm may wait for its acknowledgement. That is enough to load the realm first, and
-/// less than any client's patience.
+/// less than any client's timeout.
 const WRITE_MS_MAX: u64 = 700;
 /// How long the trial's trouble lasts. It outlasts the store's timeout of 5 s for a request.
 const TRIAL_MS: u64 = 7_000;

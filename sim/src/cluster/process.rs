@@ -43,7 +43,7 @@ pub(super) enum Input {
     Opened(Line, Opening),
     Arrived(Line, Box<Migration>),
     Joined(Line, Destination, Bytes),
-    Stranded(Line),
+    Orphaned(Line),
     Written(Line),
     Called(Protocol, Caller, Destination, Bytes),
     Replied(Ticket, Result<Bytes, CallError>),

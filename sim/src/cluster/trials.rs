@@ -203,7 +203,7 @@ impl World {
         let id = Some(io.processes[read_only].view.me);
         for process in io.running().into_iter().filter(|it| *it != read_only) {
             let slots = &io.processes[process].view.map.slots;
-            let owns = io.is_ready(process) && slots.iter().any(|tenure| tenure.node == id);
+            let owns = io.is_ready(process) && slots.iter().any(|assignment| assignment.node == id);
             io.require(
                 !owns,
                 "a read-only node owns no slot beside a writable one",

@@ -250,7 +250,7 @@ impl Turn<'_> {
                 for line in self.fx.io.lines(|conn| !has_clients && conn.accepted == at) {
                     let conn = &self.fx.io.conns[line];
                     match (conn.is_forwarded, conn.holder) {
-                        (true, _) => self.fx.io.strand(line),
+                        (true, _) => self.fx.io.close_for_retry(line),
                         (false, Some(_)) => self.send_away(line),
                         (false, None) => {}
                     }
@@ -295,14 +295,14 @@ impl Turn<'_> {
                 // This node does not serve the slot, so the node that forwarded the session rereads the cluster map.
                 let (forwarder, _) = fx.io.conns[line].accepted;
                 fx.io.refresh(forwarder);
-                fx.io.strand(line);
+                fx.io.close_for_retry(line);
             }
             Input::Joined(line, _, session) => {
                 fx.io.conns[line].holder = Some(at);
                 fx.io.coverage.add("forwarded connections", 1);
                 shard.joined(now, conn_id(line), fx.io.conns[line].protocol, session, fx);
             }
-            Input::Stranded(line) => self.send_away(line),
+            Input::Orphaned(line) => self.send_away(line),
             Input::Written(line) if fx.io.conns[line].holder == Some(at) => {
                 shard.written(now, conn_id(line), fx)
             }

@@ -9,6 +9,7 @@ use super::relays::{Relay, Relays};
 use super::site::{COORDINATORS, Place, Shared};
 use crate::harness::{Summary, report};
 use crate::plan::Seed;
+use crate::trace::Text;
 use drover_backends::scylla::{ConnectError, NodeState, Options, simulated};
 use std::ops::RangeInclusive;
 
@@ -35,13 +36,13 @@ const SILENT_WRITE_MS_MAX: u64 = 6_500;
 const DEFAULT_LEASE_MS: u64 = 8_000;
 
 /// Runs one seed.
-pub fn run(seed: &Seed, saboteur: Option<&str>, with_text: bool) -> Summary {
+pub fn run(seed: &Seed, saboteur: Option<&str>, text: Text) -> Summary {
     report::guarded(|| {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(async {
-            let site = Shared::new(seed.seed, saboteur, with_text);
-            let mut run = Run {
+            let site = Shared::new(seed.seed, saboteur, text);
+            let mut run = FaultRun {
                 relays: Relays::new(site.clone()),
                 site,
                 running: Vec::new(),
@@ -58,13 +59,13 @@ pub fn run(seed: &Seed, saboteur: Option<&str>, with_text: bool) -> Summary {
     })
 }
 
-struct Run {
+struct FaultRun {
     site: Shared,
     relays: Relays,
     running: Vec<Relay>,
 }
 
-impl Run {
+impl FaultRun {
     fn chance(&self, probability: f64) -> bool {
         self.site.lock().rng.chance(probability)
     }

@@ -1,7 +1,7 @@
 //! The store's tables and statements, parsed once, and the encoding of values in the CQL protocol.
 
 use super::Bound;
-use super::statement::{Operand, Statement};
+use super::statement::{Arity, Operand, Statement};
 use bytes::{Buf, BufMut, Bytes};
 use drover_backends::scylla::simulated::{self, Columns};
 use scylla::frame::response::result::{CollectionType, ColumnSpec, ColumnType, NativeType, TableSpec};
@@ -81,13 +81,13 @@ impl Table {
         }
     }
 
-    fn spec(&self, operand: Operand, is_list: bool) -> ColumnSpec<'static> {
+    fn spec(&self, operand: Operand, arity: Arity) -> ColumnSpec<'static> {
         let (name, kind) = match operand {
             Operand::Column(at) => (self.columns[at].name, self.columns[at].kind.clone()),
             Operand::Token => ("token", NativeType::BigInt),
             Operand::Limit => ("[limit]", NativeType::Int),
         };
-        let kind = if is_list {
+        let kind = if arity == Arity::List {
             ColumnType::Collection {
                 frozen: false,
                 typ: CollectionType::List(Box::new(ColumnType::Native(kind))),
@@ -121,12 +121,12 @@ pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
             values: statement
                 .markers
                 .iter()
-                .map(|(operand, is_list)| table.spec(*operand, *is_list))
+                .map(|(operand, arity)| table.spec(*operand, *arity))
                 .collect(),
             results: statement
                 .results
                 .iter()
-                .map(|operand| table.spec(*operand, false))
+                .map(|operand| table.spec(*operand, Arity::One))
                 .collect(),
         };
         Prepared {

@@ -6,7 +6,7 @@ use super::{Batch, Database, Outcome, Value, error};
 use crate::coverage::Coverage;
 use crate::harness::{EPOCH_MS, Summary, Violation};
 use crate::rng::Rng;
-use crate::trace::Trace;
+use crate::trace::{Text, Trace};
 use bytes::Bytes;
 use drover_backends::scylla::simulated::{Columns, Environment, Request, Response};
 use scylla::errors::{DbError, ExecutionError};
@@ -59,7 +59,7 @@ pub(super) struct Site {
 pub(super) struct Shared(Arc<Mutex<Site>>);
 
 impl Shared {
-    pub(super) fn new(seed: u64, saboteur: Option<&str>, with_text: bool) -> Self {
+    pub(super) fn new(seed: u64, saboteur: Option<&str>, text: Text) -> Self {
         Self(Arc::new(Mutex::new(Site {
             database: Database::default(),
             copies_while_cut: None,
@@ -69,7 +69,7 @@ impl Shared {
             rng: Rng::new(seed, "database"),
             coverage: Coverage::default(),
             violation: None,
-            trace: Trace::new(with_text),
+            trace: Trace::new(text),
             began: Instant::now(),
         })))
     }
@@ -131,7 +131,7 @@ impl Site {
     }
 
     pub(super) fn summary(&mut self) -> Summary {
-        let trace = std::mem::replace(&mut self.trace, Trace::new(false));
+        let trace = std::mem::replace(&mut self.trace, Trace::new(Text::Dropped));
         Summary {
             happened: trace.entries,
             coverage: self.coverage.clone(),

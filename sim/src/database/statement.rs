@@ -60,12 +60,20 @@ pub(super) struct Relation {
     pub(super) term: Term,
 }
 
+/// How many values a bind marker stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arity {
+    One,
+    /// The right side of `IN`.
+    List,
+}
+
 #[derive(Default)]
 pub(super) struct Statement {
     pub(super) verb: Verb,
     pub(super) table: usize,
     /// What each bind marker stands for, and whether it is a list.
-    pub(super) markers: Vec<(Operand, bool)>,
+    pub(super) markers: Vec<(Operand, Arity)>,
     pub(super) results: Vec<Operand>,
     pub(super) assignments: Vec<Relation>,
     /// The clauses of `WHERE`, or for an `INSERT` the values of the primary key's columns.
@@ -150,10 +158,10 @@ impl<'a> Parser<'a> {
         Operand::Column(at.unwrap_or_else(|| panic!("no column {name}")))
     }
 
-    fn term(&mut self, operand: Operand, is_list: bool) -> Term {
+    fn term(&mut self, operand: Operand, arity: Arity) -> Term {
         Term::Literal(match self.word() {
             "?" => {
-                self.statement.markers.push((operand, is_list));
+                self.statement.markers.push((operand, arity));
                 return Term::Marker(self.statement.markers.len() - 1);
             }
             "null" => Value::Null,
@@ -165,8 +173,7 @@ impl<'a> Parser<'a> {
 
     /// Parses a term that is not a list.
     fn scalar_term(&mut self, operand: Operand) -> Term {
-        let is_list = false;
-        self.term(operand, is_list)
+        self.term(operand, Arity::One)
     }
 
     fn relation(&mut self) -> Relation {
@@ -180,7 +187,12 @@ impl<'a> Parser<'a> {
             ">=" => Operator::AtLeast,
             other => panic!("no operator {other}"),
         };
-        let term = self.term(operand, operator == Operator::In);
+        let arity = if operator == Operator::In {
+            Arity::List
+        } else {
+            Arity::One
+        };
+        let term = self.term(operand, arity);
         Relation {
             operand,
             operator,

@@ -9,7 +9,7 @@ use crate::log::hex;
 use crate::plan::{Fault, Plan};
 use crate::rng::Rng;
 use crate::store::SimStore;
-use crate::trace::Trace;
+use crate::trace::{Text, Trace};
 use bytes::Bytes;
 use drover_engine::core::{Answer, Mail, Migration, Now, Opening, Ticket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -81,9 +81,9 @@ pub struct Host {
 }
 
 impl Host {
-    /// Creates the host of one run. `saboteur` names the deliberate fault to plant, if any. `with_text` keeps the
-    /// lines of the trace besides its hash.
-    pub(super) fn new(plan: Plan, saboteur: Option<&str>, with_text: bool) -> Self {
+    /// Creates the host of one run. `saboteur` names the deliberate fault to plant, if any. `text` says whether to keep
+    /// the lines of the trace besides its hash.
+    pub(super) fn new(plan: Plan, saboteur: Option<&str>, text: Text) -> Self {
         Self {
             rng: Rng::new(plan.seed.seed, "scenario"),
             faults: Rng::new(plan.seed.seed, "faults"),
@@ -95,7 +95,7 @@ impl Host {
             events: 0,
             agenda: EventQueue::default(),
             clock: Clock::new(),
-            trace: Trace::new(with_text),
+            trace: Trace::new(text),
             violation: None,
             is_healed: false,
             process: 0,

@@ -3,6 +3,7 @@
 
 use crate::coverage::Coverage;
 use crate::plan::{Fault, Feature, Plan, Seed};
+use crate::trace::Text;
 use std::any::Any;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,7 +36,7 @@ pub struct Summary {
 }
 
 /// Runs one seed of any protocol, with or without the text of its trace.
-pub type Runner<'a> = &'a (dyn Fn(&Seed, bool) -> Summary + Sync);
+pub type Runner<'a> = &'a (dyn Fn(&Seed, Text) -> Summary + Sync);
 
 /// How many seeds `shrink` tries for each way of making a run smaller. If none of them reproduces the failure, that way
 /// is given up.
@@ -89,8 +90,7 @@ pub fn run_all(seeds: Range<u64>, threads: usize, like: &Seed, run: Runner<'_>) 
                 seed: number,
                 ..like.clone()
             };
-            let with_text = false;
-            let summary = run(&seed, with_text);
+            let summary = run(&seed, Text::Dropped);
 
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
             totals.seeds += 1;
@@ -121,12 +121,7 @@ pub fn shrink(seed: &Seed, rule: &str, run: Runner<'_>) -> Seed {
             seed: if n == 0 { candidate.seed } else { n },
             ..candidate.clone()
         });
-        let with_trace_text = false;
-        tries.find(|seed| {
-            run(seed, with_trace_text)
-                .violation
-                .is_some_and(|v| v.rule == rule)
-        })
+        tries.find(|seed| run(seed, Text::Dropped).violation.is_some_and(|v| v.rule == rule))
     };
 
     let mut smallest = seed.clone();

@@ -10,20 +10,20 @@
 //! | 4: no class of frames starves another | [`Calls`] |
 //! | 6: everything after the cursor, or a notice | [`Subscription`] |
 //! | 7: no identifying data in log lines | [`Host::secret`](crate::harness::Host::secret) |
-//! | a key package is handed out once (docs/protocol/keys.md) | [`Shelves`] |
+//! | a key package is handed out once (docs/protocol/keys.md) | [`KeyPackages`] |
 //! | a recovery wrap never goes back | [`Wraps`] |
 //! | registered offline devices are woken, and no others (docs/protocol/wake.md) | [`Wakes`] |
 
 mod access;
 mod calls;
-mod shelves;
+mod key_packages;
 mod subscription;
 mod wakes;
 mod wraps;
 
 pub use access::Access;
 pub use calls::{Calls, Counts, stream};
-pub use shelves::Shelves;
+pub use key_packages::KeyPackages;
 pub use subscription::Subscription;
 pub use wakes::{Row, WINDOW_MS, Wakes};
 pub use wraps::Wraps;
@@ -97,7 +97,7 @@ pub struct Model {
     /// The expected calls and their recipients.
     pub calls: Calls,
     /// The expected key packages.
-    pub shelves: Shelves,
+    pub key_packages: KeyPackages,
     /// The expected recovery wraps.
     pub wraps: Wraps,
     /// The expected push registrations and wakes.
@@ -115,7 +115,7 @@ impl Model {
             beats: BTreeSet::new(),
             acks: 0,
             calls: Calls::new(calls_max),
-            shelves: Shelves::default(),
+            key_packages: KeyPackages::default(),
             wraps: Wraps::default(),
             wakes: Wakes::default(),
         }

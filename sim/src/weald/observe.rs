@@ -60,11 +60,11 @@ impl Environment<'_> {
             }
             Ok(Frame::Sub { group, .. }) => self.model.calls.subscribes(line, group),
             Ok(Frame::Keys(Keys::Publish { packages })) => {
-                let shelf = (workspace, device);
-                self.model.shelves.publishes(line, shelf, packages.iter());
+                let owner = (workspace, device);
+                self.model.key_packages.publishes(line, owner, packages.iter());
             }
             Ok(Frame::Keys(Keys::Fetch { device, count })) => {
-                self.model.shelves.fetches(line, (workspace, device), count);
+                self.model.key_packages.fetches(line, (workspace, device), count);
             }
             Ok(Frame::Wrap { body }) => {
                 if let Ok(wrap) = Wrap::decode(body) {
@@ -111,9 +111,13 @@ impl Environment<'_> {
     pub(super) fn check_answer(&mut self, line: Line, message: &[u8]) {
         let (workspace, device) = self.device_on(line);
         let judged = match Frame::decode(message) {
-            Ok(Frame::Keys(Keys::Published { remaining })) => self.model.shelves.published(line, remaining),
-            Ok(Frame::Keys(Keys::Bundles { packages })) => self.model.shelves.hands(line, packages.iter()),
-            Ok(Frame::Keys(Keys::None)) => self.model.shelves.hands(line, std::iter::empty()),
+            Ok(Frame::Keys(Keys::Published { remaining })) => {
+                self.model.key_packages.published(line, remaining)
+            }
+            Ok(Frame::Keys(Keys::Bundles { packages })) => {
+                self.model.key_packages.hands(line, packages.iter())
+            }
+            Ok(Frame::Keys(Keys::None)) => self.model.key_packages.hands(line, std::iter::empty()),
             Ok(Frame::Wrap { body }) => self.model.wraps.stored(line, body),
             Ok(Frame::Wake(Wake::Registered { .. } | Wake::Cleared)) => {
                 self.model.wakes.done(workspace, &device, line);

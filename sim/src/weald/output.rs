@@ -76,7 +76,7 @@ impl Environment<'_> {
                         // The reported number of key packages must agree with the model's.
                         let judged = self
                             .model
-                            .shelves
+                            .key_packages
                             .counted((workspace, device), key_packages_remaining);
                         self.model.judge(judged);
                     }

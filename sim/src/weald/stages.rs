@@ -165,7 +165,7 @@ impl Weald {
 
         out.collect_metrics();
         let totals = [
-            ("key packages handed out", self.model.shelves.handed),
+            ("key packages handed out", self.model.key_packages.handed),
             ("happenings", host.events),
             ("acknowledgements", self.model.acks),
         ];

@@ -3,6 +3,7 @@
 use drover_sim::Seed;
 use drover_sim::cluster::run;
 use drover_sim::plan::{Fault, Plan};
+use drover_sim::trace::Text;
 
 /// Seeds with its fault within which a saboteur is found.
 const SEEDS_MAX: usize = 12;
@@ -20,14 +21,15 @@ fn seeds_with(fault: Fault) -> impl Iterator<Item = Seed> {
 
 /// A seed breaks a rule with the saboteur, and none without.
 fn assert_found(saboteur: &str, fault: Fault) {
-    let found = seeds_with(fault).find_map(|seed| Some((run(&seed, Some(saboteur), false).violation?, seed)));
+    let found =
+        seeds_with(fault).find_map(|seed| Some((run(&seed, Some(saboteur), Text::Dropped).violation?, seed)));
     let (violation, seed) = found.unwrap_or_else(|| panic!("{saboteur} was not found in {SEEDS_MAX} seeds"));
     println!(
         "saboteur: {saboteur}: found by seed {}: {}: {}",
         seed.seed, violation.rule, violation.what
     );
     assert_ne!(violation.rule, "nothing panics");
-    assert_eq!(run(&seed, None, false).violation, None, "{seed}");
+    assert_eq!(run(&seed, None, Text::Dropped).violation, None, "{seed}");
 }
 
 #[test]
@@ -82,7 +84,7 @@ fn a_call_that_is_moved_and_busy_slots_that_stay_are_found() {
 fn same_seed_same_trace() {
     let hashes = [1, 11].map(|number| {
         let seed = Seed::new(number);
-        let (first, second) = (run(&seed, None, false), run(&seed, None, true));
+        let (first, second) = (run(&seed, None, Text::Dropped), run(&seed, None, Text::Kept));
         assert_eq!(first.violation, None, "{seed}");
         assert_eq!(
             (first.hash, first.coverage),

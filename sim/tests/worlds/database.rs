@@ -2,6 +2,7 @@
 
 use drover_sim::Seed;
 use drover_sim::database::faults::{SABOTEURS, run};
+use drover_sim::trace::Text;
 
 /// Seeds with its fault within which a saboteur is found.
 const SEEDS_MAX: usize = 6;
@@ -20,19 +21,19 @@ fn every_saboteur_is_found() {
     for (saboteur, (fault, rule)) in SABOTEURS.iter().zip(rules) {
         let mut seeds = (fault..).step_by(4).take(SEEDS_MAX).map(Seed::new);
         let breaks = |seed: &Seed| {
-            run(seed, Some(saboteur), false)
+            run(seed, Some(saboteur), Text::Dropped)
                 .violation
                 .is_some_and(|it| it.rule == rule)
         };
         let seed = seeds
             .find(breaks)
             .unwrap_or_else(|| panic!("{saboteur} was not found"));
-        assert_eq!(run(&seed, None, false).violation, None, "{seed}");
+        assert_eq!(run(&seed, None, Text::Dropped).violation, None, "{seed}");
     }
 }
 
 #[test]
 fn same_seed_same_trace() {
-    let [first, second] = [false, true].map(|with_text| run(&Seed::new(2), None, with_text));
+    let [first, second] = [Text::Dropped, Text::Kept].map(|text| run(&Seed::new(2), None, text));
     assert_eq!((first.hash, first.coverage), (second.hash, second.coverage));
 }

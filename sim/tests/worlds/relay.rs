@@ -3,6 +3,7 @@
 
 use drover_sim::plan::{Fault, Plan, Seed};
 use drover_sim::report;
+use drover_sim::trace::Text;
 use drover_sim::weald::SIMULATION as WEALD;
 
 /// Seeds within which a saboteur is found.
@@ -12,7 +13,10 @@ const SEEDS_MAX: u64 = 200;
 fn same_seed_same_trace() {
     for number in 0..12 {
         let seed = Seed::new(number);
-        let (first, second) = (WEALD.run(&seed, None, false), WEALD.run(&seed, None, true));
+        let (first, second) = (
+            WEALD.run(&seed, None, Text::Dropped),
+            WEALD.run(&seed, None, Text::Kept),
+        );
         assert_eq!(first.violation, None);
         assert_eq!(
             (first.hash, &first.coverage),
@@ -21,8 +25,8 @@ fn same_seed_same_trace() {
         );
     }
     assert_ne!(
-        WEALD.run(&Seed::new(1), None, false).hash,
-        WEALD.run(&Seed::new(2), None, false).hash
+        WEALD.run(&Seed::new(1), None, Text::Dropped).hash,
+        WEALD.run(&Seed::new(2), None, Text::Dropped).hash
     );
 }
 
@@ -50,7 +54,7 @@ fn a_failure_shrinks() {
     let smallest = report::shrink(&seed, violation.rule, &|seed, text| {
         WEALD.run(seed, saboteur, text)
     });
-    let again = WEALD.run(&smallest, saboteur, true);
+    let again = WEALD.run(&smallest, saboteur, Text::Kept);
     assert_eq!(again.violation.unwrap().rule, violation.rule, "{smallest}");
     let (before, after) = (Plan::draw(&seed), Plan::draw(&smallest));
     let faults = |plan: &Plan| Fault::ALL.iter().filter(|f| plan.probability(**f) > 0.0).count();
@@ -142,7 +146,7 @@ const STORIES: &[(u64, &str)] = &[
 fn seeds_that_once_failed() {
     for (number, story) in STORIES {
         assert_eq!(
-            WEALD.run(&Seed::new(*number), None, false).violation,
+            WEALD.run(&Seed::new(*number), None, Text::Dropped).violation,
             None,
             "{story}"
         );

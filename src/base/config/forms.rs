@@ -137,7 +137,9 @@ fn two_names_of_one_setting_with_different_values_are_warned_of() {
     let conflicts = |pairs: [(&str, &str); 2]| {
         let pairs = pairs.into_iter().chain([("DROVER_TRUESEAL_KEYPAIR_PATH", "key")]);
         let environment = pairs.map(|(name, value)| (name.into(), value.into())).collect();
-        Config::without_file(&environment).unwrap().warnings(false)
+        Config::without_file(&environment)
+            .unwrap()
+            .warnings(crate::base::config::Role::Other)
     };
     let names = Vec::from_iter(
         [&Key::TrueSealWriteStall.name]

@@ -420,9 +420,15 @@ fn parse_http_url(text: &str) -> Result<String, String> {
     Ok(text.trim_end_matches('/').to_owned())
 }
 
-/// Checks a push gateway's URL: https, or http to loopback unless `https_only`. It may hold no credentials, since it is
-/// printed.
-pub(crate) fn check_push_url(text: &str, https_only: bool) -> Result<(), String> {
+/// Where a push gateway's URL may do without TLS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PlainHttp {
+    ToLoopback,
+    Never,
+}
+
+/// Checks a push gateway's URL: https, or http if `http` allows it. It may hold no credentials, since it is printed.
+pub(crate) fn check_push_url(text: &str, http: PlainHttp) -> Result<(), String> {
     let uri: Option<Uri> = text.parse().ok();
     let authority = uri.as_ref().and_then(Uri::authority);
     let (Some(uri), Some(authority)) = (&uri, authority) else {
@@ -434,7 +440,7 @@ pub(crate) fn check_push_url(text: &str, https_only: bool) -> Result<(), String>
 
     match (uri.scheme_str(), authority.host()) {
         (Some("https"), _) => Ok(()),
-        (Some("http"), "127.0.0.1" | "localhost" | "[::1]") if !https_only => Ok(()),
+        (Some("http"), "127.0.0.1" | "localhost" | "[::1]") if http == PlainHttp::ToLoopback => Ok(()),
         _ => Err("must be https (plain http only to 127.0.0.1, localhost or [::1])".to_owned()),
     }
 }
@@ -659,8 +665,8 @@ mod tests {
             ("/v1/wake", false, false),
             ("ringer", false, false),
         ] {
-            assert_eq!(check_push_url(url, false).is_ok(), free, "{url}");
-            assert_eq!(check_push_url(url, true).is_ok(), strict, "{url}");
+            assert_eq!(check_push_url(url, PlainHttp::ToLoopback).is_ok(), free, "{url}");
+            assert_eq!(check_push_url(url, PlainHttp::Never).is_ok(), strict, "{url}");
         }
     }
 

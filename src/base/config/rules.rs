@@ -5,9 +5,9 @@
 //! with the embedded store. The `hosted` profile requires an enforced access set, MLS and https for push, and forbids
 //! SMTP and group labels on metrics.
 
-use super::kind::check_push_url;
+use super::kind::{PlainHttp, check_push_url};
 use super::table::{Key, Kind, SECTIONS};
-use super::{Config, ConfigError, HostPort, app};
+use super::{Config, ConfigError, HostPort, Role, app};
 use std::fs::File;
 
 /// The default of `WEALD_RELAY_PUSH_QUEUE` in earlier releases. While push is off, the setting must be unset or have
@@ -93,16 +93,23 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
     // TrueSeal and the federation hub can run without Weald, and the settings do not say whether they will. So if
     // either is on, Weald's default addresses are not checked against the other listeners here.
     let may_be_alone = config.on(Key::TrueSeal) || config.on(Key::Federation);
-    other_listeners(config, may_be_alone)
+    other_listeners(
+        config,
+        if may_be_alone {
+            Role::Other
+        } else {
+            Role::WealdRelay
+        },
+    )
 }
 
-/// Refuses any two TCP listeners whose addresses overlap, Weald's included. `may_be_alone` says that the process might
+/// Refuses any two TCP listeners whose addresses overlap, Weald's included. With [`Role::Other`], the process might
 /// serve only TrueSeal or the federation hub, and not bind Weald's public and private listeners. Those two are then
 /// checked only if the operator has configured their addresses.
-pub(crate) fn other_listeners(config: &Config, may_be_alone: bool) -> Result<(), ConfigError> {
+pub(crate) fn other_listeners(config: &Config, role: Role) -> Result<(), ConfigError> {
     let is_bound = |key: &Key| match *key {
         key if [Key::Listen, Key::ObservabilityListen].contains(&key) => {
-            !may_be_alone || config.is_stated(key)
+            role == Role::WealdRelay || config.is_stated(key)
         }
         // These cannot conflict with the relay's TCP listeners: QUIC and the link between nodes use UDP, and the edge
         // gateway is another process.
@@ -211,14 +218,14 @@ fn push(config: &Config) -> Result<(), ConfigError> {
         let Some(url) = config.text(Key::PushUrl) else {
             return refuse(Key::PushUrl, "is needed with WEALD_RELAY_PUSH=on");
         };
-        let https_only = false;
-        check_push_url(url, https_only).map_err(|what| ConfigError::of_key(Key::PushUrl, &what))?;
+        check_push_url(url, PlainHttp::ToLoopback)
+            .map_err(|what| ConfigError::of_key(Key::PushUrl, &what))?;
 
         let register = config.push_register_url().unwrap_or_default();
         if register.len() > REGISTER_URL_BYTES_MAX {
             return refuse(Key::PushRegisterUrl, "must be at most 512 bytes");
         }
-        return check_push_url(&register, https_only)
+        return check_push_url(&register, PlainHttp::ToLoopback)
             .map_err(|what| ConfigError::of_key(Key::PushRegisterUrl, &what));
     }
 
@@ -292,13 +299,12 @@ fn hosted(config: &Config) -> Result<(), ConfigError> {
     }
 
     // Other profiles allow plain http to the loopback address, which the message calls "this machine".
-    let https_only = true;
     let urls = [
         (Key::PushUrl, config.text(Key::PushUrl).map(str::to_owned)),
         (Key::PushRegisterUrl, config.push_register_url()),
     ];
     for (key, url) in urls {
-        if url.is_some_and(|url| check_push_url(&url, https_only).is_err()) {
+        if url.is_some_and(|url| check_push_url(&url, PlainHttp::Never).is_err()) {
             return refuse(
                 key,
                 "must be https with WEALD_RELAY_PROFILE=hosted: this machine is no exception there",

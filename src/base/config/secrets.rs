@@ -16,15 +16,25 @@ pub(super) const BUCKET_SECRETS: [&str; 3] =
 /// The size limit of a secret's file. It is far above any secret, and keeps a wrong file out of memory.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
+/// The lines that a secret's file may have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lines {
+    One,
+    /// The file holds a list, whose items are joined with commas.
+    OnePerItem,
+}
+
 impl Key {
     /// Whether `--check-config` withholds this setting's value, or a part of it.
     pub(super) fn is_secret(self) -> bool {
         self.shown != Shown::Plain || self == Key::PushUrl
     }
 
-    /// Whether this setting's value is a list, so that its file may have several lines.
-    pub(super) fn is_list(self) -> bool {
-        matches!(self.kind, Kind::List(..)) || self == Key::OperatorToken || self == Key::ReadToken
+    /// How many lines this setting's file may have: several if its value is a list.
+    pub(super) fn lines(self) -> Lines {
+        let is_list =
+            matches!(self.kind, Kind::List(..)) || self == Key::OperatorToken || self == Key::ReadToken;
+        if is_list { Lines::OnePerItem } else { Lines::One }
     }
 
     /// The name `NAME_FILE`, which takes the path of a file with this setting's value. `None` if the setting is no secret.
@@ -33,9 +43,8 @@ impl Key {
     }
 }
 
-/// Reads the secret `name` from the file at `path`, without surrounding blanks and line ends. With `is_list` the file
-/// may have one item on each line, and the items are joined with commas.
-pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Result<String, ConfigError> {
+/// Reads the secret `name` from the file at `path`, without surrounding blanks and line ends.
+pub(super) fn read(name: &str, allowed: Lines, path: &str, source: Source) -> Result<String, ConfigError> {
     let refuse = |what: &str| ConfigError::of_name(&format!("{name}{SUFFIX}"), what);
     let path = typed::clean(Kind::Path, path, source).map_err(|what| refuse(&what))?;
 
@@ -55,7 +64,7 @@ pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Res
     let lines = Vec::from_iter(text.lines().map(typed::trim).filter(|line| !line.is_empty()));
     match lines.len() {
         0 => Err(refuse("names an empty file")),
-        2.. if !is_list => Err(refuse(
+        2.. if allowed == Lines::One => Err(refuse(
             "names a file with several lines: it must hold only the value",
         )),
         _ => Ok(lines.join(",")),
@@ -64,8 +73,7 @@ pub(super) fn read(name: &str, is_list: bool, path: &str, source: Source) -> Res
 
 /// Reads one of a bucket's credentials from the file that the environment names for it.
 pub(super) fn read_bucket_secret(name: &str, path: &str) -> Result<String, ConfigError> {
-    let is_list = false;
-    read(name, is_list, path, Source::Environment)
+    read(name, Lines::One, path, Source::Environment)
 }
 
 /// Describes a value that seems to be a path or an unexpanded variable instead of a secret. `None` for any other value.

@@ -52,7 +52,7 @@ impl Place {
             }
             RawValue::File(_) if files == SecretFiles::Skip => Ok(None),
             RawValue::File(path) => {
-                let text = secrets::read(key.name, key.is_list(), path, self.source);
+                let text = secrets::read(key.name, key.lines(), path, self.source);
                 // A command that only moves data, such as `import`, can do without most secrets.
                 if text.is_err() && files == SecretFiles::ForData && !key.is_needed_for_data() {
                     return Ok(None);

@@ -3,7 +3,7 @@
 
 use super::sections::skald::push_mode;
 use super::table::{Key, SECTIONS, keys};
-use super::{Config, Storage};
+use super::{Config, Role, Storage};
 
 /// An optional feature and its settings.
 struct Feature {
@@ -63,8 +63,8 @@ fn features_of_serve(config: &Config) -> Vec<Feature> {
 }
 
 /// The optional features to check for settings that have no effect. The database and the cluster are always included.
-/// The other features are included only with `serves_weald`, that is, in `drover serve`.
-fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
+/// The other features are included only for [`Role::WealdRelay`], that is, in `drover serve`.
+fn optional_features(config: &Config, role: Role) -> Vec<Feature> {
     let is_off = config.is_embedded();
     let remedy = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
     let mut features = vec![feature("The database", "DROVER_SCYLLA_", is_off, remedy)];
@@ -78,7 +78,7 @@ fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
         .retain(|key| *key != Key::NodeLease || config.is_embedded());
     features.push(cluster);
 
-    if serves_weald {
+    if role == Role::WealdRelay {
         let is_folder = matches!(config.storage(), Storage::Folder(_));
         features.push(feature(
             "S3",
@@ -92,8 +92,8 @@ fn optional_features(config: &Config, serves_weald: bool) -> Vec<Feature> {
 }
 
 /// One warning for each feature that is off and has stated settings.
-pub(super) fn warnings(config: &Config, serves_weald: bool) -> Vec<String> {
-    let features = optional_features(config, serves_weald);
+pub(super) fn warnings(config: &Config, role: Role) -> Vec<String> {
+    let features = optional_features(config, role);
 
     // A setting is named as the operator wrote it, which may be an alias.
     let stated_as = |key: &Key| {
@@ -144,7 +144,7 @@ mod tests {
 
     fn warnings_of(toml: &str) -> Vec<String> {
         let stated = file::parse(toml.as_bytes(), &|what| ConfigError::of_name("test", what)).unwrap();
-        warnings(&Config::resolve(&Vec::new(), stated).unwrap(), true)
+        warnings(&Config::resolve(&Vec::new(), stated).unwrap(), Role::WealdRelay)
     }
 
     #[test]
@@ -218,7 +218,8 @@ mod tests {
     fn a_variable_of_the_original_server_is_named_as_it_was_written() {
         let config = Config::without_file(&vec![("APNS_BUNDLE_ID".into(), "app".into())]).unwrap();
         assert!(
-            warnings(&config, true)[0].contains("ignores APNS_BUNDLE_ID. To turn it on, set DROVER_SKALD=on")
+            warnings(&config, Role::WealdRelay)[0]
+                .contains("ignores APNS_BUNDLE_ID. To turn it on, set DROVER_SKALD=on")
         );
     }
 }

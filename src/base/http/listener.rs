@@ -53,31 +53,35 @@ pub(crate) async fn serve(
     headers: Duration,
     ended: oneshot::Receiver<()>,
 ) {
-    let is_audited = true;
     serve_with_limits(
         sockets,
         router,
         headers,
         BODY_BYTES_MAX,
         CONNECTIONS_MAX,
-        is_audited,
+        Audit::On,
         ended,
     )
     .await;
 }
 
+/// Whether a router writes requests to the audit log, refused ones included.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Audit {
+    /// A request whose body was refused still reaches the router, marked with [`RefusedBody`].
+    On,
+    Off,
+}
+
 /// As [`serve`], with the given limits on request bodies and connections. `read_timeout` applies to a request's
 /// head, and again to its body.
-///
-/// `is_audited` says that `router` writes requests to the audit log, refused ones included. Only then does a request
-/// whose body was refused reach it, marked with [`RefusedBody`].
 pub(crate) async fn serve_with_limits(
     sockets: Vec<TcpListener>,
     router: Router,
     read_timeout: Duration,
     bytes_max: usize,
     connections_max: u32,
-    is_audited: bool,
+    audit: Audit,
     mut stop_requested: oneshot::Receiver<()>,
 ) {
     // HTTP/1 only: detecting HTTP/2 would wait for the first bytes without a deadline.
@@ -87,7 +91,7 @@ pub(crate) async fn serve_with_limits(
         .timer(TokioTimer::new())
         .header_read_timeout(read_timeout);
     let router = router.layer(from_fn(move |request, next| {
-        buffer_body(request, next, read_timeout, bytes_max, is_audited)
+        buffer_body(request, next, read_timeout, bytes_max, audit)
     }));
 
     // Each connection holds a permit. Dropping `shutdown_tx` tells all connections to shut down.
@@ -147,9 +151,9 @@ pub(crate) async fn serve_with_limits(
 async fn buffer_body(
     request: Request,
     next: Next,
-    patience: Duration,
+    timeout: Duration,
     bytes_max: usize,
-    is_audited: bool,
+    audit: Audit,
 ) -> Response {
     let (mut head, body) = request.into_parts();
     let bytes_max = if head.uri.path() == IMPORT_PATH {
@@ -157,14 +161,14 @@ async fn buffer_body(
     } else {
         bytes_max
     };
-    let refused = match read(body, patience, bytes_max).await {
+    let refused = match read(body, timeout, bytes_max).await {
         Ok(body) => return next.run(Request::from_parts(head, body)).await,
         Err(status) => status,
     };
 
     // A refused request that may change something still reaches the router, so that it is audited. The audit layer
     // sees `RefusedBody` and does not run the handler.
-    if is_audited && !matches!(head.method, Method::GET | Method::HEAD) {
+    if audit == Audit::On && !matches!(head.method, Method::GET | Method::HEAD) {
         head.extensions.insert(RefusedBody(refused));
         next.run(Request::from_parts(head, Body::empty())).await;
     }
@@ -173,11 +177,11 @@ async fn buffer_body(
     (refused, [(header::CONNECTION, "close")]).into_response()
 }
 
-async fn read(body: Body, patience: Duration, bytes_max: usize) -> Result<Body, StatusCode> {
+async fn read(body: Body, timeout: Duration, bytes_max: usize) -> Result<Body, StatusCode> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
-    match tokio::time::timeout(patience, to_bytes(body, bytes_max)).await {
+    match tokio::time::timeout(timeout, to_bytes(body, bytes_max)).await {
         Ok(Ok(body)) => Ok(body.into()),
         Ok(Err(error))
             if error

@@ -4,7 +4,7 @@ use super::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const HTTP2: Options = Options {
     http2_only: true,
     proxy: None,
@@ -43,14 +43,11 @@ async fn only_a_reused_connection_that_closes_is_retried() {
     });
     let client = PushClient::new(Options::default()).unwrap();
     assert_eq!(
-        client.post(request.clone(), PATIENCE).await.unwrap_err(),
+        client.post(request.clone(), TIMEOUT).await.unwrap_err(),
         Error::NoResponse
     );
     for _ in 0..6 {
-        assert_eq!(
-            client.post(request.clone(), PATIENCE).await.unwrap().status(),
-            202
-        );
+        assert_eq!(client.post(request.clone(), TIMEOUT).await.unwrap().status(), 202);
     }
 }
 
@@ -60,10 +57,7 @@ async fn a_pooled_connection_that_has_never_answered_counts_as_reused() {
     tokio::spawn(answer_once(listener));
     let client = PushClient::new(Options::default()).unwrap();
     for _ in 0..4 {
-        assert_eq!(
-            client.post(request.clone(), PATIENCE).await.unwrap().status(),
-            202
-        );
+        assert_eq!(client.post(request.clone(), TIMEOUT).await.unwrap().status(), 202);
         client.answered().clear();
         // Lets the connection return to the pool.
         tokio::task::yield_now().await;
@@ -106,7 +100,7 @@ fn accept(mut respond: h2::server::SendResponse<Bytes>) {
 /// Sends 20 requests at once, which must all succeed.
 async fn burst(request: Request<Bytes>) {
     let client = PushClient::new(HTTP2).unwrap();
-    let posts = (0..20).map(|_| client.post(request.clone(), PATIENCE));
+    let posts = (0..20).map(|_| client.post(request.clone(), TIMEOUT));
     for response in futures_util::future::join_all(posts).await {
         assert_eq!(response.unwrap().status(), 200);
     }
@@ -156,13 +150,13 @@ async fn a_silent_http2_connection_is_not_used_again() {
     let client = PushClient::new(HTTP2).unwrap();
     let first = client.post(request.clone(), Duration::from_millis(50)).await;
     assert_eq!(first.unwrap_err(), Error::NoResponse);
-    assert_eq!(client.post(request, PATIENCE).await.unwrap().status(), 200);
+    assert_eq!(client.post(request, TIMEOUT).await.unwrap().status(), 200);
 }
 
 #[tokio::test]
 async fn an_idle_http2_connection_is_pinged() {
     let (listener, request) = listen().await;
-    let client = PushClient::with_ping(HTTP2, Duration::from_millis(200), PATIENCE).unwrap();
+    let client = PushClient::with_ping(HTTP2, Duration::from_millis(200), TIMEOUT).unwrap();
     let server = async {
         let mut stream = listener.accept().await.unwrap().0;
         stream.read_exact(&mut [0; 24]).await.unwrap();
@@ -180,7 +174,7 @@ async fn an_idle_http2_connection_is_pinged() {
         }
         stream
     };
-    let (pinged, response) = tokio::join!(timeout(PATIENCE, server), client.post(request, PATIENCE));
+    let (pinged, response) = tokio::join!(timeout(TIMEOUT, server), client.post(request, TIMEOUT));
     assert!(pinged.is_ok() && response.is_ok());
 }
 

@@ -2,7 +2,7 @@
 //!
 //! This process serves the page on loopback and speaks in the call. The page gets the keys of two throwaway devices.
 
-use super::relay::Relay;
+use super::relay::{Listeners, Relay};
 use crate::base::output::Output;
 use aws_lc_rs::digest::{SHA256, digest};
 use axum::routing::get;
@@ -42,8 +42,7 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
 async fn serve(out: &mut Output<'_>) -> anyhow::Result<()> {
     // A page can pin a self-signed certificate for WebTransport but not for WebSocket, which therefore goes without TLS.
     let plain = free_address()?;
-    let with_quic = true;
-    let relay = Relay::start(with_quic, &[("DROVER_PLAIN_LISTEN", &plain)])?;
+    let relay = Relay::start(Listeners::TlsAndQuic, &[("DROVER_PLAIN_LISTEN", &plain)])?;
     let [speaker, recovery] = std::array::from_fn(|_| Identity::generate());
     let group = GroupId(random()?);
     let call_id = CallId(random()?);

@@ -9,6 +9,13 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 use tempfile::TempDir;
 
+/// What the demo's relay listens with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Listeners {
+    Plain,
+    TlsAndQuic,
+}
+
 /// The running process. Dropping it kills it and removes its folder.
 pub(super) struct Relay {
     command: Command,
@@ -24,8 +31,8 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Starts a relay with these additional settings, and with TLS and QUIC if `quic` is set.
-    pub(super) fn start(quic: bool, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
+    /// Starts a relay with these additional settings.
+    pub(super) fn start(listeners: Listeners, settings: &[(&str, &str)]) -> anyhow::Result<Self> {
         let data = tempfile::tempdir()?;
         let listen = free_address()?;
         let mut command = Command::new(std::env::current_exe()?);
@@ -35,14 +42,13 @@ impl Relay {
             .arg("serve")
             .envs(settings.iter().copied())
             .current_dir(&data);
-        let certificate = if quic {
-            Some(enable_quic(&mut command, data.path())?)
-        } else {
-            None
+        let (scheme, certificate) = match listeners {
+            Listeners::Plain => ("ws", None),
+            Listeners::TlsAndQuic => ("quic", Some(enable_quic(&mut command, data.path())?)),
         };
 
         let endpoint = Endpoint {
-            url: format!("{}://{listen}", if quic { "quic" } else { "ws" }).parse()?,
+            url: format!("{scheme}://{listen}").parse()?,
             tls: certificate
                 .as_ref()
                 .map(|own| Tls::ca_pem(own.pem().as_bytes()))

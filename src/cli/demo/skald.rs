@@ -1,6 +1,6 @@
 //! `drover demo skald`: a phone pairs with an agent and receives a queued and a live message.
 
-use super::relay::Relay;
+use super::relay::{Listeners, Relay};
 use crate::base::output::Output;
 use anyhow::{Context, bail};
 use drover_client::skald::{self, Agent, Channel, Client, Device, Event, Invitation, Keys, Payload};
@@ -8,8 +8,7 @@ use serde_json::json;
 use std::io::Write;
 
 pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
-    let with_quic = false;
-    let mut relay = Relay::start(with_quic, &[("DROVER_SKALD", "on"), ("RUST_LOG", "error")])?;
+    let mut relay = Relay::start(Listeners::Plain, &[("DROVER_SKALD", "on"), ("RUST_LOG", "error")])?;
     let at = relay.endpoint.clone();
     let agent_keys = Keys::generate();
     let phone_keys = Keys::generate();

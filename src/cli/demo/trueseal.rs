@@ -1,6 +1,6 @@
 //! `drover demo trueseal`: a push to an absent device, a crash, and the delivery.
 
-use super::{Findings, Relay, SENTINEL, Sealer, search};
+use super::{Findings, Listeners, Relay, SENTINEL, Sealer, search};
 use crate::base::output::Output;
 use anyhow::{Context as _, ensure};
 use drover_client::internal::launch::free_address;
@@ -17,8 +17,7 @@ pub(super) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
         ("TRUESEAL_RELAY_LISTEN_HEALTH", "127.0.0.1:0"),
         ("TRUESEAL_RELAY_MIN_FREE_BYTES", "0"),
     ];
-    let with_quic = false;
-    let mut relay = Relay::start(with_quic, &settings)?;
+    let mut relay = Relay::start(Listeners::Plain, &settings)?;
     let key: Keypair = std::fs::read_to_string(relay.data.path().join("trueseal.key"))?.parse()?;
     let push_port = push.parse::<std::net::SocketAddr>()?.port();
     let address: RelayAddress = format!("trueseal://{}@{receive}?push={push_port}", key.public()).parse()?;

@@ -5,7 +5,7 @@ mod command;
 mod stdio;
 
 use crate::base::config::sections::federation as settings;
-use crate::base::config::{Config, Key};
+use crate::base::config::{Config, Key, Role};
 use crate::base::failure::Failure;
 use crate::base::http::listener;
 use crate::base::logging::{self, Safe};
@@ -44,8 +44,7 @@ const OWN_FILES: u32 = 64;
 
 pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     logging::install_on_stderr(config);
-    let serves_weald = false;
-    for warning in config.warnings(serves_weald) {
+    for warning in config.warnings(Role::Other) {
         tracing::warn!("{warning}");
     }
     let runtime = runtime()?;
@@ -117,14 +116,13 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     // The HTTP server stops when `_serving` is dropped at the end of this function.
     let (_serving, ended) = oneshot::channel();
     if let Some(socket) = socket {
-        let has_audit_log = false;
         tokio::spawn(listener::serve_with_limits(
             socket,
             router(api.clone(), anchor),
             listener::HEADERS,
             command_bytes_max,
             connections_max,
-            has_audit_log,
+            listener::Audit::Off,
             ended,
         ));
     }

@@ -178,8 +178,16 @@ fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| invalid(Fault::new(Code::BadJson, "", "must be UTF-8")))
 }
 
+/// What [`write()`] does with a file that is already there.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existing {
+    Replace,
+    /// The write fails.
+    Keep,
+}
+
 /// Writes atomically, so that a running hub never reads half a file. A replaced file keeps its owner if that is permitted.
-fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failure> {
+fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), Failure> {
     let attempt = || {
         // Replace a symbolic link's target, not the link. A file that does not exist yet has no canonical path.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
@@ -193,10 +201,9 @@ fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failur
         file.as_file().set_permissions(Permissions::from_mode(mode))?;
         file.write_all(text.as_bytes())?;
         file.as_file().sync_all()?;
-        if replace {
-            file.persist(&path)?
-        } else {
-            file.persist_noclobber(&path)?
+        match existing {
+            Existing::Replace => file.persist(&path)?,
+            Existing::Keep => file.persist_noclobber(&path)?,
         };
         drover_storage::folder::sync_if_supported(dir)
     };
@@ -210,7 +217,8 @@ fn write(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failur
 
 fn keygen(edge_id: &str, path: &Path, force: bool) -> Result<String, Failure> {
     let identity = Identity::new(edge_id, &random()).map_err(|error| Failure::usage(error.to_string()))?;
-    write(path, &identity.key_file(), 0o600, force)?;
+    let existing = if force { Existing::Replace } else { Existing::Keep };
+    write(path, &identity.key_file(), 0o600, existing)?;
     Ok(identity.public_key().to_string())
 }
 
@@ -267,8 +275,7 @@ impl Add {
 
         let text = format!("{file:#}\n");
         Trust::parse(&text).map_err(|error| Failure::usage(error.to_string()))?;
-        let replace = true;
-        write(path, &text, mode, replace)?;
+        write(path, &text, mode, Existing::Replace)?;
         let verb = if old.peers.contains_key(id) {
             "updated"
         } else {

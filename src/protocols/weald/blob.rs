@@ -81,7 +81,7 @@ pub(crate) fn open_existing(config: &Config) -> Result<BlobStore, Failure> {
 /// Opens the configured object store for a command, and checks that it answers.
 pub(crate) fn open(config: &Config) -> Result<BlobStore, Failure> {
     // Commands sign no URLs, so a key of zeros is enough.
-    let store = patient(open_with(config, [0; 32])?);
+    let store = for_command(open_with(config, [0; 32])?);
     store.probe().map_err(|error| unavailable(config, &error))?;
     Ok(store)
 }
@@ -104,7 +104,7 @@ fn open_with(config: &Config, key: [u8; 32]) -> Result<BlobStore, Failure> {
 pub(crate) fn bucket(config: &Config, name: &str, prefix: &str) -> Result<BlobStore, Failure> {
     let bucket = BlobStore::s3(name, prefix, config.backup_bucket_variables()?)
         .map_err(|error| Failure::config(format!("the AWS_* or BACKUP_AWS_* variables: {error}")))?;
-    Ok(patient(bucket))
+    Ok(for_command(bucket))
 }
 
 /// A bucket, with the endpoint and credentials of the `AWS_*` variables.
@@ -121,7 +121,7 @@ fn open_bucket(config: &Config, name: &str, prefix: &str) -> Result<BlobStore, F
 
 /// Prepares an object store for use by a command: requests that a bucket throttles or fails are retried for longer, and
 /// retries and failures are printed on standard error.
-fn patient(store: BlobStore) -> BlobStore {
+fn for_command(store: BlobStore) -> BlobStore {
     let say = |text: &str| crate::base::logging::complain(format_args!("warning: {text}"));
     store.patient(say).on_failure(say)
 }

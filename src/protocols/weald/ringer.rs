@@ -214,14 +214,14 @@ impl Posting {
     }
 
     /// Sends all queued wakes at once, without the usual delay for merging wakes to the same device (the coalescing
-    /// window). Returns when they are sent, or after `patience` at the latest.
+    /// window). Returns when they are sent, or after `timeout` at the latest.
     ///
     /// The shards must have stopped before this is called. A running shard requests no second wake for a device within
     /// the window, and relies on the first being sent at the window's end. If that wake were sent early while the shard
     /// still ran, the device would not be woken for a later event in the window.
-    pub(crate) async fn finish(self, patience: Duration) {
+    pub(crate) async fn finish(self, timeout: Duration) {
         let ringer = &self.ringer;
-        let deadline_ms = ringer.now_ms() + patience.as_millis() as u64;
+        let deadline_ms = ringer.now_ms() + timeout.as_millis() as u64;
         ringer.queue().end_windows();
         ringer.changed.notify_one();
 

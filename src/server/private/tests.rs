@@ -14,7 +14,7 @@ use crate::server::serve::Server;
 use drover_client::wire::id::GroupId;
 use drover_client::{Founding, Identity, RelayUrl};
 use drover_storage::embedded::Embedded;
-use drover_test_support::wait::{PATIENCE, Wait};
+use drover_test_support::wait::{TIMEOUT, Wait};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::path::Path;
@@ -39,7 +39,7 @@ async fn start(folder: &Path, settings: &[(&str, &str)]) -> (Server, String) {
 
 /// Stops the relay, and waits until its store is closed, however slow the machine is.
 async fn stop(server: Server) {
-    server.stop_and_close(PATIENCE).await;
+    server.stop_and_close(TIMEOUT).await;
 }
 
 async fn request(

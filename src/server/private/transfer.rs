@@ -33,7 +33,7 @@ use tokio::sync::watch;
 pub(super) const PEER_PATH: &str = "/peer/import-step";
 /// How long a request waits for an import step before it answers that the step is still running. It is well below the
 /// timeout of requests between nodes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many import steps of one request run concurrently on a relay with clients. If the request writes a workspace,
 /// its steps run one by one instead.
 const CONCURRENCY: usize = 8;
@@ -288,8 +288,8 @@ fn with_receiver<T: Send + 'static>(
     })
 }
 
-/// Runs an import step on this node. If an `Add` or `Abandon` takes longer than [`PATIENCE`], this returns `None`, and
-/// the step continues in the background. A later `Wait` step with the same id fetches its outcome.
+/// Runs an import step on this node. If an `Add` or `Abandon` takes longer than [`STEP_TIMEOUT`], this returns `None`,
+/// and the step continues in the background. A later `Wait` step with the same id fetches its outcome.
 async fn here(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -> Ended {
     if !matches!(step.action, Action::Add | Action::Wait | Action::Abandon) {
         let ended = with_receiver(running, imports, move |receiver| receiver.run(&step)).await;
@@ -322,7 +322,7 @@ async fn here(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -
         }
     };
 
-    let waited = tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some));
+    let waited = tokio::time::timeout(STEP_TIMEOUT, ended.wait_for(Option::is_some));
     let outcome = match waited.await.ok()? {
         Ok(outcome) => outcome.clone(),
         Err(_) => failed("the step ended early"),

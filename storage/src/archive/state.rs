@@ -123,12 +123,12 @@ pub(super) struct StreamState {
     /// other records. For a stream of handshakes the checksum therefore covers all ids, to notice any such record.
     pub(super) check: u32,
     /// The sequence numbers of the records, as ascending ranges.
-    pub(super) runs: Vec<Run>,
+    pub(super) runs: Vec<SeqRange>,
 }
 
 /// Consecutive record numbers, including both ends.
 #[derive(Clone, Copy)]
-pub(super) struct Run {
+pub(super) struct SeqRange {
     pub(super) first: u64,
     pub(super) last: u64,
 }
@@ -140,7 +140,7 @@ impl StreamState {
 
         match self.runs.last_mut() {
             Some(run) if run.last.checked_add(1) == Some(seq) => run.last = seq,
-            _ => self.runs.push(Run {
+            _ => self.runs.push(SeqRange {
                 first: seq,
                 last: seq,
             }),
@@ -163,7 +163,7 @@ impl StreamState {
 
         // Each number is written as its distance from the one before.
         let mut end = 0;
-        for &Run { first, last } in &self.runs {
+        for &SeqRange { first, last } in &self.runs {
             writer.uint(first.wrapping_sub(end)).uint(last - first);
             end = last;
         }
@@ -178,7 +178,7 @@ impl StreamState {
         for _ in 0..reader.uint().ok()? {
             let first = end.checked_add(reader.uint().ok()?)?;
             end = first.checked_add(reader.uint().ok()?)?;
-            runs.push(Run { first, last: end });
+            runs.push(SeqRange { first, last: end });
         }
         Some(Self { since, check, runs })
     }

@@ -107,7 +107,7 @@ impl Health {
     }
 
     /// Describes the current fault for an operator, if there is one.
-    pub(super) fn ailment(&self) -> Option<&'static str> {
+    pub(super) fn problem(&self) -> Option<&'static str> {
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         if self.commits.has_failed() {
             Some("a sync failed: writes are refused until it is restarted")
@@ -231,8 +231,8 @@ impl FjallControl {
     }
 
     /// Describes the current fault for an operator, if there is one.
-    pub(super) fn ailment(&self) -> Option<&'static str> {
-        self.shared.health.ailment()
+    pub(super) fn problem(&self) -> Option<&'static str> {
+        self.shared.health.problem()
     }
 
     pub(super) fn has_failed(&self) -> bool {

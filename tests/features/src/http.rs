@@ -1,6 +1,6 @@
 //! One HTTP request per connection, written and read without a library, so that tests see the bytes as they are.
 
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
 use std::net::{TcpStream, ToSocketAddrs};
 
@@ -34,7 +34,7 @@ pub fn request(host: &str, line: &str, headers: &str, body: impl AsRef<[u8]>) ->
 pub fn send_raw(address: impl ToSocketAddrs, bytes: &[u8]) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
     // A node of a cluster may hold a request during a failover.
-    stream.set_read_timeout(Some(2 * PATIENCE))?;
+    stream.set_read_timeout(Some(2 * TIMEOUT))?;
     stream.write_all(bytes)?;
     Ok(stream)
 }

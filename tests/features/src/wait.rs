@@ -5,7 +5,7 @@ use std::panic::Location;
 use std::time::{Duration, Instant};
 
 /// How long a test waits, unless it has a [`Wait`] of its own.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What an attempt returns. `true`, `Some` and `Ok` end the wait, and the last `Err` is shown if it times out.
 pub trait Outcome {
@@ -45,8 +45,8 @@ impl<T, E: Debug> Outcome for Result<T, E> {
 pub struct Wait(Duration, Duration);
 
 impl Wait {
-    /// Tries every 10 ms, for [`PATIENCE`].
-    pub const USUAL: Self = Self(PATIENCE, Duration::from_millis(10));
+    /// Tries every 10 ms, for [`TIMEOUT`].
+    pub const USUAL: Self = Self(TIMEOUT, Duration::from_millis(10));
     /// Only yields between attempts.
     pub const BUSY: Self = Self::USUAL.every_ms(0);
 

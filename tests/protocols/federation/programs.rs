@@ -4,7 +4,7 @@ use crate::federation::*;
 use drover_client::federation::{Link, Options};
 use drover_test_support::http;
 use drover_test_support::relay::{Process, Relay, free_address, program};
-use drover_test_support::wait::{PATIENCE, Wait, soon, until};
+use drover_test_support::wait::{TIMEOUT, Wait, soon, until};
 use futures_util::{SinkExt, StreamExt};
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -147,7 +147,7 @@ impl Gateway {
 
     /// The next line of output that has this key.
     pub(crate) fn line(&self, key: &str) -> Value {
-        std::iter::repeat_with(|| self.lines.recv_timeout(PATIENCE).unwrap())
+        std::iter::repeat_with(|| self.lines.recv_timeout(TIMEOUT).unwrap())
             .find(|line| line.get(key).is_some())
             .unwrap()
     }

@@ -1,6 +1,6 @@
 //! A device on a blocking socket that sends whatever a test asks for.
 
-use crate::trueseal::fixture::{PATIENCE, never_logged};
+use crate::trueseal::fixture::{TIMEOUT, never_logged};
 use crate::trueseal::noise::{self, Cipher, Key, State};
 use rustix::net::{AddressFamily, SocketType};
 use std::io::{ErrorKind, Read, Write};
@@ -84,7 +84,7 @@ impl Socket {
         rustix::net::connect(&socket, &address).unwrap();
         let stream = TcpStream::from(socket);
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self {
             stream,
             piece: usize::MAX,

@@ -27,7 +27,7 @@ fn interrupt(relay: &mut Fixture, acks: usize, end: fn(&mut Fixture)) {
             (device, acked)
         })
     });
-    (0..acks).for_each(|_| acknowledged.recv_timeout(PATIENCE).unwrap());
+    (0..acks).for_each(|_| acknowledged.recv_timeout(TIMEOUT).unwrap());
     end(relay);
     relay.restart();
     for (device, acked) in pushers.map(|pusher| pusher.join().unwrap()) {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
 
-pub(crate) use drover_test_support::wait::{PATIENCE, until};
+pub(crate) use drover_test_support::wait::{TIMEOUT, until};
 
 pub(crate) const SECRET: Key = [0x5a; 32];
 

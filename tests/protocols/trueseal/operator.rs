@@ -40,7 +40,7 @@ fn served_alone_it_has_the_same_inboxes_and_nothing_of_weald() {
     let log = relay
         .process
         .child
-        .await_output(is_listening, PATIENCE, drop)
+        .await_output(is_listening, TIMEOUT, drop)
         .unwrap()
         .concat();
     assert!(

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-pub use crate::wait::PATIENCE;
+pub use crate::wait::TIMEOUT;
 
 /// [`eventually`], for a condition with a name.
 pub async fn until(what: &str, mut is_there: impl FnMut() -> bool) {

@@ -1,7 +1,7 @@
 //! The relay as a process: started, killed, started again on the same folder.
 
 use crate::http;
-use crate::wait::{PATIENCE, until};
+use crate::wait::{TIMEOUT, until};
 use drover_client::internal::launch;
 use drover_client::wire::id::{GroupId, PublicKey};
 use drover_client::{
@@ -373,7 +373,7 @@ fn spawn_by(
     let later = said.clone();
     let keep = move |line| later.lock().unwrap().push(line);
     // On a database, a start may create tables and wait for a lease.
-    let Ok(mut first) = child.await_output(launch::is_listening, 5 * PATIENCE, keep) else {
+    let Ok(mut first) = child.await_output(launch::is_listening, 5 * TIMEOUT, keep) else {
         let ended = until(|| child.try_wait().unwrap());
         return Err((ended.code(), errors.join().unwrap()));
     };

@@ -122,7 +122,7 @@ pub(crate) trait Clients: Effects {
 /// An event from another node, which a [`Forwarder`] reports to the shard's protocols.
 pub(crate) enum PeerEvent {
     /// No node has taken this forwarded connection, or the node that served it went away without closing it.
-    Stranded(ConnId),
+    Orphaned(ConnId),
     /// Another node has sent a request. If it names a `slot` that this node does not serve, the shard loop declines it.
     Called {
         protocol: Protocol,

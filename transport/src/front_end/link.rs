@@ -177,7 +177,7 @@ impl Link {
             connections_out: get(&counters.connections_out),
             connections_in: get(&counters.connections_in),
             forwarded: get(&counters.forwarded),
-            stranded: get(&counters.stranded),
+            stranded: get(&counters.orphaned),
             calls: get(&counters.calls),
             calls_failed: get(&counters.calls_failed),
             bytes_out: get(&counters.bytes_out),

@@ -39,6 +39,14 @@ pub(crate) enum Refusal {
     Descriptors,
 }
 
+/// How clients reach a listener.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clients {
+    Direct,
+    /// They share the proxy's address, so half-open sockets are not limited per address.
+    BehindProxy,
+}
+
 /// The count of sockets that have not upgraded, over all shards.
 pub(crate) struct HalfOpenLimit {
     permits: u64,
@@ -54,13 +62,13 @@ impl HalfOpenLimit {
     /// Creates the limit on half-open sockets, which are those that have not completed their handshake.
     /// `max_connections` is the sum of the relay's connection limits, or `None` if any of them is unlimited. In that
     /// case [`PERMITS_MAX`] half-open sockets are allowed.
-    pub(crate) fn new(max_connections: Option<u64>, behind_proxy: bool, sockets_max: u64) -> Arc<Self> {
+    pub(crate) fn new(max_connections: Option<u64>, clients: Clients, sockets_max: u64) -> Arc<Self> {
         let permits = max_connections.map_or(PERMITS_MAX, |ceiling| ceiling.clamp(PERMITS_MIN, PERMITS_MAX));
         Arc::new(Self {
             permits,
             // One address may hold as much as a quarter of the permits, since many clients may sit behind one company's
             // or carrier's NAT.
-            share: (!behind_proxy).then_some(SHARE_MAX.min(permits / 4)),
+            share: (clients == Clients::Direct).then_some(SHARE_MAX.min(permits / 4)),
             sockets_max,
             taken: AtomicU64::new(0),
             addresses: Shares::new(),
@@ -190,7 +198,7 @@ mod tests {
             (Some(1_000_000), 16_384, 1_024),
             (None, 16_384, 1_024),
         ] {
-            let limit = HalfOpenLimit::new(ceiling, false, u64::MAX);
+            let limit = HalfOpenLimit::new(ceiling, Clients::Direct, u64::MAX);
             let all: Vec<_> = (1..=permits / share as u64)
                 .map(|n| {
                     let (held, refusal) = fill(&limit, &format!("192.0.2.{n}"), 0);
@@ -209,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_network_of_ipv6_is_one_address_and_a_mapped_address_is_itself() {
-        let limit = HalfOpenLimit::new(None, false, u64::MAX);
+        let limit = HalfOpenLimit::new(None, Clients::Direct, u64::MAX);
         let (_held, _) = fill(&limit, "2001:db8::1", 0);
         assert!(limit.enter("2001:db8::ffff:2".parse().unwrap(), 0).is_err());
         assert!(limit.enter("2001:db8:0:1::1".parse().unwrap(), 0).is_ok());
@@ -220,14 +228,14 @@ mod tests {
 
     #[test]
     fn a_trusted_proxy_may_hold_all_permits() {
-        let limit = HalfOpenLimit::new(Some(8), true, u64::MAX);
+        let limit = HalfOpenLimit::new(Some(8), Clients::BehindProxy, u64::MAX);
         let (held, refusal) = fill(&limit, "192.0.2.1", 0);
         assert_eq!((held.len(), refusal), (1_024, Refusal::HalfOpen));
     }
 
     #[test]
     fn upgraded_connections_count_towards_the_descriptor_limit() {
-        let limit = HalfOpenLimit::new(Some(8), true, 100);
+        let limit = HalfOpenLimit::new(Some(8), Clients::BehindProxy, 100);
         let (held, refusal) = fill(&limit, "192.0.2.1", 90);
         assert_eq!((held.len(), refusal), (10, Refusal::Descriptors));
         drop(held);

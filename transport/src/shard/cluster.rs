@@ -208,7 +208,7 @@ impl<D: Driver> Turn<D> {
                     // Close the clients that are connected directly to this node, and tell them to reconnect. Only
                     // their connections hold a permit from a connection limit here. A connection that another node has
                     // forwarded holds its permit on that node.
-                    self.strand_all(|conn| conn.permit.is_some());
+                    self.close_all_for_retry(|conn| conn.permit.is_some());
                 }
             }
             (ClusterEvent::Renew(until_boot_ms), Some(cluster)) => {

@@ -3,7 +3,7 @@
 //!
 //! A node has two roles. It forwards its own clients to the nodes that own their realms. It also serves connections
 //! that *join* from other nodes, if it owns their slot and is not stopping. A connection that cannot be forwarded, or
-//! whose owning node is gone, is *stranded*: its client is told to try again, and it is closed.
+//! whose owning node is gone, is closed after its client has been told to try again.
 //!
 //! [`Forwarder`]: crate::front_end::forwarder::Forwarder
 
@@ -124,9 +124,9 @@ impl<D: Driver> Turn<D> {
                 forwarder.forward(id, forwarding);
             }
             (PeerEffect::Forward { conn, .. }, _) if self.io.draining => {
-                self.strand(conn, Cause::RelayStopping)
+                self.close_for_retry(conn, Cause::RelayStopping)
             }
-            (PeerEffect::Forward { conn, .. }, _) => self.strand(conn, Cause::OwnerUnreachable),
+            (PeerEffect::Forward { conn, .. }, _) => self.close_for_retry(conn, Cause::OwnerUnreachable),
             (PeerEffect::Call(ticket, to, request), Some(forwarder)) => forwarder.call(ticket, to, request),
             (PeerEffect::Call(ticket, ..), None) => {
                 // Report the failure through the mailbox and not directly, so that a protocol that retries at once
@@ -147,7 +147,7 @@ impl<D: Driver> Turn<D> {
         let now = self.io.now;
         for event in forwarder.posted(message, &mut self.io) {
             match event {
-                PeerEvent::Stranded(conn) => self.strand(conn, Cause::OwnerUnreachable),
+                PeerEvent::Orphaned(conn) => self.close_for_retry(conn, Cause::OwnerUnreachable),
                 PeerEvent::Called {
                     protocol,
                     slot,
@@ -186,7 +186,7 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Closes an open connection, after its protocol has told the client to try again.
-    pub(crate) fn strand(&mut self, id: ConnId, cause: Cause) {
+    pub(crate) fn close_for_retry(&mut self, id: ConnId, cause: Cause) {
         let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
@@ -205,10 +205,10 @@ impl<D: Driver> Turn<D> {
 
     /// Closes the connections that `is_chosen` selects and tells their clients to try again, because this shard takes
     /// no more clients.
-    pub(crate) fn strand_all(&mut self, is_chosen: impl Fn(&Conn<D::Socket>) -> bool) {
+    pub(crate) fn close_all_for_retry(&mut self, is_chosen: impl Fn(&Conn<D::Socket>) -> bool) {
         for id in self.io.conns.ids() {
             if self.io.conns.get(id).is_some_and(&is_chosen) {
-                self.strand(id, self.io.why_draining());
+                self.close_for_retry(id, self.io.why_draining());
             }
         }
     }

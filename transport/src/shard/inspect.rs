@@ -68,7 +68,7 @@ impl<D: Driver> Turn<D> {
             Inspection::Close(id, protocols, reply) => {
                 let is_there = self.io.conns.get(id).is_some() && self.meter(id.slot, &protocols).is_some();
                 if is_there {
-                    self.strand(id, Cause::ClosedByOperator);
+                    self.close_for_retry(id, Cause::ClosedByOperator);
                 }
                 reply(is_there);
             }

@@ -145,7 +145,7 @@ impl<D: Driver> Turn<D> {
         // The node may have stopped taking clients while this one was between shards. As in `cluster_event`, that
         // affects only those that are connected directly, which are the ones that hold a permit here.
         if self.io.refuses_clients && self.io.conns.get(id).is_some_and(|conn| conn.permit.is_some()) {
-            self.strand(id, Cause::NodeNotServing);
+            self.close_for_retry(id, Cause::NodeNotServing);
         }
 
         // `used` still counts the input of the connection that was served last. This one starts with a full allowance.

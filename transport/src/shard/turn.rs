@@ -404,7 +404,7 @@ impl<D: Driver> Turn<D> {
                         self.shard.handle(now, Event::Drain, &mut self.io);
                         // The engine closes only the connections that it serves. Those that another node serves are
                         // closed here, and their clients are told to reconnect.
-                        self.strand_all(|conn| conn.forwarded);
+                        self.close_all_for_retry(|conn| conn.forwarded);
                     }
                 }
                 ShardEvent::Multiplexer(index, message) => {

@@ -10,7 +10,7 @@ use drover_engine::internal::Cause;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A cost that makes the shard overloaded.
 const OVERLOAD_MS: u64 = 600;
 
@@ -33,7 +33,7 @@ impl Framing for Steps {
         reply.push(b'!');
         match words[..] {
             ["hello", _, cost_ms] => std::thread::sleep(Duration::from_millis(cost_ms.parse().unwrap())),
-            ["hold", _] => _ = self.release.lock().unwrap().recv_timeout(PATIENCE),
+            ["hold", _] => _ = self.release.lock().unwrap().recv_timeout(TIMEOUT),
             _ => {
                 return Handshake::Open {
                     target: "".into(),
@@ -89,13 +89,13 @@ impl Storm {
         self.served.until(|m| m.accepted == before + N as u64);
         for client in &clients {
             client.set_nodelay(true).unwrap();
-            client.set_read_timeout(Some(PATIENCE)).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
         }
         clients
     }
 
     fn next_step(&self) -> String {
-        self.steps.recv_timeout(PATIENCE).unwrap()
+        self.steps.recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Holds the shard in the handshake of `holder` while `arrive` runs, so that what it sends arrives together.
@@ -197,15 +197,15 @@ fn the_wait_for_the_relay_does_not_count_against_a_client() {
     const TIMEOUT_MS: u64 = 3_000;
     let storm = Storm::new(TIMEOUT_MS, 100);
     let began = Instant::now();
-    let [holder, costly, patient] = storm.connect();
+    let [holder, costly, waiting] = storm.connect();
     storm.at_once(&holder, || {
         send(&costly, &format!("hello costly {TIMEOUT_MS}"));
-        send(&patient, "hello patient 0");
+        send(&waiting, "hello waiting 0");
     });
 
     // The client is answered after its timeout has passed. It says nothing more, so
     // its deadline ends the connection. The relay's clock counts whole milliseconds.
-    assert!(is_answered(&patient) && !is_answered(&patient));
+    assert!(is_answered(&waiting) && !is_answered(&waiting));
     assert!(began.elapsed() >= Duration::from_millis(2 * TIMEOUT_MS - 5));
 }
 

@@ -80,14 +80,14 @@ fn a_live_reader_whose_window_stays_closed_is_kept() {
     let served = served(1, |_| {});
     let mut client = member(&served);
     say(&mut client, "flood 1500");
-    let patience = Duration::from_millis(crate::limits::timeouts::DEAD_AFTER_MS + 5_000);
+    let timeout = Duration::from_millis(crate::limits::timeouts::DEAD_AFTER_MS + 5_000);
     // No events are requested, so only a reset ends the poll early.
     let mut reset = [rustix::event::PollFd::new(
         tcp(&client),
         rustix::event::PollFlags::empty(),
     )];
     assert_eq!(
-        rustix::event::poll(&mut reset, Some(&patience.try_into().unwrap())),
+        rustix::event::poll(&mut reset, Some(&timeout.try_into().unwrap())),
         Ok(0)
     );
     assert_eq!(served.relay().metrics().connections, 1);

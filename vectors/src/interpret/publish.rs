@@ -6,7 +6,7 @@ use super::{Interpreter, frame};
 use crate::cbor::Item;
 use crate::frames::{Fields, Schema, number};
 use crate::link::Stop;
-use crate::run::{Head, Run, blake3};
+use crate::run::{Head, RunState, blake3};
 use crate::values::{Bad, bad};
 use serde_json::{Map, Value as Json, json};
 
@@ -141,7 +141,7 @@ pub(crate) fn digest(set: &Fields) -> Result<Vec<u8>, Bad> {
 }
 
 /// Signs a set with the key in its `signer` field.
-pub(crate) fn sign(set: &mut Fields, run: &Run) -> Result<(), Bad> {
+pub(crate) fn sign(set: &mut Fields, run: &RunState) -> Result<(), Bad> {
     let Some(Item::Bytes(signer)) = set.get("signer").cloned() else {
         return bad("a set needs a signer");
     };

@@ -3,7 +3,7 @@
 use crate::{bytes, file, item_bytes, items, object, section, verifies};
 use drover_vectors::cbor::Item;
 use drover_vectors::frames::{Form, Schema};
-use drover_vectors::run::Run;
+use drover_vectors::run::RunState;
 use drover_vectors::values::Scope;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::map::{MapFrame, is_map};
@@ -62,7 +62,7 @@ fn through_wire(bytes: &[u8], what: &str) -> Vec<u8> {
 #[test]
 fn every_frame_is_there_and_three_codecs_agree_on_its_bytes() {
     let schema = Schema::get();
-    let run = Run::new([0; 16]);
+    let run = RunState::new([0; 16]);
     let mut seen = BTreeSet::new();
     for row in section("frames.json", "frames") {
         let name = row["frame"].as_str().unwrap();
@@ -184,7 +184,7 @@ fn hashes_and_signatures_hold_by_a_second_implementation() {
 /// Uses the second BLAKE3, and builds the bytes without `wire`.
 #[test]
 fn content_addresses_hold_by_a_second_implementation() {
-    let run = Run::new([0; 16]);
+    let run = RunState::new([0; 16]);
     let scope = Scope::new(&run, "", &[]);
     let mut count = 0;
     for row in section("codec.json", "content_addresses") {
@@ -213,7 +213,7 @@ fn content_addresses_hold_by_a_second_implementation() {
 /// Where decoding decides the outcome, `wire` refuses a row's bytes with the row's code.
 #[test]
 fn refused_bytes_are_refused_by_the_codec_with_the_rows_code() {
-    let run = Run::new([0; 16]);
+    let run = RunState::new([0; 16]);
     let scope = Scope::new(&run, "", &[]);
     let mut decided = 0;
     for name in ["scripts/refusals.json", "scripts/map.json"] {

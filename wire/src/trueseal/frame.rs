@@ -47,7 +47,12 @@ impl<'a> Request<'a> {
     /// # Errors
     /// The reason to pass to [`Variant::refusal`].
     pub fn parse(frame: &'a [u8], port: Port, variant: Variant) -> Result<Self, Reason> {
-        match (port, split(frame, variant.allows_trailing_bytes())) {
+        let trailing = if variant.allows_trailing_bytes() {
+            Trailing::Ignored
+        } else {
+            Trailing::Refused
+        };
+        match (port, split(frame, trailing)) {
             (Port::Push, Some((PUSH, body))) => {
                 let (recipient, envelope) = body
                     .and_then(<[u8]>::split_first_chunk)
@@ -79,8 +84,7 @@ impl<'a> Request<'a> {
 impl<'a> Response<'a> {
     /// Decodes a frame; `None` if no relay may send it.
     pub fn decode(frame: &'a [u8]) -> Option<Self> {
-        let allow_trailing = false;
-        let (kind, body) = split(frame, allow_trailing)?;
+        let (kind, body) = split(frame, Trailing::Refused)?;
         match (kind, body?) {
             (DELIVER, body) => {
                 let (id, envelope) = body.split_first_chunk()?;
@@ -113,11 +117,18 @@ impl<'a> Response<'a> {
     }
 }
 
+/// What becomes of bytes that follow a frame's stated length.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trailing {
+    Ignored,
+    Refused,
+}
+
 /// Splits a frame into its type and, if the stated length is right, its body. Returns `None` without a whole header.
-fn split(frame: &[u8], allow_trailing: bool) -> Option<(u8, Option<&[u8]>)> {
+fn split(frame: &[u8], trailing: Trailing) -> Option<(u8, Option<&[u8]>)> {
     let (&[kind, length @ ..], rest) = frame.split_first_chunk::<HEADER_BYTES>()?;
     let body = rest.get(..u32::from_be_bytes(length) as usize);
-    let body = body.filter(|body| body.len() == rest.len() || allow_trailing);
+    let body = body.filter(|body| body.len() == rest.len() || trailing == Trailing::Ignored);
     Some((kind, body))
 }
 

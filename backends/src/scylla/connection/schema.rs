@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long a starting node retries reading or initializing the keyspace's schema version. Nodes that start together
 /// compete for that write, and a table that one of them has just created may not be known on all database nodes yet.
-const VERSION_PATIENCE: Duration = Duration::from_secs(2);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Schema changes and `TRUNCATE` are much slower than other requests.
 const DDL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The replication factor of a new keyspace, if none is configured and there are enough nodes.
@@ -147,7 +147,7 @@ impl<'a> Schema<'a> {
             match attempt().await {
                 // A busy replica may be slow to learn of a new table, so it gets as much time as a schema change.
                 Err(ConnectError::Unavailable(_)) if initialize && began.elapsed() < DDL_TIMEOUT => {}
-                Err(_) if began.elapsed() < VERSION_PATIENCE => {}
+                Err(_) if began.elapsed() < VERSION_TIMEOUT => {}
                 version => return version,
             }
             sleep(RETRY_EVERY).await;

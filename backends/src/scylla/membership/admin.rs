@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long a drain or a balance may take, in addition to the longest lease of any member. The lease is added because a
 /// member that has just died holds up the command until it is fenced.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member, as [`Admin::list`](crate::scylla::Admin::list) shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl Task {
         loop {
             match self.step(cql, began.elapsed()).await {
                 Ok(Some(outcome)) => return outcome,
-                Err(error) if began.elapsed() > PATIENCE => {
+                Err(error) if began.elapsed() > CHANGE_TIMEOUT => {
                     return Err(AdminError::Unavailable(cql.cause().unwrap_or(error.to_string())));
                 }
                 Ok(None) | Err(_) => sleep(RETRY_EVERY).await,
@@ -144,7 +144,7 @@ impl Task {
         let longest_lease_ms = rows.0.values().map(|row| row.lease_ms as u64).max().unwrap_or(0);
         let failure = if !has_taker {
             Some(AdminError::NoSuccessor)
-        } else if elapsed > PATIENCE + Duration::from_millis(longest_lease_ms) {
+        } else if elapsed > CHANGE_TIMEOUT + Duration::from_millis(longest_lease_ms) {
             Some(AdminError::Stalled)
         } else {
             None

@@ -86,14 +86,14 @@ impl StoredMap {
         }
     }
 
-    pub(crate) fn tenure(&self, slot: Slot) -> Tenure {
+    pub(crate) fn assignment(&self, slot: Slot) -> Tenure {
         self.map.slots[slot.index()]
     }
 
     /// The slots of a node, or the free ones, ascending.
     pub(super) fn slots_of(&self, node: Option<NodeId>) -> Vec<Slot> {
         Slot::all()
-            .filter(|slot| self.tenure(*slot).node == node)
+            .filter(|slot| self.assignment(*slot).node == node)
             .collect()
     }
 
@@ -144,10 +144,10 @@ impl StoredMap {
             out.extend(address.bytes());
         }
 
-        for tenure in self.map.slots.iter() {
-            let index = self.ids().position(|id| Some(id) == tenure.node);
+        for assignment in self.map.slots.iter() {
+            let index = self.ids().position(|id| Some(id) == assignment.node);
             out.put_u8(index.map_or(FREE, |index| index as u8));
-            out.put_u64(tenure.generation.0);
+            out.put_u64(assignment.generation.0);
         }
         out
     }
@@ -178,12 +178,12 @@ impl StoredMap {
             }
         }
 
-        for tenure in map.slots.iter_mut() {
-            tenure.node = match bytes.try_get_u8().ok()? {
+        for assignment in map.slots.iter_mut() {
+            assignment.node = match bytes.try_get_u8().ok()? {
                 FREE => None,
                 index => Some(map.members.get(usize::from(index))?.id),
             };
-            tenure.generation = Generation(bytes.try_get_u64().ok()?);
+            assignment.generation = Generation(bytes.try_get_u64().ok()?);
         }
         bytes.is_empty().then_some(stored)
     }

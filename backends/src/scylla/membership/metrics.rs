@@ -20,7 +20,7 @@ impl Metrics {
     /// of the map would miss the writes that applied although their outcome was unknown.
     pub(super) fn count_moves(&self, old: &StoredMap, new: &StoredMap, me: NodeId) {
         for slot in Slot::all() {
-            match (old.tenure(slot).node, new.tenure(slot).node) {
+            match (old.assignment(slot).node, new.assignment(slot).node) {
                 (Some(from), Some(to)) if to == me && !new.has(from) => self.taken_over.add(1),
                 (Some(from), Some(to)) if from == me && to != me => self.handed_over.add(1),
                 _ => {}

@@ -105,7 +105,7 @@ pub(super) fn hand_over(map: &mut StoredMap, me: NodeId, stopped: &[Slot], reach
     spread(map, |id| id == me || reaches(id));
 
     for slot in stopped {
-        if map.tenure(*slot).node.is_none() {
+        if map.assignment(*slot).node.is_none() {
             map.give(*slot, Some(me));
         }
     }
@@ -143,7 +143,7 @@ mod tests {
                 );
                 *map = map.successor();
                 hand_over(map, me, &slots, |_| true);
-                assert!(slots.iter().all(|slot| map.tenure(*slot).node != Some(me)));
+                assert!(slots.iter().all(|slot| map.assignment(*slot).node != Some(me)));
                 moved.extend(slots);
             }
             if moved.len() == before {
@@ -187,7 +187,8 @@ mod tests {
                 assert!(!moved.iter().any(|slot| busy.contains(*slot)), "seed {seed}");
                 moved.extend(settle(&mut map, &mut rng, &busy, 200));
                 assert!(is_even(&map) && moved.len() == lacking as usize, "seed {seed}");
-                let is_renewed = |slot: &Slot| map.tenure(*slot).generation > before.tenure(*slot).generation;
+                let is_renewed =
+                    |slot: &Slot| map.assignment(*slot).generation > before.assignment(*slot).generation;
                 assert!(moved.iter().all(is_renewed), "seed {seed}");
                 assert_eq!(Slot::all().filter(is_renewed).count(), moved.len(), "seed {seed}");
             }
@@ -205,9 +206,9 @@ mod tests {
         for (reached, owner) in [(3, 0), (2, 2)] {
             map = map.successor();
             hand_over(&mut map, me, &[Slot::FIRST], only(reached));
-            let tenure = map.tenure(Slot::FIRST);
+            let assignment = map.assignment(Slot::FIRST);
             assert_eq!(
-                (tenure.node, tenure.generation.0),
+                (assignment.node, assignment.generation.0),
                 (Some(NodeId(owner)), map.version())
             );
         }

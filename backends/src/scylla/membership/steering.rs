@@ -233,9 +233,9 @@ impl<'a> Steering<'a> {
         // former owners.
         self.beats.rise_above(map.floor).await?;
         let old = std::mem::replace(&mut self.map, map);
-        // A slot's handover is complete once its tenure (its owner and generation) has changed.
+        // A slot's handover is complete once its assignment (its owner and generation) has changed.
         self.stopped
-            .retain(|slot| self.map.tenure(*slot) == old.tenure(*slot));
+            .retain(|slot| self.map.assignment(*slot) == old.assignment(*slot));
         self.node.metrics.count_moves(&old, &self.map, self.me);
 
         self.publish();
@@ -487,7 +487,7 @@ impl<'a> Steering<'a> {
     /// has no lease, or its shards have ended or do not answer in time.
     async fn hand_over(&mut self, next: &mut StoredMap) -> Result<bool> {
         let surplus = self.surplus();
-        let patience = self.interval();
+        let step_timeout = self.interval();
         if surplus == 0 && self.stopped.is_empty() {
             return Ok(false);
         }
@@ -496,7 +496,7 @@ impl<'a> Steering<'a> {
         }
 
         if self.stopped.is_empty() {
-            let chosen = timeout(patience, self.choose(surplus)).await;
+            let chosen = timeout(step_timeout, self.choose(surplus)).await;
             self.stopped = chosen.ok().flatten().ok_or(StoreError::NotCommitted)?;
             if self.stopped.is_empty() {
                 return Ok(false);
@@ -505,7 +505,7 @@ impl<'a> Steering<'a> {
 
         // The view lists the stopped slots. The shards answer once they have stopped serving those and their writes to
         // them have ended.
-        let Ok(Ok(())) = timeout(patience, self.node.publish(self.view())).await else {
+        let Ok(Ok(())) = timeout(step_timeout, self.node.publish(self.view())).await else {
             return Err(StoreError::NotCommitted);
         };
 

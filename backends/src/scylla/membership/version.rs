@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long `migrate` retries the write that raises the schema version, which competes with the members' changes of the
 /// map.
-const MIGRATION_PATIENCE: Duration = Duration::from_secs(30);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Updates `cql.version` if another process has raised the keyspace's schema version.
 pub(super) async fn refresh_version(cql: &Cql) -> Result<()> {
@@ -36,7 +36,7 @@ pub(crate) async fn migrate(cql: &Cql) -> Result<(), ConnectError> {
         return Err(refusal);
     }
 
-    let deadline = Instant::now() + MIGRATION_PATIENCE;
+    let deadline = Instant::now() + MIGRATION_TIMEOUT;
     loop {
         match raise_version(cql, newest).await {
             Ok(Some(obstacle)) => {

@@ -87,10 +87,10 @@ impl Control {
     async fn stamp(&self, name: &RealmId, stamp: Stamp, if_missing: IfMissing) -> Result<Header> {
         for _ in 0..ATTEMPTS {
             let mut header = partition::first_header(&self.cql, name).await?;
-            if header.tenure > stamp.tenure {
+            if header.slot_generation > stamp.slot_generation {
                 return Err(self.ownership.superseded());
             }
-            header.tenure = stamp.tenure;
+            header.slot_generation = stamp.slot_generation;
             if header.version.is_none() && if_missing == IfMissing::Leave {
                 return Ok(header);
             }
@@ -122,7 +122,10 @@ impl Control {
     /// Returns the partition's header for its owner. The cached header is used if it dates from the slot's current
     /// generation. Otherwise the partition is first taken over with [`Self::stamp`].
     async fn owned(&self, name: &RealmId, stamp: Stamp, cached: &mut Option<Header>) -> Result<Header> {
-        let header = match cached.take().filter(|header| header.tenure == stamp.tenure) {
+        let header = match cached
+            .take()
+            .filter(|header| header.slot_generation == stamp.slot_generation)
+        {
             Some(header) => header,
             None => Box::pin(self.stamp(name, stamp, IfMissing::Leave)).await?,
         };
@@ -137,7 +140,7 @@ impl Control {
         batch: ControlBatch,
     ) -> Result<Outcome> {
         let name = &partition.name();
-        // A `Stamp` names the realm's slot and its `tenure`, the generation under which this node owns that slot.
+        // A `Stamp` names the realm's slot and the generation under which this node owns that slot.
         let stamp = self.ownership.writing(&partition.realm, Some(generation))?;
         let needed_format = self.cql.options.formats.needed(&name.0, &batch);
         version::require_version(&self.cql, needed_format as i32).await?;
@@ -191,7 +194,7 @@ impl Control {
         let entries = BTreeMap::from_iter(batch.directory);
         let new = Header {
             version: Some(self.cql.unique()?),
-            tenure: stamp.tenure,
+            slot_generation: stamp.slot_generation,
             generation,
             committed_on: old.version,
             prepared: entries.keys().cloned().collect(),

@@ -86,7 +86,7 @@ impl Ownership {
         match self.cql.view()?.owner(slot) {
             Owner::Here(generation) => Some(Stamp {
                 slot,
-                tenure: generation.0 as i64,
+                slot_generation: generation.0 as i64,
             }),
             Owner::There(_) | Owner::Nobody => None,
         }
@@ -98,7 +98,7 @@ impl Ownership {
     pub(crate) fn writing(&self, realm: &RealmId, generation: Option<Generation>) -> Result<Stamp> {
         let named = if self.cql.has_host { generation } else { None };
         if let Some(stamp) = self.serving(Slot::of(realm))
-            && named.is_none_or(|named| named.0 == stamp.tenure as u64)
+            && named.is_none_or(|named| named.0 == stamp.slot_generation as u64)
         {
             return Ok(stamp);
         }
@@ -114,7 +114,9 @@ impl Ownership {
     /// Whether the slot has changed hands since this stamp.
     pub(crate) fn has_ended(&self, stamp: Stamp) -> bool {
         let view = self.cql.view();
-        view.is_some_and(|view| view.map.slots[stamp.slot.index()].generation.0 > stamp.tenure as u64)
+        view.is_some_and(|view| {
+            view.map.slots[stamp.slot.index()].generation.0 > stamp.slot_generation as u64
+        })
     }
 
     /// Records that another writer has changed a realm's data, and returns the error for that. The error is `Unknown`,
@@ -158,8 +160,8 @@ impl Ownership {
     /// node has stopped serving, since a slot is handed over only after its writes have ended.
     pub(crate) fn confirm_with(&self, unfenced: Option<NodeId>, stamp: Stamp) -> Result<()> {
         let held = self.cql.view().map(|view| view.map.slots[stamp.slot.index()]);
-        let is_held =
-            held.is_some_and(|held| held.node == unfenced && held.generation.0 == stamp.tenure as u64);
+        let is_held = held
+            .is_some_and(|held| held.node == unfenced && held.generation.0 == stamp.slot_generation as u64);
         if unfenced.is_some() && is_held {
             return Ok(());
         }

@@ -64,7 +64,7 @@ impl Layout {
 /// shows the bucket as empty; [`tail`] finds its end.
 ///
 /// `query` is [`Query::Layout`] or [`Query::Buckets`]. The latter works on every schema version, because it leaves out
-/// the generation and the stamp (the last owner's slot and that slot's generation, its tenure). Only writers need
+/// the generation and the stamp (the last owner's slot and that slot's generation). Only writers need
 /// those, to notice that a later owner has taken the stream over.
 pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result<Layout> {
     let rows: Vec<Row> = cql.rows(query.with((name,))).await?;
@@ -73,7 +73,8 @@ pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result
     };
 
     // Each row is a bucket, and repeats the stream's static columns. A stream without buckets has a row with only those.
-    let [_, _, _, version, head, generation, slot, tenure] = rows.first().map(cells).unwrap_or_default();
+    let [_, _, _, version, head, generation, slot, slot_generation] =
+        rows.first().map(cells).unwrap_or_default();
 
     let mut sealed = Vec::new();
     let mut open = None;
@@ -98,7 +99,7 @@ pub(crate) async fn stored_layout(cql: &Cql, query: Query, name: Name) -> Result
     Ok(Layout {
         name,
         version,
-        stamp: Stamp::stored(slot, tenure),
+        stamp: Stamp::stored(slot, slot_generation),
         generation: Generation(generation.unwrap_or(0) as u64),
         head: head.map(|head| head as u64),
         sealed: Arc::new(sealed),

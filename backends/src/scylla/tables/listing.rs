@@ -1,6 +1,6 @@
 //! Queries over a whole table, one window of the token ring at a time.
 
-use super::ranges::{KEYS_START, Slice, Window};
+use super::ranges::{KEYS_START, Slice, Tombstones, Window};
 use crate::scylla::connection::{Cql, Query};
 use crate::scylla::error::Result;
 use drover_storage::StoreError;
@@ -27,7 +27,12 @@ pub(crate) async fn each_row<R: for<'a> DeserializeRow<'a, 'a>>(
                 for row in rows {
                     visit(row);
                 }
-                if !window.advance(was_crowded) {
+                let tombstones = if was_crowded {
+                    Tombstones::Many
+                } else {
+                    Tombstones::Few
+                };
+                if !window.advance(tombstones) {
                     return Ok(());
                 }
             }
@@ -102,8 +107,7 @@ pub(crate) async fn page<R: for<'a> DeserializeRow<'a, 'a>>(
         last < i64::MAX
     } else {
         // Unlike `each_row`, this ignores warnings of tombstones, so only a failed query keeps the window narrow.
-        let was_crowded = false;
-        window.advance(was_crowded)
+        window.advance(Tombstones::Few)
     };
     *position = has_more.then_some(window);
     Ok(Some(found))

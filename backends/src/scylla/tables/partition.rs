@@ -14,11 +14,11 @@ pub(crate) struct Header {
     /// exist.
     pub(crate) version: Option<i64>,
     /// The generation of the realm's slot under the partition's last owner; see
-    /// [`Stamp::tenure`](super::stamp::Stamp::tenure).
-    pub(crate) tenure: i64,
+    /// [`Stamp::slot_generation`](super::stamp::Stamp::slot_generation).
+    pub(crate) slot_generation: i64,
     /// The highest generation of the realm's ownership that a caller has passed with a commit. Only a store from
     /// `Scylla::open`, which has no cluster `Host`, goes by it, and refuses commits with an older generation. A store
-    /// with a host checks `tenure` instead.
+    /// with a host checks `slot_generation` instead.
     pub(crate) generation: i64,
     /// The version that the last commit was conditional on. It identifies that commit.
     pub(crate) committed_on: Option<i64>,
@@ -28,11 +28,11 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// The statement that stores `version` and this header's `tenure` (the owner's generation), on the condition that
+    /// The statement that stores `version` and this header's `slot_generation`, on the condition that
     /// the partition still has this header's version. A new `version` fences off every delayed write that is
     /// conditional on the old one. Passing the header's own version, which may be `None`, keeps it.
     pub(crate) fn fence<'a>(&self, name: &'a RealmId, version: Option<i64>) -> Bound<'a> {
-        Query::Fence.with((version, self.tenure, &*name.0, self.version))
+        Query::Fence.with((version, self.slot_generation, &*name.0, self.version))
     }
 }
 
@@ -79,10 +79,10 @@ async fn try_header(cql: &Cql, name: &RealmId) -> Result<Option<Header>> {
         return Ok(None);
     };
 
-    let (version, tenure, generation, committed_on, prepared) = rows.pop().unwrap_or_default();
+    let (version, slot_generation, generation, committed_on, prepared) = rows.pop().unwrap_or_default();
     Ok(Some(Header {
         version,
-        tenure: tenure.unwrap_or(0),
+        slot_generation: slot_generation.unwrap_or(0),
         generation: generation.unwrap_or(0),
         committed_on,
         prepared: decode_prepared(&prepared.unwrap_or_default()).ok_or(StoreError::Damaged)?,

@@ -9,6 +9,14 @@ const NARROW_BITS: u32 = 48;
 /// The longest prefix that a [`Slice`] can use, in bytes. No key is longer, so such a slice holds at most one key.
 const DEPTH_MAX: usize = 1 << 16;
 
+/// How many deleted rows a query has met.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tombstones {
+    Few,
+    /// So many that the database warned of them.
+    Many,
+}
+
 /// The range of partition tokens that one query of a table scan covers. It moves over the token ring, and changes its
 /// width so that a query does not meet too many tombstones.
 pub(crate) struct Window {
@@ -65,13 +73,12 @@ impl Window {
     }
 
     /// Moves to the next range of partition tokens, and returns false at the end of the database's token ring. The
-    /// window also widens, unless it has shrunk recently or `was_crowded` says that the database warned of too many
-    /// deleted rows in the last range.
-    pub(crate) fn advance(&mut self, was_crowded: bool) -> bool {
+    /// window also widens, unless it has shrunk recently or the last range was crowded with tombstones.
+    pub(crate) fn advance(&mut self, last_range: Tombstones) -> bool {
         let (_, last) = self.bounds();
         self.after = last;
         self.hold = self.hold.saturating_sub(1);
-        if self.hold == 0 && !was_crowded {
+        if self.hold == 0 && last_range == Tombstones::Few {
             self.bits = (self.bits + STEP_BITS).min(64);
         }
         self.after < i64::MAX
@@ -134,12 +141,12 @@ mod tests {
 
     #[test]
     fn windows_cover_the_ring_and_grow_only_where_it_is_sparse() {
-        for (is_crowded, expected) in [(false, 5), (true, 65_537)] {
+        for (tombstones, expected) in [(Tombstones::Few, 5), (Tombstones::Many, 65_537)] {
             let (mut window, mut end, mut count) = (Window::narrow(), i64::MIN, 0);
             loop {
                 assert_eq!(window.bounds().0, end);
                 (end, count) = (window.bounds().1, count + 1);
-                if !window.advance(is_crowded) {
+                if !window.advance(tombstones) {
                     break;
                 }
             }

@@ -8,19 +8,19 @@ use drover_storage::cluster::Slot;
 pub(crate) struct Stamp {
     pub(crate) slot: Slot,
     /// The generation that the slot got when this period of ownership began. It is 0 for data written under schema 1 or
-    /// 2, which had no slots.
-    pub(crate) tenure: i64,
+    /// 2, which had no slots. The tables call this column `tenure`.
+    pub(crate) slot_generation: i64,
 }
 
 impl Stamp {
     /// The stamp that a row's `slot` and `tenure` columns hold. Null columns, as in a row of schema 1 or 2, give the
-    /// first slot and tenure 0, which is older than any owner's.
-    pub(crate) fn stored(slot: Option<i64>, tenure: Option<i64>) -> Self {
+    /// first slot and generation 0, which is older than any owner's.
+    pub(crate) fn stored(slot: Option<i64>, slot_generation: Option<i64>) -> Self {
         Self {
             slot: slot
                 .and_then(|slot| Slot::new(slot as usize))
                 .unwrap_or(Slot::FIRST),
-            tenure: tenure.unwrap_or(0),
+            slot_generation: slot_generation.unwrap_or(0),
         }
     }
 

@@ -4,7 +4,7 @@ use super::{Device, object_path, timed};
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
 use crate::keys::random;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::process::parse_kib;
 use crate::scenario::ingest::Ingest;
@@ -118,7 +118,7 @@ pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Runs and times a command, which counts as `ops` operations. Reports its peak resident memory as `memory_mib`.
-fn peak_memory(command: &mut Command, ops: u64) -> Result<Run, Error> {
+fn peak_memory(command: &mut Command, ops: u64) -> Result<MeasuredRun, Error> {
     let (mut run, bytes) = timed(ops, || {
         let mut child = command.stdout(Stdio::null()).spawn().doing("start the command")?;
         let mut peak = 0;

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::link::Target;
 use crate::measure::merge;
-use crate::measure::{Row, Run};
+use crate::measure::{MeasuredRun, Row};
 use crate::options::Options;
 use crate::process::Process;
 use crate::scenario::media::{self, Plan};
@@ -112,8 +112,8 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
 
         let base = &local.runs[0];
         let run = &mut forwarded.runs[0];
-        let cpu = |run: &Run| run.cpu_ms().unwrap_or(f64::NAN);
-        let p99 = |run: &Run| run.latency_ms(0.99).unwrap_or(f64::NAN);
+        let cpu = |run: &MeasuredRun| run.cpu_ms().unwrap_or(f64::NAN);
+        let p99 = |run: &MeasuredRun| run.latency_ms(0.99).unwrap_or(f64::NAN);
         let figures = [
             ("cpu_ratio", cpu(run) / cpu(base)),
             ("p99_added_ms", p99(run) - p99(base)),

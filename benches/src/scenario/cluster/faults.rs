@@ -6,7 +6,7 @@ use super::{Part, tenants};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::link::Target;
-use crate::measure::{Row, Run, Window};
+use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::Net;
 use crate::options::Options;
 use crate::process::Process;
@@ -88,8 +88,7 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
 
     if Part::Failover.is_selected(args) {
         let runs = crate::scenario::repeat(args, |args| {
-            let measures_load = false;
-            let (_, recovery) = kill_owner(args, &cluster, &mut owner, &workspaces[..1], measures_load)?;
+            let (_, recovery) = kill_owner(args, &cluster, &mut owner, &workspaces[..1], Measured::Recovery)?;
             Ok(recovery)
         })?;
         rows.push(row(
@@ -100,8 +99,8 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
     }
 
     if Part::Busy.is_selected(args) {
-        let measures_load = true;
-        let (load, mut recovery) = kill_owner(args, &cluster, &mut owner, &workspaces, measures_load)?;
+        let (load, mut recovery) =
+            kill_owner(args, &cluster, &mut owner, &workspaces, Measured::LoadAndRecovery)?;
         let after_lease_s = recovery.elapsed_ns as f64 / 1e9 - cluster.lease.as_secs_f64();
         // `times_creating` gives the recovery, without the fixed wait for the lease, as a multiple of the time that
         // creating the workspaces took. Both depend on their number and on the speed of the database.
@@ -120,7 +119,12 @@ fn add_with_workspaces(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error>
 
 /// Counts the node's database requests for the length of one lease (`DROVER_NODE_LEASE`), while each workspace has a
 /// silent connection that keeps it loaded.
-fn idle(cluster: &Cluster, node: &Relay, workspaces: &[Workspace], is_trial: bool) -> Result<Run, Error> {
+fn idle(
+    cluster: &Cluster,
+    node: &Relay,
+    workspaces: &[Workspace],
+    is_trial: bool,
+) -> Result<MeasuredRun, Error> {
     let _connections = tenants::serve_all(node, workspaces)?;
     thread::sleep(if is_trial { WARM_UP } else { TOTALS_SAVED });
     let process = Process::new(node.pid())?;
@@ -131,19 +135,26 @@ fn idle(cluster: &Cluster, node: &Relay, workspaces: &[Workspace], is_trial: boo
     window.close((metrics(node, &REQUESTS)? - before) as u64, latencies())
 }
 
+/// What [`kill_owner`] measures.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Measured {
+    Recovery,
+    LoadAndRecovery,
+}
+
 /// Starts a second node, kills `owner` with a SEND in flight in each workspace, and leaves the second node in `owner`.
 ///
 /// `owner` must be the only node. The workspaces stay on it when the second joins, because they have connections.
 ///
-/// Returns two runs: the SENDs before the kill, which are measured only if `measures_load`, and the recovery, which
+/// Returns two runs: the SENDs before the kill, if they are measured, and the recovery, which
 /// lasts until the second node has acknowledged a SEND in every workspace.
 fn kill_owner(
     args: &Options,
     cluster: &Cluster,
     owner: &mut Relay,
     workspaces: &[Workspace],
-    measures_load: bool,
-) -> Result<(Option<Run>, Run), Error> {
+    measured: Measured,
+) -> Result<(Option<MeasuredRun>, MeasuredRun), Error> {
     let mut net = Net::new()?;
     let sends_in_flight = 1;
     let mut load = Ingest::new(sends_in_flight);
@@ -156,7 +167,7 @@ fn kill_owner(
     await_settled(&[owner, &successor], ANY_SLOT_COUNT)?;
 
     let process = Process::new(owner.pid())?;
-    let busy = if measures_load {
+    let busy = if measured == Measured::LoadAndRecovery {
         Some(ingest::measure(args, Some(&process), &mut net, &mut load)?)
     } else {
         None

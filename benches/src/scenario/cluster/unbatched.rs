@@ -6,7 +6,7 @@ use super::nodes::{Cluster, busiest_thread, metrics};
 use super::tenants;
 use crate::error::Error;
 use crate::inflight::latencies;
-use crate::measure::{Row, Run, Window, merge};
+use crate::measure::{MeasuredRun, Row, Window, merge};
 use crate::net::Net;
 use crate::options::Options;
 use crate::process::Process;
@@ -57,13 +57,13 @@ impl Side {
         })
     }
 
-    fn row(&self, name: &'static str, what: String, run: Run) -> Row {
+    fn row(&self, name: &'static str, what: String, run: MeasuredRun) -> Row {
         let mut row = row(name, what, vec![run]);
         row.settings.insert("build".into(), self.build.into());
         row
     }
 
-    fn send(&mut self, args: &Options) -> Result<Run, Error> {
+    fn send(&mut self, args: &Options) -> Result<MeasuredRun, Error> {
         let node = &self.node;
         let process = Process::new(self.node.pid())?;
         let counts = || Ok::<_, Error>([metrics(node, &[WRITES])?, metrics(node, &[RECORDS])?]);

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::measure::{Row, Run, Window, lateness};
+use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::options::Options;
 use crate::options::part::Part;
 use crate::peer::Peer;
@@ -103,7 +103,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
     let what = format!("{count} workspaces, {} connections", this.traffic.connections());
     let mut rows = Vec::new();
-    let mut add = |name, about: &str, runs: Result<Vec<Run>, Error>| {
+    let mut add = |name, about: &str, runs: Result<Vec<MeasuredRun>, Error>| {
         let mut row = row(name, format!("{about}, {what}"), runs?);
         row.settings.insert("workspaces".into(), count.into());
         rows.push(row);
@@ -164,14 +164,14 @@ impl ConnectedRelay {
         })
     }
 
-    fn mixed(&mut self, args: &Options) -> Result<Run, Error> {
+    fn mixed(&mut self, args: &Options) -> Result<MeasuredRun, Error> {
         measure(args, &self.bench, &self.tenants, &mut self.traffic)
     }
 
     /// Measures the mixed traffic on the `older` build if there is one, then on this relay with the operator's console
     /// closed, and then with it open. The usage that the console shows is counted even while it is closed, so only an
     /// earlier build shows the CPU time without that accounting.
-    fn console(&mut self, args: &Options, older: Option<&mut Self>) -> Result<Run, Error> {
+    fn console(&mut self, args: &Options, older: Option<&mut Self>) -> Result<MeasuredRun, Error> {
         let older = older.map(|older| older.mixed(args)).transpose()?;
         let closed = self.mixed(args)?;
 
@@ -198,7 +198,7 @@ impl ConnectedRelay {
     fn measure_chat_during<T: Send>(
         &mut self,
         work: impl FnOnce(&Bench) -> Result<T, Error> + Send,
-    ) -> Result<(Run, T), Error> {
+    ) -> Result<(MeasuredRun, T), Error> {
         self.traffic.run_for(WARM_UP, &mut Arrivals::new(), |_| ())?;
 
         let bench = &self.bench;
@@ -224,7 +224,7 @@ impl ConnectedRelay {
         &mut self,
         args: &Options,
         work: impl FnOnce(&Bench) -> Result<T, Error> + Send,
-    ) -> Result<(Run, T), Error> {
+    ) -> Result<(MeasuredRun, T), Error> {
         let (quiet, ()) = self.measure_chat_during(|_| {
             thread::sleep(length(args));
             Ok(())
@@ -266,7 +266,7 @@ impl ConnectedRelay {
         args: &Options,
         tenth: &mut Self,
         path: fn(usize) -> String,
-    ) -> Result<Run, Error> {
+    ) -> Result<MeasuredRun, Error> {
         let tenth_ms = tenth.pages(args, path)?.value_at_quantile(0.5) as f64 / 1e6;
         // The relay's CPU time is mostly spent on the traffic, so it is not measured here.
         let window = Window::open(None)?;
@@ -281,7 +281,7 @@ impl ConnectedRelay {
     }
 
     /// Measures the chat while a new workspace with a low limit on ingress sends as fast as it can.
-    fn flood(&mut self, args: &Options, name: &str) -> Result<Run, Error> {
+    fn flood(&mut self, args: &Options, name: &str) -> Result<MeasuredRun, Error> {
         let workspace = create_tenant(&self.bench, name, FLOODERS)?.workspace;
         request(&self.bench, "PATCH", &format!("/workspaces/{name}"), FLOOD_LIMIT)?;
         let group = workspace.root();
@@ -328,7 +328,7 @@ impl ConnectedRelay {
     }
 
     /// Fills a new workspace with this many envelopes, and measures the chat while that workspace is deleted.
-    fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<Run, Error> {
+    fn delete(&mut self, args: &Options, name: &str, envelopes: usize) -> Result<MeasuredRun, Error> {
         self.bench.workspace = create_tenant(&self.bench, name, LOADERS)?.workspace;
         // The traffic goes on unreported during the set-up, because the relay closes connections that are not read.
         self.measure_chat_during(|bench| {

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::inflight::latencies;
 use crate::link::Target;
 use crate::login::{IN_TURN_MAX, Logins};
-use crate::measure::{Row, Run, Window, merge};
+use crate::measure::{MeasuredRun, Row, Window, merge};
 use crate::options::Options;
 use crate::process::Process;
 use crate::resources::Demand;
@@ -43,11 +43,11 @@ struct Tier {
 
 /// The measured run of each phase that a relay goes through, in their order.
 struct Phases {
-    login: Run,
-    idle: Run,
-    traffic: Run,
-    listings: Run,
-    reconnect: Run,
+    login: MeasuredRun,
+    idle: MeasuredRun,
+    traffic: MeasuredRun,
+    listings: MeasuredRun,
+    reconnect: MeasuredRun,
 }
 
 pub(in crate::scenario) fn demand(args: &Options) -> Demand {
@@ -95,7 +95,7 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 impl Phases {
     /// Divides this relay's figures by those of `small`, a relay with fewer workspaces, and adds the ratios to the runs.
     fn compare_with(&mut self, small: &Self) {
-        let add = |run: &mut Run, base: &Run, name, figure| {
+        let add = |run: &mut MeasuredRun, base: &MeasuredRun, name, figure| {
             if let (Some(value), Some(base)) = (run.extra(figure), base.extra(figure))
                 && base > 0.0
             {
@@ -174,7 +174,13 @@ impl Tier {
     /// Measures the mix of chat, presence and calls. The relay sends keep-alive pings to devices that receive no frames,
     /// which would inflate the CPU time per frame. So the CPU time of the pings is subtracted, using the cost per ping
     /// that was measured in the `idle` run.
-    fn mixed(&self, args: &Options, bench: &Bench, traffic: &mut Traffic, idle: &Run) -> Result<Run, Error> {
+    fn mixed(
+        &self,
+        args: &Options,
+        bench: &Bench,
+        traffic: &mut Traffic,
+        idle: &MeasuredRun,
+    ) -> Result<MeasuredRun, Error> {
         let args = Options {
             seconds: TRAFFIC_LENGTHS * args.seconds,
             ..args.clone()
@@ -198,7 +204,7 @@ impl Tier {
     }
 
     /// Measures the logins when one device of each workspace reconnects, while the other devices carry the traffic.
-    fn reconnect(&self, bench: &Bench, traffic: &mut Traffic) -> Result<Run, Error> {
+    fn reconnect(&self, bench: &Bench, traffic: &mut Traffic) -> Result<MeasuredRun, Error> {
         let members = roster(&self.tenants, |_| DEVICES);
         let describe = |number: usize| members[number].device(bench, number, None);
         let numbers = Vec::from_iter((DEVICES - 1..members.len()).step_by(DEVICES));
@@ -222,7 +228,10 @@ impl Tier {
 
 /// Runs a phase, and adds to its figures the longest event loop iteration of the relay's shards, and how many
 /// iterations took over 10 ms.
-fn noting_turns(bench: &Bench, phase: impl FnOnce() -> Result<Run, Error>) -> Result<Run, Error> {
+fn noting_turns(
+    bench: &Bench,
+    phase: impl FnOnce() -> Result<MeasuredRun, Error>,
+) -> Result<MeasuredRun, Error> {
     let earlier = Turns::read(bench);
     let mut run = phase()?;
     run.extra.extend(Turns::read(bench).since(&earlier));
@@ -249,7 +258,7 @@ impl KeepAlives {
     }
 }
 
-fn cpu_us_per_s(run: &Run) -> f64 {
+fn cpu_us_per_s(run: &MeasuredRun) -> f64 {
     let ran_ns = run.server.map_or(0, |cpu| cpu.ran_ns);
     1e6 * ran_ns as f64 / run.elapsed_ns as f64
 }
@@ -279,7 +288,7 @@ fn settle(bench: &Bench, traffic: &mut Traffic) -> Result<(), Error> {
 }
 
 /// What the devices cost while they send nothing. `empty_mib` is the relay's memory before the first of them came.
-fn idle(args: &Options, bench: &Bench, traffic: &mut Traffic, empty_mib: f64) -> Result<Run, Error> {
+fn idle(args: &Options, bench: &Bench, traffic: &mut Traffic, empty_mib: f64) -> Result<MeasuredRun, Error> {
     let length = Duration::from_secs_f64(IDLE_LENGTHS * args.seconds);
     let keep_alives = KeepAlives::from_now(traffic);
     let window = Window::open(bench.server.as_ref())?;
@@ -304,7 +313,7 @@ fn idle(args: &Options, bench: &Bench, traffic: &mut Traffic, empty_mib: f64) ->
 }
 
 /// Asks for each of the [`LISTINGS`] during the traffic.
-fn listings(bench: &Bench, traffic: &mut Traffic) -> Result<Run, Error> {
+fn listings(bench: &Bench, traffic: &mut Traffic) -> Result<MeasuredRun, Error> {
     let window = Window::open(bench.server.as_ref())?;
     thread::scope(|scope| {
         let asking = scope.spawn(|| {

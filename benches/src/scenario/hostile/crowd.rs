@@ -1,7 +1,7 @@
 //! The attackers' sockets. Each writes as fast as it can and reconnects when it is closed.
 
 use super::attack::{Opening, Scene};
-use crate::link::{Link, Target};
+use crate::link::{ByteStream, Target};
 use crate::peer::{Peer, upgrade_request, upgraded};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,7 +20,7 @@ const OPENED_MAX: usize = 64;
 const REFUSED: Duration = Duration::from_millis(20);
 
 struct Member {
-    stream: Link,
+    stream: ByteStream,
     written_bytes: usize,
 }
 
@@ -96,7 +96,7 @@ impl Crowd {
         self.refused_until.is_none_or(|until| until <= Instant::now())
     }
 
-    fn open(&self, number: usize) -> io::Result<Link> {
+    fn open(&self, number: usize) -> io::Result<ByteStream> {
         let source = Ipv4Addr::new(127, 0, 0, 10 + (number % usize::from(self.scene.sources)) as u8);
         let mut stream = match self.scene.opening {
             Opening::Bare => self.connect(source)?,
@@ -122,7 +122,7 @@ impl Crowd {
         Ok(stream)
     }
 
-    fn connect(&self, source: Ipv4Addr) -> io::Result<Link> {
+    fn connect(&self, source: Ipv4Addr) -> io::Result<ByteStream> {
         let to = self.target.address()?;
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
         socket.bind(&SocketAddr::new(IpAddr::V4(source), 0).into())?;

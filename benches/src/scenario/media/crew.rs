@@ -11,12 +11,12 @@ use super::plan::Plan;
 use super::replay::Replay;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies};
-use crate::measure::{Run, Window, lateness};
+use crate::measure::{MeasuredRun, Window, lateness};
 use crate::net::Net;
 use crate::options::{Latency, Options, Side};
 use crate::peer::Peer;
 use crate::process::{self, Process};
-use crate::scenario::drain::drain;
+use crate::scenario::drain::{ServerKind, drain};
 use crate::scenario::{RAMP, TICK, joined};
 use drover_wire::id::CallId;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,12 +65,12 @@ pub(super) struct Crew {
     pub(super) plan: Plan,
     pub(super) workers: Vec<Worker>,
     pub(super) connections: usize,
-    /// Whether the server is a relay, as opposed to a raw forwarder or coturn.
-    pub(super) is_relay: bool,
+    pub(super) server_kind: ServerKind,
 }
 
 impl Crew {
-    /// Creates workers without connections. The server is assumed to be a relay, unless the caller clears `is_relay`.
+    /// Creates workers without connections. The server is assumed to be a relay, unless the caller changes
+    /// `server_kind`.
     pub(super) fn new(args: &Options, plan: Plan, masking: Masking) -> Result<Self, Error> {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         // A spawned relay shares this machine, so it is left half of the cores.
@@ -96,7 +96,7 @@ impl Crew {
             plan,
             workers: workers.collect::<Result<_, Error>>()?,
             connections: 0,
-            is_relay: true,
+            server_kind: ServerKind::Relay,
         })
     }
 
@@ -119,11 +119,11 @@ impl Crew {
         args: &Options,
         calls: usize,
         server: Option<&Process>,
-    ) -> Result<Run, Error> {
+    ) -> Result<MeasuredRun, Error> {
         let length = Duration::from_secs_f64(args.seconds);
         let length_ns = length.as_nanos() as u64;
         let signals = &Signals::default();
-        let is_relay = self.is_relay;
+        let server_kind = self.server_kind;
 
         let (watched, outcomes) = thread::scope(|scope| {
             let mut threads = Vec::new();
@@ -131,7 +131,8 @@ impl Crew {
             for worker in &mut self.workers {
                 worker.load.plan.seed = args.run_seed();
                 let (sender, seconds) = mpsc::channel();
-                threads.push(scope.spawn(move || worker.run(calls, length_ns, is_relay, signals, &sender)));
+                threads
+                    .push(scope.spawn(move || worker.run(calls, length_ns, server_kind, signals, &sender)));
                 reports.push(seconds);
             }
 
@@ -166,7 +167,7 @@ impl Crew {
     }
 
     /// Adds the figures that the workers counted to a run.
-    fn completed(&self, mut run: Run, outcomes: &[Outcome]) -> Run {
+    fn completed(&self, mut run: MeasuredRun, outcomes: &[Outcome]) -> MeasuredRun {
         let plan = self.plan;
         let loads = || self.workers.iter().map(|worker| &worker.load);
         let sum = |count: fn(&Counts) -> u64| loads().map(|load| count(&load.counts)).sum::<u64>() as f64;
@@ -174,7 +175,7 @@ impl Crew {
         run.is_round_trip = plan.latency == Latency::RoundTrip;
         run.generator_ran_ns = outcomes.iter().map(|outcome| outcome.ran_ns).sum();
         run.generator_waited_ns = outcomes.iter().map(|outcome| outcome.waited_ns).sum();
-        // Like `Run::cpu_ms`, this is in ms per 1000 operations, which equals µs per operation.
+        // Like `MeasuredRun::cpu_ms`, this is in ms per 1000 operations, which equals µs per operation.
         let generator_ms_per_1000 = run.generator_ran_ns as f64 / run.ops as f64 / 1e3;
 
         let lost = sum(|counts| counts.missing);
@@ -302,7 +303,7 @@ impl Worker {
         &mut self,
         calls: usize,
         length_ns: u64,
-        is_relay: bool,
+        server_kind: ServerKind,
         signals: &Signals,
         reports: &Sender<Second>,
     ) -> Result<Outcome, Error> {
@@ -361,7 +362,7 @@ impl Worker {
                 load.turn(net, net.now_ns() + TICK_NS)?;
             }
             // Unlike a forwarder or coturn, a relay can be probed to learn that no more frames will come.
-            drain(net, load, is_relay, |load| {
+            drain(net, load, server_kind, |load| {
                 if goes_on() { load.outstanding() } else { 0 }
             })
         };

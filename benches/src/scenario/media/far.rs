@@ -6,7 +6,7 @@ use super::crew::Worker;
 use super::room::{Room, join};
 use crate::error::Error;
 use crate::inflight::latencies;
-use crate::measure::{Run, Window};
+use crate::measure::{MeasuredRun, Window};
 use crate::scenario::TICK;
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const QUIET: Duration = Duration::from_secs(5);
 const REJOIN: Duration = Duration::from_secs(60);
 
 /// Echoes frames until the sending process (`--side near`) has ended.
-pub(super) fn answer(room: &mut Room<'_>) -> Result<Run, Error> {
+pub(super) fn answer(room: &mut Room<'_>) -> Result<MeasuredRun, Error> {
     let calls = room.crew.plan.calls;
     let group = room.bench.workspace.root();
     // `Crew::new` gives the far side exactly one worker.

@@ -36,7 +36,7 @@ mod spread;
 use super::ingest::Ingest;
 use super::{Bench, LOADERS, keeping, repeat, row};
 use crate::error::Error;
-use crate::measure::{Row, Run};
+use crate::measure::{MeasuredRun, Row};
 use crate::options::{Options, Side};
 use crate::settings::Settings;
 use crate::traffic::Traffic;
@@ -186,7 +186,7 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
 }
 
 /// Measures the room's calls while the first participant also fetches `mb` megabytes of a group's stored envelopes.
-fn replayed(args: &Options, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Result<Vec<Run>, Error> {
+fn replayed(args: &Options, bench: &Bench, room: &mut Room<'_>, mb: f64) -> Result<Vec<MeasuredRun>, Error> {
     let log = bench.workspace.groups(1)[0];
     let envelopes = (mb * 1e6 / replay::SIZE_BYTES as f64).ceil() as usize;
     Ingest::fill(bench, log, replay::SIZE_BYTES, envelopes.min(replay::ENVELOPES))?;

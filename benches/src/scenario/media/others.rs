@@ -9,8 +9,8 @@ use super::with_settings;
 use crate::baseline::forward::Forwarder;
 use crate::baseline::quic;
 use crate::error::{Doing, Error};
-use crate::link::Link;
-use crate::measure::{Row, Run};
+use crate::link::ByteStream;
+use crate::measure::{MeasuredRun, Row};
 use crate::options::tools::Stack;
 use crate::options::{Options, Side, Transport};
 use crate::peer::{Peer, open_all};
@@ -117,7 +117,7 @@ fn join_coturn(server: &Server, plan: Plan) -> Result<Vec<Peer>, Error> {
     for _ in 0..plan.calls {
         let call =
             crate::link::turn::call(server.address, plan.participants).doing("set up a call on coturn")?;
-        peers.extend(call.into_iter().map(Link::Turn).map(Peer::from));
+        peers.extend(call.into_iter().map(ByteStream::Turn).map(Peer::from));
     }
     Ok(peers)
 }
@@ -142,7 +142,7 @@ impl Venue for Coturn<'_> {
         Ok(())
     }
 
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<MeasuredRun, Error> {
         let (server, crew) = self.running.as_mut().expect("a search prepares each load");
         crew.measure(args, calls, Some(&server.process()?))
     }

@@ -6,12 +6,13 @@ use super::plan::Plan;
 use super::saturate::Venue;
 use crate::baseline::forward::{self, Forwarder};
 use crate::error::Error;
-use crate::measure::Run;
+use crate::measure::MeasuredRun;
 use crate::options::tools::ForwarderArgs;
 use crate::options::{Options, Side};
 use crate::peer::{Peer, open_all};
 use crate::process::Process;
 use crate::scenario::Bench;
+use crate::scenario::drain::ServerKind;
 use crate::workspace::Workspace;
 use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
@@ -90,7 +91,7 @@ impl Venue for Room<'_> {
         self.crew.add(peers, id_of)
     }
 
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error> {
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<MeasuredRun, Error> {
         let before = self.bench.metrics().and_then(|page| Counters::of(&page));
         let mut run = self.crew.measure(args, calls, self.bench.server.as_ref())?;
         let after = self.bench.metrics().and_then(|page| Counters::of(&page));
@@ -123,7 +124,7 @@ pub(crate) fn join_and_wait(peer: &mut Peer, group: GroupId, call_id: CallId) ->
 
 /// Measures the plan on the raw TCP forwarder instead of a relay. `turn` is the shortest time between two iterations of
 /// the forwarder's event loop.
-pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<Run>, Error> {
+pub(super) fn forwarded(args: &Options, plan: Plan, turn: Duration) -> Result<Vec<MeasuredRun>, Error> {
     let forwarder = Forwarder::start(&forwarding(plan, turn))?;
     let peers = forward::connect(forwarder.address, plan.connections())?;
     load_forwarder(args, plan, peers, Masking::Kept, &forwarder.process)
@@ -152,7 +153,7 @@ pub(super) fn load_forwarder(
     peers: Vec<Peer>,
     masking: Masking,
     process: &Process,
-) -> Result<Vec<Run>, Error> {
+) -> Result<Vec<MeasuredRun>, Error> {
     let mut crew = forwarded_crew(args, plan, peers, masking)?;
     crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
 }
@@ -165,7 +166,7 @@ pub(super) fn forwarded_crew(
     masking: Masking,
 ) -> Result<Crew, Error> {
     let mut crew = Crew::new(args, plan, masking)?;
-    crew.is_relay = false;
+    crew.server_kind = ServerKind::Other;
     crew.add(peers, |call| call_id(GroupId([0; 32]), 0, call))?;
     Ok(crew)
 }

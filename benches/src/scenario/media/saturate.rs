@@ -5,7 +5,7 @@
 
 use super::plan::Plan;
 use crate::error::Error;
-use crate::measure::{Row, Run};
+use crate::measure::{MeasuredRun, Row};
 use crate::options::Options;
 use crate::report::text::fit;
 use crate::settings::{Saturation, Step};
@@ -29,7 +29,7 @@ pub(super) trait Venue {
     fn prepare(&mut self, calls: usize) -> Result<(), Error>;
 
     /// Measures one run with this many calls.
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<Run, Error>;
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<MeasuredRun, Error>;
 }
 
 /// The state of the search, which picks the next number of calls.
@@ -103,7 +103,7 @@ struct Progress<'a> {
     venue: &'a mut dyn Venue,
     steps: Vec<Step>,
     /// The highest load that has passed, and its run.
-    best: Option<(usize, Run)>,
+    best: Option<(usize, MeasuredRun)>,
 }
 
 /// Finds the highest number of calls that passes, starting at `plan.calls`, and measures it `--runs` times. A load
@@ -179,7 +179,7 @@ pub(super) fn saturate(
 
 impl Progress<'_> {
     /// Runs the search, and returns the highest number of calls that passes in most of its runs, with those runs.
-    fn find(&mut self, mut search: Search) -> Result<(usize, Vec<Run>), Error> {
+    fn find(&mut self, mut search: Search) -> Result<(usize, Vec<MeasuredRun>), Error> {
         while let Some(calls) = search.next() {
             match self.try_load(calls)? {
                 Some(run) => {
@@ -204,7 +204,7 @@ impl Progress<'_> {
     }
 
     /// Makes at most two attempts at a load, and returns the first run that met the bound without loss.
-    fn try_load(&mut self, calls: usize) -> Result<Option<Run>, Error> {
+    fn try_load(&mut self, calls: usize) -> Result<Option<MeasuredRun>, Error> {
         if let Err(error) = self.venue.prepare(calls) {
             self.steps.push(refused(calls, error)?);
             return Ok(None);
@@ -227,7 +227,7 @@ impl Progress<'_> {
 
     /// Measures a load `--runs` times. Returns `None` if it fails in at least half of them. Otherwise it returns the
     /// runs in which the bench kept to its schedule, including any that missed the bound.
-    fn confirm(&mut self, calls: usize) -> Result<Option<Vec<Run>>, Error> {
+    fn confirm(&mut self, calls: usize) -> Result<Option<Vec<MeasuredRun>>, Error> {
         self.venue.prepare(calls)?;
         let mut runs = Vec::new();
         let mut failures = 0;
@@ -248,7 +248,7 @@ impl Progress<'_> {
 
     /// Measures one load, prints the result at once and adds it to `self.steps`. Returns the run, and whether the bench
     /// kept to its schedule and the server met the bound without loss.
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<(Run, bool), Error> {
+    fn measure(&mut self, args: &Options, calls: usize) -> Result<(MeasuredRun, bool), Error> {
         let mut run = self.venue.measure(args, calls)?;
         // A run that is cut short has always recorded its error. Take that error back, to end the search with it.
         if run.cut_short.is_some()
@@ -317,7 +317,7 @@ fn refused(calls: usize, error: Error) -> Result<Step, Error> {
 }
 
 /// Why a load failed on a machine with this many cores; `None` if it passed.
-fn failed_by(run: &Run, bound_ms: f64, cores: usize) -> Option<&'static str> {
+fn failed_by(run: &MeasuredRun, bound_ms: f64, cores: usize) -> Option<&'static str> {
     if run.invalid().is_some() {
         return Some(GENERATOR);
     }
@@ -341,35 +341,35 @@ fn failed_by(run: &Run, bound_ms: f64, cores: usize) -> Option<&'static str> {
 }
 
 /// Whether the generator and a server on the same machine left hardly any of its cores idle.
-fn fills_machine(run: &Run, cores: usize) -> bool {
+fn fills_machine(run: &MeasuredRun, cores: usize) -> bool {
     let generator_cores = run.generator_ran_ns as f64 / run.elapsed_ns as f64;
     server_cores(run).is_some_and(|server| server + generator_cores >= Saturation::BUSY_CORES * cores as f64)
 }
 
-fn server_cores(run: &Run) -> Option<f64> {
+fn server_cores(run: &MeasuredRun) -> Option<f64> {
     run.server.map(|time| time.ran_ns as f64 / run.elapsed_ns as f64)
 }
 
 /// The share of a core that each of the generator's threads used, on average.
-fn generator_thread_cores(run: &Run) -> f64 {
+fn generator_thread_cores(run: &MeasuredRun) -> f64 {
     run.generator_ran_ns as f64 / run.elapsed_ns as f64 / extra(run, "generator_threads").max(1.0)
 }
 
 /// The fraction of a core that the busiest thread used, whether it belongs to the server or to the load generator.
 /// Returns `None` if the CPU time of the server's threads is unknown.
-fn busiest(run: &Run) -> Option<f64> {
+fn busiest(run: &MeasuredRun) -> Option<f64> {
     Some(
         run.extra("busiest_thread_cores")?
             .max(generator_thread_cores(run)),
     )
 }
 
-fn extra(run: &Run, name: &str) -> f64 {
+fn extra(run: &MeasuredRun, name: &str) -> f64 {
     run.extra(name).unwrap_or(0.0)
 }
 
 /// The one-way p99 latency. If round trips were measured, it is estimated as half of their p99.
-fn p99_ms(run: &Run) -> Option<f64> {
+fn p99_ms(run: &MeasuredRun) -> Option<f64> {
     let ms = run.latency_ms(0.99)?;
     Some(if run.is_round_trip { ms / 2.0 } else { ms })
 }

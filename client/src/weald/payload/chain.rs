@@ -120,9 +120,16 @@ impl Verdict {
 struct SeenLink {
     prev_self: Hash,
     hash: Hash,
-    /// Whether the link begins the known chain, or resumes it after the author's `ChainReset`. Its `prev_self` then
-    /// need not be the hash of the link directly before it.
-    resumed: bool,
+    continuity: Continuity,
+}
+
+/// How a link stands to the one before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Continuity {
+    /// Its `prev_self` must be the hash of the link directly before it.
+    Continues,
+    /// It begins the known chain, or resumes it after the author's `ChainReset`, so its `prev_self` may be any hash.
+    Resumes,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -184,7 +191,7 @@ impl AuthorChain {
         let barrier = SeenLink {
             prev_self: NO_LINK,
             hash,
-            resumed: true,
+            continuity: Continuity::Resumes,
         };
         chain.links.insert(ctr, barrier);
         chain
@@ -257,7 +264,7 @@ impl AuthorChain {
         let mut next = self.base.unwrap_or(0);
         self.links.iter().filter_map(move |(ctr, seen)| {
             let from = std::mem::replace(&mut next, ctr.saturating_add(1));
-            (*ctr > from && !seen.resumed).then(|| from..=ctr - 1)
+            (*ctr > from && seen.continuity == Continuity::Continues).then(|| from..=ctr - 1)
         })
     }
 
@@ -277,9 +284,9 @@ impl AuthorChain {
 
         let Some(base) = self.base else {
             // This member joined without the history, so the first link has no predecessor to be checked against.
-            // `resumed` exempts a link from that check, whether or not a reset is the reason.
+            // `Continuity::Resumes` exempts a link from that check, whether or not a reset is the reason.
             self.base = Some(ctr);
-            self.insert_resumed(link);
+            self.insert(link, Continuity::Resumes);
             return Verdict::Anchored;
         };
         // The chain below `base` was pruned or was never readable, so there is nothing to check such a link against.
@@ -303,25 +310,28 @@ impl AuthorChain {
             // The declared reset replaces the chain from this counter on.
             let replaced = self.links.split_off(&ctr);
             self.abandoned.extend(replaced.values().map(|seen| seen.hash));
-            self.insert_resumed(link);
+            self.insert(link, Continuity::Resumes);
             return Verdict::UnverifiedGap(reset);
         }
 
         if let Some(fault) = self.check_predecessor(&link, base) {
-            let resumed = excuse.is_some();
-            self.insert(link, resumed);
+            let continuity = if excuse.is_some() {
+                Continuity::Resumes
+            } else {
+                Continuity::Continues
+            };
+            self.insert(link, continuity);
             return match excuse {
                 Some(reset) => Verdict::UnverifiedGap(reset),
                 None => Verdict::Evidence(fault),
             };
         }
-        let resumed = false;
-        self.insert(link, resumed);
+        self.insert(link, Continuity::Continues);
 
         // If this link has filled a gap, its successor is already here and must have this link's hash as `prev_self`.
         let after = ctr.checked_add(1).and_then(|after| self.links.get(&after));
         match after {
-            Some(after) if !after.resumed && after.prev_self != hash => {
+            Some(after) if after.continuity == Continuity::Continues && after.prev_self != hash => {
                 Verdict::Evidence(Evidence::PrevSelf { ctr: ctr + 1 })
             }
             _ => Verdict::Linked,
@@ -369,20 +379,14 @@ impl AuthorChain {
         }
     }
 
-    /// Records a link that starts or restarts the chain, and so need not continue the link before it.
-    fn insert_resumed(&mut self, link: Link) {
-        let resumed = true;
-        self.insert(link, resumed);
-    }
-
-    fn insert(&mut self, link: Link, resumed: bool) {
+    fn insert(&mut self, link: Link, continuity: Continuity) {
         if let Some(declared) = self.resets.get_mut(&link.ctr) {
             declared.used = true;
         }
         let seen = SeenLink {
             prev_self: link.prev_self,
             hash: link.hash,
-            resumed,
+            continuity,
         };
         self.links.insert(link.ctr, seen);
     }

@@ -118,6 +118,13 @@ pub(super) struct Group {
     backoff: Backoff,
 }
 
+/// What the relay has finally done with an envelope that a reconciliation sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Offer {
+    Accepted,
+    Refused,
+}
+
 impl Group {
     pub(super) fn new(id: GroupId, store: &dyn Store) -> Self {
         Self {
@@ -474,12 +481,12 @@ impl Group {
 
     /// Handles the acknowledgement or final refusal of an envelope that the reconciliation sent to the relay. Returns
     /// the payload of the next round, if one follows now.
-    pub(super) fn offer_settled(&mut self, hash: Hash, accepted: bool, store: &dyn Store) -> Option<Vec<u8>> {
+    pub(super) fn offer_settled(&mut self, hash: Hash, offer: Offer, store: &dyn Store) -> Option<Vec<u8>> {
         let Recon::Offering { reconciler, sent, .. } = &mut self.recon else {
             return None;
         };
         let was_pending = sent.remove(&hash);
-        if was_pending && accepted {
+        if was_pending && offer == Offer::Accepted {
             reconciler.sent += 1;
         }
         self.offers_settled(store)

@@ -8,7 +8,7 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 
-use super::group::Operation;
+use super::group::{Offer, Operation};
 use super::ledger::{Due, Refused, Settled};
 use super::outbox::{Content, Reaction, Write, reaction};
 use super::{BARRIER_VERSION, Leave, LivePause, Session};
@@ -208,8 +208,7 @@ impl Session {
             group.acknowledged(seq);
         }
 
-        let accepted = true;
-        self.report_to_reconciliation(&write, accepted);
+        self.report_to_reconciliation(&write, Offer::Accepted);
         write.settle(Ok(seq));
         Ok(())
     }
@@ -236,10 +235,10 @@ impl Session {
 
     /// Tells the reconciliation that sent `write`, if one did, whether the relay has accepted or finally refused the
     /// envelope. Queues the reconciliation's next round if there is one.
-    fn report_to_reconciliation(&mut self, write: &Write, accepted: bool) {
+    fn report_to_reconciliation(&mut self, write: &Write, offer: Offer) {
         if let Some(hash) = write.offered()
             && let Some(group) = self.groups.get_mut(&write.group)
-            && let Some(payload) = group.offer_settled(hash, accepted, &*self.store)
+            && let Some(payload) = group.offer_settled(hash, offer, &*self.store)
         {
             self.rounds.push_back((group.id, payload));
         }
@@ -317,8 +316,7 @@ impl Session {
             }
             Reaction::NameGroup | Reaction::Fail => {
                 if let Some(write) = self.outbox.take(id) {
-                    let accepted = false;
-                    self.report_to_reconciliation(&write, accepted);
+                    self.report_to_reconciliation(&write, Offer::Refused);
                     write.settle(Err(Error::Refused(refusal)));
                 }
             }

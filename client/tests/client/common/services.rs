@@ -1,5 +1,5 @@
-//! What the model relay keeps besides groups: shelves, wraps, records, registrations. One workspace, one device, and no
-//! rule that the client does not depend on.
+//! What the model relay keeps besides groups: key packages, wraps, records, registrations. One workspace, one device,
+//! and no rule that the client does not depend on.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ use super::model::bytes;
 
 #[derive(Default)]
 pub struct Services {
-    pub shelf: Vec<Vec<u8>>,
+    pub key_packages: Vec<Vec<u8>>,
     pub wraps: HashMap<WrapTag, u64>,
     pub control: Option<Control>,
     pub manifest: Option<Manifest>,
@@ -38,19 +38,19 @@ impl Services {
     pub fn answer(&mut self, frame: &Frame<'_>) -> Option<Vec<u8>> {
         Some(match frame {
             Frame::Keys(Keys::Publish { packages }) => {
-                if self.shelf.len() + packages.len() > 100 {
+                if self.key_packages.len() + packages.len() > 100 {
                     return Some(refused(
                         Refusal::plain(Code::SeatsExhausted).with(Detail::Number(100)),
                     ));
                 }
-                self.shelf.extend(packages.iter().map(<[u8]>::to_vec));
+                self.key_packages.extend(packages.iter().map(<[u8]>::to_vec));
                 bytes(&Frame::Keys(Keys::Published {
-                    remaining: self.shelf.len() as u32,
+                    remaining: self.key_packages.len() as u32,
                 }))
             }
             Frame::Keys(Keys::Fetch { count, .. }) => {
-                let taken = self.shelf.len().min(usize::from(*count));
-                let list: BytesListBuf = self.shelf.drain(..taken).collect();
+                let taken = self.key_packages.len().min(usize::from(*count));
+                let list: BytesListBuf = self.key_packages.drain(..taken).collect();
                 bytes(&Frame::Keys(match taken {
                     0 => Keys::None,
                     _ => Keys::Bundles {

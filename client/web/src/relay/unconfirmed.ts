@@ -17,7 +17,7 @@ const HARMLESS_BYTES = 2048;
 const WINDOW_FOR_MS = 5000;
 const QUIET_MS = 2000;
 const SILENCE_MS = 4000;
-const PATIENCE_MS = 8000;
+const ANSWER_TIMEOUT_MS = 8000;
 
 type State =
   | { name: "free" | "silent" | "draining" }
@@ -158,7 +158,7 @@ export class Unconfirmed {
     const [oldest] = this.pings;
     const dueAt = oldest ? oldest.at + roundTripMs + 2 * queueMs(roundTripMs) : now;
     const unansweredMs = now - Math.max(dueAt, this.confirmed.at);
-    if (unansweredMs > PATIENCE_MS) return { name: "free" };
+    if (unansweredMs > ANSWER_TIMEOUT_MS) return { name: "free" };
 
     if (!this.isNarrow) {
       const isSilent = unansweredMs > SILENCE_MS && now > this.heardAt + SILENCE_MS;

@@ -17,7 +17,7 @@ use drover_storage::archive::Item;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::Hash;
 use drover_wire::trueseal::Key;
-use runs::Run;
+use runs::ImportProgress;
 use std::collections::HashMap;
 
 /// The realm name of the import step that calls [`raise_floor`], so that new blob ids are higher than all imported
@@ -49,9 +49,9 @@ fn content(target: &Target<'_>, stream: Stream) -> Result<Content, Problem> {
 
 /// If `item` was made by `runs::item`, loads its import run's progress from the store into `found`. Does nothing once
 /// `found` is set.
-fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<Run>) -> Result<(), Problem> {
+fn find_run(target: &Target<'_>, item: Item<'_>, found: &mut Option<ImportProgress>) -> Result<(), Problem> {
     if found.is_none() {
-        *found = Run::named_by(item, target)?;
+        *found = ImportProgress::named_by(item, target)?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use drover_storage::{Partition, RealmId};
 use drover_wire::trueseal::Key;
 
 const PREFIX: &str = "import:";
-/// The keys of the records that hold the fields of [`Run`].
+/// The keys of the records that hold the fields of [`ImportProgress`].
 const FLOOR: &[u8] = b"floor";
 const LAST_INBOX: &[u8] = b"inbox";
 
@@ -93,14 +93,14 @@ pub fn note(target: &Target<'_>, data: &[u8]) -> Result<(), Problem> {
 
 /// The stored progress of an unfinished import.
 #[derive(Default)]
-pub(super) struct Run {
+pub(super) struct ImportProgress {
     /// The store's lower bound for new blob ids, as it was before the import raised it. Any device may have seen ids up
     /// to and including this one from this relay, so an imported blob can keep its id only if that is higher.
     pub(super) floor: u64,
     last_inbox: Option<[u8; 32]>,
 }
 
-impl Run {
+impl ImportProgress {
     /// Loads the progress of the import run that an [`item`] names. Returns `None` for any other archive item.
     pub(super) fn named_by(item: Item<'_>, target: &Target<'_>) -> Result<Option<Self>, Problem> {
         let partition = match item {

@@ -1,9 +1,9 @@
 //! KEYS: publishes and fetches one-time key packages (docs/protocol/keys.md).
 //!
-//! A device's shelf is the list of its package ids, kept in the realm's state. The packages are in a separate partition,
-//! so loading a realm reads none of them. A fetch first commits the removal of the ids from the shelf, so no two fetches
-//! get the same package. They are put back if the read fails, if the response never reaches the outbox, or if the
-//! peer is known to be gone by then.
+//! Each device has a list of its package ids in the realm's state. The protocol calls it a shelf. The packages are in a
+//! separate partition, so loading a realm reads none of them. A fetch first commits the removal of the ids from the
+//! list, so no two fetches get the same package. They are put back if the read fails, if the response never reaches the
+//! outbox, or if the peer is known to be gone by then.
 
 use super::{Control, Notice};
 use crate::core::Cause;
@@ -14,10 +14,10 @@ use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation, Part};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{
-    KEY_PACKAGE_BYTES_MAX, KEY_PACKAGE_LIFE_MS, KEY_PACKAGES_PER_SHELF, KEYS_FETCH_MAX,
+    KEY_PACKAGE_BYTES_MAX, KEY_PACKAGE_LIFE_MS, KEY_PACKAGES_PER_DEVICE, KEYS_FETCH_MAX,
 };
 use crate::weald::message;
-use crate::weald::realm::records::{Shelf, ShelfEntry};
+use crate::weald::realm::records::{PackageEntry, PackageList};
 use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
@@ -29,8 +29,8 @@ use drover_wire::weald::frame::{BytesListBuf, Frame, Keys};
 use hashbrown::HashSet;
 use std::sync::{Arc, Weak};
 
-/// The id of a device's *shelf*, the list of its stored key packages.
-pub(crate) fn shelf_of(device: &PublicKey) -> Hash {
+/// The hash under which a device's key packages and their list are stored.
+pub(crate) fn hash_device(device: &PublicKey) -> Hash {
     Hash::of(&[&device.0])
 }
 
@@ -38,22 +38,25 @@ pub(crate) fn packages_partition(realm: &RealmId) -> Partition {
     Partition::new(realm.clone(), "packages")
 }
 
-pub(crate) fn package_key(shelf: &Hash, id: u64) -> Vec<u8> {
-    records::key(&[], &[&shelf.0, &id.to_be_bytes()])
+pub(crate) fn package_key(device_hash: &Hash, id: u64) -> Vec<u8> {
+    records::key(&[], &[&device_hash.0, &id.to_be_bytes()])
 }
 
-/// Shelf and id of a [`package_key`].
+/// The device's hash and the package's id in a [`package_key`].
 pub(crate) fn split_package_key(key: &[u8]) -> Option<(Hash, u64)> {
-    let (shelf, id) = key.split_at_checked(Hash::LEN)?;
-    Some((Hash::from_slice(shelf)?, u64::from_be_bytes(id.try_into().ok()?)))
+    let (device_hash, id) = key.split_at_checked(Hash::LEN)?;
+    Some((
+        Hash::from_slice(device_hash)?,
+        u64::from_be_bytes(id.try_into().ok()?),
+    ))
 }
 
-fn stored_shelf(realm: &Realm, shelf: &Hash) -> Shelf {
-    realm.shelves.get(shelf).cloned().unwrap_or_default()
+fn stored_list(realm: &Realm, device_hash: &Hash) -> PackageList {
+    realm.package_lists.get(device_hash).cloned().unwrap_or_default()
 }
 
 /// The key packages that unfinished KEYS fetches have taken. A fetch that fails puts its packages back on their
-/// device's shelf.
+/// device's list.
 #[derive(Default)]
 pub(crate) struct TakenPackages(Vec<Weak<FetchedPackages>>);
 
@@ -63,7 +66,7 @@ impl TakenPackages {
         self.0.push(Arc::downgrade(taken));
     }
 
-    /// The packages of a realm that unfinished fetches hold. They are on no shelf, but the collector must keep them.
+    /// The packages of a realm that unfinished fetches hold. They are on no list, but the collector must keep them.
     pub(crate) fn of_realm(&self, realm_idx: RealmIdx) -> HashSet<(Hash, u64)> {
         let mut packages = HashSet::new();
         for taken in self
@@ -72,26 +75,26 @@ impl TakenPackages {
             .filter_map(Weak::upgrade)
             .filter(|taken| taken.realm == realm_idx)
         {
-            packages.extend(taken.entries.iter().map(|entry| (taken.shelf, entry.id)));
+            packages.extend(taken.entries.iter().map(|entry| (taken.device_hash, entry.id)));
         }
         packages
     }
 }
 
-/// Replaces a device's list of key packages (its shelf) in the store, then in memory, then calls `answer`.
-fn commit_shelf(
+/// Replaces a device's list of key packages in the store, then in memory, then calls `answer`.
+fn commit_list(
     realm: &Realm,
     requester: Requester,
-    shelf: Hash,
-    record: Shelf,
+    device_hash: Hash,
+    record: PackageList,
     cx: &mut Context<'_, Control>,
     answer: impl FnOnce(&mut Control, &mut Realm, &mut Context<'_, Control>) + Send + 'static,
 ) {
     // The commit is exempt from the workspace's limits. The list grows only by key packages that an earlier commit has
     // stored, and the limits were checked for that commit.
-    let commit = Commit::writes(requester, vec![shelf_write(&shelf, &record)]).exempt();
+    let commit = Commit::writes(requester, vec![package_list_write(&device_hash, &record)]).exempt();
     cx.commit(realm.index, commit, move |control, realm, cx| {
-        realm.shelves.insert(shelf, record);
+        realm.package_lists.insert(device_hash, record);
         answer(control, realm, cx);
     });
 }
@@ -121,7 +124,7 @@ fn packages_read(
 
 /// Deletes fetched packages after their frame has been queued.
 pub(crate) fn forget_packages(realm: &Realm, taken: &FetchedPackages, cx: &mut Context<'_, Control>) {
-    let packages = taken.entries.iter().map(|e| (taken.shelf, e.id)).collect();
+    let packages = taken.entries.iter().map(|e| (taken.device_hash, e.id)).collect();
     delete_packages(realm, packages, cx);
 }
 
@@ -130,14 +133,14 @@ pub(crate) fn delete_packages(realm: &Realm, packages: Vec<(Hash, u64)>, cx: &mu
     let partition = packages_partition(&realm.id);
     let writes: Vec<Write> = packages
         .iter()
-        .map(|(shelf, id)| records::remove(package_key(shelf, *id)))
+        .map(|(device_hash, id)| records::remove(package_key(device_hash, *id)))
         .collect();
     cx.discard(realm.index, partition, writes);
 }
 
-/// The write that stores a shelf. A shelf that has never held a package has no record.
-pub(crate) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
-    let key = records::key(records::SHELF, &[&shelf.0]);
+/// The write that stores a list. A list that has never held a package has no record.
+pub(crate) fn package_list_write(device_hash: &Hash, record: &PackageList) -> Write {
+    let key = records::key(records::PACKAGE_LIST, &[&device_hash.0]);
     if record.entries.is_empty() && record.next_id == 0 {
         records::remove(key)
     } else {
@@ -148,7 +151,7 @@ pub(crate) fn shelf_write(shelf: &Hash, record: &Shelf) -> Write {
 /// The operation for a KEYS publish: stores a device's key packages, and then the device's list of their ids.
 pub(crate) struct Publish {
     origin: Origin,
-    shelf: Hash,
+    device_hash: Hash,
     packages: Vec<Bytes>,
 }
 
@@ -165,16 +168,16 @@ impl Publish {
                 Cause::KeyPackageTooLarge,
             ));
         }
-        if packages.len() > KEY_PACKAGES_PER_SHELF {
+        if packages.len() > KEY_PACKAGES_PER_DEVICE {
             return Err(Refusal::number(
                 Code::SeatsExhausted,
-                KEY_PACKAGES_PER_SHELF as u64,
+                KEY_PACKAGES_PER_DEVICE as u64,
                 Cause::KeyShelfFull,
             ));
         }
         Ok(Self {
             origin,
-            shelf: shelf_of(device),
+            device_hash: hash_device(device),
             packages,
         })
     }
@@ -190,16 +193,16 @@ impl Operation for Publish {
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
         let Self {
             origin,
-            shelf,
+            device_hash,
             packages,
         } = *self;
 
-        let mut record = stored_shelf(realm, &shelf);
-        if record.live(cx.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_SHELF {
-            // The protocol uses this code for a full shelf too (docs/protocol/keys.md).
+        let mut record = stored_list(realm, &device_hash);
+        if record.live(cx.now.wall_ms) + packages.len() > KEY_PACKAGES_PER_DEVICE {
+            // The protocol uses this code for a full list too (docs/protocol/keys.md).
             let refusal = Refusal::number(
                 Code::SeatsExhausted,
-                KEY_PACKAGES_PER_SHELF as u64,
+                KEY_PACKAGES_PER_DEVICE as u64,
                 Cause::KeyShelfFull,
             );
             cx.refuse(origin.conn, refusal);
@@ -207,7 +210,7 @@ impl Operation for Publish {
         }
 
         let answer = move |realm: &Realm, cx: &mut Context<'_, Control>| {
-            let remaining = stored_shelf(realm, &shelf).live(cx.now.wall_ms) as u32;
+            let remaining = stored_list(realm, &device_hash).live(cx.now.wall_ms) as u32;
             let out = message::frame(&Frame::Keys(Keys::Published { remaining }));
             cx.answer(origin.conn, out);
         };
@@ -216,29 +219,36 @@ impl Operation for Publish {
             return;
         }
 
-        // The packages are stored first, and take effect with the commit of the shelf that lists them.
+        // The packages are stored first, and take effect with the commit of the list that names them.
         let ids = record.next_id..record.next_id + packages.len() as u64;
         let writes = ids
             .clone()
             .zip(packages)
-            .map(|(id, package)| records::put_raw(package_key(&shelf, id), package));
+            .map(|(id, package)| records::put_raw(package_key(&device_hash, id), package));
         let partition = packages_partition(&realm.id);
         let commit = Commit::writes(origin, writes.collect()).in_partition(partition);
         cx.commit(realm.index, commit, move |_, realm, cx| {
             let expires_ms = cx.now.wall_ms + KEY_PACKAGE_LIFE_MS;
             record.next_id = ids.end;
-            record.entries.extend(ids.map(|id| ShelfEntry { id, expires_ms }));
-            commit_shelf(realm, origin.into(), shelf, record, cx, move |_, realm, cx| {
-                answer(realm, cx)
-            });
+            record
+                .entries
+                .extend(ids.map(|id| PackageEntry { id, expires_ms }));
+            commit_list(
+                realm,
+                origin.into(),
+                device_hash,
+                record,
+                cx,
+                move |_, realm, cx| answer(realm, cx),
+            );
         });
     }
 }
 
-/// The operation for a KEYS fetch: takes key packages off a device's shelf, and then reads them from the store.
+/// The operation for a KEYS fetch: takes key packages off a device's list, and then reads them from the store.
 pub(crate) struct Fetch {
     origin: Origin,
-    shelf: Hash,
+    device_hash: Hash,
     count: usize,
 }
 
@@ -266,7 +276,7 @@ impl Fetch {
         match realm.admits(device, wall_ms).0 {
             Admission::InSet | Admission::Provisional => Ok(Self {
                 origin,
-                shelf: shelf_of(device),
+                device_hash: hash_device(device),
                 count,
             }),
             _ => Err(Refusal::denied(Cause::KeyOwnerNotAMember)),
@@ -282,13 +292,17 @@ impl Operation for Fetch {
     }
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
-        let Self { origin, shelf, count } = *self;
-        let mut record = stored_shelf(realm, &shelf);
-        // Expired packages stay on the shelf until the collector deletes them.
+        let Self {
+            origin,
+            device_hash,
+            count,
+        } = *self;
+        let mut record = stored_list(realm, &device_hash);
+        // Expired packages stay on the list until the collector deletes them.
         let live = record
             .entries
             .extract_if(.., |entry| cx.now.wall_ms < entry.expires_ms);
-        let entries: Vec<ShelfEntry> = live.take(count).collect();
+        let entries: Vec<PackageEntry> = live.take(count).collect();
         if entries.is_empty() {
             cx.note_declined(origin.conn, FrameTag::KEYS, Cause::NoKeyPackages);
             cx.answer(origin.conn, message::frame(&Frame::Keys(Keys::None)));
@@ -296,25 +310,25 @@ impl Operation for Fetch {
         }
 
         // The removal is committed before the packages are read, so that no two fetches get the same one.
-        commit_shelf(
+        commit_list(
             realm,
             origin.into(),
-            shelf,
+            device_hash,
             record,
             cx,
             move |control, realm, cx| {
                 let partition = packages_partition(&realm.id);
                 let keys = entries
                     .iter()
-                    .map(|entry| package_key(&shelf, entry.id))
+                    .map(|entry| package_key(&device_hash, entry.id))
                     .collect();
                 let taken = Arc::new(FetchedPackages {
                     realm: realm.index,
                     generation: realm.generation,
-                    shelf,
+                    device_hash,
                     entries,
                 });
-                // The collector must keep these packages although no shelf lists them, since they may be put back.
+                // The collector must keep these packages although they are on no list, since they may be put back.
                 control.taken.add(&taken);
                 cx.multi_get(partition, keys, move |_, values, cx| {
                     packages_read(origin.conn, taken, values, cx)
@@ -324,7 +338,7 @@ impl Operation for Fetch {
     }
 }
 
-/// The operation that puts fetched key packages back on their shelf, because they never reached the client.
+/// The operation that puts fetched key packages back on their list, because they never reached the client.
 pub(crate) struct Restore(pub(crate) Arc<FetchedPackages>);
 
 impl Operation for Restore {
@@ -335,16 +349,16 @@ impl Operation for Restore {
     }
 
     fn decide(self: Box<Self>, _: &mut Control, realm: &mut Realm, cx: &mut Context<'_, Control>) {
-        let shelf = self.0.shelf;
+        let device_hash = self.0.device_hash;
         let wall_ms = cx.now.wall_ms;
 
-        let mut record = stored_shelf(realm, &shelf);
+        let mut record = stored_list(realm, &device_hash);
         let mut expired = Vec::new();
-        for &ShelfEntry { id, expires_ms } in &self.0.entries {
+        for &PackageEntry { id, expires_ms } in &self.0.entries {
             // The remaining lifetime is rounded down to whole seconds.
             match expires_ms.saturating_sub(wall_ms) / 1000 {
-                0 => expired.push((shelf, id)),
-                left_s => record.entries.push(ShelfEntry {
+                0 => expired.push((device_hash, id)),
+                left_s => record.entries.push(PackageEntry {
                     id,
                     expires_ms: wall_ms + left_s * 1000,
                 }),
@@ -354,6 +368,13 @@ impl Operation for Restore {
         if !expired.is_empty() {
             delete_packages(realm, expired, cx);
         }
-        commit_shelf(realm, Requester::Background, shelf, record, cx, |_, _, _| {});
+        commit_list(
+            realm,
+            Requester::Background,
+            device_hash,
+            record,
+            cx,
+            |_, _, _| {},
+        );
     }
 }

@@ -36,6 +36,7 @@ use crate::weald::context::{Context, Part};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{WAKE_REGISTRATIONS, WAKE_WINDOW_MS};
 use crate::weald::realm::Realm;
+use crate::weald::realm::terms::Intent;
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
 use drover_wire::id::{EntryHash, GroupId};
@@ -82,15 +83,16 @@ pub(super) fn load_failure_response(request: &Request) -> ControlResponse {
 
 /// Handles a request once its realm is loaded.
 pub(crate) fn serve_request(realm: &Realm, origin: Origin, request: Request, cx: &mut Context<'_, Control>) {
-    let writes = match &request {
+    let intent = match &request {
         // A publication does not count as a write here, because a read-only workspace may still publish a set that
         // removes devices. That is checked once the set has been validated.
-        Request::Query | Request::Publish { .. } => false,
-        Request::Join { body, .. } => {
-            wire_join::Request::decode(body).is_some_and(|request| join::writes(&request))
-        }
+        Request::Query | Request::Publish { .. } => Intent::Read,
+        Request::Join { body, .. } => match wire_join::Request::decode(body) {
+            Some(request) if join::writes(&request) => Intent::Write,
+            _ => Intent::Read,
+        },
     };
-    if let Some(refusal) = realm.terms.state.refusal(writes) {
+    if let Some(refusal) = realm.terms.state.refusal(intent) {
         cx.respond(origin, Err(refusal));
         return;
     }

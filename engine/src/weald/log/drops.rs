@@ -117,7 +117,7 @@ enum Stage {
 
 /// A validated DROP in progress.
 #[derive(Debug)]
-struct Run {
+struct RunningDrop {
     conn: ConnId,
     /// The partition that records the group's checkpoints and the envelopes that must be kept. Writes to it carry
     /// `generation`.
@@ -140,7 +140,7 @@ struct Run {
 /// The DROPs of a shard, by group.
 #[derive(Debug, Default)]
 pub(crate) struct Drops {
-    runs: HashMap<GroupIdx, Run>,
+    runs: HashMap<GroupIdx, RunningDrop>,
     /// Groups with deletions not yet submitted to the store, served round-robin.
     queue: VecDeque<GroupIdx>,
     /// The DROPs that have just ended. The session code answers them. It empties this queue each time that it has given
@@ -196,7 +196,7 @@ impl Drops {
     /// Queues the deletions of a failed batch again, ahead of all others. If the batch has failed because the disk had
     /// no room for its SENDs, the deletions may succeed in a batch without SENDs.
     pub(crate) fn requeue_part(&mut self, part: &Part) {
-        let Some(Run {
+        let Some(RunningDrop {
             stage: Stage::Deleting(deletion),
             ..
         }) = self.runs.get_mut(&part.group)
@@ -280,7 +280,7 @@ impl Log {
         let partition = anchors_partition(&member.realm.id, &request.group);
         member.session.waiting = Waiting::Working;
         let ticket = self.tickets.issue(Pending::Drop { group });
-        let run = Run {
+        let run = RunningDrop {
             conn: member.conn,
             partition: partition.clone(),
             generation: member.realm.generation,
@@ -365,7 +365,7 @@ impl Log {
     fn anchors_read(
         &mut self,
         group: GroupIdx,
-        mut run: Run,
+        mut run: RunningDrop,
         mut anchors: HashSet<Hash>,
         progress: Option<Checkpoint>,
         env: &Env,
@@ -437,7 +437,7 @@ impl Log {
     fn store_anchors(
         &mut self,
         group: GroupIdx,
-        run: Run,
+        run: RunningDrop,
         deletion: Deletion,
         writes: Vec<Write>,
         env: &Env,
@@ -450,7 +450,7 @@ impl Log {
     }
 
     /// Queues a DROP's deletions for the next write batches, or ends the DROP if it has none.
-    fn begin_deleting(&mut self, group: GroupIdx, mut run: Run, deletion: Deletion, env: &Env) {
+    fn begin_deleting(&mut self, group: GroupIdx, mut run: RunningDrop, deletion: Deletion, env: &Env) {
         if deletion.entries.is_empty() {
             let answer = Response::Ran {
                 deleted: 0,
@@ -486,7 +486,7 @@ impl Log {
             && let Some(at) = self.drops.queue.iter().position(is_on_track)
             && let Some(group_idx) = self.drops.queue.remove(at)
         {
-            let Some(Run {
+            let Some(RunningDrop {
                 stage: Stage::Deleting(deletion),
                 ..
             }) = self.drops.runs.get_mut(&group_idx)
@@ -539,7 +539,7 @@ impl Log {
     /// Removes the envelopes that one batch has deleted in a group from its index. If the DROP has no more to delete,
     /// adds the number and bytes of all that it has deleted to the stored record of its checkpoint.
     pub(crate) fn part_deleted(&mut self, part: &Part, env: &Env) {
-        let Some(Run {
+        let Some(RunningDrop {
             stage: Stage::Deleting(deletion),
             ..
         }) = self.drops.runs.get_mut(&part.group)
@@ -602,7 +602,8 @@ impl Log {
     /// in flight, it ends with that batch, and otherwise at once.
     pub(crate) fn abandon_drops(&mut self) {
         for group in std::mem::take(&mut self.drops.queue) {
-            let is_in_flight = |run: &Run| matches!(&run.stage, Stage::Deleting(d) if d.deleted < d.taken);
+            let is_in_flight =
+                |run: &RunningDrop| matches!(&run.stage, Stage::Deleting(d) if d.deleted < d.taken);
             if !self.drops.runs.get(&group).is_some_and(is_in_flight) {
                 self.part_failed(group);
             }
@@ -611,7 +612,7 @@ impl Log {
 
     /// Asks for a commit in the partition that records the group's checkpoints and the envelopes to keep. The DROP
     /// stays in `stage` until the commit has ended.
-    fn commit_anchors(&mut self, group: GroupIdx, mut run: Run, stage: Stage, writes: Vec<Write>) {
+    fn commit_anchors(&mut self, group: GroupIdx, mut run: RunningDrop, stage: Stage, writes: Vec<Write>) {
         self.drops.commits.push_back(AnchorCommit {
             ticket: run.ticket,
             group,
@@ -628,7 +629,7 @@ impl Log {
     fn await_store(
         &mut self,
         group: GroupIdx,
-        mut run: Run,
+        mut run: RunningDrop,
         stage: Stage,
         request: store::Request,
         fx: &mut dyn Effects,
@@ -641,7 +642,7 @@ impl Log {
             .submit(self.groups[group].realm, ticket, request, fx);
     }
 
-    fn end_run(&mut self, group: GroupIdx, run: Run, result: Result<Response, Refusal>) {
+    fn end_run(&mut self, group: GroupIdx, run: RunningDrop, result: Result<Response, Refusal>) {
         debug_assert!(!self.drops.runs.contains_key(&group), "it was taken out");
         self.drops.ended.push_back(Ended {
             waiting: run.waiting,

@@ -15,9 +15,9 @@ use hashbrown::HashMap;
 use prefetch_index::prefetch_index;
 use std::collections::VecDeque;
 
-/// The most envelopes for which a [`Run`] allocates room in advance.
+/// The most envelopes for which an [`EnvelopeRun`] allocates room in advance.
 const RESERVED_ENVELOPES_MAX: usize = 128;
-/// The most bytes that a [`Run`] allocates in advance.
+/// The most bytes that an [`EnvelopeRun`] allocates in advance.
 const RESERVED_BYTES_MAX: usize = 64 << 10;
 const CACHE_LINE_BYTES: usize = 64;
 const MINUTE_MS: u64 = 60_000;
@@ -71,7 +71,7 @@ pub(crate) struct Subscriber {
     pub(crate) version: u16,
 }
 
-/// One envelope of a [`Run`], with its position in the run's buffer.
+/// One envelope of an [`EnvelopeRun`], with its position in the run's buffer.
 #[derive(Debug)]
 pub(crate) struct RunItem {
     pub(crate) seq: u64,
@@ -92,7 +92,7 @@ pub(crate) struct RunItem {
 /// The envelopes that one commit adds to one group. Each is encoded as a PUSH message that is ready to be sent, and
 /// they lie back to back in one buffer. The store and all subscribers share that buffer.
 #[derive(Debug, Default)]
-pub(crate) struct Run {
+pub(crate) struct EnvelopeRun {
     pub(crate) buffer: Vec<u8>,
     pub(crate) items: Vec<RunItem>,
     /// The connections that wrote these envelopes, each once. A subscriber that is not among them, which is the common
@@ -100,13 +100,14 @@ pub(crate) struct Run {
     pub(crate) writers: Vec<ConnId>,
     /// The number of envelopes in the group's previous run, capped at [`RESERVED_ENVELOPES_MAX`].
     previous_envelopes: usize,
-    /// The size of the group's previous `Run`, capped at [`RESERVED_BYTES_MAX`]. It is a hint for the next allocation.
+    /// The size of the group's previous `EnvelopeRun`, capped at [`RESERVED_BYTES_MAX`]. It is a hint for the next
+    /// allocation.
     previous_bytes: usize,
 }
 
-impl Run {
-    /// Makes room for an envelope. At the second envelope it also reserves as much as the group's previous `Run` held,
-    /// to avoid repeated reallocation in a busy group. A run of only one envelope thus stays small.
+impl EnvelopeRun {
+    /// Makes room for an envelope. At the second envelope it also reserves as much as the group's previous
+    /// `EnvelopeRun` held, to avoid repeated reallocation in a busy group. A run of only one envelope thus stays small.
     pub(crate) fn reserve(&mut self, envelope_bytes: usize) {
         if self.items.len() == 1 {
             self.items.reserve(self.previous_envelopes);
@@ -141,7 +142,7 @@ impl Run {
     }
 }
 
-/// A [`Run`] that takes no more envelopes. Its buffer goes to the store, and then to the subscribers.
+/// An [`EnvelopeRun`] that takes no more envelopes. Its buffer goes to the store, and then to the subscribers.
 #[derive(Debug)]
 pub(crate) struct SealedRun {
     pub(crate) group: GroupIdx,
@@ -298,7 +299,7 @@ pub(crate) struct Group {
     pub(crate) handshakes: Loaded,
     pub(crate) subscribers: Vec<Subscriber>,
     /// The group's envelopes in the batch that is still being filled, and has not gone to the store yet.
-    pub(crate) run: Run,
+    pub(crate) run: EnvelopeRun,
     pub(crate) backlog: Backlog,
     /// Ciphertext bytes that each device sent to this group in the current minute, for the rate limit.
     pub(crate) ingress: HashMap<DeviceIdx, crate::core::budget::Minute>,
@@ -321,7 +322,7 @@ impl Group {
             envelopes: Loaded::Cold,
             handshakes: Loaded::Cold,
             subscribers: Vec::new(),
-            run: Run::default(),
+            run: EnvelopeRun::default(),
             backlog: Backlog::default(),
             ingress: HashMap::new(),
             used_ms: now_ms,
@@ -349,7 +350,7 @@ impl Group {
 
     /// Prefetches into the CPU cache the spare capacity of `run`, where the next envelopes will be written.
     pub(crate) fn prefetch_run(&self) {
-        let Run { buffer, items, .. } = &self.run;
+        let EnvelopeRun { buffer, items, .. } = &self.run;
         let spare_lines = (buffer.len()..buffer.capacity()).step_by(CACHE_LINE_BYTES);
         for at in spare_lines.skip(8).take(8) {
             prefetch_index(buffer, at);

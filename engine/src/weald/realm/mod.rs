@@ -2,7 +2,7 @@
 //! Control records change here only after their commit is durable.
 //!
 //! It holds the access set and the *grants* (temporary admissions of invited devices), invites and their seats, key
-//! package shelves, push registrations, the media ledger and retention state, all decoded from the realm's main
+//! package lists, push registrations, the media ledger and retention state, all decoded from the realm's main
 //! partition. An unknown or undecodable record fails the load. Rate limits, except those on wrong invite codes, and the
 //! registry of connections exist only in memory.
 
@@ -50,7 +50,7 @@ use hashbrown::{HashMap, HashSet};
 use ledger::{Budget, Ledger};
 use minicbor::{Decode, Encode};
 use receipts::{Categories, Receipts};
-use records::{Attempt, Genesis, Grant, Handoff, Invite, InviteState, Seat, Shelf};
+use records::{Attempt, Genesis, Grant, Handoff, Invite, InviteState, PackageList, Seat};
 use retention::{Destruction, Retention};
 use std::collections::BTreeSet;
 use std::collections::VecDeque;
@@ -113,7 +113,7 @@ pub(crate) struct Realm {
     /// The sealed bootstrap invite, until it is redeemed, or collected after its expiry.
     pub(crate) handoff: Option<Arc<Handoff>>,
     /// Key packages by `H(device key)`.
-    pub(crate) shelves: HashMap<Hash, Shelf>,
+    pub(crate) package_lists: HashMap<Hash, PackageList>,
     pub(crate) wakes: Registrations,
     pub(crate) receipts: Receipts,
     /// The records of the workspace's media objects and multipart uploads.
@@ -225,7 +225,7 @@ impl Realm {
             attempts: HashMap::new(),
             genesis: None,
             handoff: None,
-            shelves: HashMap::new(),
+            package_lists: HashMap::new(),
             wakes: Registrations::default(),
             receipts: Receipts::default(),
             ledger: Ledger::default(),
@@ -280,9 +280,9 @@ impl Realm {
             let token = Token::from_slice(token).ok_or(StoreError::Damaged)?;
             let source = source.try_into().map_err(|_| StoreError::Damaged)?;
             self.attempts.insert((token, source), records::get(value)?);
-        } else if let Some(shelf) = tail(records::SHELF) {
-            let shelf = Hash::from_slice(shelf).ok_or(StoreError::Damaged)?;
-            self.shelves.insert(shelf, records::get(value)?);
+        } else if let Some(device_hash) = tail(records::PACKAGE_LIST) {
+            let device_hash = Hash::from_slice(device_hash).ok_or(StoreError::Damaged)?;
+            self.package_lists.insert(device_hash, records::get(value)?);
         } else if let Some(entry) = tail(records::WAKE) {
             let entry = EntryHash::from_slice(entry).ok_or(StoreError::Damaged)?;
             self.wakes.insert(entry, records::get(value)?);

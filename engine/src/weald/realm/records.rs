@@ -29,7 +29,7 @@ pub(crate) const SEAT: &[u8] = b"seat/";
 /// the invite's groups. The value is empty.
 pub(crate) const COMMIT: &[u8] = b"commit/";
 pub(crate) const ATTEMPT: &[u8] = b"attempt/";
-pub(crate) const SHELF: &[u8] = b"shelf/";
+pub(crate) const PACKAGE_LIST: &[u8] = b"shelf/";
 pub(crate) const PROBATION: &[u8] = b"probation/";
 pub(crate) const ROTATION: &[u8] = b"rotation/";
 /// The key prefix of the devices' registrations for wakes (push notifications). The entry hash follows.
@@ -362,9 +362,9 @@ impl PriorExpiry {
     }
 }
 
-/// The id and expiry of one stored key package in a device's [`Shelf`].
+/// The id and expiry of one stored key package in a device's [`PackageList`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ShelfEntry {
+pub(crate) struct PackageEntry {
     #[n(0)]
     pub(crate) id: u64,
     #[n(1)]
@@ -374,14 +374,14 @@ pub(crate) struct ShelfEntry {
 /// The list of a device's stored key packages, in the order in which they are handed out. New ones, and fetched ones
 /// that could not be delivered, go to the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Shelf {
+pub(crate) struct PackageList {
     #[n(0)]
     pub(crate) next_id: u64,
     #[n(1)]
-    pub(crate) entries: Vec<ShelfEntry>,
+    pub(crate) entries: Vec<PackageEntry>,
 }
 
-impl Shelf {
+impl PackageList {
     /// The number of packages that can still be served.
     pub(crate) fn live(&self, wall_ms: u64) -> usize {
         self.entries.iter().filter(|e| wall_ms < e.expires_ms).count()

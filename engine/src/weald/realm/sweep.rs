@@ -16,7 +16,7 @@ pub(crate) enum Sweep {
     Handoff,
     /// Expired key packages.
     Packages,
-    /// Stored key packages that no device's shelf lists. Runs only in a listing pass; see [`Depth::listing`].
+    /// Stored key packages that are on no device's list. Runs only in a listing pass; see [`Depth::listing`].
     Orphans,
     /// Expired seat reservations.
     Seats,

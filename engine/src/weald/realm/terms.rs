@@ -38,6 +38,13 @@ pub enum State {
     Deleting,
 }
 
+/// Whether a request counts as a write, which a read-only workspace refuses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Read,
+    Write,
+}
+
 impl State {
     /// The state's name in the operator's routes.
     pub fn as_str(self) -> &'static str {
@@ -50,12 +57,11 @@ impl State {
     }
 
     /// The error for a request that this state does not allow.
-    pub(crate) fn refusal(self, writes: bool) -> Option<Refusal> {
+    pub(crate) fn refusal(self, intent: Intent) -> Option<Refusal> {
         match self {
             Self::Active => None,
-            Self::ReadOnly => {
-                writes.then_some(Refusal::plain(Code::ServiceReadOnly, Cause::WorkspaceReadOnly))
-            }
+            Self::ReadOnly => (intent == Intent::Write)
+                .then_some(Refusal::plain(Code::ServiceReadOnly, Cause::WorkspaceReadOnly)),
             Self::Suspended => Some(suspended(Cause::WorkspaceSuspended)),
             Self::Deleting => Some(suspended(Cause::WorkspaceDeleted)),
         }

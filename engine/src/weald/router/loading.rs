@@ -39,6 +39,15 @@ pub(crate) enum LoadHalf {
     Usage(u64),
 }
 
+/// What a load has found of a workspace in the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Records,
+    Nothing,
+    /// The store could not be read.
+    Unknown,
+}
+
 /// The store requests that load a realm. Their answers go to [`Weald::realm_read`].
 impl Tickets<Pending> {
     /// Reads the next page of a realm's main partition into `pages`, and goes on until the last one.
@@ -244,8 +253,7 @@ impl Weald {
             Ok(LoadHalf::Records(records)) => io.records = Some(records),
             Ok(LoadHalf::Usage(usage)) => io.usage = Some(usage),
             Err(error) => {
-                let is_empty = false;
-                self.finish_load(realm_idx, Err(error), is_empty, fx);
+                self.finish_load(realm_idx, Err(error), Found::Unknown, fx);
                 return;
             }
         }
@@ -255,30 +263,34 @@ impl Weald {
 
         // `others` is every record but those of media. If it is empty, `from_records` fails, but the workspace may have
         // been removed rather than damaged. `finish_load` decides which.
-        let is_empty = records.others.is_empty();
+        let found = if records.others.is_empty() {
+            Found::Nothing
+        } else {
+            Found::Records
+        };
         let mut loaded = Realm::from_records(self.realms[realm_idx].id.clone(), &records.others, usage);
         if let Ok(realm) = &mut loaded {
             realm.ledger = std::mem::take(&mut records.ledger);
             realm.index = realm_idx;
             realm.generation = generation;
         }
-        self.finish_load(realm_idx, loaded, is_empty, fx);
+        self.finish_load(realm_idx, loaded, found, fx);
     }
 
-    /// Ends a load, and serves or fails what waits for it. `is_empty` says that the store was read and had no records;
-    /// `loaded` is then `StoreError::Damaged`.
+    /// Ends a load, and serves or fails what waits for it. With [`Found::Nothing`], `loaded` is
+    /// `StoreError::Damaged`.
     fn finish_load(
         &mut self,
         realm_idx: RealmIdx,
         loaded: Result<Realm, StoreError>,
-        is_empty: bool,
+        found: Found,
         fx: &mut dyn Effects,
     ) {
         self.loads.end(realm_idx);
         self.loads.io[realm_idx].is_damaged = matches!(loaded, Err(StoreError::Damaged));
         // A workspace without records has been removed. The exception is one that the embedded store's directory still
         // lists: that directory is never out of date, so such a workspace counts only as damaged.
-        let is_gone = is_empty
+        let is_gone = found == Found::Nothing
             && (self.env.placement.is_shared() || !self.env.directory.has_realm(&self.realms[realm_idx].id));
         self.loads.io[realm_idx].is_gone = is_gone;
 

@@ -19,11 +19,11 @@ use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, Mail, Migration, Request, shard_of};
 use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
 use crate::weald::context::env::Env;
-use crate::weald::control::keys::shelf_of;
+use crate::weald::control::keys::hash_device;
 use crate::weald::ids::{PROTOCOL, RealmIdx};
 use crate::weald::limits::{CLAIMS_MAX, GROUPS_PER_CONNECTION, PROVISIONAL_CHECK_MS};
 use crate::weald::realm::names::group_key;
-use crate::weald::realm::terms::too_many_connections;
+use crate::weald::realm::terms::{Intent, too_many_connections};
 use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Pending, Posted, Waiter, Weald, message, metrics};
@@ -136,10 +136,10 @@ fn challenge(version: u16, groups: &[GroupId], env: &Env) -> [u8; 32] {
 
 /// Encodes the acknowledgement of AUTH, as a CBOR array or map according to the session.
 fn auth_ack(session: &Session, realm: Option<&Realm>, env: &Env) -> Outbound {
-    let shelf = realm
+    let packages = realm
         .zip(session.device)
-        .and_then(|(realm, device)| realm.shelves.get(&shelf_of(&device)));
-    let key_packages_remaining = shelf.map_or(0, |shelf| shelf.live(env.now.wall_ms) as u32);
+        .and_then(|(realm, device)| realm.package_lists.get(&hash_device(&device)));
+    let key_packages_remaining = packages.map_or(0, |list| list.live(env.now.wall_ms) as u32);
 
     match session.device {
         Some(PublicKey(ref key)) if session.map => {
@@ -548,8 +548,8 @@ impl Sessions {
         is_over_share: bool,
         env: &Env,
     ) -> Result<Option<(ConnId, Refusal)>, Refusal> {
-        let writes = false; // a read-only workspace still accepts logins
-        if let Some(refusal) = realm.terms.state.refusal(writes) {
+        // A read-only workspace still accepts logins.
+        if let Some(refusal) = realm.terms.state.refusal(Intent::Read) {
             return Err(refusal);
         }
 

@@ -1,8 +1,8 @@
 //! Moves a session to the node that serves its workspace, between the two admission checks of its AUTH.
 //!
 //! The client's socket stays on this node. The session is encoded, removed here, and rebuilt on the owner, with its
-//! handshake deadline and JOIN budget still running. A connection that cannot be served there, or loses its owner, is
-//! *stranded*: it gets `retry/failover` and is closed.
+//! handshake deadline and JOIN budget still running. A connection that cannot be served there, or loses its owner,
+//! gets `retry/failover` and is closed.
 
 use super::Sessions;
 use crate::core::{Cause, CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
@@ -105,7 +105,7 @@ impl Sessions {
             is_over_share: is_over_share.then_some(true),
         });
 
-        // If the connection is stranded later, this node must still send its ERROR in the session's encoding.
+        // If the connection loses its owner later, this node must still send its ERROR in the session's encoding.
         if session.map {
             self.forwarded_maps.insert(conn, ());
         }
@@ -151,7 +151,7 @@ pub(crate) fn forwarded_session(bytes: &[u8], env: &Env) -> Option<Session> {
 impl Weald {
     /// Sends `retry/failover` and closes the connection at once. Used when the node that serves its workspace is lost,
     /// or when this node gives up its clients.
-    pub(crate) fn strand(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+    pub(crate) fn close_for_retry(&mut self, conn: ConnId, fx: &mut dyn Effects) {
         match self
             .sessions
             .get(conn)

@@ -13,6 +13,7 @@ use crate::weald::control::revoke_invite::Revocation;
 use crate::weald::limits::RECORD_INLINE_BYTES;
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState};
+use crate::weald::realm::terms::Intent;
 use crate::weald::refusal::{FrameTag, Refusal};
 use drover_storage::RealmId;
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Token};
@@ -35,8 +36,11 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     let is_authorizer = realm.is_authorizer(&device);
     let is_member = head.is_some_and(|h| h.entries.contains(&EntryHash::of(&device, &realm.salt)));
     // A read-only workspace refuses only the requests that store data, so invites can still be revoked.
-    let stores_data = matches!(request, Request::Create { .. } | Request::Refresh { .. });
-    if let Some(refusal) = realm.terms.state.refusal(stores_data) {
+    let intent = match request {
+        Request::Create { .. } | Request::Refresh { .. } => Intent::Write,
+        _ => Intent::Read,
+    };
+    if let Some(refusal) = realm.terms.state.refusal(intent) {
         return Err(refusal.into());
     }
     let is_entitled = match request {

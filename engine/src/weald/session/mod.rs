@@ -32,7 +32,7 @@ use crate::weald::context::env::Env;
 use crate::weald::context::origin::Origin;
 use crate::weald::log::Log;
 use crate::weald::realm::Realm;
-use crate::weald::realm::terms::too_many_connections;
+use crate::weald::realm::terms::{Intent, too_many_connections};
 use crate::weald::refusal::Refusal;
 use answers::Jitter;
 use drover_storage::RealmId;
@@ -86,7 +86,7 @@ impl Sessions {
     /// connections stay.
     pub(crate) fn excess(&self, realm: &Realm, env: &Env) -> Vec<(ConnId, Refusal)> {
         let limit = realm.terms.connections.or(env.directory.defaults().connections);
-        let (kept, refusal) = match (realm.terms.state.refusal(false), limit) {
+        let (kept, refusal) = match (realm.terms.state.refusal(Intent::Read), limit) {
             (Some(refusal), _) => (0, refusal),
             (_, Some(limit)) => (limit, too_many_connections(limit)),
             (_, None) => return Vec::new(),

@@ -120,16 +120,29 @@ pub fn mark(target: &Target<'_>) -> Result<Option<Bytes>, Problem> {
     target.read(|store, done| store.get(target.main(), UNFINISHED.into(), done))
 }
 
+/// What [`existing`] does if the directory lists the workspace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfListed {
+    Accept,
+    Fail,
+}
+
+impl IfListed {
+    fn of(replaces: bool) -> Self {
+        if replaces { Self::Accept } else { Self::Fail }
+    }
+}
+
 /// Returns the value of the workspace's directory entry, or the value that an unfinished import has kept for it.
-/// Fails if the workspace is being deleted, or if it is in the directory and `replaces` is false.
-fn existing(target: &Target<'_>, replaces: bool) -> Result<Option<Bytes>, Problem> {
+/// Fails if the workspace is being deleted.
+fn existing(target: &Target<'_>, if_listed: IfListed) -> Result<Option<Bytes>, Problem> {
     if let Some(value) = mark(target)? {
         return Ok(Some(value));
     }
     let mut found = target.read(|store, done| store.lookup(vec![realm_key(&target.realm)], done))?;
     match found.pop().flatten() {
         Some(entry) if entry.value == DELETING => Err(Problem::Refused("it is being deleted".into())),
-        Some(_) if !replaces => Err(Problem::Exists),
+        Some(_) if if_listed == IfListed::Fail => Err(Problem::Exists),
         entry => Ok(entry.map(|entry| entry.value)),
     }
 }
@@ -147,7 +160,7 @@ fn check_outline(
     outline: &Outline,
     replaces: bool,
 ) -> Result<Vec<DirectoryEntry>, Problem> {
-    let existing = existing(target, replaces);
+    let existing = existing(target, IfListed::of(replaces));
     // Salts are random, so an existing workspace with the same salt as the archive's is that same workspace, already
     // added.
     if existing == Err(Problem::Exists)
@@ -206,7 +219,7 @@ pub fn add(
 
     // The workspace's shard neither loads nor changes it from here until `target` is dropped.
     target.hold()?;
-    let written = existing(&target, replaces).and_then(|before| {
+    let written = existing(&target, IfListed::of(replaces)).and_then(|before| {
         // Being the relay's first workspace is a property of this relay, so that flag is never taken from the archive.
         if let Some(value) = &before
             && value == FIRST_WORKSPACE
@@ -242,9 +255,8 @@ pub fn add(
     if let Some(directory) = directory {
         // The workspace can be listed even after a failure: the old one if the first commit was not applied, or the new
         // one if the last was. It is then announced without the archive's names, which may not have been stored.
-        let may_exist = true; // `existing` would otherwise fail on finding the workspace
-        let is_listed =
-            written.is_ok() || (matches!(mark(&target), Ok(None)) && existing(&target, may_exist)?.is_some());
+        let is_listed = written.is_ok()
+            || (matches!(mark(&target), Ok(None)) && existing(&target, IfListed::Accept)?.is_some());
         if is_listed {
             let names = if written.is_ok() { &names[..] } else { &[] };
             announce(directory, target.store, &target.realm, names).map_err(|error| target.failed(error))?;

@@ -3,7 +3,7 @@
 
 use crate::core::import::{Sink, control};
 use crate::weald::control::bundles::{bundle_key, invites_partition, record_key};
-use crate::weald::control::keys::{package_key, packages_partition, shelf_write};
+use crate::weald::control::keys::{package_key, package_list_write, packages_partition};
 use crate::weald::control::wrap::{wrap_key, wraps_partition};
 use crate::weald::limits;
 use crate::weald::log::drops;
@@ -287,25 +287,25 @@ impl<'a> Workspace<'a> {
         hash
     }
 
-    /// Writes one key package. `shelf` is the hash of the key of the device that it belongs to.
-    pub fn key_package(&mut self, shelf: &Hash, id: u64, package: Vec<u8>) {
+    /// Writes one key package. `device_hash` is the hash of the key of the device that it belongs to.
+    pub fn key_package(&mut self, device_hash: &Hash, id: u64, package: Vec<u8>) {
         control(
             self.sink,
             &packages_partition(self.realm),
-            &put_raw(package_key(shelf, id), package),
+            &put_raw(package_key(device_hash, id), package),
         );
     }
 
-    /// Writes a device's *shelf*, the list of its key packages. `packages` has the id and expiry of each, by ascending
+    /// Writes the list of a device's key packages. `packages` has the id and expiry of each, by ascending
     /// id.
-    pub fn shelf(&mut self, shelf: &Hash, packages: &[(u64, u64)]) {
+    pub fn shelf(&mut self, device_hash: &Hash, packages: &[(u64, u64)]) {
         let entries = packages
             .iter()
-            .map(|&(id, expires_ms)| records::ShelfEntry { id, expires_ms });
+            .map(|&(id, expires_ms)| records::PackageEntry { id, expires_ms });
         let next_id = packages.last().map_or(1, |(id, _)| id + 1);
-        self.main(&shelf_write(
-            shelf,
-            &records::Shelf {
+        self.main(&package_list_write(
+            device_hash,
+            &records::PackageList {
                 next_id,
                 entries: entries.collect(),
             },

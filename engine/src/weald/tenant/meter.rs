@@ -44,6 +44,14 @@ pub(crate) struct Saves {
     has_failed: bool,
 }
 
+/// How the save of a workspace's totals has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SaveOutcome {
+    Saved,
+    /// No commit was made, or it is not known to have been applied.
+    NotSaved,
+}
+
 impl Tenants {
     /// Drains `refused`, the requests that were refused because a limit was reached, into their workspaces' totals.
     pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>) {
@@ -143,8 +151,7 @@ impl Tenants {
             // The stored totals could not be read, or nothing is left to save. `save_ended` counts this as a
             // failure only if the meter still has unsaved usage.
             _ => {
-                let is_saved = false;
-                self.save_ended(realm_idx, is_saved, cx);
+                self.save_ended(realm_idx, SaveOutcome::NotSaved, cx);
                 return;
             }
         };
@@ -164,8 +171,11 @@ impl Tenants {
             if matches!(answer, Answer::Commit(Err(StoreError::NotCommitted))) {
                 tenants.take_back(realm_idx, generation, added, cx);
             }
-            let is_saved = matches!(answer, Answer::Commit(Ok(Outcome::Applied)));
-            tenants.save_ended(realm_idx, is_saved, cx);
+            let outcome = match answer {
+                Answer::Commit(Ok(Outcome::Applied)) => SaveOutcome::Saved,
+                _ => SaveOutcome::NotSaved,
+            };
+            tenants.save_ended(realm_idx, outcome, cx);
         });
     }
 
@@ -188,10 +198,10 @@ impl Tenants {
         }
     }
 
-    fn save_ended(&mut self, realm_idx: RealmIdx, is_saved: bool, cx: &mut Context<'_, Self>) {
+    fn save_ended(&mut self, realm_idx: RealmIdx, outcome: SaveOutcome, cx: &mut Context<'_, Self>) {
         self.saves.in_flight -= 1;
 
-        if !is_saved {
+        if outcome == SaveOutcome::NotSaved {
             let meter = self.meter(realm_idx);
             if cx.draining {
                 // Give up on this usage, so that a failing store does not keep the draining shard from ending.

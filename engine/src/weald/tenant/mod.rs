@@ -44,7 +44,7 @@ use crate::weald::realm::figures::Rates;
 use crate::weald::realm::inspect::{RealmReport, read_realm};
 use crate::weald::realm::meter::Meter;
 use crate::weald::realm::names::group_key;
-use crate::weald::realm::terms::Terms;
+use crate::weald::realm::terms::{Intent, Terms};
 use crate::weald::realm::{Realm, records};
 use drover_media::Calls;
 use drover_storage::blob::ObjectName;
@@ -191,8 +191,9 @@ pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) ->
     }
 
     let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
+    let intent = if is_upload { Intent::Write } else { Intent::Read };
     match get(records::TERMS)? {
-        Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(is_upload).is_none()),
+        Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(intent).is_none()),
         None => Ok(!is_upload || get(records::SALT)?.is_some()),
     }
 }

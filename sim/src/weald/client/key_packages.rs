@@ -1,5 +1,5 @@
 //! A client behaviour that publishes key packages and fetches those of random devices, sometimes more at once than is
-//! allowed. After faults stop it empties its own shelf, so that the model can see whether a package was lost.
+//! allowed. After faults stop it fetches all its own packages, so that the model can see whether a package was lost.
 
 use super::{Ask, Kind, Notice, Session};
 use crate::weald::Environment;

@@ -1,6 +1,6 @@
 //! The edge gateway's commands and events, as JSON objects. They are the same on stdio and over HTTP.
 
-use super::command::{self, Command, Refusal, answer};
+use super::command::{self, Command, Refusal, Verdict, answer};
 use axum::http::StatusCode;
 use drover_client::federation::{Edge, Entry, Error, Event, Outcome, Visibility};
 use drover_engine::core::budget::LogThrottle;
@@ -109,15 +109,14 @@ impl Api {
 
     async fn run(&self, command: &Command<'_>) -> Result<String, Refusal> {
         let reference = command.raw("ref");
-        let is_ok = true;
         Ok(match &*command.string("op")? {
             "agent" => {
                 self.set_agent(command).await?;
-                answer(reference, is_ok, [])
+                answer(reference, Verdict::Ok, [])
             }
             "send" => answer(
                 reference,
-                is_ok,
+                Verdict::Ok,
                 [("event_id", self.send(command).await?.to_string().into())],
             ),
             "inbox" => {
@@ -132,7 +131,7 @@ impl Api {
                 let event_name = None;
                 answer(
                     reference,
-                    is_ok,
+                    Verdict::Ok,
                     [(
                         "entries",
                         entries.iter().map(|it| entry(it, event_name)).collect(),
@@ -141,7 +140,7 @@ impl Api {
             }
             "done" => {
                 self.edge.done(command.whole_number_or("up_to", None)?).await?;
-                answer(reference, is_ok, [])
+                answer(reference, Verdict::Ok, [])
             }
             "events" => {
                 // Events are numbered anew at each start. A position beyond the last event must date from before a
@@ -157,7 +156,7 @@ impl Api {
                 let (last, lines) = events.flatten().unwrap_or((after, Vec::new()));
                 answer(
                     reference,
-                    is_ok,
+                    Verdict::Ok,
                     [
                         ("last", last.into()),
                         ("events", lines.iter().map(|line| Value::Raw(line)).collect()),
@@ -175,7 +174,7 @@ impl Api {
                     ("polls", (polls as u64).into()),
                     ("cursor", status.cursor.as_ref().map_or(Value::Null, Value::from)),
                 ];
-                answer(reference, is_ok, fields)
+                answer(reference, Verdict::Ok, fields)
             }
             _ => {
                 return Err(Refusal::of_field(

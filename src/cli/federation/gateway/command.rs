@@ -39,7 +39,7 @@ impl Refusal {
             ("message", self.message.as_str().into()),
         ];
         let field = self.field.as_deref().map(|field| ("field", field.into()));
-        answer(reference, false, fields.into_iter().chain(field))
+        answer(reference, Verdict::Refused, fields.into_iter().chain(field))
     }
 }
 
@@ -53,14 +53,22 @@ impl From<Fault> for Refusal {
     }
 }
 
+/// Whether a command was carried out, which an answer's `ok` field says.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Ok,
+    Refused,
+}
+
 /// Builds the JSON answer to a command. `reference` is the JSON text of the command's `ref`, a value that the caller
 /// chooses and the answer echoes.
 pub(super) fn answer<'a>(
     reference: Option<&'a str>,
-    ok: bool,
+    verdict: Verdict,
     fields: impl IntoIterator<Item = (&'a str, Value<'a>)>,
 ) -> String {
     let reference = reference.map(|text| ("ref", json::parse(text).unwrap_or(Value::Raw(text))));
+    let ok = verdict == Verdict::Ok;
     Value::object(fields.into_iter().chain([("ok", ok.into())]).chain(reference)).to_string()
 }
 

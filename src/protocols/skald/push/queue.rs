@@ -37,11 +37,11 @@ pub(super) struct Queue {
     capacity: usize,
     /// Whether jobs may wait a long time for the end of an outage. If so, at most one job waits for each phone, and in
     /// a full queue a job that waits for a retry is dropped in favour of a new one.
-    is_patient: bool,
+    waits_out_outages: bool,
     waiting: TenantQueue<NamespaceId, Instant, Job>,
     in_flight: usize,
     /// The queue position of each phone's newest job. Any older job of that phone is in flight, and will not be
-    /// retried. The map stays empty unless `is_patient` is set.
+    /// retried. The map stays empty unless `waits_out_outages` is set.
     newest: HashMap<Phone, Place>,
     next_serial: u64,
     /// The number of jobs that a newer one for the same phone has made needless.
@@ -51,10 +51,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(capacity: usize, is_patient: bool) -> Self {
+    pub(super) fn new(capacity: usize, waits_out_outages: bool) -> Self {
         Self {
             capacity,
-            is_patient,
+            waits_out_outages,
             waiting: TenantQueue::new(),
             in_flight: 0,
             newest: HashMap::new(),
@@ -79,7 +79,7 @@ impl Queue {
         self.in_flight > 0 || self.waiting.next_due().is_some_and(|due| due <= time)
     }
 
-    /// Queues a notification. If the queue waits out outages (`is_patient`), it replaces the one that waits for the
+    /// Queues a notification. If the queue waits out outages, it replaces the one that waits for the
     /// same phone. If the queue is full, one job is dropped: a waiting one if `displace_for` finds one, and otherwise
     /// the new one.
     pub(super) fn push(&mut self, notification: Notification, now: Instant) {
@@ -95,7 +95,7 @@ impl Queue {
         };
         let namespace = job.notification.namespace;
 
-        // `newest` stays empty unless `is_patient` is set.
+        // `newest` stays empty unless `waits_out_outages` is set.
         let older_place = self.newest.get(&job.phone()).copied();
         let older = older_place.and_then(|place| self.waiting.line(&namespace)?.get(&place));
         if let Some(older) = older {
@@ -129,16 +129,16 @@ impl Queue {
 
     /// Removes and returns a waiting job to make room for a new job of the namespace `arriving`. It takes the job
     /// that is due last in the namespace with the most waiting jobs, if that namespace has at least two more than
-    /// `arriving`. With `is_patient` it also takes that job if it waits for a retry. `None` means that the new job is
-    /// to be dropped instead.
+    /// `arriving`. With `waits_out_outages` it also takes that job if it waits for a retry. `None` means that the new
+    /// job is to be dropped instead.
     fn displace_for(&mut self, arriving: &NamespaceId, now: Instant) -> Option<Job> {
         let largest = *self.waiting.largest()?;
         let (&last, _) = self.waiting.line(&largest)?.last_key_value()?;
 
         let holds_more = self.waiting.len_of(&largest) > self.waiting.len_of(arriving) + 1;
-        // In a patient queue, a job that waits for a retry gives way even without `holds_more`. Otherwise a queue full
-        // of retries would keep new jobs out, even after the push service has recovered.
-        let is_retry = self.is_patient && last.due > now;
+        // With `waits_out_outages`, a job that waits for a retry gives way even without `holds_more`. Otherwise a queue
+        // full of retries would keep new jobs out, even after the push service has recovered.
+        let is_retry = self.waits_out_outages && last.due > now;
         if holds_more || is_retry {
             self.waiting.remove(&largest, &last)
         } else {
@@ -147,7 +147,7 @@ impl Queue {
     }
 
     fn insert(&mut self, job: Job, now: Instant) {
-        if self.is_patient {
+        if self.waits_out_outages {
             self.newest.insert(job.phone(), job.place);
         }
         let namespace = job.notification.namespace;
@@ -180,7 +180,7 @@ impl Queue {
         if is_newest {
             self.newest.remove(&job.phone());
         }
-        is_newest || !self.is_patient
+        is_newest || !self.waits_out_outages
     }
 
     /// Queues a failed job again for the time `due`, unless a newer job for the same phone has replaced it. `is_held`
@@ -255,8 +255,8 @@ mod tests {
 
     #[test]
     fn one_that_fails_behind_a_newer_one_is_retried_only_for_a_webhook() {
-        for (is_patient, retried) in [(true, &[][..]), (false, &[1])] {
-            let (mut queue, now) = (Queue::new(9, is_patient), Instant::now());
+        for (waits_out_outages, retried) in [(true, &[][..]), (false, &[1])] {
+            let (mut queue, now) = (Queue::new(9, waits_out_outages), Instant::now());
             queue.push(to(1, 1), now);
             let older = queue.take(now).unwrap();
             queue.push(to(1, 2), now);
@@ -280,8 +280,8 @@ mod tests {
 
     #[test]
     fn the_namespace_that_holds_most_loses_and_waits() {
-        for is_patient in [false, true] {
-            let (mut queue, now) = (Queue::new(6, is_patient), Instant::now());
+        for waits_out_outages in [false, true] {
+            let (mut queue, now) = (Queue::new(6, waits_out_outages), Instant::now());
             (0..9).for_each(|phone| queue.push(to(phone, phone), now));
             for phone in [100, 101] {
                 let mut neighbour = to(phone, phone);

@@ -13,7 +13,7 @@ const BRIEF_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_
 const BRIEF_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A notification is no longer retried once it is this old, as Google advises. This is also the longest `Retry-After`
 /// that is honoured.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The pause between retries doubles only up to this length, so that a phone is woken soon after a long outage has
 /// ended.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -78,7 +78,7 @@ impl Attempts {
                     Next::Retry(asked.clamp(*pause, BRIEF_PAUSE_MAX))
                 });
             }
-            _ if now.duration_since(self.since) >= PATIENCE => return Next::GivenUp,
+            _ if now.duration_since(self.since) >= RETRY_TIMEOUT => return Next::GivenUp,
             (Kind::Throttled, Some(pauses)) if fault.retry_after.is_none() => pauses.throttled,
             (Kind::ServerError, Some(pauses)) if fault.retry_after.is_none() => pauses.server_error,
             // There was no response, or a `Retry-After` takes the place of the service's default pause.
@@ -88,8 +88,11 @@ impl Attempts {
         let doubled = first_pause.saturating_mul(2u32.saturating_pow(self.outage_retries));
         self.outage_retries += 1;
         // `PAUSE_MAX` limits only the doubling, not what the service itself demands, such as Apple's 15 minutes after
-        // a 5xx. A `Retry-After` beyond `PATIENCE` is cut short, which leaves the notification one last attempt.
-        let pause = doubled.min(PAUSE_MAX).max(first_pause).max(asked.min(PATIENCE));
+        // a 5xx. A `Retry-After` beyond `RETRY_TIMEOUT` is cut short, which leaves the notification one last attempt.
+        let pause = doubled
+            .min(PAUSE_MAX)
+            .max(first_pause)
+            .max(asked.min(RETRY_TIMEOUT));
         Next::Retry(pause.mul_f64(1.0 + JITTER * random))
     }
 }

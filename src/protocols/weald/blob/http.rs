@@ -77,6 +77,13 @@ struct Refused {
     workspace: Workspace,
 }
 
+/// Which way a transfer goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Upload,
+    Download,
+}
+
 impl Refused {
     fn new(response: impl Into<Response>, cause: Cause) -> Box<Self> {
         Box::new(Self {
@@ -179,7 +186,8 @@ impl Endpoints {
     }
 
     /// Whether the workspace's state is known to forbid the transfer.
-    fn is_barred(&self, name: &ObjectName, is_upload: bool) -> bool {
+    fn is_barred(&self, name: &ObjectName, direction: Direction) -> bool {
+        let is_upload = direction == Direction::Upload;
         self.has_records() && allows_transfer(&*self.records, name, is_upload) == Ok(false)
     }
 
@@ -253,7 +261,12 @@ impl Endpoints {
                 &grant.name,
             ));
         };
-        if self.is_barred(&grant.name, head.method == "PUT") {
+        let direction = if head.method == "PUT" {
+            Direction::Upload
+        } else {
+            Direction::Download
+        };
+        if self.is_barred(&grant.name, direction) {
             return Err(Refused::new(FORBIDDEN, Cause::TransferBarred));
         }
 
@@ -339,8 +352,7 @@ impl BulkService for Endpoints {
             let mut checked = Instant::now();
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
-                    let is_upload = false;
-                    if self.is_barred(&name, is_upload) {
+                    if self.is_barred(&name, Direction::Download) {
                         exchange.internal_refuse(Cause::TransferBarred, workspace);
                         return Err(ErrorKind::PermissionDenied.into());
                     }

@@ -14,8 +14,8 @@ use drover_test_support::wait::Wait;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// A timeout that no passing test reaches.
-const PATIENCE: Duration = Duration::from_secs(20);
-const WAIT: Wait = Wait::USUAL.at_most_s(PATIENCE.as_secs()).every_ms(2);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT: Wait = Wait::USUAL.at_most_s(TIMEOUT.as_secs()).every_ms(2);
 const BEARER: &str = "ringer-bearer-42";
 
 /// How the fake push gateway handles the next request.
@@ -269,7 +269,7 @@ async fn the_error_page_of_a_proxy_forgets_no_handle() {
     let mut b = bench(
         &[Do::Answer(404), Do::Pause(503, "0"), Do::Answer(410)],
         true,
-        PATIENCE,
+        TIMEOUT,
     )
     .await;
     for n in 1..=3 {
@@ -305,7 +305,7 @@ async fn wakes_follow_https_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn prompt_answers_raise_the_requests_in_flight() {
     let script = [[Do::Answer(202); LIMIT_MIN].as_slice(), &[Do::Hang; 64]].concat();
-    let mut b = bench(&script, true, PATIENCE).await;
+    let mut b = bench(&script, true, TIMEOUT).await;
     b.ringer
         .push((0..64).map(|n| wake(n, Category::Message)).collect());
     for _ in 0..3 * LIMIT_MIN {
@@ -316,21 +316,21 @@ async fn prompt_answers_raise_the_requests_in_flight() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workspace_learns_what_a_full_queue_has_dropped() {
-    let mut b = bench(&[], true, PATIENCE).await;
+    let mut b = bench(&[], true, TIMEOUT).await;
     b.ringer
         .push((0..70).map(|n| wake(n, Category::Message)).collect());
     assert_eq!(within(b.notices.recv()).await, lost(6));
     counted(&b.ringer, |c| (c.sent, c.dropped) == (64, 6)).await;
 }
 
-/// A shutdown gives up on a gateway that hangs, and does not wait for the end of a pause that outlasts its patience.
+/// A shutdown gives up on a gateway that hangs, and does not wait for the end of a pause that outlasts its timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_does_not_wait_in_vain() {
-    for (answer, patience_ms) in [(Do::Hang, 100), (Do::Pause(429, "60"), 50_000)] {
-        let b = bench(&[answer; 64], true, 10 * PATIENCE).await;
+    for (answer, timeout_ms) in [(Do::Hang, 100), (Do::Pause(429, "60"), 50_000)] {
+        let b = bench(&[answer; 64], true, 10 * TIMEOUT).await;
         b.ringer
             .push((0..64).map(|n| wake(n, Category::Message)).collect());
-        WAIT.soon(b.posting.finish(Duration::from_millis(patience_ms)))
+        WAIT.soon(b.posting.finish(Duration::from_millis(timeout_ms)))
             .await;
         assert!(b.ringer.counted().waiting > 0);
     }

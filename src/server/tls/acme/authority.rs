@@ -129,7 +129,7 @@ pub(super) struct Job<'a> {
     /// The answer to the challenge, which must be served for as long as the order is open.
     pub(super) answer: &'a mut Option<ChallengeAnswer>,
     /// How long to wait for the authority before moving on to other host names.
-    pub(super) patience: Duration,
+    pub(super) order_timeout: Duration,
 }
 
 /// An authority, and our account there.
@@ -242,9 +242,9 @@ impl Authority {
             .map_err(|fault| self.fault(fault))
     }
 
-    /// Polls an order and does what each new status asks for, until it ends or the job's patience runs out.
+    /// Polls an order and does what each new status asks for, until it ends or the job's timeout has passed.
     async fn advance(&self, order: &mut Order, mut job: Job<'_>) -> Result<String, Fault> {
-        let deadline = Instant::now() + job.patience;
+        let deadline = Instant::now() + job.order_timeout;
         let mut poll = POLL;
         let mut handled = None;
 

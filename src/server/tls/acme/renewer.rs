@@ -297,7 +297,7 @@ impl Renewer {
         // A saved order that this process has not worked on was cut off by a restart, which lost the answer to its
         // challenge. If its validation fails, that may be the only cause.
         let was_interrupted = kept.is_some() && !self.challenge_answers.contains_key(host);
-        let (order, kept, patience) = match kept {
+        let (order, kept, order_timeout) = match kept {
             Some(kept) => (
                 self.authority.resume(account, &kept.url).await?,
                 kept,
@@ -322,7 +322,7 @@ impl Renewer {
             request: &request,
             certificates: &self.certificates,
             answer: self.challenge_answers.entry(host.to_owned()).or_default(),
-            patience,
+            order_timeout,
         };
         let chain = self
             .authority

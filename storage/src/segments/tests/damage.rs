@@ -296,7 +296,7 @@ fn the_neighbours_of_a_damaged_record_are_read() {
         assert_eq!(read(*seq), Err(StoreError::Damaged));
         let rest = read(seq + 1).expect("reads");
         assert_eq!(rest.len(), seqs.len() - n - 1);
-        assert_eq!(log.ailment(), Some("a record is damaged"));
+        assert_eq!(log.problem(), Some("a record is damaged"));
         let chosen = wait(|done| log.read_seqs(one, seqs.clone(), usize::MAX, done)).expect("reads");
         assert_eq!(chosen.len(), seqs.len() - 1);
         assert_eq!(

@@ -61,7 +61,7 @@ fn writes_are_direct_unless_the_disk_refuses() {
             },
             "{direct:?}: {bytes}"
         );
-        assert_eq!((log.direct_bytes(), log.ailment()), (bytes, None));
+        assert_eq!((log.direct_bytes(), log.problem()), (bytes, None));
         let log = open_intact(&sim.killed(), "killed");
         assert_eq!(stored(&log, 0), Vec::from_iter(1..=20));
     }

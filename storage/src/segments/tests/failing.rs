@@ -33,7 +33,7 @@ fn nothing_is_acknowledged_after_a_failed_sync_until_the_next_start() {
     sim.state().sync_fails = true;
     assert_eq!(append(&log, 2), Err(StoreError::Unknown));
     sim.state().sync_fails = false;
-    assert!(log.has_failed() && log.ailment().is_some());
+    assert!(log.has_failed() && log.problem().is_some());
     assert_eq!(append(&log, 3), Err(StoreError::NotCommitted));
     let read = wait(|done| log.read(stream, 0, usize::MAX, usize::MAX, done)).expect("reads");
     assert_eq!(read.len(), 1, "data that may not be durable is not served");
@@ -43,7 +43,7 @@ fn nothing_is_acknowledged_after_a_failed_sync_until_the_next_start() {
         let found = usage(&log);
         assert!(found == 1 || found == 2);
         append(&log, found + 1).expect("appends");
-        assert_eq!(log.ailment(), None);
+        assert_eq!(log.problem(), None);
     }
 }
 
@@ -67,16 +67,16 @@ fn a_full_disk_refuses_writes_and_recovers() {
     // There is room for some batches, but not for a segment.
     sim.state().capacity = Some(5_000);
     let log = open(&sim, options).expect("opens");
-    assert_eq!(log.ailment(), None);
+    assert_eq!(log.problem(), None);
     let mut seq = 1;
     while append(&log, seq) == Ok(()) {
         seq += 1;
     }
     assert!(seq > 5, "{seq}");
-    assert!(log.ailment().is_some() && !log.has_failed());
+    assert!(log.problem().is_some() && !log.has_failed());
     // The readiness check alone must detect that writes work again, since an unready relay gets no traffic.
     sim.state().capacity = Some(100_000);
-    Wait::BUSY.until(|| log.ailment().is_none());
+    Wait::BUSY.until(|| log.problem().is_none());
     for seq in seq..seq + 30 {
         append(&log, seq).expect("appends");
     }
@@ -95,7 +95,7 @@ fn a_full_disk_refuses_writes_and_recovers() {
     assert!(!log.has_failed());
     sim.state().capacity = None;
     append(&log, next).expect("appends");
-    assert_eq!(log.ailment(), None);
+    assert_eq!(log.problem(), None);
 }
 
 fn deleting(stream: Stream, entries: &[IndexEntry]) -> Batch {
@@ -181,12 +181,12 @@ fn a_log_that_filled_its_disk_gets_room_by_deletions() {
     let index = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     let (newest, old) = index.split_last().expect("records");
     // Retry, since a compaction may be in progress.
-    let patiently = |batch: &dyn Fn() -> Batch| {
+    let with_retries = |batch: &dyn Fn() -> Batch| {
         Wait::BUSY.until(|| commit(batch()) != Err(StoreError::NotCommitted));
     };
-    patiently(&|| deleting(stream, old));
+    with_retries(&|| deleting(stream, old));
     for seq in seq..seq + 10 {
-        patiently(&|| adding(stream, seq));
+        with_retries(&|| adding(stream, seq));
     }
     let left = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("an index");
     assert_eq!((left.len(), left[0].seq), (11, newest.seq));
@@ -254,7 +254,7 @@ fn deletions_make_room_on_a_full_disk() {
             last += 1;
         }
         assert!(last > 600, "{what}: {last}");
-        assert!(log.ailment().is_some() && !log.has_failed(), "{what}");
+        assert!(log.problem().is_some() && !log.has_failed(), "{what}");
         let is_kept = |seq: u64| seq.is_multiple_of(kept_of) || seq == last;
         let index = wait(|done| log.index(stream, 0, usize::MAX, done)).expect("reads");
         assert_eq!(index.len() as u64, last);
@@ -272,8 +272,8 @@ fn deletions_make_room_on_a_full_disk() {
         let again = last + 300;
         for seq in last + 1..=again {
             loop {
-                while let Some(ailment) = log.ailment() {
-                    assert!(begun.elapsed() < Duration::from_secs(30), "{what}: {ailment}");
+                while let Some(problem) = log.problem() {
+                    assert!(begun.elapsed() < Duration::from_secs(30), "{what}: {problem}");
                     std::thread::yield_now();
                 }
                 match append(&log, seq) {

@@ -10,7 +10,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 /// How long one step of the probe may take. Loopback answers within microseconds.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of a write that is larger than a socket's send buffer, and so is certain to be short.
 const OVERFLOW_BYTES: usize = 64 << 20;
 
@@ -53,9 +53,7 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     .map_err(accepted)?;
     let (socket, _) = accept.ok_or("multishot accept returned no connection")?;
     let mut client = client.ok_or("multishot accept returned no connection")?;
-    client
-        .set_read_timeout(Some(PATIENCE))
-        .map_err(step("a client"))?;
+    client.set_read_timeout(Some(TIMEOUT)).map_err(step("a client"))?;
 
     let received = step("receive into a pool");
     let conn_index = 0;
@@ -99,7 +97,7 @@ fn attempt(shards: usize, sockets: u32) -> Result<(), String> {
     waker.wake();
     let batching_delay = Duration::ZERO;
     driver
-        .wait(batching_delay, Some(PATIENCE))
+        .wait(batching_delay, Some(TIMEOUT))
         .map_err(step("a wake-up"))?;
 
     // Migrate the socket. As on another shard, its connection gets a new index.
@@ -146,7 +144,7 @@ fn until(
     driver: &mut Uring,
     mut is_done: impl FnMut(&mut Uring, Option<Ready>) -> io::Result<bool>,
 ) -> io::Result<()> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while Instant::now() < end {
         let ready = driver.next();
         let was_ready = ready.is_some();

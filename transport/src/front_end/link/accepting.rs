@@ -284,7 +284,7 @@ impl Accepting {
         Some((client, &mut self.commands))
     }
 
-    /// Applies the records that have arrived for a connection. Returns `true` if the connection is stranded: the
+    /// Applies the records that have arrived for a connection. Returns `true` if the connection is orphaned: the
     /// owner's stream has ended or is malformed, but the client is still connected.
     fn apply_arrived(&mut self, conn: ConnId, clients: &mut dyn Clients) -> bool {
         let Some(client) = self.clients.get_mut(conn) else {
@@ -301,13 +301,13 @@ impl Accepting {
         match notice {
             Notice::Readable(key) => {
                 let conn = conn_of_key(key);
-                // A connection is stranded if its client is still there, but the owning node no longer serves it.
-                let is_stranded = self.apply_arrived(conn, clients);
-                if !is_stranded {
+                // A connection is orphaned if its client is still there, but the owning node no longer serves it.
+                let is_orphaned = self.apply_arrived(conn, clients);
+                if !is_orphaned {
                     return None;
                 }
-                count(&self.state.counters.stranded, 1);
-                Some(PeerEvent::Stranded(conn))
+                count(&self.state.counters.orphaned, 1);
+                Some(PeerEvent::Orphaned(conn))
             }
             Notice::Called {
                 id,

@@ -112,7 +112,7 @@ pub(super) struct Counters {
     pub(super) connections_out: AtomicU64,
     pub(super) connections_in: AtomicU64,
     pub(super) forwarded: AtomicU64,
-    pub(super) stranded: AtomicU64,
+    pub(super) orphaned: AtomicU64,
     pub(super) calls: AtomicU64,
     pub(super) calls_failed: AtomicU64,
     pub(super) bytes_out: AtomicU64,

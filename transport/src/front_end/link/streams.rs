@@ -271,7 +271,7 @@ pub(super) async fn forward(
     }
 
     // Whether the stream has ended or never opened, the shard learns only that no more records will arrive. If the
-    // client is still connected, the shard reports it as stranded.
+    // client is still connected, the shard reports it as orphaned.
     let shard_to_notify = inbox.end();
     Side::Accepting.notify_shard(&network, &inbox, shard_to_notify);
 }

@@ -40,7 +40,7 @@ const MALFORMED_MAX: u8 = 10;
 const UNREADABLE_BYTES_MAX: u64 = 256 << 10;
 const LINGER: Duration = Duration::from_millis(LINGER_MS);
 
-/// An event on a QUIC connection, which [`Link::poll`] returns for the shard loop.
+/// An event on a QUIC connection, which [`QuicLink::poll`] returns for the shard loop.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Input {
     /// The TLS handshake is complete.
@@ -51,7 +51,7 @@ pub(super) enum Input {
     Datagram(Bytes),
     /// A datagram without a well-formed message, which was dropped.
     Malformed,
-    /// The peer has answered the PING that [`Link::ping`] sent.
+    /// The peer has answered the PING that [`QuicLink::ping`] sent.
     Activity,
     /// Output that was blocked may fit now.
     Writable,
@@ -93,7 +93,7 @@ struct Due {
 }
 
 /// One QUIC connection.
-pub(crate) struct Link {
+pub(crate) struct QuicLink {
     pub(super) quic: Connection,
     pub(super) config: Arc<QuicListener>,
     pub(crate) output: Output,
@@ -173,7 +173,7 @@ pub(super) fn read(
     false
 }
 
-impl Link {
+impl QuicLink {
     pub(super) fn new(quic: Connection, config: Arc<QuicListener>, serial: u64, began: Instant) -> Box<Self> {
         // A handshake that loses a packet needs a larger minimum congestion window, or it can deadlock.
         window_floor::set_handshaking(&quic, true);

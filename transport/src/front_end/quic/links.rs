@@ -5,7 +5,7 @@
 //! batch per turn. Where the kernel does not steer by id, all ids are the home's, and it forwards every packet.
 
 use super::ids::ENDPOINTS;
-use super::link::Link;
+use super::link::QuicLink;
 use super::openings::is_opening;
 use super::port::{Port, Route};
 use super::stats::Count;
@@ -103,7 +103,7 @@ impl ShardMessage {
 
 /// A link, and where it stands in the lists of [`Links`].
 struct Entry {
-    link: Box<Link>,
+    link: Box<QuicLink>,
     /// The time under which the link is listed in `Links::timers`.
     timer_ms: Option<u64>,
     /// The link is in `Links::dirty` or `Links::postponed`.
@@ -212,7 +212,7 @@ impl Links {
     }
 
     /// Works on a link, which then sends at the end of the turn. A panic ends that link and nothing else.
-    pub(crate) fn with<R>(&mut self, id: LinkId, work: impl FnOnce(&mut Link) -> R) -> Option<R> {
+    pub(crate) fn with<R>(&mut self, id: LinkId, work: impl FnOnce(&mut QuicLink) -> R) -> Option<R> {
         self.with_input(id, false, work)
     }
 
@@ -223,7 +223,7 @@ impl Links {
         &mut self,
         id: LinkId,
         may_wait: bool,
-        work: impl FnOnce(&mut Link) -> R,
+        work: impl FnOnce(&mut QuicLink) -> R,
     ) -> Option<R> {
         let entry = self.entries.get_mut(id).filter(|entry| !entry.link.broken)?;
         if may_wait && entry.is_in_call && !entry.dirty {
@@ -242,7 +242,7 @@ impl Links {
 
     /// Returns a link for access to its fields. Unlike `with`, this does not schedule the link to send, and it also
     /// returns a link that a panic has broken.
-    pub(super) fn get(&mut self, id: LinkId) -> Option<&mut Link> {
+    pub(super) fn get(&mut self, id: LinkId) -> Option<&mut QuicLink> {
         self.entries.get_mut(id).map(|entry| &mut *entry.link)
     }
 
@@ -265,7 +265,7 @@ impl Links {
         })
     }
 
-    pub(crate) fn insert(&mut self, id: LinkId, link: Box<Link>) {
+    pub(crate) fn insert(&mut self, id: LinkId, link: Box<QuicLink>) {
         self.ports[usize::from(id.port)].stats().connections.add(1);
         self.entries.table_of(id).insert(
             id,
@@ -281,7 +281,7 @@ impl Links {
     }
 
     /// Takes a link off this shard.
-    pub(crate) fn release(&mut self, id: LinkId) -> Option<Box<Link>> {
+    pub(crate) fn release(&mut self, id: LinkId) -> Option<Box<QuicLink>> {
         let entry = self.entries.table_of(id).remove(&id)?;
         self.ports[usize::from(id.port)].stats().connections.sub(1);
         if let Some(at_ms) = entry.timer_ms {
@@ -292,7 +292,7 @@ impl Links {
 
     /// Reports that a connection has moved to `shard`, after [`Self::release`] has taken it off this one. The report
     /// goes to both shards that may route `link`'s packets: the one that accepted it, and that of its stand-in, if any.
-    pub(crate) fn moved(&mut self, id: LinkId, link: &Link, shard: usize) {
+    pub(crate) fn moved(&mut self, id: LinkId, link: &QuicLink, shard: usize) {
         for id in link.stand_in.into_iter().chain([id]) {
             self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
         }

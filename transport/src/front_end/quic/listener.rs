@@ -12,7 +12,7 @@ use crate::front_end::framing::NewFraming;
 use crate::front_end::listen;
 use crate::front_end::tls::Certificates;
 use crate::limits::connections::ConnectionLimit;
-use crate::limits::half_open::HalfOpenLimit;
+use crate::limits::half_open::{Clients, HalfOpenLimit};
 use drover_engine::Protocol;
 use quinn_proto::{TransportConfig, VarInt};
 use std::io;
@@ -146,14 +146,13 @@ impl Transport for QuicListener {
         };
 
         // QUIC clients are seen under their own addresses, and their connections take no file descriptors.
-        let behind_proxy = false;
         let sockets_max = u64::MAX;
         let connections_max = service.limit.ceiling().unwrap_or(u64::MAX);
         let unauthenticated_max = connections_max.min(UNAUTHENTICATED_MAX);
         let profile = Arc::new(Profile {
             address,
             certificates,
-            half_open: HalfOpenLimit::new(Some(unauthenticated_max), behind_proxy, sockets_max),
+            half_open: HalfOpenLimit::new(Some(unauthenticated_max), Clients::Direct, sockets_max),
             // This limit has no ceiling, because it serves only as a counter.
             handshakes: ConnectionLimit::new(None),
             service: Arc::new(service),

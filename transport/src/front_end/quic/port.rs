@@ -3,7 +3,7 @@
 use super::causes;
 use super::endpoints::Endpoints;
 use super::ids::shard_of;
-use super::link::Link;
+use super::link::QuicLink;
 use super::links::LinkId;
 use super::listener::{Profile, QuicListener};
 use super::stats::{Count, Stats};
@@ -336,7 +336,7 @@ impl Port {
         &mut self,
         now: Instant,
         tls: Arc<rustls::ServerConfig>,
-    ) -> Option<(ConnectionHandle, Box<Link>)> {
+    ) -> Option<(ConnectionHandle, Box<QuicLink>)> {
         let WaitingHandshake {
             incoming,
             half_open,
@@ -381,7 +381,7 @@ impl Port {
 
         match self.endpoints.accept(incoming, now, buffer, server) {
             Ok((handle, quic)) => {
-                let mut link = Link::new(quic, config.clone(), serial, began);
+                let mut link = QuicLink::new(quic, config.clone(), serial, began);
                 if let Some(trace) = &trace {
                     // quinn's statistics leave out the connection's first datagram, so add its size for the trace.
                     trace.received(first_datagram_bytes + link.quic.stats().udp_rx.bytes);

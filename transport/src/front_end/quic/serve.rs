@@ -1,6 +1,6 @@
 //! A shard's QUIC connections as a [`Multiplexer`]: each link is a channel, whose byte stream is the control stream.
 
-use super::link::{self, Link};
+use super::link::{self, QuicLink};
 use super::links::{LinkId, Links, ShardMessage};
 use super::listener::Profile;
 use super::listing::Listing;
@@ -123,7 +123,7 @@ impl Quic {
         self.links.ports[usize::from(id.port)].stats()
     }
 
-    fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut Link) -> R) -> Option<R> {
+    fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut QuicLink) -> R) -> Option<R> {
         self.links.with(channel.into(), work)
     }
 
@@ -423,7 +423,14 @@ impl Multiplexer for Quic {
     }
 
     fn ping(&mut self, channel: ChannelId, report: bool) {
-        self.with(channel, if report { Link::ping } else { Link::keep_alive });
+        self.with(
+            channel,
+            if report {
+                QuicLink::ping
+            } else {
+                QuicLink::keep_alive
+            },
+        );
     }
 
     fn closing(&mut self, channel: ChannelId, how: CloseHow, reason: CloseReason, code: Option<u16>) {

@@ -1,5 +1,5 @@
-//! A real [`Link`] and a quinn client on a simulated network, in virtual time. A script of bytes decides everything that
-//! happens, so seeded tests and the fuzzer run the same scenarios.
+//! A real [`QuicLink`] and a quinn client on a simulated network, in virtual time. A script of bytes decides everything
+//! that happens, so seeded tests and the fuzzer run the same scenarios.
 
 #[cfg(test)]
 mod bottleneck;
@@ -13,7 +13,7 @@ mod paths;
 pub use delivery::{Coverage, delivery};
 pub use hostile::hostile;
 
-use super::link::{Input, Link};
+use super::link::{Input, QuicLink};
 use super::{Application, QuicListener, Tuning, port};
 use crate::config::TlsSource;
 use bytes::BytesMut;
@@ -81,7 +81,7 @@ impl<'a> Script<'a> {
 /// Both ends and the packets between them.
 struct Pair {
     now: Instant,
-    link: Box<Link>,
+    link: Box<QuicLink>,
     client: Connection,
     /// The client's endpoint, then the server's.
     endpoints: [Endpoint; 2],
@@ -142,7 +142,7 @@ impl Pair {
             .accept(incoming, now, buffer, None)
             .expect("accepted");
 
-        let mut link = Link::new(quic, Arc::new(listener), 0, now);
+        let mut link = QuicLink::new(quic, Arc::new(listener), 0, now);
         link.conn = Some(ConnId {
             slot: 0,
             generation: 0,

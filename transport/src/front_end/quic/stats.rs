@@ -1,6 +1,6 @@
 //! What the QUIC front end counts, per listener (profile) and per connection. No report holds a peer's address.
 
-use super::link::Link;
+use super::link::QuicLink;
 use super::listener::Profile;
 use crate::metrics::histogram::{Buckets, Histogram, Scale};
 use drover_engine::core::Counter;
@@ -120,7 +120,7 @@ impl Stats {
         SCALES[measure as usize].observe(&self.histograms[measure as usize], value);
     }
 
-    pub(super) fn connected(&self, link: &mut Link) {
+    pub(super) fn connected(&self, link: &mut QuicLink) {
         self.observe(Measure::Handshake, link.began.elapsed().as_micros() as u64);
         if link.web.is_some() {
             self[Count::WebTransport].add(1);
@@ -129,7 +129,7 @@ impl Stats {
     }
 
     /// Samples a link's path if that is due.
-    pub(super) fn sample(&self, link: &mut Link, now: Instant) {
+    pub(super) fn sample(&self, link: &mut QuicLink, now: Instant) {
         if link.sampled.next.is_some_and(|next| now >= next) {
             link.sampled.next = Some(now + SAMPLE_INTERVAL);
             self.observe(Measure::Rtt, link.quic.rtt().as_micros() as u64);
@@ -140,13 +140,13 @@ impl Stats {
 
     /// Takes the last sample of a QUIC connection that is ending. Counts the packets lost since the previous sample,
     /// and the datagrams that were received but never read.
-    pub(super) fn sample_last(&self, link: &mut Link) {
+    pub(super) fn sample_last(&self, link: &mut QuicLink) {
         self.count_losses(link);
         let datagrams_received = link.quic.stats().frame_rx.datagram;
         self[Count::DatagramsUnread].add(datagrams_received.saturating_sub(link.datagrams_read));
     }
 
-    fn count_losses(&self, link: &mut Link) {
+    fn count_losses(&self, link: &mut QuicLink) {
         let path = link.quic.stats().path;
         let last = &mut link.sampled;
         self[Count::PacketsLost].add(path.lost_packets - last.lost_packets);
@@ -219,7 +219,7 @@ pub struct PathReport {
 }
 
 impl PathReport {
-    pub(super) fn of(link: &Link, shard: usize) -> Self {
+    pub(super) fn of(link: &QuicLink, shard: usize) -> Self {
         let path = link.quic.stats().path;
         Self {
             profile: link.config.name.clone(),

@@ -76,7 +76,7 @@ fn maps_that_point_at_each_other_cause_no_loop() {
     let (mut caller, mut joiner) = (first.connect(), first.connect());
     joiner.send("join 0");
     assert_eq!(caller.ask("calls 0 1"), "0 NotDelivered");
-    joiner.assert_stranded();
+    joiner.assert_told_to_retry();
     assert_eq!(second.link.metrics().calls + second.link.metrics().forwarded, 0);
 }
 

@@ -98,7 +98,7 @@ fn a_node_without_clients_closes_and_refuses_its_own_until_it_takes_them_again()
         ..node.view(&node.link.view().unwrap().map)
     };
     owner.publish(without_clients(&owner));
-    local.assert_stranded();
+    local.assert_told_to_retry();
     assert_eq!(
         forwarded.ask("not a client of the owner"),
         "not a client of the owner"
@@ -107,8 +107,8 @@ fn a_node_without_clients_closes_and_refuses_its_own_until_it_takes_them_again()
         .publish(without_clients(&first))
         .recv_timeout(TIMEOUT)
         .unwrap();
-    forwarded.assert_stranded();
-    fresh.assert_stranded();
+    forwarded.assert_told_to_retry();
+    fresh.assert_told_to_retry();
     assert_eq!(first.try_connect().unwrap_err(), 503);
     first.follow(&first.link.view().unwrap().map);
     first.join();
@@ -121,5 +121,5 @@ fn without_links_nothing_is_reachable() {
     let mut client = node.connect();
     assert_eq!(client.ask("calls 0 1"), "0 NotDelivered");
     client.send("join 0");
-    client.assert_stranded();
+    client.assert_told_to_retry();
 }

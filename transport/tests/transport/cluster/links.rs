@@ -76,7 +76,7 @@ fn a_silent_link_ends_its_connections_on_both_nodes_and_heals() {
     form(&[&first, &owner]);
     let mut client = first.join();
     path.lost_from_bytes.store(0, Relaxed);
-    client.assert_stranded();
+    client.assert_told_to_retry();
     owner.logged("closed");
     WAIT.until(|| !first.host.reaches(owner.id) && first.link.metrics().links_lost > 0);
     path.lost_from_bytes.store(usize::MAX, Relaxed);
@@ -137,7 +137,7 @@ fn a_node_that_is_no_member_loses_its_connections_and_is_told_so() {
     let (first, owner) = pair();
     let mut client = first.join();
     owner.follow(&map(2, &[&owner], &owner));
-    client.assert_stranded();
+    client.assert_told_to_retry();
     assert_eq!(first.logged("removed "), first.id.0.to_string());
     owner.logged("closed");
 }
@@ -155,7 +155,7 @@ fn an_owner_that_stops_delivers_its_last_messages() {
     let (first, owner) = pair();
     let mut client = first.join();
     drop(owner);
-    client.assert_stranded();
+    client.assert_told_to_retry();
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn an_accepting_node_that_stops_ends_its_connections_on_both_nodes() {
     let (first, owner) = pair();
     let mut client = first.join();
     let stopping = std::thread::spawn(|| first.relay.drain(TIMEOUT));
-    client.assert_stranded();
+    client.assert_told_to_retry();
     owner.logged("closed");
     drop(client);
     stopping.join().unwrap();

@@ -183,14 +183,14 @@ pub(crate) fn map(version: u64, members: &[&Node], owner: &Node) -> Arc<Map> {
         address: node.address,
         weight: 1,
     };
-    let tenure = Tenure {
+    let assignment = Tenure {
         node: Some(owner.id),
         generation: Generation::FIRST,
     };
     Arc::new(Map {
         version,
         members: members.iter().map(member).collect(),
-        slots: Box::new([tenure; SLOTS]),
+        slots: Box::new([assignment; SLOTS]),
     })
 }
 
@@ -253,7 +253,7 @@ impl Client {
     }
 
     #[track_caller]
-    pub(crate) fn assert_stranded(&mut self) {
+    pub(crate) fn assert_told_to_retry(&mut self) {
         assert_eq!((self.text(), self.close_code()), ("stranded".into(), Some(1012)));
     }
 }

@@ -44,7 +44,7 @@ struct Entry {
     /// under an earlier schema.
     version: Option<i64>,
     slot: Option<i64>,
-    tenure: Option<i64>,
+    slot_generation: Option<i64>,
 }
 
 impl Entry {
@@ -112,7 +112,9 @@ impl Directory {
     async fn decide(&self, key: &DirectoryKey, owner: &RealmId, entry: &mut Entry) -> Result<()> {
         let mut header = partition::header(&self.cql, owner).await?;
         if header.version == entry.pending
-            && self.ownership.has_ended(Stamp::stored(entry.slot, entry.tenure))
+            && self
+                .ownership
+                .has_ended(Stamp::stored(entry.slot, entry.slot_generation))
         {
             partition::fence(&self.cql, owner, &header).await?;
             header = partition::header(&self.cql, owner).await?;
@@ -150,9 +152,11 @@ impl Directory {
                         return Ok(Some(other));
                     }
                 }
-                // The entry is the writer's own, or is free and has no `tenure`. A higher tenure is a later generation
-                // of the writer's slot, so this node has lost the slot.
-                _ if old.tenure > Some(writer.stamp.tenure) => return Err(self.ownership.superseded()),
+                // The entry is the writer's own, or is free and has no `slot_generation`. A higher one is a later
+                // generation of the writer's slot, so this node has lost the slot.
+                _ if old.slot_generation > Some(writer.stamp.slot_generation) => {
+                    return Err(self.ownership.superseded());
+                }
                 _ => new.resolve(key, writer.header),
             }
 
@@ -204,7 +208,7 @@ impl Directory {
             new.pending_value.as_deref(),
             unless_free(self.cql.unique()?),
             unless_free(stamp.slot_cell()),
-            unless_free(stamp.tenure),
+            unless_free(stamp.slot_generation),
             key.kind as i8,
             &key.name,
             old.version,
@@ -315,7 +319,7 @@ impl Directory {
         names::put_name(&self.cql, owner, &key, value).await?;
 
         if let Some(pending) = row.pending
-            && self.entry(&key).await?.tenure <= Some(0)
+            && self.entry(&key).await?.slot_generation <= Some(0)
         {
             return Ok(Some((owner, key, pending)));
         }

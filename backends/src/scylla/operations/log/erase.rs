@@ -81,13 +81,13 @@ async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp
     let mut cached = state.layout.lock().await;
     let mut layout = layout::stored_layout(&streams.cql, Query::Layout, bucket::name(stream)).await?;
 
-    // The stored stamp (a slot and its generation, the tenure) is kept. A process without a cluster `Host` stamps
-    // all streams with the first slot, so our tenure could exceed the real owner's and lock that owner out.
+    // The stored stamp (a slot and its generation) is kept. A process without a cluster `Host` stamps
+    // all streams with the first slot, so our generation could exceed the real owner's and lock that owner out.
     // That owner stores its own stamp before it writes, which makes the conditional writes below fail.
     //
-    // A stored tenure above ours means that the slot has a new owner, of which this node has not heard yet.
-    let is_ours =
-        streams.ownership.serving(layout.stamp.slot) == Some(stamp) && layout.stamp.tenure <= stamp.tenure;
+    // A stored generation above ours means that the slot has a new owner, of which this node has not heard yet.
+    let is_ours = streams.ownership.serving(layout.stamp.slot) == Some(stamp)
+        && layout.stamp.slot_generation <= stamp.slot_generation;
     let is_already_removed = layout.version.is_none();
     // Only a store without a `Host` raises a stream's own generation. Such a stream is never removed, because its
     // stored generation is what refuses writes with earlier ones.

@@ -204,9 +204,9 @@ impl Streams {
             ))
             .await?;
             let found = std::mem::replace(&mut layout.stamp, stamp);
-            // A tenure is the map's version at which an owner got its slot, so a higher one is later in any slot. Slots
-            // are not compared, since a store without a cluster `Host` stamps every stream with the first one.
-            if found.tenure > stamp.tenure {
+            // A slot's generation is the map's version at which its owner got it, so a higher one is later in any slot.
+            // Slots are not compared, since a store without a cluster `Host` stamps every stream with the first one.
+            if found.slot_generation > stamp.slot_generation {
                 return Err(self.ownership.superseded());
             }
             // There is nothing to take over if the stream does not exist, or if it already carries this owner's stamp
@@ -321,7 +321,7 @@ impl Streams {
             layout.version,
             layout.generation.0 as i64,
             layout.stamp.slot_cell(),
-            layout.stamp.tenure,
+            layout.stamp.slot_generation,
             head,
             // The row's key, and the version that the write is conditional on.
             layout.name,

@@ -129,8 +129,11 @@ impl Collector {
                 realm.handoff = None;
                 realm.note_founders(&cx.directory, cx.now.wall_ms);
             }
-            Change::Shelves { shelves, packages } => {
-                realm.shelves.extend(shelves);
+            Change::PackageLists {
+                package_lists,
+                packages,
+            } => {
+                realm.package_lists.extend(package_lists);
                 // If deleting the key packages fails, the `Orphans` step deletes them later.
                 delete_packages(realm, packages, cx);
             }

@@ -1,12 +1,12 @@
 //! Computes the writes of each sweep step, from the realm's memory or a loaded partition. Changes nothing.
 
-use crate::weald::control::keys::{package_key, packages_partition, shelf_write, split_package_key};
+use crate::weald::control::keys::{package_key, package_list_write, packages_partition, split_package_key};
 use crate::weald::control::wake::handle_key;
 use crate::weald::control::wrap::wraps_partition;
 use crate::weald::limits::{SWEPT_BYTES_PER_COMMIT, SWEPT_PER_COMMIT};
 use crate::weald::realm::collected::Collected;
 use crate::weald::realm::names::token_key;
-use crate::weald::realm::records::{Invite, InviteState, Seat, Shelf, StoredWrap};
+use crate::weald::realm::records::{Invite, InviteState, PackageList, Seat, StoredWrap};
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use bytes::Bytes;
@@ -22,9 +22,9 @@ pub(super) enum Change {
     Nothing,
     Wakes(Vec<EntryHash>),
     Handoff,
-    Shelves {
-        shelves: Vec<(Hash, Shelf)>,
-        /// The key packages that were removed from these shelves, each as the hash of its device's key and its id.
+    PackageLists {
+        package_lists: Vec<(Hash, PackageList)>,
+        /// The key packages that were removed from these lists, each as the hash of its device's key and its id.
         packages: Vec<(Hash, u64)>,
     },
     Seats {
@@ -123,18 +123,18 @@ fn handoff(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     Some(StepCommit::new(writes, Change::Handoff, counts))
 }
 
-/// Takes expired key packages off their shelves. The packages themselves are deleted once that is durable.
+/// Takes expired key packages off their lists. The packages themselves are deleted once that is durable.
 fn packages(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
     let mut packages = Vec::new();
-    let mut shelves = Vec::new();
-    for (hash, shelf) in &realm.shelves {
-        let expired = shelf.entries.iter().filter(|e| wall_ms >= e.expires_ms);
+    let mut package_lists = Vec::new();
+    for (hash, list) in &realm.package_lists {
+        let expired = list.entries.iter().filter(|e| wall_ms >= e.expires_ms);
         let before = packages.len();
         packages.extend(expired.map(|e| (*hash, e.id)));
         if packages.len() > before {
-            let mut shelf = shelf.clone();
-            shelf.entries.retain(|e| wall_ms < e.expires_ms);
-            shelves.push((*hash, shelf));
+            let mut list = list.clone();
+            list.entries.retain(|e| wall_ms < e.expires_ms);
+            package_lists.push((*hash, list));
         }
         if packages.len() >= SWEPT_PER_COMMIT {
             break;
@@ -148,13 +148,16 @@ fn packages(realm: &Realm, wall_ms: u64) -> Option<StepCommit> {
         key_packages_expired: packages.len() as u64,
         ..Collected::default()
     };
-    let writes = shelves
+    let writes = package_lists
         .iter()
-        .map(|(hash, shelf)| shelf_write(hash, shelf))
+        .map(|(hash, list)| package_list_write(hash, list))
         .collect();
     Some(StepCommit::new(
         writes,
-        Change::Shelves { shelves, packages },
+        Change::PackageLists {
+            package_lists,
+            packages,
+        },
         counts,
     ))
 }
@@ -373,7 +376,7 @@ fn expired_prior_wraps(stored: &[(Vec<u8>, Bytes)], wall_ms: u64) -> Result<Vec<
     Ok(writes)
 }
 
-/// The writes that delete the key packages that no device's shelf lists. Those in `in_use` are kept, because an
+/// The writes that delete the key packages that are on no device's list. Those in `in_use` are kept, because an
 /// unfinished fetch holds them.
 fn orphaned_packages(
     realm: &Realm,
@@ -383,8 +386,8 @@ fn orphaned_packages(
     let mut writes = Vec::new();
     for (key, _) in stored {
         let (hash, id) = split_package_key(key).ok_or(StoreError::Damaged)?;
-        let shelf = realm.shelves.get(&hash);
-        let is_listed = shelf.is_some_and(|shelf| shelf.entries.iter().any(|entry| entry.id == id));
+        let list = realm.package_lists.get(&hash);
+        let is_listed = list.is_some_and(|list| list.entries.iter().any(|entry| entry.id == id));
         if !is_listed && !in_use.contains(&(hash, id)) {
             writes.push(records::remove(package_key(&hash, id)));
         }

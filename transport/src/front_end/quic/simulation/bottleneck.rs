@@ -103,7 +103,7 @@ struct World {
 impl World {
     /// What the loop does in a turn, and the turns that follow it at once.
     fn send(&mut self, ms: u64) {
-        let (Link { output, quic, .. }, setup) = (&mut *self.pair.link, &self.setup);
+        let (QuicLink { output, quic, .. }, setup) = (&mut *self.pair.link, &self.setup);
         let (now_ms, group) = (crate::clock::mono_ms(self.pair.now), StreamNumber(0));
         let mut is_dirty = self.pair.inputs.drain(..).any(|input| input == Input::Writable);
         if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)
@@ -128,7 +128,7 @@ impl World {
             (self.envelopes, is_dirty) = (self.envelopes + 1, true);
         }
         loop {
-            let Link { output, quic, .. } = &mut *self.pair.link;
+            let QuicLink { output, quic, .. } = &mut *self.pair.link;
             if is_dirty {
                 output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
             }
@@ -209,7 +209,7 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
             pair.client.send_stream(control).write(&[1]).unwrap();
         }
     };
-    let Link { output, quic, .. } = &mut *pair.link;
+    let QuicLink { output, quic, .. } = &mut *pair.link;
     output.features = setup.features;
     output.open(quic, StreamNumber(0), [0; 32], framed(&message(0, 20)));
     let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {

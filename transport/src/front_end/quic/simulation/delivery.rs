@@ -77,7 +77,7 @@ fn message(kind: u8, group: usize, number: u32) -> Outbound {
 
 impl World<'_> {
     /// Sends a new message as the engine does: if the group's queue is full, its stream is restarted with a notice.
-    fn publish(&mut self, link: &mut Link, at: usize, lane: Lane) {
+    fn publish(&mut self, link: &mut QuicLink, at: usize, lane: Lane) {
         let group = &mut self.groups[at];
         let stream = StreamNumber(at as u32);
         link.output.room(&mut link.quic, stream);
@@ -111,7 +111,7 @@ impl World<'_> {
         }
     }
 
-    fn write(&mut self, link: &mut Link) {
+    fn write(&mut self, link: &mut QuicLink) {
         link.output
             .write(&mut link.quic, &mut self.outbox, &mut self.framed, false);
     }
@@ -277,13 +277,13 @@ mod tests {
         let Framer::Other(mut framed) = Framer::other((Application::weald().framing)()) else {
             unreachable!()
         };
-        let (Link { output, quic, .. }, outbox) = (&mut *pair.link, &mut Outbox::default());
+        let (QuicLink { output, quic, .. }, outbox) = (&mut *pair.link, &mut Outbox::default());
         output.features = Features::ALL;
         if carries_media {
             output.carry_media(quic, 0);
             pair.step(&mut Script(&[]));
         }
-        let Link { output, quic, .. } = &mut *pair.link;
+        let QuicLink { output, quic, .. } = &mut *pair.link;
         output.open(quic, StreamNumber(0), [0; 32], message(NOTICE, 0, 0));
         for number in 1..=messages {
             let (out, last) = (message(DATA, 0, number), &mut Default::default());

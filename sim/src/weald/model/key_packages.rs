@@ -1,6 +1,6 @@
 //! The model of key packages: each is served at most once, oldest first, across crashes (docs/protocol/keys.md). An
 //! acknowledged one stays, and is counted at AUTH, until it may have been fetched. The order is checked only if no
-//! other fetch from the shelf is pending or went unanswered.
+//! other fetch from that device is pending or went unanswered.
 
 use super::Violation;
 use crate::harness::Line;
@@ -8,15 +8,15 @@ use drover_wire::id::PublicKey;
 use std::collections::BTreeMap;
 
 /// The number of key packages that a device may store.
-const SHELF_MAX: u32 = 100;
+const PACKAGES_MAX: u32 = 100;
 /// The number of key packages that one fetch may take.
 const FETCH_MAX: u32 = 8;
 
-/// A device's workspace and public key, which identify its shelf. A shelf is the stored key packages of one device.
-type Shelf = (usize, PublicKey);
+/// The device whose key packages are meant: its workspace and its public key.
+type Owner = (usize, PublicKey);
 
 struct Package {
-    shelf: Shelf,
+    owner: Owner,
     /// The package's position in the order in which packages were acknowledged, or `None` if its publication has not
     /// been acknowledged.
     ack_position: Option<u64>,
@@ -27,7 +27,7 @@ struct Package {
 enum PendingRequest {
     Publish(Vec<Vec<u8>>),
     Fetch {
-        shelf: Shelf,
+        owner: Owner,
         count: u64,
         /// The key packages that the relay certainly held for the device when the request arrived.
         held_on_arrival: Vec<Vec<u8>>,
@@ -36,27 +36,27 @@ enum PendingRequest {
 
 /// The expected key packages of each device.
 #[derive(Default)]
-pub struct Shelves {
+pub struct KeyPackages {
     packages: BTreeMap<Vec<u8>, Package>,
     asked: BTreeMap<Line, PendingRequest>,
-    /// For each shelf, the number of packages that were possibly taken by fetches which never got an answer.
-    lost: BTreeMap<Shelf, u64>,
+    /// For each device, the number of packages that were possibly taken by fetches which never got an answer.
+    lost: BTreeMap<Owner, u64>,
     /// The number of packages that were handed out.
     pub handed: u64,
     /// The number of packages that were acknowledged.
     acknowledged: u64,
 }
 
-impl Shelves {
+impl KeyPackages {
     /// The relay receives packages to publish.
-    pub fn publishes<'a>(&mut self, line: Line, shelf: Shelf, packages: impl Iterator<Item = &'a [u8]>) {
+    pub fn publishes<'a>(&mut self, line: Line, owner: Owner, packages: impl Iterator<Item = &'a [u8]>) {
         self.unanswered(line);
         let packages: Vec<Vec<u8>> = packages.map(<[u8]>::to_vec).collect();
         for package in &packages {
             self.packages.insert(
                 package.clone(),
                 Package {
-                    shelf,
+                    owner,
                     ack_position: None,
                     handed: false,
                 },
@@ -66,39 +66,39 @@ impl Shelves {
     }
 
     /// The relay receives a fetch.
-    pub fn fetches(&mut self, line: Line, shelf: Shelf, count: u8) {
+    pub fn fetches(&mut self, line: Line, owner: Owner, count: u8) {
         self.unanswered(line);
         let there = self.packages.iter();
-        let there = there.filter(|(_, p)| p.shelf == shelf && p.ack_position.is_some() && !p.handed);
+        let there = there.filter(|(_, p)| p.owner == owner && p.ack_position.is_some() && !p.handed);
         let held_on_arrival = there.map(|(bytes, _)| bytes.clone()).collect();
         let count = count.into();
         self.asked.insert(
             line,
             PendingRequest::Fetch {
-                shelf,
+                owner,
                 count,
                 held_on_arrival,
             },
         );
     }
 
-    /// The number of packages that pending or unanswered fetches may have taken from a shelf.
-    fn possibly_taken(&self, shelf: &Shelf) -> u64 {
+    /// The number of packages that pending or unanswered fetches may have taken from a device.
+    fn possibly_taken(&self, owner: &Owner) -> u64 {
         let others = self.asked.values().filter_map(|asked| match asked {
             PendingRequest::Fetch {
-                shelf: other, count, ..
-            } if other == shelf => Some(*count),
+                owner: other, count, ..
+            } if other == owner => Some(*count),
             _ => None,
         });
-        others.sum::<u64>() + self.lost.get(shelf).copied().unwrap_or_default()
+        others.sum::<u64>() + self.lost.get(owner).copied().unwrap_or_default()
     }
 
     /// Checks the number of remaining packages in an AUTH_ACK.
-    pub fn counted(&self, shelf: Shelf, reported: u32) -> Result<(), Violation> {
-        let there = self.packages.values().filter(|p| p.shelf == shelf && !p.handed);
+    pub fn counted(&self, owner: Owner, reported: u32) -> Result<(), Violation> {
+        let there = self.packages.values().filter(|p| p.owner == owner && !p.handed);
         let most = there.clone().count() as u64;
         let acknowledged = there.filter(|p| p.ack_position.is_some()).count() as u64;
-        let least = acknowledged.saturating_sub(self.possibly_taken(&shelf));
+        let least = acknowledged.saturating_sub(self.possibly_taken(&owner));
         if (least..=most).contains(&u64::from(reported)) {
             return Ok(());
         }
@@ -110,12 +110,12 @@ impl Shelves {
 
     /// Forgets the connection's pending request. A fetch may still have taken its packages.
     fn unanswered(&mut self, line: Line) {
-        if let Some(PendingRequest::Fetch { shelf, count, .. }) = self.asked.remove(&line) {
-            *self.lost.entry(shelf).or_default() += count;
+        if let Some(PendingRequest::Fetch { owner, count, .. }) = self.asked.remove(&line) {
+            *self.lost.entry(owner).or_default() += count;
         }
     }
 
-    /// This connection's publication is acknowledged. Checks that the shelf's `remaining` packages are within its
+    /// This connection's publication is acknowledged. Checks that the device's `remaining` packages are within its
     /// limit.
     pub fn published(&mut self, line: Line, remaining: u32) -> Result<(), Violation> {
         let Some(PendingRequest::Publish(packages)) = self.asked.remove(&line) else {
@@ -134,7 +134,7 @@ impl Shelves {
 
         // If the relay cannot deliver fetched packages, it puts them back, even if the device already has the maximum.
         // So the limit is raised by the size of one fetch for each pending request, and by one more as a margin.
-        if remaining > SHELF_MAX + FETCH_MAX * self.asked.len() as u32 + FETCH_MAX {
+        if remaining > PACKAGES_MAX + FETCH_MAX * self.asked.len() as u32 + FETCH_MAX {
             return broken("a shelf holds a hundred key packages", &remaining.to_string());
         }
         Ok(())
@@ -148,7 +148,7 @@ impl Shelves {
         packages: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Violation> {
         let Some(PendingRequest::Fetch {
-            shelf,
+            owner,
             count,
             held_on_arrival,
         }) = self.asked.remove(&line)
@@ -166,7 +166,7 @@ impl Shelves {
             let Some(package) = self.packages.get_mut(bytes) else {
                 return broken("key packages come as they were published", "nobody's came");
             };
-            if package.shelf != shelf {
+            if package.owner != owner {
                 return broken(
                     "key packages are of the device that was asked for",
                     "another's came",
@@ -187,7 +187,7 @@ impl Shelves {
         }
 
         // At most this many packages are gone with other fetches.
-        let gone = self.possibly_taken(&shelf);
+        let gone = self.possibly_taken(&owner);
         let left = held_on_arrival
             .iter()
             .map(|bytes| &self.packages[bytes])
@@ -205,7 +205,7 @@ impl Shelves {
             );
         }
 
-        // Only an empty answer is checked for a loss here. `counted` checks the shelf's size at each login.
+        // Only an empty answer is checked for a loss here. `counted` checks the number of packages at each login.
         if handed == 0 && left > gone {
             let what =
                 format!("{left} packages were acknowledged and are nowhere, {gone} may be on their way");
