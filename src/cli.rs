@@ -4,7 +4,6 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`context`] | where a command finds its settings |
-//! | [`remote`] | requests to a running relay |
 //! | [`listener`] | the relay that `workspace` and `top` ask, here or at a URL |
 //! | [`progress`] | the progress bar |
 //! | [`table`] | columns and sizes |
@@ -14,7 +13,7 @@
 //! | [`certificate`] | `drover certificate` |
 //! | [`health`] | `healthcheck` and `status` |
 //! | [`store`] | `migrate`, `verify`, `snapshot` and `repair`, with [`store_check`] |
-//! | [`archive`] | `export` and `import` |
+//! | [`backup`] | `export` and `import` |
 //! | [`blob`] | `put`, `get` and `blob` |
 //! | [`tools`] | `bench`, [`demo`] and [`conform`] |
 //! | [`bench_quic`] | the QUIC settings of the bench's clients |
@@ -24,7 +23,7 @@
 //! | [`trueseal`] | `drover trueseal` |
 //! | [`federation`] | `drover federation`, with the edge gateway |
 
-mod archive;
+mod backup;
 #[cfg(feature = "bench")]
 mod bench_quic;
 mod blob;
@@ -42,7 +41,6 @@ mod node;
 mod progress;
 #[cfg(all(test, feature = "bench", feature = "conform"))]
 mod reference;
-mod remote;
 mod store;
 mod store_check;
 mod table;
@@ -97,7 +95,7 @@ commands! {
     Store(store::Command),
     Federation(federation::Command),
     TrueSeal(trueseal::Command),
-    Archive(archive::Command),
+    Backup(backup::Command),
     Blob(blob::Command),
     Completions(completions::Command),
     Manual(manual::Command),
@@ -211,7 +209,7 @@ fn command(args: &[OsString], environment: &Environment, out: &mut Output<'_>) -
             return print(&tools::help(args).unwrap_or_else(|| error.to_string()));
         }
         // Only the usage errors of `backup` and `restore` are reworded, into the form that scripts expect.
-        Err(error) => return Err(archive::name_command(args, usage(&error))),
+        Err(error) => return Err(backup::name_command(args, usage(&error))),
     };
 
     if cli.version {

@@ -21,12 +21,14 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`cli`] | the command line and its commands |
+//! | [`backup`] | exports, imports, and the deletion of old backups |
 //! | [`server`] | the relay process: startup, shutdown and the private listener |
 //! | [`protocols`] | what attaches each protocol to the process |
 //! | [`base`] | settings, errors, output, logging, and opening the store |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
 
+mod backup;
 mod base;
 mod cli;
 mod protocols;

@@ -14,6 +14,7 @@
 //! | [`tenants`] | saving the usage totals of workspaces, and deleting workspaces |
 //! | [`rows`] | the figures of many workspaces, for a list |
 //! | [`operator_key`] | the key file that authorises commands to a running relay |
+//! | [`remote`] | how a command reaches the running relay, or its store if none runs |
 //! | [`identity`] | the store's random id, which tells which store a backup was taken from |
 //! | [`snapshot`] | copies of the store |
 //! | [`transfer`] | exporting one workspace or an increment; adding tenants |
@@ -30,6 +31,7 @@ pub(crate) mod operator_key;
 mod policy;
 pub(crate) mod preflight;
 pub(crate) mod private;
+pub(crate) mod remote;
 mod rows;
 mod running;
 pub(crate) mod serve;

@@ -1,6 +1,6 @@
 //! Creating and probing data folders.
 
-use crate::base::config::Key;
+use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::private_file::create_private;
 use std::io::ErrorKind;
@@ -39,4 +39,20 @@ pub(crate) fn probe_folder(folder: &Path) -> std::io::Result<()> {
     let file = folder.join(format!(".drover-probe-{:x}", u64::from_le_bytes(super::random())));
     std::fs::write(&file, b"probe")?;
     std::fs::remove_file(&file)
+}
+
+/// The warning to give if `copy` (a snapshot, a repaired store or an archive) is on tmpfs or a container's overlay.
+/// There is none if the data folder is on the same kind of file system.
+pub(crate) fn warning_if_temporary(config: &Config, copy: &Path) -> Option<String> {
+    let kind = |path: &Path| rustix::fs::statfs(path).ok().map(|system| system.f_type);
+    // TMPFS_MAGIC and OVERLAYFS_SUPER_MAGIC.
+    let place = match kind(copy).filter(|copy| Some(*copy) != kind(&config.data_dir())) {
+        Some(0x0102_1994) => "in memory (tmpfs) and is lost at a restart",
+        Some(0x794c_7630) => "in the container's own file system and is lost with the container",
+        _ => return None,
+    };
+    Some(format!(
+        "warning: {} is {place}: move it to a disk or a volume",
+        copy.display()
+    ))
 }

@@ -4,14 +4,13 @@
 
 mod transfer;
 
-use super::archive::database::{self, Reading};
 use super::context::Context;
-use super::remote::{request_with_retries, unexpected};
 use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::protocols::weald::blob::orphans::{PATH, report};
 use crate::protocols::weald::blob::{open_existing, unavailable};
+use crate::server::remote::{StoreAccess, open_for_reading, request_with_retries, unexpected};
 use drover_wire::id::Hash;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -65,11 +64,11 @@ impl Command {
 }
 
 fn orphans(config: &Config, delete: bool, out: &mut Output<'_>) -> Result<(), Failure> {
-    let report = match database::read(config)? {
-        Reading::Frozen(store) | Reading::Live(store) => {
+    let report = match open_for_reading(config)? {
+        StoreAccess::Frozen(store) | StoreAccess::Live(store) => {
             report(&*store, &open_existing(config)?, delete).map_err(|error| unavailable(config, &error))?
         }
-        Reading::Locked => {
+        StoreAccess::Locked => {
             match request_with_retries(config, if delete { "DELETE" } else { "GET" }, PATH, "", TIMEOUT)? {
                 answer if answer.status == 200 => answer.body,
                 answer => return Err(unexpected(&answer)),

@@ -1,12 +1,12 @@
 //! `drover certificate`: asks the running relay for a new certificate by ACME, and reports how that went.
 
 use super::context::Context;
-use super::remote::{ask, request_with_retries, unexpected};
 use crate::base::config::sections::tls::own_host;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::private_client::STEP;
 use crate::protocols::weald::workspace::now_ms;
+use crate::server::remote::{ask, request_with_retries, unexpected};
 use crate::server::tls::RENEWAL_WAIT;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! A progress bar on standard error, drawn only on a terminal.
 
-use std::io::{self, IsTerminal as _, Read, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -33,32 +33,6 @@ impl Progress {
             *drawn = Some(Instant::now());
             let _ = write!(io::stderr(), "\r{} {}", self.label, bar(done, total));
         }
-    }
-
-    /// Shows the bytes read through `inner`, counting from `done`.
-    pub(crate) fn reader(&self, inner: impl Read, done: u64, total: Option<u64>) -> impl Read {
-        Reader {
-            progress: self,
-            inner,
-            done,
-            total,
-        }
-    }
-}
-
-struct Reader<'a, R> {
-    progress: &'a Progress,
-    inner: R,
-    done: u64,
-    total: Option<u64>,
-}
-
-impl<R: Read> Read for Reader<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(buffer)?;
-        self.done += read as u64;
-        self.progress.show(self.done, self.total);
-        Ok(read)
     }
 }
 

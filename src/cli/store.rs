@@ -3,15 +3,15 @@
 //! visible from here.
 
 use super::context::Context;
-use super::remote::{
-    no_store, refuse_a_stray_default_store, refuse_beside_a_relay, request_with_retries, unexpected,
-};
 use crate::base::config::Config;
 use crate::base::database;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::cli::store_check;
 use crate::server;
+use crate::server::remote::{
+    no_store, refuse_a_stray_default_store, refuse_beside_a_relay, request_with_retries, unexpected,
+};
 use drover_backends::scylla::Scylla;
 use drover_storage::Store as _;
 use drover_storage::embedded::{Embedded, OpenError};

@@ -5,6 +5,7 @@
 use crate::base::config::{Config, Key};
 use crate::base::database::store_failure;
 use crate::base::failure::Failure;
+use crate::base::folder::warning_if_temporary;
 use crate::base::output::Output;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::embedded::{Damage, Embedded};
@@ -27,7 +28,7 @@ pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
     // The verification fails on a locked store. Only now is it known that a relay that answers runs on another store,
     // in which case a verdict on the default store would mislead.
     if !config.names_store() {
-        crate::cli::remote::refuse_beside_a_relay(config)?;
+        crate::server::remote::refuse_beside_a_relay(config)?;
     }
 
     let mut text = listed(&findings.damage);
@@ -78,7 +79,7 @@ fn listed(damage: &[Damage]) -> String {
 /// Exit code 78 if a store is unusable, and 69 if it is in use or I/O fails.
 pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
     // If the settings name no store and a relay's data is elsewhere, the default store is probably the wrong one.
-    crate::cli::remote::refuse_a_stray_default_store(config)?;
+    crate::server::remote::refuse_a_stray_default_store(config)?;
     let mut deleted = 0;
     let mut advice = "";
     let saved = Embedded::internal_repair(&config.store_dir(), to, |new, has_lost_control_commits| {
@@ -119,20 +120,11 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     Ok(())
 }
 
-/// Warns if `copy` (a snapshot, a repaired store or an archive) is on tmpfs or a container's overlay. There is no
-/// warning if the data folder is on the same kind of file system.
+/// Warns if `copy`, a snapshot or a repaired store, is on a file system that does not last.
 pub(crate) fn warn_if_temporary(config: &Config, copy: &Path) {
-    let kind = |path: &Path| rustix::fs::statfs(path).ok().map(|system| system.f_type);
-    // TMPFS_MAGIC and OVERLAYFS_SUPER_MAGIC.
-    let place = match kind(copy).filter(|copy| Some(*copy) != kind(&config.data_dir())) {
-        Some(0x0102_1994) => "in memory (tmpfs) and is lost at a restart",
-        Some(0x794c_7630) => "in the container's own file system and is lost with the container",
-        _ => return,
-    };
-    crate::base::logging::complain(format_args!(
-        "warning: {} is {place}: move it to a disk or a volume",
-        copy.display()
-    ));
+    if let Some(warning) = warning_if_temporary(config, copy) {
+        crate::base::logging::complain(warning);
+    }
 }
 
 /// A line that explains how to start a relay on the store in this folder.

@@ -7,7 +7,6 @@ pub(super) mod live;
 
 use super::context::Context;
 use super::listener::{Listener, Location};
-use super::remote::{no_store, refuse_beside_a_relay, unexpected};
 use crate::base::config::Config;
 use crate::base::config::sections::tls::link_hostname;
 use crate::base::database::{self, Opened};
@@ -15,6 +14,7 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::{blob, workspace};
+use crate::server::remote::{no_store, refuse_beside_a_relay, unexpected};
 use drover_engine::weald::removal;
 use drover_engine::weald::transfer::UNFINISHED;
 use drover_storage::control::DirectoryKind;

@@ -1,6 +1,6 @@
 //! Imports between the modules of a crate point one way, in every folder. A module includes the folder of the same name.
 
-use crate::paths::{Segments, absolute, module, paths};
+use crate::paths::{Segments, absolute, module, paths, tokens};
 use crate::{ROOT, sources};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,21 @@ use std::path::{Path, PathBuf};
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The folders of `src`, from the top. Each may import only those after it.
-const LAYERS: [&str; 4] = ["cli", "server", "protocols", "base"];
+const LAYERS: [&str; 5] = ["cli", "backup", "server", "protocols", "base"];
+
+/// The modules of `src/backup`, from the top.
+const BACKUP_LAYERS: [&str; 10] = [
+    "export",
+    "import",
+    "repository",
+    "contents",
+    "lineage",
+    "destination",
+    "format",
+    "disk_space",
+    "fault",
+    "reporter",
+];
 
 /// The modules of `engine/src/weald`, from the top.
 const WEALD_LAYERS: [&str; 17] = [
@@ -184,6 +198,38 @@ fn no_layer_of_the_program_has_a_circle() {
         let graph = imports(&files, &[layer]);
         assert!(graph.values().any(|imported| !imported.is_empty()));
         assert_eq!(circles(graph), Graph::new(), "in src/{layer}");
+    }
+}
+
+#[test]
+fn the_parts_of_backups_import_only_downwards() {
+    let graph = imports(&files(&Path::new(ROOT).join("src")), &["backup"]);
+    assert!(
+        graph.keys().eq(BTreeSet::from(BACKUP_LAYERS)),
+        "{:?}",
+        graph.keys()
+    );
+
+    for (at, name) in BACKUP_LAYERS.iter().enumerate() {
+        for other in &graph[*name] {
+            let is_below = BACKUP_LAYERS[at + 1..].contains(&other.as_str());
+            assert!(is_below, "{name} imports {other}");
+        }
+    }
+    assert!(!graph["export"].contains("import"));
+}
+
+#[test]
+fn backups_leave_arguments_and_printing_to_the_command_line() {
+    let mut files = sources(&Path::new(ROOT).join("src/backup"));
+    assert!(!files.is_empty());
+    files.extend(sources(&Path::new(ROOT).join("src/backup.rs")));
+
+    for (file, text) in &files {
+        let tokens = tokens(text);
+        for word in ["clap", "complain", "print", "stdout", "stderr", "ExitCode"] {
+            assert!(!tokens.contains(&word), "{} uses {word}", file.display());
+        }
     }
 }
 

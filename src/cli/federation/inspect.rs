@@ -5,8 +5,8 @@ use crate::base::config::{Config, Key};
 use crate::base::database::{self, Opened};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
-use crate::cli::remote;
 use crate::protocols::federation::report::log_page;
+use crate::server::remote;
 use drover_storage::Store;
 use serde_json::Value;
 

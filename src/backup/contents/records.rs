@@ -1,0 +1,367 @@
+//! Read access to the configured store, whether or not a relay is serving from it.
+//!
+//! A database is read live, and a stopped relay's embedded store directly. A running relay locks its embedded store, so
+//! an export has it write a snapshot, or only what is wanted, into the data folder, reads that, and removes it.
+
+use crate::backup::lineage::previous_archive::name_of;
+use crate::backup::reporter::Reporter;
+use crate::base::config::Config;
+use crate::base::database::store_failure;
+use crate::base::failure::Failure;
+use crate::protocols::weald::inspect::NO_SUCH;
+use crate::server::identity::Identity;
+use crate::server::remote::{StoreAccess, open_for_reading, request_with_retries, unexpected};
+use crate::server::snapshot::EXPORT_FOLDER;
+use crate::server::transfer::describe;
+use crate::server::transfer::export::{
+    CHUNKS_FILE, CLAIMS_PAGE, Claim, PREVIOUS_FILE, STATE_FILE, check_room, claims,
+};
+use drover_engine::internal::Incarnations;
+use drover_storage::archive::Source;
+use drover_storage::embedded::Embedded;
+use drover_storage::internal::frames::Frames;
+use drover_storage::{RealmId, Store, StoreError};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// What an export reads.
+pub(crate) enum Records<'a> {
+    Store(&'a dyn Store, Source),
+    /// Records that a running relay has read from its locked store on the export's behalf.
+    Read {
+        chunks: Frames,
+        /// The encoded summary of the store's contents, against which the next increment is computed.
+        state: Vec<u8>,
+        /// Whether the object store seems to lack objects that workspaces claim.
+        lacks_objects: bool,
+    },
+    NoSuchWorkspace,
+}
+
+/// Which workspaces an export checks again after it has read its last object, to notice those that were deleted or
+/// imported meanwhile. An *incarnation* is a fingerprint that only creating, importing or deleting the workspace
+/// changes.
+pub(crate) enum Recheck {
+    /// No workspace can be deleted or imported during the export: no relay is running, or the relay is of an earlier
+    /// release that cannot do either while it runs.
+    Nothing,
+    /// The records came from a snapshot, but the objects are read while the relay runs. So if the export includes
+    /// objects, it checks that no workspace was deleted meanwhile.
+    Objects(Incarnations),
+    /// The records were read while a relay could change them. A deletion or an import could leave a workspace's records
+    /// incomplete in the archive, so every exported workspace is checked for both.
+    Everything(Incarnations),
+}
+
+fn unreadable(store: &dyn Store, error: StoreError) -> Failure {
+    Failure::unavailable(format!("cannot read the relay's data: {}", error.explain(store)))
+}
+
+/// An export's access to the store, which is either direct or through the relay that has locked it.
+pub(crate) struct Origin<'a> {
+    config: &'a Config,
+    store: StoreAccess,
+    reporter: &'a dyn Reporter,
+}
+
+impl<'a> Origin<'a> {
+    pub(crate) fn open(config: &'a Config, reporter: &'a dyn Reporter) -> Result<Self, Failure> {
+        open_for_reading(config).map(|store| Self {
+            config,
+            store,
+            reporter,
+        })
+    }
+
+    /// Asks all nodes to write the workspaces' latest usage counters to the database, so that the archive includes
+    /// them. Does nothing if no node can be reached. An embedded store needs no such request, because its relay saves
+    /// the counters before it supplies the records.
+    pub(crate) fn save_totals(&self) {
+        if !matches!(self.store, StoreAccess::Live(_)) {
+            return;
+        }
+        // A relay of an earlier release does not know `save_totals`, and would start an export. The added field
+        // `identity` turns the request into a query, which such a relay answers without exporting.
+        let body = json!({ "save_totals": true, "identity": true }).to_string();
+        let answer = request_with_retries(
+            self.config,
+            "POST",
+            "/export",
+            &body,
+            std::time::Duration::from_secs(20),
+        );
+        let answer = answer
+            .ok()
+            .and_then(|answer| serde_json::from_str::<serde_json::Value>(&answer.body).ok());
+        if answer.is_some_and(|answer| answer["totals_saved"] == false) {
+            self.reporter.notice(format_args!(
+                "warning: a node did not save its latest usage, so the archive's totals may be lower"
+            ));
+        }
+    }
+
+    /// Whether nothing can change the store.
+    pub(crate) fn is_frozen(&self) -> bool {
+        matches!(self.store, StoreAccess::Frozen(_))
+    }
+
+    /// Whether a running relay holds the embedded store.
+    pub(crate) fn is_locked(&self) -> bool {
+        matches!(self.store, StoreAccess::Locked)
+    }
+
+    /// Calls `read_directly` with the store or, if a relay has locked the store, asks that relay for the JSON field
+    /// named by `field`. For a paged answer, `after` is the last name of the previous page. Returns `None` if the relay
+    /// is of an earlier release that does not know the field.
+    fn ask<T: DeserializeOwned>(
+        &self,
+        field: &str,
+        workspace: Option<&RealmId>,
+        after: Option<&str>,
+        read_directly: impl FnOnce(&dyn Store) -> Result<Option<T>, StoreError>,
+    ) -> Result<Option<T>, Failure> {
+        if let StoreAccess::Frozen(store) | StoreAccess::Live(store) = &self.store {
+            return read_directly(&**store).map_err(|error| unreadable(&**store, error));
+        }
+
+        // A relay of an earlier release starts an export unless the request has a query that it knows. It does know
+        // `incarnations`, so that query is always included. `detailed` affects only the field `claims`, for which it
+        // asks for whole records instead of only names and lengths.
+        let mut body = json!({ "workspace": workspace.map(name_of), "after": after, "incarnations": true, "detailed": true });
+        body[field] = true.into();
+        let answer = request_with_retries(
+            self.config,
+            "POST",
+            "/export",
+            &body.to_string(),
+            SNAPSHOT_TIMEOUT,
+        );
+        let answer = match answer {
+            Ok(answer) => answer,
+            // The relay may have stopped since the export began, in which case its store can now be opened.
+            Err(failure) => match open_for_reading(self.config) {
+                Ok(StoreAccess::Frozen(store)) => {
+                    return read_directly(&*store).map_err(|error| unreadable(&*store, error));
+                }
+                _ => return Err(failure),
+            },
+        };
+
+        let value =
+            |mut all: Value| serde_json::from_value(all.get_mut(field).map(Value::take).unwrap_or_default());
+        match (answer.status, serde_json::from_str(&answer.body).and_then(value)) {
+            (200, Ok(value)) => Ok(value),
+            // The relay is of a release that lacks this route altogether.
+            (404, _) => Ok(None),
+            _ => Err(unexpected(&answer)),
+        }
+    }
+
+    pub(crate) fn identity(&self, workspace: Option<&RealmId>) -> Result<Option<Identity>, Failure> {
+        self.ask("identity", workspace, None, |store| {
+            Identity::read(store, workspace)
+        })
+    }
+
+    /// Calls `visit` for each object that a workspace claims, that is, has told the relay to keep.
+    pub(crate) fn claims(
+        &self,
+        workspace: Option<&RealmId>,
+        mut visit: impl FnMut(Claim),
+    ) -> Result<(), Failure> {
+        let mut after = None::<String>;
+        loop {
+            let read = |store: &dyn Store| claims(store, workspace, after.as_deref()).map(Some);
+            let page = self
+                .ask("claims", workspace, after.as_deref(), read)?
+                .unwrap_or_default();
+            let is_last_page = page.len() < CLAIMS_PAGE;
+            after = page.last().map(|last| last.name.clone());
+
+            for claim in page {
+                visit(claim);
+            }
+            if is_last_page {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads each workspace's incarnation, a fingerprint that only creating, importing or deleting it changes. Returns
+    /// `None` for a relay of an earlier release, which deletes and replaces nothing while it runs.
+    fn incarnations(&self, workspace: Option<&RealmId>) -> Result<Option<Incarnations>, Failure> {
+        let read = |store: &dyn Store| Incarnations::read(store, workspace).map(Some);
+        self.ask("incarnations", workspace, None, read)
+    }
+
+    /// Returns the realm ids of the workspaces that were deleted while the export read them, and tells the operator of
+    /// each. Fails if a workspace was imported meanwhile, or if this is the export of a single workspace and that was
+    /// deleted. `has_objects` tells whether the archive includes media objects.
+    pub(crate) fn deleted_since(
+        &self,
+        recheck: &Recheck,
+        workspace: Option<&RealmId>,
+        has_objects: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let before = match recheck {
+            // The records came from a snapshot, so only the archive's objects can be incomplete.
+            Recheck::Objects(before) if has_objects && !before.is_empty() => before,
+            Recheck::Everything(before) => before,
+            _ => return Ok(Vec::new()),
+        };
+        let Some(now) = self.incarnations(workspace)? else {
+            // The relay is of an earlier release, which deletes no workspace while it runs.
+            return Ok(Vec::new());
+        };
+        let changed = match recheck {
+            // An import cannot change a snapshot's records, so only a deletion, which removes objects, matters here.
+            Recheck::Objects(_) => before.gone(&now),
+            _ => before.changed(&now),
+        };
+
+        for name in &changed {
+            let realm = RealmId((*name).into());
+            // A workspace that is being imported can be absent from `now`, just like a deleted one. Only reading it by
+            // name tells the two apart.
+            let is_deleted = |read_by_name| before.was_deleted(name, &read_by_name);
+            if workspace.is_some() || !self.incarnations(Some(&realm))?.is_some_and(is_deleted) {
+                return Err(Failure::unavailable(format!(
+                    "{} was deleted or imported during the export, and could be incomplete in it. Export again",
+                    describe(&realm)
+                )));
+            }
+            self.reporter.notice(format_args!(
+                "left out {}: it was deleted during the export",
+                describe(&realm)
+            ));
+        }
+        Ok(changed.into_iter().map(Into::into).collect())
+    }
+
+    /// Calls `reader` with the store's records, and also returns the workspaces that `deleted_since` has to check for a
+    /// deletion or an import afterwards.
+    ///
+    /// If a running relay has locked the store, that relay supplies the records. `previous` is the encoded summary of
+    /// what is already archived, and the relay leaves that out. With `None`, the relay writes a whole snapshot.
+    pub(crate) fn read_consistently<T, E: From<Failure>>(
+        &self,
+        workspace: Option<&RealmId>,
+        previous: Option<&[u8]>,
+        reader: impl FnOnce(Records<'_>) -> Result<T, E>,
+    ) -> Result<(T, Recheck), E> {
+        let config = self.config;
+        match &self.store {
+            StoreAccess::Frozen(store) => {
+                let read = reader(Records::Store(&**store, Source::Frozen))?;
+                Ok((read, Recheck::Nothing))
+            }
+            StoreAccess::Live(store) => {
+                // The file holds each realm's control records until a second reading shows that they did not change.
+                let scratch = tempfile::tempfile().map_err(failed)?;
+                let recheck = self.recheck_everything(workspace)?;
+                let read = reader(Records::Store(&**store, Source::Live(scratch)))?;
+                Ok((read, recheck))
+            }
+            StoreAccess::Locked => {
+                // Locking the data folder lets only one export run at a time, so it is safe to remove the files that a
+                // killed export has left.
+                let data_dir = File::open(config.data_dir()).map_err(failed)?;
+                // An error is ignored: on a file system without locks the snapshot fails below, with a message that
+                // says why.
+                let _ = data_dir.lock();
+                let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
+                let _ = fs::remove_dir_all(&folder);
+                // The folder is still there if it holds another user's files. This check of the folder, its entries and
+                // their entries then names that user.
+                let depth = 2;
+                crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, depth)?;
+
+                let read = match previous {
+                    Some(previous) => {
+                        let recheck = self.recheck_everything(workspace)?;
+                        let records = read_changes(config, workspace, previous, &folder).map_err(E::from);
+                        records.and_then(reader).map(|read| (read, recheck))
+                    }
+                    None => read_snapshot(config, &folder, reader),
+                };
+
+                let _ = fs::remove_dir_all(&folder);
+                read
+            }
+        }
+    }
+
+    /// Notes the incarnations of the exported workspaces, before their records are read from a store that may change.
+    fn recheck_everything(&self, workspace: Option<&RealmId>) -> Result<Recheck, Failure> {
+        let incarnations = self.incarnations(workspace)?;
+        Ok(incarnations.map_or(Recheck::Nothing, Recheck::Everything))
+    }
+}
+
+/// Has the running relay write a snapshot into `folder`, and calls `reader` with its records.
+fn read_snapshot<T, E: From<Failure>>(
+    config: &Config,
+    folder: &Path,
+    reader: impl FnOnce(Records<'_>) -> Result<T, E>,
+) -> Result<(T, Recheck), E> {
+    let store = snapshot(config, folder)?;
+    let before = Incarnations::with_objects(&store).map_err(|error| unreadable(&store, error))?;
+    let read = reader(Records::Store(&store, Source::Frozen))?;
+    Ok((read, Recheck::Objects(before)))
+}
+
+fn failed(error: io::Error) -> Failure {
+    Failure::unavailable(format!("no scratch space for the export: {error}")).writing(&error)
+}
+
+/// Asks the running relay for the records that have changed since `state`, the encoded summary of what is already
+/// archived. The relay always writes them to `EXPORT_FOLDER` in its data folder, so `folder` must be that path.
+fn read_changes<'a>(
+    config: &Config,
+    workspace: Option<&RealmId>,
+    state: &[u8],
+    folder: &Path,
+) -> Result<Records<'a>, Failure> {
+    let previous = config.data_dir().join(PREVIOUS_FILE);
+    // A killed export may have left this file, and it may belong to another user.
+    let _ = fs::remove_file(&previous);
+    check_room(&config.data_dir(), state.len()).map_err(failed)?;
+    fs::write(&previous, state).map_err(failed)?;
+    // The relay must be able to read what root has written.
+    fs::set_permissions(&previous, fs::Permissions::from_mode(0o644)).map_err(failed)?;
+
+    let body = json!({ "workspace": workspace.map(name_of) }).to_string();
+    let answer = request_with_retries(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT);
+    let _ = fs::remove_file(previous);
+
+    let answer = answer?;
+    match (answer.status, serde_json::from_str::<Value>(&answer.body)) {
+        (201, Ok(report)) => Ok(Records::Read {
+            chunks: Frames::File(File::open(folder.join(CHUNKS_FILE)).map_err(failed)?),
+            state: fs::read(folder.join(STATE_FILE)).map_err(failed)?,
+            // The relay has not found objects that workspaces told it to keep. `Export::objects` then fails if the
+            // object store is empty, unless `--allow-missing` is given.
+            lacks_objects: report["lacks_objects"] == true,
+        }),
+        (404, _) if answer.body.trim() == NO_SUCH => Ok(Records::NoSuchWorkspace),
+        _ => Err(unexpected(&answer)),
+    }
+}
+
+fn snapshot(config: &Config, folder: &Path) -> Result<Embedded, Failure> {
+    let body = json!({ "folder": folder.to_string_lossy() }).to_string();
+    match request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)? {
+        answer if answer.status != 201 => Err(unexpected(&answer)),
+        _ if Embedded::is_in(folder) => Embedded::open(folder).map_err(store_failure),
+        _ => Err(Failure::unavailable(
+            "the relay sees its data directory under another path: run the export where it runs",
+        )),
+    }
+}
