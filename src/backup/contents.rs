@@ -2,8 +2,8 @@
 //! also go back through this part. It notices what has been lost or damaged since earlier archives, which an export
 //! reports and pruning respects.
 //!
-//! Data that lies outside the store, as a new key file or a file that a setting names would, is added here. A record in
-//! the store needs nothing here, because [`drover_storage::archive`] copies all of them.
+//! New data outside the store, such as another key file or a file that a setting names, is collected here. A new record in
+//! the store needs nothing here, because [`drover_storage::archive`] copies records without knowing what they mean.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -1,45 +1,38 @@
-//! `drover export`. The records are read before the objects, so the archive has every object that they claim, unless it
-//! is collected meanwhile or `--database-only` is given. The export names the claimed objects that are missing and the
-//! tenants that are not whole, and fails if a workspace was replaced meanwhile. Output to a pipe or device is not verified.
+//! `drover export`: the steps that make an archive of a relay, and the decisions about when that counts as a backup.
+//! This file opens what every export needs, and delivers the archive. Output to a pipe or a device is not verified.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | [`chain`] | `--chain`: writes a repository's next archive, and has old chains deleted |
+//! | [`single_file`] | writes one archive, or an increment, where the operator has said |
+//! | [`overwrite`] | what such an archive may replace |
+//! | [`members`] | what an archive holds, and in which order |
 
 mod chain;
+mod members;
 mod overwrite;
+mod single_file;
 
-use super::contents::changed_objects::Suspects;
-use super::contents::holdings::SettingsOf;
 use super::contents::missing_objects::AbsentObjects;
-use super::contents::records::{Origin, Records};
-use super::contents::{holdings, object_transfer, setup};
-use super::destination::access::{Access, refuse_the_backup_key};
+use super::contents::records::Origin;
+use super::destination::access::Access;
 use super::destination::location::Location;
 use super::destination::staging::{ExportFailure, IfExists, StagedArchive};
 use super::disk_space::ReserveKeepingWriter;
-use super::format::manifest::{Draft, Holdings, Label};
-use super::format::writer::Writer;
+use super::format::manifest::{Holdings, Label};
 use super::lineage::history::History;
-use super::lineage::previous_archive::{PreviousArchive, Subject, name_of};
-use super::lineage::succession;
+use super::lineage::previous_archive::PreviousArchive;
+use super::lineage::subject::Subject;
 use super::reporter::Reporter;
 use super::repository::{Policy, Repository};
 use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
-use crate::protocols::weald::{blob, workspace};
-use crate::server::transfer::describe;
-use crate::server::transfer::export::{self as relay, Claim};
-use drover_backends::objects::BlobStore;
-use drover_engine::internal::workspace_name;
-use drover_engine::{trueseal, weald};
-use drover_storage::RealmId;
-use drover_storage::archive::{Item, each_item};
-use drover_storage::blob::{Object, ObjectName};
-use drover_storage::stream::Kind;
+use crate::protocols::weald::workspace;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use std::cell::RefCell;
-use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 
 /// What the operator has asked an export to do.
 pub(crate) struct Options {
@@ -94,28 +87,7 @@ struct Findings {
     has_changed_objects: bool,
 }
 
-/// What an export notes of each object in the object store.
-#[derive(Default)]
-struct Inventory {
-    /// The encoded list of the objects. It is appended to the archive's state, the summary against which the next
-    /// increment is computed.
-    state: Vec<u8>,
-    /// The [version](PreviousArchive::version) of each object.
-    versions: Vec<u8>,
-    /// A hash of each object's name and length.
-    seen: HashSet<[u8; 8]>,
-}
-
-impl Inventory {
-    fn note(&mut self, previous: &PreviousArchive, object: &Object) {
-        let name = object.name.as_str();
-        previous.state.note_object(name, object.bytes, &mut self.state);
-        self.versions.extend(previous.version(object));
-        self.seen.insert(previous.hash(name, object.bytes));
-    }
-}
-
-/// An archive that was written.
+/// What is known of an archive once it is written.
 #[derive(Default)]
 struct ExportOutcome {
     /// The archive's length, or 0 for a pipe or a device.
@@ -193,78 +165,8 @@ pub(crate) fn run(config: &Config, options: &Options, reporter: &dyn Reporter) -
     };
     match chain {
         Some((repository, policy)) => chain::to_repository(export, repository, policy, options.takes_over),
-        None => to_file(export, options),
+        None => single_file::to_file(export, options),
     }
-}
-
-/// Writes one archive, or with `--since` an increment, where the operator has said.
-fn to_file(mut export: Export<'_>, options: &Options) -> Result<(), Failure> {
-    let Export { access, subject, .. } = export;
-    let to = export.to.clone();
-    refuse_the_backup_key(access.config, &to)?;
-    if !options.takes_over {
-        overwrite::refuse_a_key(export.relay_config(), &to)?;
-    }
-    // An archive whose manifest cannot be read has nothing that the new one could lose.
-    let holdings_of = |at, label: &Label| setup::holdings_of(access, at, None, label).unwrap_or_default();
-
-    if let Some(since) = &options.since {
-        (export.previous, export.earlier) =
-            PreviousArchive::since(access, subject, since, &to, options.takes_over)?;
-        // The label records only a file name, which later exports look up in the same folder. A restore does not need
-        // it, because `import` is given all files of the chain.
-        let name_beside = since.name().filter(|name| to.sibling(name).is_same(since));
-        export.label.previous = name_beside.map(Into::into);
-        // Refuse a rival copy of this relay, and carry on the list of stores that may take the backups back.
-        if let Some(label) = &export.previous.label {
-            export.label.predecessors =
-                succession::admit(subject, label, since, options.takes_over, access.reporter)?.predecessors;
-            export.expected = holdings_of(since, label);
-        }
-    }
-
-    let follows = export.previous.label.as_ref();
-    let replaced = overwrite::replaced_archive(access, subject, &to, follows, options.takes_over)?;
-    // An increment has its `predecessors` and `earlier` from its chain. For a full archive, the one that it replaces is
-    // the only known older backup.
-    if let Some(replaced) = replaced
-        && options.since.is_none()
-    {
-        export.label.predecessors = replaced.predecessors;
-        export.expected = holdings_of(&to, &replaced.label);
-        export.earlier.push(to.clone());
-    }
-
-    let written = export.deliver(IfExists::Replace)?;
-    // Without `--allow-missing`, missing objects fail an export that extends a chain or was meant to replace an
-    // archive. In the second case, `deliver` has set the new archive aside as `NAME.incomplete`.
-    let older = if options.since.is_some() || written.is_set_aside {
-        OlderArchives::Superseded
-    } else {
-        OlderArchives::Unaffected
-    };
-    export.conclude(&written.findings.absent, older)
-}
-
-/// Prints a warning if `item` is the marker of a workspace or inbox whose import had not finished when it was exported.
-fn warn_if_unfinished(item: Item<'_>, reporter: &dyn Reporter) {
-    let realm = match item {
-        Item::Control { partition, key, .. }
-            if key == weald::transfer::UNFINISHED && workspace_name(partition).is_some() =>
-        {
-            RealmId(partition.into())
-        }
-        Item::Record { stream, seq, id, .. }
-            if stream.kind == Kind::INBOX && (seq, id) == trueseal::transfer::UNFINISHED =>
-        {
-            trueseal::transfer::realm_of(drover_wire::trueseal::Key(stream.key))
-        }
-        _ => return,
-    };
-    reporter.notice(format_args!(
-        "warning: {} is not whole in this backup: its import has not finished",
-        describe(&realm)
-    ));
 }
 
 impl Export<'_> {
@@ -311,12 +213,13 @@ impl Export<'_> {
 
     /// Writes the archive to its location: directly to a pipe or a device, and otherwise through a [`StagedArchive`] file.
     fn deliver(&self, if_exists: IfExists) -> Result<ExportOutcome, ExportFailure> {
+        let reporter = self.access.reporter;
         let streamed = |findings| ExportOutcome {
             findings,
             ..ExportOutcome::default()
         };
         match &self.to {
-            Location::Pipe => return self.write(&mut self.access.reporter.open_pipe()?).map(streamed),
+            Location::Pipe => return self.write(&mut reporter.open_pipe()?).map(streamed),
             // A device or a named pipe.
             Location::File(path) if fs::metadata(path).is_ok_and(|meta| !meta.is_file()) => {
                 let mut device = File::create(path).map_err(|error| ExportFailure::new(&self.to, &error))?;
@@ -342,11 +245,8 @@ impl Export<'_> {
         }
 
         let bytes = staged.publish(self.access, &to, if_exists)?;
-        // The archive is in place, so a failure to print does not fail the export.
-        let _ = self
-            .access
-            .reporter
-            .report(&format!("wrote {to} ({bytes} bytes)\n"));
+        // The archive is in place, so a failure to report that does not fail the export.
+        let _ = reporter.report(&format!("wrote {to} ({bytes} bytes)\n"));
         Ok(ExportOutcome {
             bytes,
             findings,
@@ -405,231 +305,5 @@ impl Export<'_> {
         let findings = self.write_members(&mut gzip)?;
         gzip.try_finish()?;
         Ok(findings)
-    }
-
-    /// Opens the object store. Fails if it is empty although workspaces claim objects, as happens when its volume is
-    /// not mounted.
-    fn objects(&self, records: &Records<'_>) -> Result<BlobStore, Failure> {
-        let config = self.access.config;
-        let workspace = &self.subject.workspace;
-        let objects = blob::open_existing(config)?;
-
-        let lacks_claimed = match records {
-            _ if self.allows_missing => false,
-            Records::Store(store, _) => workspace.is_none() && blob::lacks_claimed(*store, &objects),
-            Records::Read { lacks_objects, .. } => *lacks_objects,
-            Records::NoSuchWorkspace => false,
-        };
-        if lacks_claimed && objects.list("").is_ok_and(|mut all| all.next().is_none()) {
-            let failure = blob::unavailable(config, &io::Error::other(blob::LACKS_CLAIMED));
-            return Err(Failure::unavailable(format!(
-                "{failure}, or pass --database-only or --allow-missing"
-            )));
-        }
-        Ok(objects)
-    }
-
-    /// Finds the objects that workspaces have claimed (told the relay to keep), but that the object store lacks. This
-    /// is used after a failed export. Such an export leaves no [`Inventory`] of the objects that it saw, so the object
-    /// store is listed again.
-    fn find_absent(&self) -> Result<AbsentObjects, Failure> {
-        if self.subject.database_only {
-            return Ok(AbsentObjects::default());
-        }
-        self.find_absent_in(&blob::open_existing(self.access.config)?, &Inventory::default())
-    }
-
-    fn find_absent_in(&self, objects: &BlobStore, inventory: &Inventory) -> Result<AbsentObjects, Failure> {
-        let workspace = self.subject.workspace.as_ref();
-        let was_seen = |claim: &Claim| {
-            inventory
-                .seen
-                .contains(&self.previous.hash(&claim.name, claim.bytes))
-        };
-        AbsentObjects::find(
-            self.access,
-            self.origin,
-            objects,
-            workspace,
-            &self.earlier,
-            was_seen,
-        )
-    }
-
-    /// The label of an archive whose export began at this time.
-    fn label(&self, time_ms: u64, absent: &AbsentObjects) -> Label {
-        let identity = self.subject.identity.as_ref();
-        let storage = self.access.config.storage();
-        Label {
-            follows: self.previous.label.as_ref().map(|it| it.id.clone()),
-            owner: identity.map(|it| it.id.clone()),
-            instance: identity.and_then(|it| it.instance.clone()),
-            name: self.to.name().map(Into::into),
-            time_ms: Some(time_ms),
-            missing_objects: absent.missing.len() as u64,
-            objects_left_in: self.subject.database_only.then(|| storage.to_string()),
-            ..self.label.clone()
-        }
-    }
-
-    /// Writes the members in order: the records, the objects, the key files and the manifest.
-    fn write_members(&self, destination: &mut dyn Write) -> Result<Findings, WriteError> {
-        let workspace = self.subject.workspace.as_ref();
-        let reporter = self.access.reporter;
-        let time_ms = workspace::now_ms();
-        let mut archive = Writer::new(
-            BufWriter::with_capacity(256 << 10, destination),
-            reporter.progress("exporting"),
-        );
-
-        // A state summarises what a chain holds. Given one, a running relay reads only the wanted records instead of
-        // writing a snapshot. So the full archive of one workspace passes the empty state of `PreviousArchive::none()`.
-        let is_partial = self.previous.label.is_some() || workspace.is_some();
-        let since = is_partial.then_some(&self.previous.encoded[..]);
-        let ((objects, state), recheck) = self.origin.read_consistently(workspace, since, |records| {
-            // Opening the object store creates the default blob folder, so it waits until the records were found.
-            let objects = if self.subject.database_only {
-                None
-            } else {
-                Some(self.objects(&records)?)
-            };
-            let state = self.add_records(records, &mut archive)?;
-            Ok::<_, WriteError>((objects, state))
-        })?;
-
-        let mut inventory = Inventory::default();
-        let mut maybe_damaged = Suspects::default();
-        if let Some(objects) = &objects {
-            self.add_objects(objects, &mut inventory, &mut maybe_damaged, &mut archive)?;
-        }
-
-        // A workspace that was deleted meanwhile may have lost records or objects before they were read.
-        let deleted_workspaces = self
-            .origin
-            .deleted_since(&recheck, workspace, objects.is_some())?;
-        let findings = Findings {
-            absent: match &objects {
-                Some(objects) => self.find_absent_in(objects, &inventory)?,
-                None => AbsentObjects::default(),
-            },
-            has_changed_objects: maybe_damaged.warn_of_changes(self.access, &self.earlier),
-        };
-
-        // The archive of one workspace may be handed to that workspace's owner, so it gets none of the relay's keys or
-        // settings.
-        let collected = match workspace {
-            Some(_) => setup::KeysAndSettings::default(),
-            None => setup::collect(
-                self.relay_config(),
-                self.access.key.is_set(),
-                self.subject.database_only,
-                reporter,
-            ),
-        };
-        for (name, key) in &collected.keys {
-            archive.add(&format!("keys/{name}"), key.len() as u64, &key[..])?;
-        }
-
-        let settings = match self.relay {
-            Some(_) => SettingsOf::Relay,
-            None => SettingsOf::Command,
-        };
-        let draft = Draft {
-            label: Label {
-                lost: holdings::find_lost(
-                    &self.expected,
-                    &collected.holdings,
-                    &collected.unread,
-                    settings,
-                    reporter,
-                ),
-                holds: Some(collected.holdings),
-                key_left_in: collected.key_left_in,
-                unread: collected.unread,
-                ..self.label(time_ms, &findings.absent)
-            },
-            workspace: workspace.map(|realm| name_of(realm).into()),
-            deleted: deleted_workspaces,
-            keys_left_out: collected.files_left_out,
-            state: [state, inventory.state].concat(),
-            versions: inventory.versions,
-            setup: collected.setup,
-        };
-        archive.finish(Some(draft))?;
-        Ok(findings)
-    }
-
-    /// Adds the records that have changed since the previous archive. Returns an encoded summary of all current
-    /// records, against which the next increment is computed.
-    fn add_records(
-        &self,
-        records: Records<'_>,
-        archive: &mut Writer<impl Write>,
-    ) -> Result<Vec<u8>, WriteError> {
-        let mut add = |chunk: &[u8]| -> io::Result<()> {
-            each_item(chunk, |item| {
-                warn_if_unfinished(item, self.access.reporter);
-                Ok(())
-            })?;
-            archive.add_chunk(chunk)
-        };
-
-        let state = match records {
-            Records::Store(store, source) => {
-                let workspace = self.subject.workspace.as_ref();
-                relay::read(store, source, workspace, &self.previous.state, &mut add)?
-            }
-            Records::Read { chunks, state, .. } => {
-                chunks.each(|chunk| add(&chunk))?;
-                Some(state)
-            }
-            Records::NoSuchWorkspace => None,
-        };
-        state.ok_or_else(|| Failure::usage("there is no workspace of that name").into())
-    }
-
-    /// Adds the objects that are new or were stored again since the previous archive. Notes them in `inventory`, and
-    /// the unchanged objects too. Leaves out unfinished uploads, and objects that the collector deletes meanwhile.
-    fn add_objects(
-        &self,
-        objects: &BlobStore,
-        inventory: &mut Inventory,
-        suspects: &mut Suspects,
-        archive: &mut Writer<impl Write>,
-    ) -> io::Result<()> {
-        let previous = &self.previous;
-        let inventory = RefCell::new(inventory);
-
-        let prefix = self.subject.workspace.as_ref().map(ObjectName::realm_prefix);
-        let wanted = objects
-            .list(prefix.as_deref().unwrap_or(""))?
-            .filter(|listed| match listed {
-                // Only a finished object has a name that splits into realm, scope and hash.
-                Ok(object) if object.name.split().is_none() => false,
-                // The chain already has this object as it is stored now.
-                Ok(object) if previous.holds(object) => {
-                    inventory.borrow_mut().note(previous, object);
-                    false
-                }
-                _ => true,
-            });
-        object_transfer::download(objects, wanted, |object, content| {
-            let name = object.name.as_str();
-            let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
-            inventory.borrow_mut().note(previous, &object);
-
-            // The relay never changes an object, so a difference from an earlier archive's copy suggests damage in the
-            // object store. A new object has no such copy. A full archive cannot tell which are new, so it notes all.
-            let is_increment = previous.label.is_some();
-            let is_new = is_increment && !previous.lists(name, object.bytes);
-            if !is_new && !self.earlier.is_empty() {
-                suspects.note(&object.name, digest);
-            }
-            Ok(())
-        })?;
-
-        // Check that the object store is still there. If its folder had vanished, the listing would just have ended
-        // early, without an error.
-        objects.probe()
     }
 }

@@ -2,8 +2,8 @@
 //! `blobs/` the objects, `keys/` the key files, and `manifest.json`, which comes last, their checksums.
 //!
 //! A new kind of member or a new field of the manifest belongs here. This part works on readers and writers, and knows
-//! neither where an archive lies nor where its data comes from. The records within a chunk are
-//! [`drover_storage::archive`]'s business.
+//! neither where an archive lies nor where its data comes from. The records within a chunk are encoded by
+//! [`drover_storage::archive`].
 //!
 //! | Module | Purpose |
 //! | --- | --- |

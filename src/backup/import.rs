@@ -91,7 +91,7 @@ pub(crate) fn run(
     let repository = Repository::open(&access, place)?;
     let point = repository.point(options.at_ms)?;
     if options.only_checks {
-        // The list is only informative, so a failure to print it does not stop the check.
+        // The list is only informative, so a failure to report it does not stop the check.
         let _ = reporter.report(&repository.describe()?);
     }
 

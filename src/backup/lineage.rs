@@ -4,10 +4,12 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
+//! | [`subject`] | the store or workspace that is exported, and which archives are its own |
 //! | [`previous_archive`] | the archive that an increment builds on |
 //! | [`succession`] | whether an original or its restored copy may write |
 //! | [`history`] | the record of past exports in the data folder |
 
 pub(super) mod history;
 pub(super) mod previous_archive;
+pub(super) mod subject;
 pub(super) mod succession;

@@ -4,6 +4,8 @@
 //! A file name gives only an archive's order. Which store wrote it and which archive it follows is read from its
 //! [`Label`], so the repository needs no index that could be lost or be wrong.
 //!
+//! Every rule for when a chain begins, is kept or is deleted belongs in this part.
+//!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`next_archive`] | who may write, and what the next archive is |

@@ -41,7 +41,7 @@ impl Suspects {
     }
 
     /// Compares each suspect with its most recent copy in `earlier`, which lists archives newest first. The search
-    /// ends at the first full archive. Prints a warning that lists the objects which differ, and returns whether any
+    /// ends at the first full archive. Gives a warning that lists the objects which differ, and returns whether any
     /// does.
     pub(crate) fn warn_of_changes(mut self, access: &Access<'_>, earlier: &[Location]) -> bool {
         let mut changes = Vec::new();

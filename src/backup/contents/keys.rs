@@ -150,7 +150,7 @@ pub(crate) fn is_trueseal_key_stated(config: &Config) -> bool {
     config.is_set(Key::TrueSealKeypairHex) || config.unread_secrets().contains(&Key::TrueSealKeypairHex)
 }
 
-/// Prints a warning that lists the key files which an archive lacks, if there are any.
+/// Gives a warning that lists the key files which an archive lacks, if there are any.
 pub(crate) fn warn_of(left_out: &[String], reporter: &dyn Reporter) {
     if !left_out.is_empty() {
         reporter.notice(format_args!(

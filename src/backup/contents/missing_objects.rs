@@ -103,7 +103,7 @@ impl AbsentObjects {
         self.unproven.iter().filter(|claim| claim.was_stored.is_none())
     }
 
-    /// Prints a warning that lists the absent objects which may either have been lost or never have been uploaded.
+    /// Gives a warning that lists the absent objects which may either have been lost or never have been uploaded.
     pub(crate) fn warn_of_doubtful(&self, config: &Config, reporter: &dyn Reporter) {
         let doubtful = Vec::from_iter(self.doubtful());
         if !doubtful.is_empty() {

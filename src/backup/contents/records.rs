@@ -3,7 +3,7 @@
 //! A database is read live, and a stopped relay's embedded store directly. A running relay locks its embedded store, so
 //! an export has it write a snapshot, or only what is wanted, into the data folder, reads that, and removes it.
 
-use crate::backup::lineage::previous_archive::name_of;
+use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
 use crate::base::config::Config;
 use crate::base::database::store_failure;

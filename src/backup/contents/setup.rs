@@ -266,8 +266,10 @@ impl Setup {
                     reporter.notice(format_args!("the archive does not hold {what}"));
                 }
             }
-            None if is_of_whole_relay => reporter.notice(format_args!("the archive does not hold the settings. On a new machine, bring them and the files that they name, \
-                 such as certificates and the hub's trust file")),
+            None if is_of_whole_relay => reporter.notice(format_args!(
+                "the archive does not hold the settings. On a new machine, bring them and the files that they name, \
+                 such as certificates and the hub's trust file"
+            )),
             None => {}
         }
 

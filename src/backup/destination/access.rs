@@ -99,7 +99,8 @@ pub(crate) fn refuse_the_backup_key(config: &Config, to: &Location) -> Result<()
     }
 }
 
-/// The settings, the key and the connections with which a command reaches archives.
+/// The settings, the key and the connections with which a command reaches archives, and the reporter to
+/// which it tells what it finds there.
 pub(crate) struct Access<'a> {
     pub(crate) config: &'a Config,
     pub(crate) reporter: &'a dyn Reporter,

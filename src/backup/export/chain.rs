@@ -54,6 +54,7 @@ fn write_making_room(
     next: &NextArchive,
     keep: usize,
 ) -> Result<ExportOutcome, Failure> {
+    let reporter = export.access.reporter;
     loop {
         let attempt = repository
             .prepare(next)
@@ -71,10 +72,7 @@ fn write_making_room(
             Ok(Deletion::Nothing) if disk_is_full => return Err(disk_stays_full(failure.into())),
             Ok(Deletion::Nothing) => return Err(failure.into()),
             Err(reason) => {
-                export
-                    .access
-                    .reporter
-                    .notice(format_args!("warning: no room was made: {reason}"));
+                reporter.notice(format_args!("warning: no room was made: {reason}"));
                 return Err(failure.into());
             }
         }

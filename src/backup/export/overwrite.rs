@@ -8,7 +8,7 @@ use crate::backup::destination::access::{Access, Cause};
 use crate::backup::destination::location::Location;
 use crate::backup::format::manifest::{Label, Predecessor};
 use crate::backup::format::{read_from_end, reader};
-use crate::backup::lineage::previous_archive::{Subject, name_of};
+use crate::backup::lineage::subject::{Subject, name_of};
 use crate::backup::lineage::succession;
 use crate::backup::reporter::Reporter;
 use crate::backup::repository;

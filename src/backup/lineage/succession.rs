@@ -8,7 +8,7 @@
 //! - If the predecessor soon backs up again, the successor was a rehearsal whose timer came first. The predecessor takes
 //!   its backups back, and from then on the first rule refuses the copy.
 
-use super::previous_archive::Subject;
+use super::subject::Subject;
 use crate::backup::destination::location::Location;
 use crate::backup::format::manifest::{Label, Predecessor};
 use crate::backup::reporter::Reporter;

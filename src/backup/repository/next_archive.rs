@@ -8,7 +8,8 @@ use crate::backup::destination::access::Cause;
 use crate::backup::destination::location::Location;
 use crate::backup::destination::staging::ExportFailure;
 use crate::backup::format::manifest::Predecessor;
-use crate::backup::lineage::previous_archive::{PreviousArchive, Subject};
+use crate::backup::lineage::previous_archive::PreviousArchive;
+use crate::backup::lineage::subject::Subject;
 use crate::backup::lineage::succession::{self, Relation};
 use crate::base::failure::Failure;
 use drover_storage::folder::sync_if_supported;
@@ -100,8 +101,9 @@ impl Repository<'_> {
         let Some(last) = last else {
             return Ok((next, PreviousArchive::none()));
         };
+        let reporter = self.access.reporter;
         let leave_others = |next, why| {
-            self.access.reporter.notice(format_args!(
+            reporter.notice(format_args!(
                 "warning: {why}: starting chain {new_chain}. No export will delete the earlier chains in {}",
                 self.place
             ));
@@ -128,7 +130,7 @@ impl Repository<'_> {
         }
 
         // A restored copy has its original's identity, so find out which of the two wrote the newest archive.
-        let admission = succession::admit(subject, &label, self.place, takes_over, self.access.reporter)?;
+        let admission = succession::admit(subject, &label, self.place, takes_over, reporter)?;
         next.predecessors = admission.predecessors;
         match admission.relation {
             // This store displaces the newest archive's writer. It is either a rival, which `admit` lets through only
@@ -154,9 +156,7 @@ impl Repository<'_> {
             }
             ChainState::Full => Ok((next, PreviousArchive::none())),
             ChainState::Unfit(problem) => {
-                self.access
-                    .reporter
-                    .notice(format_args!("warning: {problem}: starting a new chain"));
+                reporter.notice(format_args!("warning: {problem}: starting a new chain"));
                 Ok((next, PreviousArchive::none()))
             }
         }

@@ -188,7 +188,7 @@ impl Repository<'_> {
         archives.all(|(number, expected)| number.position == expected)
     }
 
-    /// Returns `chains` without those that must be kept, and prints why each is kept. A chain is kept if it may hold
+    /// Returns `chains` without those that must be kept, and reports why each is kept. A chain is kept if it may hold
     /// the last copy of an object that the object store lacks, or of a key or a setting that the newest archive has
     /// lost.
     fn without_last_copies(
@@ -201,11 +201,11 @@ impl Repository<'_> {
             return Ok(chains);
         }
 
+        let reporter = self.access.reporter;
         for (chain, lost) in self.last_copies(next.first_chain)? {
             if chains.contains(&chain) {
                 chains.retain(|other| *other != chain);
-                let _ = self.access.reporter.report(&format!(
-                    "kept chain {chain}: it holds the last copy of {}. If the relay no longer needs that, delete the chain\n",
+                let _ = reporter.report(&format!("kept chain {chain}: it holds the last copy of {}. If the relay no longer needs that, delete the chain\n",
                     holdings::describe(&lost)
                 ));
             }
@@ -218,10 +218,7 @@ impl Repository<'_> {
         for chain in chains {
             match self.reason_to_keep(chain, absent)? {
                 Some(reason) => {
-                    let _ = self
-                        .access
-                        .reporter
-                        .report(&format!("kept chain {chain}: {reason}\n"));
+                    let _ = reporter.report(&format!("kept chain {chain}: {reason}\n"));
                 }
                 None => deletable.push(chain),
             }
