@@ -69,10 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs ports below the ephemeral range"]
     fn only_a_server_can_take_a_chosen_port() {
-        if candidates().is_empty() {
-            return eprintln!("skipped: all ports are ephemeral on this machine");
-        }
         let address: SocketAddr = free_address().expect("a port").parse().expect("an address");
 
         let outgoing = UdpSocket::bind("127.0.0.1:0").expect("a socket");

@@ -2,7 +2,7 @@
 
 use crate::clients::{self, Home, Team, blob_number, oldest_blob, push_to_all};
 use crate::nodes::{Cluster, Node, faketime};
-use crate::{skip, soon, until};
+use crate::{soon, until};
 use drover_client::skald::Event;
 use drover_client::trueseal::Keypair;
 use drover_client::{Connection, Incoming};
@@ -213,7 +213,7 @@ impl Drop for Stopped {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs DROVER_TEST_CQL"]
+#[ignore = "needs DROVER_TEST_CQL, ptrace"]
 async fn a_node_with_a_hanging_shard_is_replaced_and_joins_again() {
     let mut cluster = Cluster::new(&[]).await;
     cluster.add(&[]).start();
@@ -222,9 +222,7 @@ async fn a_node_with_a_hanging_shard_is_replaced_and_joins_again() {
     let team = Team::found(cluster.any()).await;
     let old = cluster.owner(&team.name);
     let seq = team.put(&cluster[old].target, 1).await;
-    let Some(shard) = Stopped::thread(&cluster[old], "drover-shard-1") else {
-        return skip("ptrace is not allowed");
-    };
+    let shard = Stopped::thread(&cluster[old], "drover-shard-1").expect("ptrace is allowed");
     cluster[old].withdraw();
     until("the node is removed", || cluster.members().len() == 1);
     assert_eq!(team.put(&cluster.any().target, 1).await, seq);

@@ -41,7 +41,6 @@ mod totals;
 mod versions;
 
 use drover_test_support::wait::Wait;
-use std::io::Write as _;
 
 /// Failovers take long, and many conditions run a command.
 const WAIT: Wait = Wait::USUAL.at_most_s(120).every_ms(100);
@@ -54,14 +53,4 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
     WAIT.soon(future).await
-}
-
-/// Reports a skipped test, also while output is captured.
-fn skip(why: &str) {
-    let test = std::thread::current();
-    _ = writeln!(
-        std::io::stderr(),
-        "skipped {}: {why}",
-        test.name().unwrap_or_default()
-    );
 }

@@ -332,14 +332,19 @@ fn peers_are_measured() {
     }
 }
 
+const FANOUT_OVER_TLS: &str = "peers --spawn --parts fanout --transports wss --connections 2 --window 2";
+
 #[test]
-fn one_kind_of_work_is_measured_over_tls_beside_redis_with_and_without_it() {
-    let report = measured("peers --spawn --parts fanout --transports wss --connections 2 --window 2");
+fn one_kind_of_work_is_measured_over_tls() {
+    let report = measured(FANOUT_OVER_TLS);
     assert_eq!(rows(&report, "fanout")[0]["settings"]["transport"], "wss");
     assert!(rows(&report, "ingest").is_empty() && rows(&report, "media").is_empty());
-    if Command::new("redis-server").arg("--version").output().is_err() {
-        return eprintln!("skipped: redis-server is not installed");
-    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn work_over_tls_is_compared_with_redis_with_and_without_it() {
+    let report = measured(FANOUT_OVER_TLS);
     for row in ["redis-pubsub", "redis-pubsub-tls"] {
         assert!(figure(rows(&report, row)[0], "ops") > 0.0, "{row}");
     }

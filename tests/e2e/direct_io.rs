@@ -1,14 +1,12 @@
 //! The embedded store bypasses the page cache above the rate that is set, and says so.
 
 use drover_client::SealedEnvelope;
-use drover_test_support::relay::{Relay, test_database};
+use drover_test_support::relay::Relay;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs direct I/O"]
 async fn a_flood_is_written_directly_once_it_has_used_up_its_burst() {
-    if test_database().is_some() {
-        return println!("skipped: only the embedded store has direct I/O");
-    }
-    let relay = Relay::start(&[
+    let relay = Relay::start_embedded(&[
         ("DROVER_DIRECT_IO_MIB_PER_S", "1"),
         ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "1000000000"),
         ("WEALD_RELAY_GROUP_BACKLOG_BYTES", "unlimited"),
@@ -19,9 +17,7 @@ async fn a_flood_is_written_directly_once_it_has_used_up_its_burst() {
     let (client, _) = relay.client(&workspace, &device);
     // Envelopes of half a MiB.
     for number in 0..800 {
-        if relay.has_said("direct I/O was refused") {
-            return println!("skipped: this file system has no direct I/O");
-        }
+        assert!(!relay.has_said("direct I/O was refused"));
         if relay.metric("drover_store_direct_bytes_total") > 0 {
             return assert!(number > 120, "after {number} envelopes");
         }

@@ -1,6 +1,6 @@
 //! The manual agrees with the repository and with the program.
 
-use drover_test_support::relay::{Process, Relay, free_address, program};
+use drover_test_support::relay::{Process, Relay, example, free_address, program};
 use drover_test_support::wait::until;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -169,10 +169,7 @@ fn the_page_of_routes_lists_exactly_the_private_ones() {
 #[test]
 fn the_page_of_metrics_is_what_a_relay_serves() {
     const HEAD: &str = "| Metric | Type | Meaning |\n| --- | --- | --- |\n";
-    if std::env::var_os("DROVER_TEST_CQL").is_some() {
-        return eprintln!("skipped: the page lists the metrics of a relay on the embedded store");
-    }
-    let relay = Relay::start(&[("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC_LISTEN", "127.0.0.1:0")]);
+    let relay = Relay::start_embedded(&[("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC_LISTEN", "127.0.0.1:0")]);
     let metrics = relay.private("/metrics");
     let families = between(&metrics, "# HELP ", "\n").zip(between(&metrics, "# TYPE ", "\n"));
     let rows: BTreeSet<String> = families
@@ -215,11 +212,7 @@ fn the_rust_tutorial_shows_the_example() {
 
 #[test]
 fn the_rust_tutorial_works() {
-    let example = Path::new(program()).with_file_name("examples/first_client");
-    if !example.exists() {
-        return eprintln!("skipped: the examples are not built");
-    }
-
+    let example = example("first_client");
     let relay = Relay::start(&[]);
     let url = format!("ws://{}", relay.address());
     let mut client = Process::start(Command::new(example).args([&url, &relay.link, &relay.code])).unwrap();

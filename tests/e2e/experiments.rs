@@ -2,7 +2,7 @@
 //! are asserted, which a busy machine cannot break. The link's model has exact tests of its own.
 
 use crate::bench::{bench, figure, read, rows};
-use drover_test_support::relay::{Relay, program};
+use drover_test_support::relay::{Relay, example, program};
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Output};
@@ -256,10 +256,7 @@ fn a_stalled_group_delays_a_call_on_its_websocket() {
 #[test]
 fn the_example_registers_its_controller_at_both_ends() {
     assert!(include_str!("../../examples/congestion.rs").lines().count() < 100);
-    let example = Path::new(program()).with_file_name("examples/congestion");
-    if !example.exists() {
-        return eprintln!("skipped: the examples are not built");
-    }
+    let example = example("congestion");
     let line = format!("{CALL} --transports quic-streams --no-baselines --vary DROVER_QUIC_CONGESTION=delay");
     let (report, _) = report_of(&example, &line);
     assert!(figure(rows(&report, "media")[0], "ops") > 0.0);

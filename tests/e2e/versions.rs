@@ -2,7 +2,7 @@
 
 use drover_client::wire::id::Hash;
 use drover_test_support::http;
-use drover_test_support::relay::{Relay, test_database};
+use drover_test_support::relay::Relay;
 use serde_json::{Value, json};
 use std::fs;
 
@@ -33,10 +33,7 @@ fn warnings(relay: &Relay, line: &str) -> String {
 
 #[test]
 fn status_shows_the_version_and_migrate_raises_it() {
-    if test_database().is_some() {
-        return;
-    }
-    let mut relay = Relay::start(&[]);
+    let mut relay = Relay::start_embedded(&[]);
     assert_eq!(relay.metric("drover_store_version"), 3, "a new store");
     stop_with_version_2(&mut relay);
     relay.restart();
@@ -59,10 +56,7 @@ fn status_shows_the_version_and_migrate_raises_it() {
 
 #[test]
 fn a_request_that_raises_the_version_says_so() {
-    if test_database().is_some() {
-        return;
-    }
-    let mut relay = Relay::start(&[("WEALD_RELAY_OPERATOR_TOKEN", TOKEN)]);
+    let mut relay = Relay::start_embedded(&[("WEALD_RELAY_OPERATOR_TOKEN", TOKEN)]);
     for name in ["a", "b", "c"] {
         relay.command(&["workspace", "new", name]);
     }

@@ -170,37 +170,55 @@ fn a_file_in_another_form_is_refused_with_its_cause() {
     assert!(code == Some(65) && said.contains("zstd -d FILE"), "{said}");
 }
 
+#[track_caller]
+fn shell(folder: &Path, script: &str) {
+    let status = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(folder)
+        .status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
+/// Writes `bytes` to `file`, and unpacks that into the folder `it`.
+fn unpack(folder: &Path, bytes: &[u8]) {
+    fs::write(folder.join("file"), bytes).unwrap();
+    shell(
+        folder,
+        "rm -rf it; mkdir it; tar -xf file -C it; chmod -R u+rw it",
+    );
+}
+
 #[test]
-fn the_command_for_a_repacked_folder_makes_a_file_that_imports() {
+fn an_unpacked_or_repacked_archive_is_refused_with_advice() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, ours) = (folder.path(), archive(folder.path()));
-    let shell = |script: &str| {
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-ec", script])
-            .current_dir(folder)
-            .status()
-            .unwrap()
-            .success()
-    };
     for bytes in [backup(&Sample::new(2, 2)), ours] {
-        fs::write(folder.join("file"), bytes).unwrap();
-        assert!(shell("rm -rf it; mkdir it; tar -xf file -C it; chmod -R u+rw it"));
+        unpack(folder, &bytes);
         for members in [
             "it",
             "-C it .",
             "-C it manifest.json database blobs",
             "-C it blobs database manifest.json",
         ] {
-            assert!(shell(&format!("tar -czf again {members}")));
+            shell(folder, &format!("tar -czf again {members}"));
             refused(folder, "again", "tar -cf ../packed.tar");
         }
+        refused(folder, "it", "this is a folder");
+    }
+}
+
+#[test]
+#[ignore = "needs jq"]
+fn the_command_for_a_repacked_folder_makes_a_file_that_imports() {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, ours) = (folder.path(), archive(folder.path()));
+    for bytes in [backup(&Sample::new(2, 2)), ours] {
+        unpack(folder, &bytes);
         let said = refused(folder, "it", "this is a folder");
-        if !shell("command -v jq >/dev/null") {
-            println!("skipped: the command needs jq");
-            continue;
-        }
-        assert!(shell(&format!("cd it; {}", &said[said.find("jq -r").unwrap()..])));
+        shell(
+            folder,
+            &format!("cd it; {}", &said[said.find("jq -r").unwrap()..]),
+        );
         let [original, packed] = ["file", "packed.tar"].map(|name| run(folder, &["import", "--check", name]));
         assert_eq!(packed, (Some(0), original.1.replace("file is", "packed.tar is")));
     }

@@ -6,7 +6,6 @@ use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
 use drover_test_support::relay::{Relay, banner, program, settings};
 use std::fs;
-use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 
@@ -62,47 +61,41 @@ fn check_config_warns_of_what_is_probably_a_mistake() {
 }
 
 #[test]
+#[ignore = "needs the right to change user"]
 fn a_data_folder_of_root_is_refused_naming_the_owner() {
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
     let mut command = std::process::Command::new(program());
     settings(&mut command, folder.path(), "127.0.0.1:0", "127.0.0.1:0", &[]);
-    if rustix::process::geteuid().is_root() && command.uid(65534).output().is_ok() {
-        assert_ends(&mut command, 78, "is owned by root");
-        let relay = Relay::start(&[]);
-        fs::set_permissions(&relay.data, fs::Permissions::from_mode(0o777)).unwrap();
-        for command in [
-            &["export", "a.tar"][..],
-            &["workspace", "list"],
-            &["verify"],
-            &["--check-config"],
-            &["snapshot", "copy"],
-        ] {
-            assert_ends(relay.prepare(command).uid(65534), 78, "is owned by root");
-        }
-        assert_ends(
-            relay
-                .prepare(&["federation", "edge"])
-                .env("DROVER_FEDERATION_KEY_FILE", "operator.key")
-                .uid(65534),
-            78,
-            "is owned by root",
-        );
-        assert_ends(
-            relay
-                .prepare(&["--check-config"])
-                .env("DROVER_DATA_DIR", "new")
-                .env("DROVER_TRUESEAL_KEYPAIR_PATH", folder.path().join("key"))
-                .uid(65534),
-            0,
-            "cannot be created",
-        );
-    } else {
-        let _ = writeln!(
-            std::io::stderr(),
-            "skipped: the relay cannot be run as another user"
-        );
+    assert_ends(command.uid(65534), 78, "is owned by root");
+    let relay = Relay::start(&[]);
+    fs::set_permissions(&relay.data, fs::Permissions::from_mode(0o777)).unwrap();
+    for command in [
+        &["export", "a.tar"][..],
+        &["workspace", "list"],
+        &["verify"],
+        &["--check-config"],
+        &["snapshot", "copy"],
+    ] {
+        assert_ends(relay.prepare(command).uid(65534), 78, "is owned by root");
     }
+    assert_ends(
+        relay
+            .prepare(&["federation", "edge"])
+            .env("DROVER_FEDERATION_KEY_FILE", "operator.key")
+            .uid(65534),
+        78,
+        "is owned by root",
+    );
+    assert_ends(
+        relay
+            .prepare(&["--check-config"])
+            .env("DROVER_DATA_DIR", "new")
+            .env("DROVER_TRUESEAL_KEYPAIR_PATH", folder.path().join("key"))
+            .uid(65534),
+        0,
+        "cannot be created",
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The Helm chart: what it renders, and its seccomp profile. No Kubernetes takes part.
 
-use crate::{Process, assert_ends, certificate, lacks, output, require, until};
+use crate::{Process, assert_ends, certificate, output, require, until};
 use drover_test_support::relay::{Relay, free_address, program};
 use std::process::{Command, Stdio};
 
@@ -174,11 +174,11 @@ fn the_usual_values_reach_the_pod_and_labels_stay_out_of_selectors() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn the_pod_of_an_earlier_image_gets_a_probe_that_it_has() {
-    if !lacks(&["helm"]) {
-        let rendered = output(&mut helm("template", &format!("{BASE},image.tag=0.1.0")));
-        assert!(rendered.contains("path: /readyz"), "{rendered}");
-    }
+    require(&["helm"]);
+    let rendered = output(&mut helm("template", &format!("{BASE},image.tag=0.1.0")));
+    assert!(rendered.contains("path: /readyz"), "{rendered}");
 }
 
 #[test]

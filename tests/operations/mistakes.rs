@@ -285,13 +285,16 @@ fn a_clash_with_the_default_port_names_both_settings() {
 }
 
 #[test]
+#[ignore = "needs /dev/shm beside a disk"]
 fn a_copy_in_memory_gets_a_warning() {
     let relay = Relay::start(&[]);
     let kind = |path: &std::path::Path| rustix::fs::statfs(path).unwrap().f_type;
-    let memory = tempfile::tempdir_in("/dev/shm").ok();
-    let Some(memory) = memory.filter(|memory| kind(memory.path()) != kind(relay.data.path())) else {
-        return println!("skipped: needs /dev/shm, and the temporary directory on a disk");
-    };
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    assert_ne!(
+        kind(memory.path()),
+        kind(relay.data.path()),
+        "the relay's data is on a disk"
+    );
     let archive = memory.path().join("relay.tar");
     assert_ends(relay.prepare(&["export"]).arg(archive), 0, "lost at a restart");
 }

@@ -1,6 +1,6 @@
 //! Socket activation, readiness notices and the journal, with the test in systemd's place.
 
-use crate::{Process, assert_ends, skip, until};
+use crate::{Process, assert_ends, until};
 use drover_test_support::http::{self, Answer};
 use drover_test_support::relay::{free_address, program, settings};
 use drover_test_support::wait::TIMEOUT;
@@ -122,10 +122,9 @@ fn without_an_address_in_the_settings_the_relay_takes_the_socket_s() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn a_socket_for_both_address_families_serves_the_default_address() {
-    let Ok(socket) = TcpListener::bind("[::]:0") else {
-        return skip("this machine has no IPv6").unwrap_or_default();
-    };
+    let socket = TcpListener::bind("[::]:0").unwrap();
     let (data, port) = (tempfile::tempdir().unwrap(), socket.local_addr().unwrap().port());
     let mut command = activated(socket, &format!("0.0.0.0:{port}"), data.path());
     let _relay = Process(command.stdout(Stdio::null()).spawn().unwrap());

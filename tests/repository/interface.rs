@@ -56,11 +56,14 @@ fn beyond<'a>(text: &'a str, other: &str) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "needs the Rust of Cargo.toml"]
 fn the_page_of_each_crate_lists_its_public_items() {
     let release = concat!("cargo ", env!("CARGO_PKG_RUST_VERSION"), ".");
-    if !cargo(&["--version"], &[]).starts_with(release) {
-        return println!("skipped: rustdoc describes a crate differently unless it comes with {release}x");
-    }
+    assert!(
+        cargo(&["--version"], &[]).starts_with(release),
+        "rustdoc describes a crate differently unless it comes with {release}x"
+    );
+
     let (api, json) = (Path::new(ROOT).join("api"), tempfile::tempdir().unwrap());
     let mut arguments = vec!["test", "--doc", "--locked", "--quiet"];
     arguments.extend(PROMISED.iter().flat_map(|name| ["-p", name]));
@@ -92,7 +95,7 @@ fn the_page_of_each_crate_lists_its_public_items() {
     assert!(
         changes.is_empty(),
         "{}\nThe public interface has changed. Plumbing belongs in a crate's `internal` module. To promise the change for \
-         good, run: UPDATE_DOCS=1 cargo test --workspace page_of && .ci/semver",
+         good, run: UPDATE_DOCS=1 tests/services/cargo-test --workspace page_of && .ci/semver",
         changes.join("\n")
     );
 }

@@ -12,7 +12,6 @@ mod waits;
 mod wording;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -34,13 +33,8 @@ fn sources(path: &Path) -> Vec<(PathBuf, String)> {
 
 /// Runs cargo in the repository, with these further variables, and returns its output.
 fn cargo(arguments: &[&str], variables: &[(&str, &Path)]) -> String {
-    let mut command = Command::new(env!("CARGO"));
-    command.current_dir(ROOT).args(arguments);
-    // Build scripts watch the variables that describe this test's package, and would run again.
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for name in names.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
-        command.env_remove(name);
-    }
+    let mut command = drover_test_support::relay::cargo();
+    command.args(arguments);
     let output = command.envs(variables.iter().copied()).output().unwrap();
     assert!(
         output.status.success(),

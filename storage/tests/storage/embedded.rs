@@ -19,9 +19,7 @@ const GROUPS: u64 = 4;
 #[test]
 #[ignore = "run by the other tests in a process of its own"]
 fn child() {
-    let Some(folder) = std::env::var_os(FOLDER) else {
-        return;
-    };
+    let folder = std::env::var_os(FOLDER).expect("another test has started this one");
     let store = Embedded::open(Path::new(&folder)).expect("opens");
     let from = acknowledged_before(&store);
     println!("open");

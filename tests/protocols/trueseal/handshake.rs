@@ -216,27 +216,31 @@ fn tseal_sessions_keep_their_rules_and_share_the_inboxes() {
     }
 }
 
-#[test]
-fn an_address_without_a_host_serves_both_families() {
+fn assert_an_address_without_a_host_serves(host: &str) {
     let relay = Fixture::start("LISTEN_PUSH=:0 LISTEN_RECEIVE=:0 LISTEN_HEALTH=:0");
-    for host in ["127.0.0.1", "::1"] {
-        if std::net::TcpListener::bind((host, 0)).is_err() {
-            eprintln!("skipped {host}: this machine does not have it");
-            continue;
-        }
-        for (name, request, reply) in [
-            ("push", PREFIX, 1),
-            ("receive", PREFIX, 1),
-            ("health", b"GET / HTTP/1.0\r\n\r\n", b'H'),
-        ] {
-            let stream = std::net::TcpStream::connect((host, relay.port(name).port())).unwrap();
-            let mut socket = Socket {
-                stream,
-                piece: usize::MAX,
-                splits_length: false,
-            };
-            socket.write(request);
-            assert_eq!(socket.read(1), [reply], "{name} on {host}");
-        }
+    for (name, request, reply) in [
+        ("push", PREFIX, 1),
+        ("receive", PREFIX, 1),
+        ("health", b"GET / HTTP/1.0\r\n\r\n", b'H'),
+    ] {
+        let stream = std::net::TcpStream::connect((host, relay.port(name).port())).unwrap();
+        let mut socket = Socket {
+            stream,
+            piece: usize::MAX,
+            splits_length: false,
+        };
+        socket.write(request);
+        assert_eq!(socket.read(1), [reply], "{name} on {host}");
     }
+}
+
+#[test]
+fn an_address_without_a_host_serves_ipv4() {
+    assert_an_address_without_a_host_serves("127.0.0.1");
+}
+
+#[test]
+#[ignore = "needs IPv6"]
+fn an_address_without_a_host_serves_ipv6() {
+    assert_an_address_without_a_host_serves("::1");
 }

@@ -9,7 +9,7 @@ use drover_client::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, LazyLock, Mutex};
 use tempfile::TempDir;
@@ -27,6 +27,38 @@ pub fn program() -> &'static str {
             .to_string()
     });
     &PATH
+}
+
+/// The program of an example. `cargo test` builds the examples, unless it is asked for certain tests only. In that case
+/// this builds the missing one.
+pub fn example(name: &str) -> PathBuf {
+    let folder = Path::new(program()).parent().unwrap();
+    let example = folder.join("examples").join(name);
+    if !example.exists() {
+        let mut build = cargo();
+        build.args(["build", "--workspace", "--locked", "--example", name]);
+        build.arg("--target-dir").arg(folder.parent().unwrap());
+        if !folder.ends_with("debug") {
+            build.arg("--profile").arg(folder.file_name().unwrap());
+        }
+        assert!(
+            build.status().unwrap().success(),
+            "cannot build the example {name}"
+        );
+    }
+    example
+}
+
+/// A command that runs cargo in the repository.
+pub fn cargo() -> Command {
+    let mut command = Command::new(env!("CARGO"));
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    // Build scripts watch the variables that describe this test's package, and would run again.
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in names.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+        command.env_remove(name);
+    }
+    command
 }
 
 /// The script that controls the test database.
@@ -69,12 +101,23 @@ impl Relay {
         relay
     }
 
+    /// Like `start`, but on the embedded store even if there is a [`test_database`].
+    pub fn start_embedded(env: &[(&str, &str)]) -> Self {
+        let mut relay = Self::start_on(None, env);
+        assert!(relay.read_invite(), "the first start prints an invite");
+        relay
+    }
+
     /// Like `start`, for a relay that cannot create its first workspace yet.
     pub fn start_without_invite(env: &[(&str, &str)]) -> Self {
-        let data = tempfile::tempdir().unwrap();
-        let (listen, private) = (free_address(), free_address());
         let database =
             test_database().map(|address| format!("scylla://{address}/test_{:x}", fastrand::u64(..)));
+        Self::start_on(database, env)
+    }
+
+    fn start_on(database: Option<String>, env: &[(&str, &str)]) -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let (listen, private) = (free_address(), free_address());
         let url = database.as_deref().map(|url| ("WEALD_RELAY_DATABASE_URL", url));
         let env: Vec<(String, String)> = url
             .iter()
