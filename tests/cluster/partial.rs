@@ -117,7 +117,7 @@ async fn read_only_nodes_keep_their_slots_from_a_writer_that_they_cannot_reach()
     until("the others serve everything", || slots(&cluster) == 1024);
 }
 
-/// `DROVER_TEST_OLD_CLUSTER_PROGRAM` names a build of 588bd21a, whose nodes report neither links nor policies.
+/// `DROVER_TEST_OLD_CLUSTER_PROGRAM` names a build of 0.1.0 (588bd21a), whose nodes report neither links nor policies.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs DROVER_TEST_CQL, DROVER_TEST_OLD_CLUSTER_PROGRAM"]
 async fn a_cluster_of_the_previous_release_is_upgraded_by_a_rolling_restart() {

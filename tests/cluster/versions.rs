@@ -1,6 +1,7 @@
-//! The way back from an upgrade: release 0.2.0 runs on what this one has written, and a keyspace's version rises only on request.
+//! The way back from an upgrade: the last release runs on what this one has written, and a keyspace's version rises only on request.
 //!
-//! `DROVER_TEST_RELEASED_PROGRAM` names a build of 0.2.0. Without it, only the kinds of what is stored are compared.
+//! `DROVER_TEST_RELEASED_PROGRAM` names a build of 0.3.0. Without it, only the kinds of what is stored are compared. A build of
+//! 0.2.0 must pass too, because the manual promises the way back to both.
 
 use crate::clients::{Team, create_workspace};
 use crate::database::Keyspace;
@@ -15,7 +16,7 @@ use drover_test_support::relay::program;
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// The control records that 0.2.0 knows, for the partitions that [`Load`] and [`operate`] write: the kind of the partition, and the
+/// The control records that 0.2.0 and 0.3.0 know, for the partitions that [`Load`] and [`operate`] write: the kind of the partition, and the
 /// prefixes of its keys. An empty prefix stands for keys that are hashes.
 #[rustfmt::skip]
 const RELEASED_RECORDS: &[(&str, &[&str])] = &[
@@ -31,9 +32,9 @@ const RELEASED_RECORDS: &[(&str, &[&str])] = &[
     ("store/", &["identity"]),
     ("drover/", &["copied", "first-seq", "migrated", "segment/", "usage/", "writer/"]),
 ];
-/// The kinds of streams that 0.2.0 knows.
+/// The kinds of streams that 0.2.0 and 0.3.0 know.
 const RELEASED_STREAMS: std::ops::RangeInclusive<u8> = 1..=6;
-/// The hash of the tables' definitions in 0.2.0.
+/// The hash of the tables' definitions in 0.2.0 and 0.3.0.
 const RELEASED_TABLES: &str = "01cdec912a273903";
 
 fn released_program() -> PathBuf {

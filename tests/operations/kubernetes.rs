@@ -1,7 +1,9 @@
 //! The chart against a Kubernetes API server without nodes: upgrades, rollbacks and refusals. No pod runs.
 
 use crate::helm::{BASE, CHART, CLUSTER, FEATURES, USUAL};
-use crate::{Process, assert_ends, block, output, released, require, until};
+use crate::{
+    FIRST_PACKAGED_RELEASE, LAST_RELEASE, Process, assert_ends, block, output, released, require, until,
+};
 use drover_test_support::relay::free_address;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -176,7 +178,7 @@ fn helm(verb: &str, chart: &str, values: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs kube-apiserver, etcd, kubectl, helm, jq"]
+#[ignore = "needs kube-apiserver, etcd, kubectl, helm, jq, the git history"]
 fn every_upgrade_ends_as_a_fresh_install_and_rolls_back() {
     let kubernetes = Kubernetes::start();
     let earlier = [
@@ -202,17 +204,20 @@ fn every_upgrade_ends_as_a_fresh_install_and_rolls_back() {
     for (from, _) in &targets {
         kubernetes.upgrade_and_roll_back(CHART, from, &targets);
     }
-    let Some(source) = released() else { return };
-    let chart = format!("{}/deploy/helm/drover", source.path().display());
-    for from in &earlier {
-        kubernetes.upgrade_and_roll_back(&chart, from, &targets);
+    for release in [LAST_RELEASE, FIRST_PACKAGED_RELEASE] {
+        let source = released(release);
+        let chart = format!("{}/deploy/helm/drover", source.path().display());
+        for from in &earlier {
+            kubernetes.upgrade_and_roll_back(&chart, from, &targets);
+        }
+        // These values lack all that has been added since.
+        kubernetes.sh(&helm("install", &chart, ACME));
+        kubernetes.sh(&format!("helm upgrade drover {CHART} --reuse-values"));
+        kubernetes.sh(&format!(
+            "helm upgrade drover {CHART} --reuse-values --set {FEATURES}"
+        ));
+        kubernetes.sh("helm uninstall drover");
     }
-    // These values lack all that has been added since.
-    kubernetes.sh(&helm("install", &chart, ACME));
-    kubernetes.sh(&format!("helm upgrade drover {CHART} --reuse-values"));
-    kubernetes.sh(&format!(
-        "helm upgrade drover {CHART} --reuse-values --set {FEATURES}"
-    ));
 }
 
 #[test]

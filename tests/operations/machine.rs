@@ -1,6 +1,6 @@
 //! The package and the archive under a running systemd, in a container. docs/internals/testing.md says how to make its root.
 
-use crate::{ROOT, block, output, released, require, until};
+use crate::{FIRST_PACKAGED_RELEASE, LAST_RELEASE, ROOT, block, output, released, require, until};
 use drover_test_support::relay::program;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -200,13 +200,21 @@ fn after_an_install_from_the_archive_the_manual_s_commands_restore_the_service()
     );
 }
 
-#[test]
-#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb, npm, DROVER_TEST_RELEASED_PROGRAM"]
-fn an_upgrade_of_the_released_package_keeps_its_data_settings_and_address() {
-    let program = std::env::var("DROVER_TEST_RELEASED_PROGRAM").expect("DROVER_TEST_RELEASED_PROGRAM is set");
-    let source = released().expect("git has the last release");
+/// An earlier release, whose package is upgraded.
+struct OldPackage {
+    commit: &'static str,
+    /// The variable that names a build of it.
+    program_variable: &'static str,
+    /// Where its relay reads `relay.toml`.
+    settings_file: &'static str,
+    listens_on_ipv6: bool,
+}
+
+/// Installs the old package, upgrades it and goes back. Its data, settings and address must stay throughout.
+fn upgrade_and_go_back(old: &OldPackage) -> Machine {
+    let program = std::env::var(old.program_variable).expect(old.program_variable);
     let machine = Machine::boot();
-    machine.release(source.path(), &program, "old");
+    machine.release(released(old.commit).path(), &program, "old");
     let as_before = |words: &str| {
         machine.sh(&format!(
             "sudo -u drover sh -c 'set -a; . /etc/drover.env; cd /var/lib/drover; drover {words}'"
@@ -215,7 +223,7 @@ fn an_upgrade_of_the_released_package_keeps_its_data_settings_and_address() {
     machine.sh(&format!(
         "rm -f /usr/sbin/policy-rc.d; dpkg -i /dist/old/*.deb; {FIRST_START}"
     ));
-    machine.sh("echo '[relay]' >/var/lib/drover/relay.toml");
+    machine.sh(&format!("echo '[relay]' >{}", old.settings_file));
     as_before("workspace new team.example");
 
     // Then back again.
@@ -226,12 +234,36 @@ fn an_upgrade_of_the_released_package_keeps_its_data_settings_and_address() {
         machine.assert_units("is-enabled", "enabled");
         machine.assert_units("is-active", "active");
         assert!(as_before("workspace list").contains("team.example"));
-        assert!(machine.succeeds(IPV4) && !machine.succeeds(IPV6));
+        assert!(machine.succeeds(IPV4));
+        assert_eq!(machine.succeeds(IPV6), old.listens_on_ipv6);
         machine.sh("systemctl start drover-backup");
         if release == "new" {
-            machine.assert_reloads("/var/lib/drover/relay.toml");
+            machine.assert_reloads(old.settings_file);
         }
     }
+    machine
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb, npm, the git history, DROVER_TEST_RELEASED_PROGRAM"]
+fn an_upgrade_of_the_released_package_keeps_its_data_settings_and_address() {
+    upgrade_and_go_back(&OldPackage {
+        commit: LAST_RELEASE,
+        program_variable: "DROVER_TEST_RELEASED_PROGRAM",
+        settings_file: "/etc/drover/relay.toml",
+        listens_on_ipv6: true,
+    });
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_SYSTEMD_ROOT, systemd-nspawn, nsenter, pgrep, dpkg-deb, npm, the git history, DROVER_TEST_OLD_CLUSTER_PROGRAM"]
+fn an_upgrade_of_the_first_package_opens_ipv6_only_on_request() {
+    let machine = upgrade_and_go_back(&OldPackage {
+        commit: FIRST_PACKAGED_RELEASE,
+        program_variable: "DROVER_TEST_OLD_CLUSTER_PROGRAM",
+        settings_file: "/var/lib/drover/relay.toml",
+        listens_on_ipv6: false,
+    });
     machine.sh("dpkg -i /dist/new/*.deb");
     machine.sh(&block("reference/upgrading-from-0.1.md", "00-ipv4-only.conf"));
     assert!(machine.succeeds(IPV4) && machine.succeeds(IPV6));

@@ -37,8 +37,10 @@ use std::path::Path;
 use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// The commit of the last release.
-const RELEASE: &str = "588bd21a";
+/// The commit of the last release, 0.3.0.
+const LAST_RELEASE: &str = "88130aa7";
+/// The commit of the first release with a package and a chart, which is the last of those numbered 0.1.0.
+const FIRST_PACKAGED_RELEASE: &str = "588bd21a";
 
 /// Whether one of the programs is not installed. If so, says that a part of the test is skipped.
 fn lacks(programs: &[&str]) -> bool {
@@ -58,23 +60,14 @@ fn require(programs: &[&str]) {
     assert!(!lacks(programs), "this test needs {programs:?}");
 }
 
-/// Says why a test is skipped.
-fn skip<T>(reason: &str) -> Option<T> {
-    let _ = writeln!(std::io::stderr(), "skipped: {reason}");
-    None
-}
-
-/// A folder with the last release's `deploy` and what that packs.
-fn released() -> Option<tempfile::TempDir> {
+/// A folder with the source tree of the release at `commit`.
+fn released(commit: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let script = format!(r#"git archive {RELEASE} deploy LICENSE README.md | tar -x -C "$0""#);
+    let script = format!(r#"git archive {commit} | tar -x -C "$0""#);
     let mut extract = Command::new("sh");
     extract.args(["-c", &script]).arg(folder.path()).current_dir(ROOT);
-    if extract.output().unwrap().status.success() {
-        Some(folder)
-    } else {
-        skip("git does not have the last release")
-    }
+    output(&mut extract);
+    folder
 }
 
 /// The first `sh` block of a page of the manual that contains `mention`.
