@@ -1,6 +1,7 @@
 //! Sums up a measurement in the sentence that its report gives as the answer, and chooses the figure that the sentence
 //! is about. Values of invalid rows are never used in it.
 
+use super::bounds;
 use super::document::{Document, RowDocument};
 use super::figures::{Direction, Figure, question};
 use super::labels::{self, Sweep};
@@ -196,9 +197,10 @@ pub(super) fn sentence(document: &Document) -> String {
     answer.extend(share_of_link_sentence(document, &valid));
     answer.extend(queue_drops_sentence(document, &valid));
     // The summary has said nothing about the rows of other kinds, so the count of targets stands in for them.
-    if has_other_kinds && !document.must_reach.is_empty() {
-        let met = document.must_reach.iter().filter(|judged| judged.met).count();
-        answer += &format!(" {met} of {} targets are reached.", document.must_reach.len());
+    let comparisons = bounds::comparisons(document);
+    if has_other_kinds && !comparisons.is_empty() {
+        let met = comparisons.iter().filter(|judged| judged.met).count();
+        answer += &format!(" {met} of {} targets are reached.", comparisons.len());
     }
     if valid.len() < alike.len() {
         answer += " Invalid rows are left out.";

@@ -1,6 +1,9 @@
 //! Performance targets for the default options, and ratios between rows.
+//!
+//! The JSON has the verdict on every target. Reports for people show only the [`comparisons`], because an absolute
+//! figure says as much about the machine as about the relay.
 
-use super::document::{Judged, Multiple, RowDocument};
+use super::document::{Document, Judged, Multiple, RowDocument};
 use crate::options::Attack;
 use crate::settings::AXES;
 
@@ -271,6 +274,23 @@ pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
         }
     }
     judged
+}
+
+/// The figures that compare two measurements of the relay in the same run.
+const COMPARING_FIGURES: [&str; 7] = [
+    "cpu_ratio",
+    "p99_added_ms",
+    "p99_ratio",
+    "p99_times",
+    "rate_ratio",
+    "times_creating",
+    "times_idle",
+];
+
+/// The verdicts on what was compared in the same run.
+pub(super) fn comparisons(document: &Document) -> Vec<&Judged> {
+    let is_comparison = |judged: &&Judged| COMPARING_FIGURES.contains(&&*judged.figure);
+    document.must_reach.iter().filter(is_comparison).collect()
 }
 
 impl Target {

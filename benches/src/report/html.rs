@@ -2,6 +2,7 @@
 //! everything else.
 
 use super::answer::{PLOTTED, lead};
+use super::bounds;
 use super::chart::{self, Axis, Bar, Series, Tone};
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::figures::{Direction, Figure, question};
@@ -434,11 +435,12 @@ fn ratio_table(xml: &mut Xml, document: &Document) {
 }
 
 fn target_table(xml: &mut Xml, document: &Document) {
-    if document.must_reach.is_empty() {
+    let comparisons = bounds::comparisons(document);
+    if comparisons.is_empty() {
         return;
     }
     xml.words("h2", &[], "Figures that must be reached");
-    let lines = document.must_reach.iter().map(|judged| Line {
+    let lines = comparisons.into_iter().map(|judged| Line {
         label: format!("{} ({})", judged.what, judged.row),
         warning: (!judged.met).then(|| if judged.valid { "Missed" } else { "Invalid" }.to_owned()),
         cells: vec![number(judged.value, 3), judged.bound.clone()],

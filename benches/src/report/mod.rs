@@ -306,6 +306,42 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn people_get_a_verdict_only_on_what_was_compared_in_the_same_run() {
+        let mut document = document();
+        document.answer = answer::sentence(&document);
+        assert!(document.must_reach.iter().any(|judged| !judged.met));
+        assert!(document.to_json().contains("durable SENDs per second"));
+        for shown in [text::plain(&document), html::page(&document)] {
+            for words in [
+                "durable SENDs per second",
+                "FAIL",
+                "Missed",
+                "must reach",
+                "targets are",
+            ] {
+                assert!(!shown.contains(words), "{words} in {shown}");
+            }
+        }
+
+        let mut slowed = run(1000, 10, 8.0);
+        slowed.extra.push(("p99_ratio", 4.0));
+        document.rows.push(RowDocument::new(&Row::new(
+            "join-send",
+            "SEND".into(),
+            vec![slowed],
+        )));
+        document.must_reach = bounds::judged(&document.rows);
+        let (text, page) = (text::plain(&document), html::page(&document));
+        assert!(text.contains("  FAIL p99 of SEND beside 8 hashes"), "{text}");
+        assert!(
+            page.contains("Missed") && !page.contains("durable SENDs per second"),
+            "{page}"
+        );
+        let answer = answer::sentence(&document);
+        assert!(answer.contains(" 0 of 1 targets are reached."), "{answer}");
+    }
+
+    #[test]
     fn invites_and_codes_stay_here() {
         let words = "drover bench media --url ws://h --invite https://h/join/00 --code=AB-CD --calls 3";
         let shown = without_secrets(words.split(' ').map(str::to_owned));

@@ -1,5 +1,6 @@
 //! Tables as text: on a terminal, and in Markdown.
 
+use super::bounds;
 use super::document::{Document, Multiple, RowDocument};
 use super::figures::{self, Direction, Figure};
 use super::labels;
@@ -232,14 +233,15 @@ fn plain_multiples(out: &mut String, document: &Document) {
     let _ = writeln!(out, "  {}", Multiple::LEGEND);
 }
 
-/// Appends the performance targets with their verdicts, if there are any.
+/// Appends the verdicts on what was compared in this run, if there are any.
 fn plain_targets(out: &mut String, document: &Document) {
-    if document.must_reach.is_empty() {
+    let comparisons = bounds::comparisons(document);
+    if comparisons.is_empty() {
         return;
     }
 
     out.push_str("\nmust reach\n");
-    for judged in &document.must_reach {
+    for judged in comparisons {
         let verdict = match (judged.valid, judged.met) {
             (false, _) => "INVALID",
             (true, true) => "pass",
@@ -523,16 +525,12 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_table_shows_the_answers_and_the_missed_targets_only() {
+    fn the_plain_table_shows_the_answers_only() {
         let mut document = document();
         document.rows[0].median.insert("lost_percent".into(), 7.0);
         document.rows[0].median.insert("copied_bytes".into(), 1.0);
-        document.must_reach[0].met = false;
         let text = plain(&document);
-        assert!(
-            text.contains(" 7.00") && !text.contains("copied") && text.contains("  FAIL "),
-            "{text}"
-        );
+        assert!(text.contains(" 7.00") && !text.contains("copied"), "{text}");
         assert!(text.contains("media epoll ws 80 calls / raw-forward"), "{text}");
     }
 }
