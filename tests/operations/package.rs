@@ -5,7 +5,7 @@ use drover_test_support::http;
 use drover_test_support::relay::{Relay, free_address, program};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn dpkg(root: &Path) -> Command {
@@ -16,6 +16,18 @@ fn dpkg(root: &Path) -> Command {
         .arg("--force-depends,not-root,script-chrootless")
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
     dpkg
+}
+
+/// Builds a package that has `/etc/drover.env` as a conffile, as those up to 0.3.0 do, and nothing else.
+fn package_with_conffile(folder: &Path) -> PathBuf {
+    let script = "umask 022; mkdir -p old/DEBIAN old/etc
+        echo '# Settings' >old/etc/drover.env
+        echo /etc/drover.env >old/DEBIAN/conffiles
+        printf '%s\\n' 'Package: drover' 'Version: 0.3.0' 'Architecture: all' 'Maintainer: Drover' 'Description: relay' \
+            >old/DEBIAN/control
+        dpkg-deb --root-owner-group --build old";
+    output(Command::new("sh").args(["-ec", script]).current_dir(folder));
+    folder.join("old.deb")
 }
 
 /// Runs the `sh` blocks of the quick start with the program in `bin`, and expects its `text` block.
@@ -168,6 +180,17 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
     output(dpkg(&root).args(["--purge", "drover"]));
     assert!(!root.join("usr/bin/drover").exists() && !settings.exists());
     assert!(root.join("var/lib/drover/data").exists());
+
+    // An upgrade from an earlier release keeps them too, and dpkg does not ask which version to keep.
+    output(
+        dpkg(&root)
+            .arg("--install")
+            .arg(package_with_conffile(folder.path())),
+    );
+    fs::write(&settings, "WEALD_RELAY_HOSTNAME=kept.example\n").unwrap();
+    let said = output(dpkg(&root).args(["--install", made(".deb")]).env("LC_ALL", "C"));
+    assert!(!said.contains("Configuration file"), "{said}");
+    assert_eq!(read("etc/drover.env"), "WEALD_RELAY_HOSTNAME=kept.example\n");
 }
 
 #[test]
