@@ -1,9 +1,9 @@
 //! The object store: a directory or an S3-compatible bucket. Its methods block; shards use [`BlobStore::submit`].
 
-mod directory;
+pub(crate) mod directory;
 mod permits;
-mod s3;
-mod worker;
+pub(crate) mod s3;
+pub(crate) mod worker;
 
 pub use directory::{Directory, Upload};
 
@@ -40,7 +40,7 @@ const UNKNOWN_BYTES_MAX: u64 = 512 << 30;
 /// Receives a message for the operator, which names no object and no credential.
 type Reporter = Box<dyn Fn(&str) + Send + Sync>;
 
-/// See [`BlobStore::internal_keep_priority`].
+/// See [`worker::keep_priority`].
 static KEEPS_PRIORITY: AtomicBool = AtomicBool::new(false);
 
 /// The runtime that drives `object_store`. It starts at first use.
@@ -134,14 +134,6 @@ impl BlobStore {
             bucket.enable_long_retries(Box::new(on_retry));
         }
         self
-    }
-
-    /// Keeps the threads that drive all object stores at the process's own scheduling priority. In a relay they get a
-    /// lower one, which would hold up a backup on a busy machine. A command-line tool calls this before its first
-    /// request.
-    #[doc(hidden)]
-    pub fn internal_keep_priority() {
-        KEEPS_PRIORITY.store(true, Relaxed);
     }
 
     /// Passes the [`cause`] of each failed [`Job`] to `report` instead of logging it.

@@ -25,11 +25,11 @@ mod environment;
 mod error;
 pub(crate) mod membership;
 mod operations;
-mod options;
+pub(crate) mod options;
 mod replication;
 #[doc(hidden)]
 pub mod simulated;
-mod store;
+pub(crate) mod store;
 mod tables;
 
 pub use admin::Admin;

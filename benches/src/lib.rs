@@ -111,7 +111,5 @@ pub use args::BenchCommand;
 pub use error::Error;
 pub use help::{help, reference};
 pub use interruption::abandon;
-#[doc(hidden)]
-pub use options::quic_client::InternalPacer;
-pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient};
+pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient, QuicPacer};
 pub use runner::{run, run_with};

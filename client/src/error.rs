@@ -209,19 +209,6 @@ impl Error {
             .unwrap_or_default()
     }
 
-    /// The error's text with `server_text` added. It goes before any advice to the user that ends the text.
-    #[doc(hidden)]
-    pub fn internal_explain(&self, server_text: Option<String>) -> String {
-        let text = self.to_string();
-        let Some(server_text) = server_text else {
-            return text;
-        };
-
-        let advice = self.advice_after_text();
-        let problem = text.strip_suffix(&advice).unwrap_or(&text);
-        format!("{problem}: {server_text}{advice}")
-    }
-
     /// The refusal, if the relay answered with one.
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -266,6 +253,25 @@ impl Error {
             Error::Unavailable { retry_after_s, .. } => *retry_after_s,
             _ => None,
         }
+    }
+}
+
+/// The methods of [`Error`] that are not promised.
+pub trait ErrorExt {
+    /// The error's text with `server_text` added. It goes before any advice to the user that ends the text.
+    fn explain(&self, server_text: Option<String>) -> String;
+}
+
+impl ErrorExt for Error {
+    fn explain(&self, server_text: Option<String>) -> String {
+        let text = self.to_string();
+        let Some(server_text) = server_text else {
+            return text;
+        };
+
+        let advice = self.advice_after_text();
+        let problem = text.strip_suffix(&advice).unwrap_or(&text);
+        format!("{problem}: {server_text}{advice}")
     }
 }
 

@@ -1,12 +1,19 @@
-//! Paths and constructors of release 0.1, when Weald was the only protocol.
+//! Paths and constructors of release 0.1, when Weald was the only protocol, and the promised `Rules` of Drover's own
+//! protocols.
 
 pub use crate::core::{effects, event, outbox};
 pub use crate::weald::{bootstrap, code, collector, config, directory, inspect, metrics, wake};
 
+use crate::core::compat::rules::implement_released_rules;
+use crate::federation::Hub;
+use crate::skald::Skald;
+use crate::trueseal::TrueSeal;
 use crate::weald::{Challenges, Weald};
 use crate::{Config, Directory, Shard};
 use drover_storage::RealmId;
 use std::sync::Arc;
+
+implement_released_rules!(Hub, Skald, TrueSeal, Weald);
 
 pub(crate) mod shard {
     pub use crate::core::{Mail as ShardMessage, Migration as Session};

@@ -1,18 +1,24 @@
 //! What Drover's other crates need of the engine. It is no part of the public interface, and may change in any release.
 
 pub use crate::cause::{Cause, Topic};
+pub use crate::core::internal::{Effects, Rules, RulesFactory, Shard};
+pub use crate::core::outbox::internal::OutboxExt;
 pub use crate::core::paged::PagedVec;
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::core::refused::{ConnPhase, RefusedRequest};
 pub use crate::skald::records::namespace_of;
-pub use crate::weald::blob::operator::ClaimedObject;
+pub use crate::weald::blob::operator::{ClaimedObject, ReferencesExt};
 pub use crate::weald::ids::{workspace_id, workspace_name};
+pub use crate::weald::realm::directory::internal::DirectoryExt;
+pub use crate::weald::realm::meter::TotalsExt;
 pub use crate::weald::realm::names::placeholder;
 pub use crate::weald::realm::terms::WorkspaceDefaults;
 pub use crate::weald::refusal::FRAME_NAMES;
+pub use crate::weald::router::mail::CompletionExt;
 pub use crate::weald::tenant::incarnations::Incarnations;
 pub use crate::weald::tenant::request::{Answered, Request};
 pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};
+pub use drover_media::internal::CallTableExt;
 
 /// Adding a tenant to a store that may be in use, with a module for each kind of tenant.
 pub mod adding {
@@ -27,4 +33,9 @@ pub mod adding {
     pub mod inbox {
         pub use crate::trueseal::adding::*;
     }
+}
+
+/// Builds the mail for Weald that [`Mail`](crate::core::Mail) has no constructor for.
+pub mod mail {
+    pub use crate::weald::router::mail::{refused, save_totals, used, wakes_lost};
 }

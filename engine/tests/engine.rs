@@ -14,6 +14,7 @@ mod cases {
     mod calls;
     mod collector;
     mod commits;
+    mod compat;
     mod crash;
     mod dropping;
     mod failover;

@@ -1,6 +1,7 @@
 //! One shard's calls and their participants (docs/protocol/calls.md). A call's group and all its participants are on one
 //! shard, so forwarding is one look-up and a loop over the participants, without a lock.
 
+use self::internal::CallsExt as _;
 use crate::limits::{JOIN_RETRY_S, PARTICIPANTS_MAX};
 use crate::table::{CallTable, LastActivity, Lookup};
 use drover_wire::id::{CallId, GroupId};
@@ -94,71 +95,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         who: Participant<P>,
         calls_max: usize,
     ) -> Result<(), JoinRefused> {
-        self.internal_join(mono_ms, call_id, group, who, calls_max, |_| true)
-    }
-
-    /// Like [`Self::join`], but opens a call only if `leaves_enough` agrees. That function is given the number of calls
-    /// that would stay free, and runs under the table's lock, so no other shard can take them meanwhile. If it does not
-    /// agree, the error is [`JoinRefused::TableFull`].
-    #[doc(hidden)]
-    pub fn internal_join(
-        &mut self,
-        mono_ms: u64,
-        call_id: CallId,
-        group: GroupId,
-        who: Participant<P>,
-        calls_max: usize,
-        leaves_enough: impl FnOnce(usize) -> bool,
-    ) -> Result<(), JoinRefused> {
-        let calls = &self.calls;
-        let may_open = |open: usize| {
-            let held = calls
-                .values()
-                .filter(|call| call.has(who.id) && !call.life.is_dropped())
-                .count();
-            if open >= calls_max || !leaves_enough(calls_max - open - 1) {
-                Err(JoinRefused::TableFull)
-            } else if held >= (calls_max / 4).max(1) {
-                Err(JoinRefused::ShareTaken)
-            } else {
-                Ok(())
-            }
-        };
-        let lookup = self.table.join(mono_ms, call_id, group, may_open);
-        // The table drops idle calls even if it refuses the join, so this shard forgets them before it returns an
-        // error.
-        self.calls.retain(|_, call| !call.life.is_dropped());
-
-        match lookup? {
-            Lookup::OtherGroup => Err(JoinRefused::OtherGroup),
-            Lookup::Opened(life) => {
-                let participants = vec![who];
-                self.calls.insert(
-                    call_id,
-                    Call {
-                        group,
-                        participants,
-                        life,
-                    },
-                );
-                Ok(())
-            }
-            Lookup::Open => {
-                let Some(call) = self.calls.get_mut(&call_id) else {
-                    debug_assert!(false, "a call of a group is on the group's shard");
-                    return Err(JoinRefused::OtherGroup);
-                };
-                if !call.has(who.id) {
-                    // The cap is lifted only for experiments.
-                    if call.participants.len() >= PARTICIPANTS_MAX && !self.table.is_uncapped() {
-                        return Err(JoinRefused::CallFull);
-                    }
-                    call.participants.push(who);
-                }
-                call.life.refresh(mono_ms);
-                Ok(())
-            }
-        }
+        self.join_if(mono_ms, call_id, group, who, calls_max, |_| true)
     }
 
     /// Handles a CALL frame that is a decline or a bye: removes the connection `id` from the call. It is not an error
@@ -237,6 +174,89 @@ impl<P: Copy + PartialEq> Calls<P> {
         match self.calls.get(&call_id) {
             Some(call) if !call.life.is_dropped() => &call.participants,
             _ => &[],
+        }
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of [`Calls`] that are not promised.
+    pub trait CallsExt<P> {
+        /// Like [`Calls::join`], but opens a call only if `leaves_enough` agrees. That function is given the number of
+        /// calls that would stay free, and runs under the table's lock, so no other shard can take them meanwhile. If
+        /// it does not agree, the error is [`JoinRefused::TableFull`].
+        fn join_if(
+            &mut self,
+            mono_ms: u64,
+            call_id: CallId,
+            group: GroupId,
+            who: Participant<P>,
+            calls_max: usize,
+            leaves_enough: impl FnOnce(usize) -> bool,
+        ) -> Result<(), JoinRefused>;
+    }
+
+    impl<P: Copy + PartialEq> CallsExt<P> for Calls<P> {
+        fn join_if(
+            &mut self,
+            mono_ms: u64,
+            call_id: CallId,
+            group: GroupId,
+            who: Participant<P>,
+            calls_max: usize,
+            leaves_enough: impl FnOnce(usize) -> bool,
+        ) -> Result<(), JoinRefused> {
+            let calls = &self.calls;
+            let may_open = |open: usize| {
+                let held = calls
+                    .values()
+                    .filter(|call| call.has(who.id) && !call.life.is_dropped())
+                    .count();
+                if open >= calls_max || !leaves_enough(calls_max - open - 1) {
+                    Err(JoinRefused::TableFull)
+                } else if held >= (calls_max / 4).max(1) {
+                    Err(JoinRefused::ShareTaken)
+                } else {
+                    Ok(())
+                }
+            };
+            let lookup = self.table.join(mono_ms, call_id, group, may_open);
+            // The table drops idle calls even if it refuses the join, so this shard forgets them before it returns an
+            // error.
+            self.calls.retain(|_, call| !call.life.is_dropped());
+
+            match lookup? {
+                Lookup::OtherGroup => Err(JoinRefused::OtherGroup),
+                Lookup::Opened(life) => {
+                    let participants = vec![who];
+                    self.calls.insert(
+                        call_id,
+                        Call {
+                            group,
+                            participants,
+                            life,
+                        },
+                    );
+                    Ok(())
+                }
+                Lookup::Open => {
+                    let Some(call) = self.calls.get_mut(&call_id) else {
+                        debug_assert!(false, "a call of a group is on the group's shard");
+                        return Err(JoinRefused::OtherGroup);
+                    };
+                    if !call.has(who.id) {
+                        // The cap is lifted only for experiments.
+                        if call.participants.len() >= PARTICIPANTS_MAX && !self.table.is_uncapped() {
+                            return Err(JoinRefused::CallFull);
+                        }
+                        call.participants.push(who);
+                    }
+                    call.life.refresh(mono_ms);
+                    Ok(())
+                }
+            }
         }
     }
 }

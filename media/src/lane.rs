@@ -19,8 +19,8 @@ pub struct Lane {
     /// How many bytes of the first frame are already written to the socket. A partly written frame is never shed, that
     /// is, dropped to keep the queue within its limits.
     written: usize,
-    /// The number of messages at the front that must not be dropped: those that [`Self::internal_put_first`] queued,
-    /// and a partly written frame ahead of them.
+    /// The number of messages at the front that must not be dropped: those that [`internal::LaneExt::put_first`]
+    /// queued, and a partly written frame ahead of them.
     pinned: usize,
 }
 
@@ -47,24 +47,6 @@ impl Lane {
         } else {
             self.pinned
         }
-    }
-
-    /// Queues a message that is not MEDIA ahead of the waiting MEDIA frames. It is never shed.
-    #[doc(hidden)]
-    pub fn internal_put_first(&mut self, message: Bytes) {
-        let place = self.kept();
-        let queued = QueuedFrame {
-            queued_ms: 0,
-            bytes: message,
-        };
-        self.frames.insert(place, queued);
-        self.pinned = place + 1;
-    }
-
-    /// The number of unwritten bytes up to the end of the last message that [`Self::internal_put_first`] queued.
-    #[doc(hidden)]
-    pub fn internal_first_bytes(&self) -> usize {
-        self.pieces().take(self.pinned).map(<[u8]>::len).sum()
     }
 
     /// Queues one frame. Returns the number of frames shed: the expired ones, and the oldest if the queue was full.
@@ -130,8 +112,39 @@ impl Lane {
     }
 }
 
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of [`Lane`] that are not promised.
+    pub trait LaneExt {
+        /// Queues a message that is not MEDIA ahead of the waiting MEDIA frames. It is never shed.
+        fn put_first(&mut self, message: Bytes);
+
+        /// The number of unwritten bytes up to the end of the last message that [`Self::put_first`] queued.
+        fn first_bytes(&self) -> usize;
+    }
+
+    impl LaneExt for Lane {
+        fn put_first(&mut self, message: Bytes) {
+            let place = self.kept();
+            let queued = QueuedFrame {
+                queued_ms: 0,
+                bytes: message,
+            };
+            self.frames.insert(place, queued);
+            self.pinned = place + 1;
+        }
+
+        fn first_bytes(&self) -> usize {
+            self.pieces().take(self.pinned).map(<[u8]>::len).sum()
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::internal::LaneExt as _;
     use super::*;
 
     fn frame(n: u8) -> Bytes {
@@ -181,16 +194,16 @@ mod tests {
         lane.push(0, frame(1));
         lane.push(0, frame(2));
         lane.advance(4);
-        lane.internal_put_first(frame(100));
-        lane.internal_put_first(frame(101));
+        lane.put_first(frame(100));
+        lane.put_first(frame(101));
         assert_eq!(waiting(&lane), [1, 100, 101, 2]);
 
         let shed: usize = (3..=66).map(|n| lane.push(0, frame(n))).sum();
         assert_eq!((shed, lane.expire(1000)), (1, 64));
-        assert_eq!(lane.internal_first_bytes(), 26);
+        assert_eq!(lane.first_bytes(), 26);
         lane.advance(26);
         lane.push(1000, frame(3));
-        assert_eq!((lane.internal_first_bytes(), lane.expire(2000)), (0, 1));
+        assert_eq!((lane.first_bytes(), lane.expire(2000)), (0, 1));
     }
 
     #[test]

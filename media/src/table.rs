@@ -100,12 +100,6 @@ impl CallTable {
         self.calls().len()
     }
 
-    /// Whether one of the open calls belongs to `group`.
-    #[doc(hidden)]
-    pub fn internal_has_call_in(&self, group: GroupId) -> bool {
-        self.calls().values().any(|entry| entry.group == group)
-    }
-
     /// Does the part of joining a call that concerns all shards, under one lock: drops idle calls and looks up
     /// `call_id`. If the id is free, calls `may_open` with the number of open calls, and opens the call unless that
     /// returns an error.
@@ -148,6 +142,23 @@ impl CallTable {
             && Arc::ptr_eq(&entry.get().life, life)
         {
             entry.remove();
+        }
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of [`CallTable`] that are not promised.
+    pub trait CallTableExt {
+        /// Whether one of the open calls belongs to `group`.
+        fn has_call_in(&self, group: GroupId) -> bool;
+    }
+
+    impl CallTableExt for CallTable {
+        fn has_call_in(&self, group: GroupId) -> bool {
+            self.calls().values().any(|entry| entry.group == group)
         }
     }
 }

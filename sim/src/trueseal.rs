@@ -11,7 +11,8 @@ mod model;
 use crate::harness::{Call, Host, Line, Scenario, Simulation, Violation};
 use crate::plan::Fault;
 use bytes::Bytes;
-use drover_engine::core::{self, Answer, Opening, Peer, Rules};
+use drover_engine::core::{self, Answer, Opening, Peer};
+use drover_engine::internal::Rules;
 use drover_engine::trueseal::{Config, TrueSeal, target};
 use drover_wire::trueseal::{
     BlobId, HEARTBEAT_INTERVAL_MS, Key, Port, Request, Response, TTL_MS_MAX, Variant,

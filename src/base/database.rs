@@ -10,6 +10,7 @@ use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::folder::make_private;
 use crate::base::owner::owner_hint;
+use drover_backends::internal::{OptionsExt as _, keyspace};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, Options, Scylla};
 use drover_storage::embedded::Embedded;
 use drover_storage::report::OpenError;
@@ -160,7 +161,7 @@ pub(crate) fn open_restored(config: &Config, options: Options) -> Result<Arc<dyn
     // The keyspace is opened read-only first, to fail if it does not exist. Opening it for writing would create a new
     // keyspace if the name is misspelt.
     drop(read_keyspace(options.clone())?);
-    complete(with_identity(config, options, Scylla::internal_open_restored)??)
+    complete(with_identity(config, options, keyspace::open_restored)??)
 }
 
 /// Opens the keyspace as a node of its cluster. The store accepts writes once the returned node has joined the cluster.
@@ -187,9 +188,9 @@ fn with_identity<T>(
 ) -> Result<Result<T, ConnectError>, Failure> {
     make_private(Key::DataDir, &config.data_dir())?;
     let path = lock_path(config, &options.keyspace);
-    options.internal_set_shards(config.shards());
+    options.set_shards(config.shards());
     // The witness file records how far the database had advanced, so that a restore from a snapshot is noticed.
-    options.internal_set_witness(path.with_extension("seen"));
+    options.set_witness(path.with_extension("seen"));
 
     let file = File::create(&path)
         .map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())).writing(&error))?;

@@ -60,7 +60,7 @@ impl Command {
         crate::base::limits::raise();
         crate::base::limits::avoid_huge_pages();
         crate::base::priority::yield_to_shards();
-        drover_backends::objects::BlobStore::internal_keep_priority();
+        drover_backends::internal::keep_priority();
         match self {
             Self::Export(args) => export::run(&context.config_for_data()?, args, out),
             Self::Import(args) => import::run(context, args, out),

@@ -3,7 +3,7 @@
 use crate::base::config::Config;
 use crate::base::config::Key;
 use crate::base::config::sections::quic as settings;
-use drover_benches::{HandleEvent, InternalPacer, QuicClient};
+use drover_benches::{HandleEvent, QuicClient, QuicPacer};
 use drover_transport::internal::Pacer;
 use drover_transport::quic::quinn_proto::{Connection, Side, Transmit, TransportConfig};
 use drover_transport::quic::{QlogFilter, Tuning};
@@ -46,11 +46,7 @@ pub(super) fn client(stated: &[(&str, &str)]) -> Result<Arc<dyn QuicClient>, Str
 }
 
 impl QuicClient for Client {
-    fn connection(&self, now: Instant) -> (TransportConfig, Option<HandleEvent>) {
-        self.internal_connection(now, 0)
-    }
-
-    fn internal_connection(&self, now: Instant, id: u64) -> (TransportConfig, Option<HandleEvent>) {
+    fn connection(&self, now: Instant, id: u64) -> (TransportConfig, Option<HandleEvent>) {
         let mut transport = self.tuning.transport();
         let chosen = self
             .qlog
@@ -63,7 +59,7 @@ impl QuicClient for Client {
         (transport, handle)
     }
 
-    fn internal_pacer(&self) -> Option<Box<dyn InternalPacer>> {
+    fn pacer(&self) -> Option<Box<dyn QuicPacer>> {
         let pacer = Pacer::for_controller(self.tuning.congestion)?;
         Some(Box::new(ClientPacer(*pacer)))
     }
@@ -72,7 +68,7 @@ impl QuicClient for Client {
 /// Adapts the relay's QUIC packet pacer for use by the bench's clients.
 struct ClientPacer(Pacer);
 
-impl InternalPacer for ClientPacer {
+impl QuicPacer for ClientPacer {
     fn transmit(
         &mut self,
         connection: &mut Connection,

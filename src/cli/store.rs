@@ -12,10 +12,10 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::cli::store_check;
 use crate::server;
-use drover_backends::scylla::Scylla;
-use drover_storage::Store as _;
+use drover_backends::internal::keyspace;
 use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::internal::formats::{Version, rise_notice};
+use drover_storage::internal::{EmbeddedExt as _, StoreExt as _, embedded};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -120,7 +120,7 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
     }
     // These are the versions of the store's format or schema, before and after the migration.
     let (before, after) = match database::cluster(config)? {
-        Some(options) => Scylla::internal_migrate(options)?,
+        Some(options) => keyspace::migrate(options)?,
         None => migrate_embedded(config)?,
     };
 
@@ -144,14 +144,12 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
 
 /// Returns the number of the version that the store had before, and its version now.
 fn migrate_embedded(config: &Config) -> Result<(u32, Version), Failure> {
-    let before = Embedded::internal_version_in(&config.store_dir());
+    let before = embedded::version_in(&config.store_dir());
     let store = database::open_embedded(config)?.map_err(database::store_failure)?;
-    let migrated = store.internal_migrate();
+    let migrated = store.migrate();
     migrated.map_err(|error| Failure::unavailable(format!("the store: {}", error.explain(&store))))?;
 
-    let after = store
-        .internal_version()
-        .expect("the embedded store has a version");
+    let after = store.version().expect("the embedded store has a version");
     Ok((before.unwrap_or(after.current), after))
 }
 
@@ -163,9 +161,9 @@ pub(super) fn telling_of_rise<T>(config: &Config, command: impl FnOnce() -> T) -
         return command();
     }
 
-    let before = Embedded::internal_version_in(&config.store_dir());
+    let before = embedded::version_in(&config.store_dir());
     let result = command();
-    let after = Embedded::internal_version_in(&config.store_dir());
+    let after = embedded::version_in(&config.store_dir());
     if let (Some(before), Some(after)) = (before, after)
         && after > before
     {

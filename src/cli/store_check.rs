@@ -8,6 +8,7 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::embedded::{Damage, Embedded};
+use drover_storage::internal::embedded;
 use serde_json::Value;
 use std::path::Path;
 
@@ -81,7 +82,7 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
     crate::cli::remote::refuse_a_stray_default_store(config)?;
     let mut deleted = 0;
     let mut advice = "";
-    let saved = Embedded::internal_repair(&config.store_dir(), to, |new, has_lost_control_commits| {
+    let saved = embedded::repair(&config.store_dir(), to, |new, has_lost_control_commits| {
         // Commits that the damage has destroyed may have deleted envelopes, so repeat the deletions of all recorded
         // DROP requests.
         deleted = drover_engine::weald::repeat_drops(new)?;

@@ -12,6 +12,7 @@ use crate::protocols::service::{Service, Setup, unraised};
 use drover_engine::core::Counter;
 use drover_engine::skald::{self, Metrics, PROTOCOL, Skald};
 use drover_storage::prometheus;
+use drover_transport::internal::{ConnectionLimitExt as _, add_protocol};
 use drover_transport::{ConnectionLimit, Page, PublicPages, Relay, Route, WebSocketListener};
 use drover_wire::skald::{PATH, pipe};
 use push::Pusher;
@@ -47,7 +48,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let engine = Arc::new(settings::engine_config(config));
     let metrics = shards.clone();
     let sink = pusher.sink();
-    setup.relay.add_protocol(move |index| {
+    add_protocol(setup.relay, move |index| {
         let shard_count = metrics.len();
         let secret_seed = random();
         Box::new(Skald::new(
@@ -66,8 +67,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let has_own_listener = listen.is_some();
     let policy = gate::policy(config, has_own_listener);
     // The limit is given its setting's name for the log line about a refused connection.
-    let limit = ConnectionLimit::new(config.limit(Key::SkaldMaxConnections))
-        .internal_set_by(Key::SkaldMaxConnections.name());
+    let limit =
+        ConnectionLimit::new(config.limit(Key::SkaldMaxConnections)).set_by(Key::SkaldMaxConnections.name());
     let route = Route {
         gate: Some(policy.clone().gate()),
         limit: Some(limit.clone()),

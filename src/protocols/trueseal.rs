@@ -18,6 +18,7 @@ use drover_engine::trueseal::{self, Metrics, StoreLimit, TrueSeal};
 use drover_storage::prometheus::Page;
 use drover_storage::stream::Kind;
 use drover_storage::{Store, StoreError, wait};
+use drover_transport::internal::{ConnectionLimitExt as _, add_protocol};
 use drover_transport::{ConnectionLimit, FramedListener, Relay, noise};
 use drover_wire::trueseal::accept::Responder;
 use drover_wire::trueseal::{Port, assigned};
@@ -75,7 +76,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     ));
     let disk_budget = disk::budget(config, min_free_bytes.clone())?;
     let push_rate = config.fraction(Key::TrueSealPushRate);
-    setup.relay.add_protocol(move |shard| {
+    add_protocol(setup.relay, move |shard| {
         let shard = TrueSeal::new(shard, shared.clone(), of_shard[shard].clone()).with_push_rate(push_rate);
         Box::new(match &disk_budget {
             Some(budget) => shard.with_disk_budget(budget.clone()),
@@ -87,9 +88,8 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     // lines. There is no cap per source address, because docs/reference/trueseal.md promises that clients' addresses
     // are never used for a limit.
     let no_address_cap = None;
-    let limits = [Key::TrueSealMaxConnections; 2].map(|key| {
-        ConnectionLimit::with_share(config.limit(key), no_address_cap).internal_set_by(key.name())
-    });
+    let limits = [Key::TrueSealMaxConnections; 2]
+        .map(|key| ConnectionLimit::with_share(config.limit(key), no_address_cap).set_by(key.name()));
     let listener = |port, address: &HostPort, limit: &Arc<_>| FramedListener {
         listen: address.to_string(),
         protocol: trueseal::PROTOCOL,

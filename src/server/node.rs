@@ -14,6 +14,7 @@ use crate::base::member::Member;
 use crate::base::{database, random};
 use crate::protocols::service::bind_failure;
 use crate::protocols::trueseal::key_file;
+use drover_backends::internal::NodeOptionsExt as _;
 use drover_backends::scylla::{NodeOptions, Options};
 use drover_storage::Store;
 use drover_storage::cluster::Host;
@@ -63,8 +64,8 @@ pub(super) fn open(
 
         options.address = Some(address);
         options.weight = config.number(Key::NodeWeight) as u8;
-        options.internal_set_policy(policy::of(config, alone));
-        options.internal_set_advice(&mismatch_advice());
+        options.set_policy(policy::of(config, alone));
+        options.set_advice(&mismatch_advice());
         options.require(Key::NodeSecret.name(), &secrets);
         for (name, value) in common_settings(config, alone)? {
             options.require(name, [value]);

@@ -31,6 +31,7 @@ use crate::server::running::Running;
 use crate::server::tenants::Upkeep;
 use crate::server::{node, operator_key, preflight, private, services, snapshot, systemd, tls};
 use drover_engine::Directory;
+use drover_engine::internal::DirectoryExt as _;
 use drover_storage::{Health, Store, StoreError};
 use drover_transport::{Bound, Io, PublicListener, PublicPages, Relay, RelayOptions};
 use first_invite::{first_workspace, invite_once_possible};
@@ -192,7 +193,7 @@ impl Server {
         // Earlier releases of the client library expect that any member may refresh an invite, and that the answer has
         // no outcome in it.
         directory.set_bare_refresh(config.on(Key::BareRefresh));
-        directory.internal_set_defaults(workspace_defaults(&config));
+        directory.set_defaults(workspace_defaults(&config));
         if config.on(Key::Lab) {
             directory.calls().lift_caps();
             tracing::warn!(

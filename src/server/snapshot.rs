@@ -4,6 +4,7 @@
 //! snapshot once no export holds the folder's lock.
 
 use drover_storage::embedded::{Findings, OpenError};
+use drover_storage::internal::SnapshotExt as _;
 use drover_storage::log::Snapshot;
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -37,7 +38,7 @@ fn describe(copied: &Findings) -> Value {
 /// As [`copy`], but unverified. An export checks every record as it reads it, so the relay saves the memory of a
 /// verification.
 pub(super) fn copy_for_export(store: &dyn drover_storage::Store, to: &Path) -> Result<Value, OpenError> {
-    take(store, to)?.internal_copy_unverified(to)?;
+    take(store, to)?.copy_unverified(to)?;
     Ok(describe(&Findings::default()))
 }
 

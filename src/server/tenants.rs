@@ -10,14 +10,14 @@ use super::running::{Running, TIMEOUT};
 use crate::protocols::weald::blob::removal::delete_objects;
 use crate::protocols::weald::inspect;
 use drover_backends::objects::cause;
-use drover_engine::core::Mail;
-use drover_engine::internal::Request;
+use drover_engine::internal::{Request, mail};
 use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Refused, State, Tenant};
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::control::Names;
 use drover_storage::internal::pace::Pace;
 use drover_storage::{Generation, RealmId, StoreError, wait};
+use drover_transport::internal::RelayExt as _;
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::cell::Cell;
@@ -94,7 +94,7 @@ impl Running {
         if self.media.get().is_none() {
             return true;
         }
-        let save = |shard| self.post(timeout, move |reply| (shard, Mail::internal_save_totals(reply)));
+        let save = |shard| self.post(timeout, move |reply| (shard, mail::save_totals(Some(reply))));
         let saved = join_all((0..self.config.shards()).map(save)).await;
         saved.iter().all(|saved| matches!(saved, Ok(true)))
     }
@@ -177,7 +177,7 @@ impl Drop for Upkeep {
 async fn save_totals(running: &Running) {
     loop {
         for shard in 0..running.config.shards() {
-            running.with_relay(|relay| relay.post(shard, Mail::save_totals()));
+            running.with_relay(|relay| relay.post(shard, mail::save_totals(None)));
         }
         sleep(SAVE).await;
     }
@@ -251,7 +251,7 @@ async fn remove(running: &Arc<Running>, realm: &RealmId) -> anyhow::Result<()> {
     }
 
     running.ask(realm, Request::Free).await?;
-    running.with_relay(|relay| relay.internal_causes().forget_tenant(realm));
+    running.with_relay(|relay| relay.causes().forget_tenant(realm));
     Ok(())
 }
 

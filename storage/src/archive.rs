@@ -11,7 +11,7 @@ mod dump;
 mod floors;
 mod increment;
 mod load;
-mod state;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 

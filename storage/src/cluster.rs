@@ -182,15 +182,14 @@ pub trait Host: Send + Sync {
     /// Asks every shard for its load. Calls `done` once all have answered, and so never while one hangs.
     fn survey(&self, done: Box<dyn FnOnce(Survey) + Send>);
 
-    /// Like [`Host::survey`], but collects the slots of the realms in which clients have a realtime call. The prefix
-    /// `internal_` marks the method as not part of the API.
-    #[doc(hidden)]
-    fn internal_call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
-        done(SlotSet::default());
-    }
-
     /// Whether there is a working link to this member.
     fn reaches(&self, node: NodeId) -> bool;
+
+    /// Not promised. Drover's own hosts return themselves, to offer their further methods.
+    #[doc(hidden)]
+    fn as_internal(&self) -> Option<&dyn internal::HostExt> {
+        None
+    }
 }
 
 /// The interface through which a node's links to other nodes notify the code that manages its cluster membership. No
@@ -204,6 +203,26 @@ pub trait Membership: Send + Sync {
     /// calls it on finding that a peer's map lacks this node and is no older than this node's map. A node that cannot
     /// reach the database learns of its expulsion only this way.
     fn removed(&self, me: NodeId);
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of a [`Host`] that are not promised.
+    pub trait HostExt {
+        /// Like [`Host::survey`], but collects the slots of the realms in which clients have a realtime call.
+        fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>);
+    }
+
+    impl HostExt for dyn Host + '_ {
+        fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+            match self.as_internal() {
+                Some(own) => own.call_slots(done),
+                None => done(SlotSet::default()),
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -37,13 +37,14 @@ mod fjall_control;
 mod format;
 mod groups;
 mod guard;
+pub(crate) mod internal;
 mod lost_commits;
 mod marker;
 pub(crate) mod memory_snapshot;
 mod migrate;
 mod readers;
 mod recovery;
-mod repair;
+pub(crate) mod repair;
 mod replace;
 mod reserve;
 #[cfg(test)]
@@ -71,6 +72,7 @@ use crate::segments::ManifestStore;
 use crate::segments::disk::System;
 use crate::segments::renames::Renames;
 use crate::segments::{Options, SegmentLog};
+use crate::store::internal::StoreExt;
 use crate::stream::{Delete, Kind, Listed, Part, Stream};
 use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError, wait};
 use bytes::Bytes;
@@ -199,23 +201,6 @@ impl Embedded {
         self.inner.log.set_direct_io_rate(bytes_per_s);
     }
 
-    /// The format version of the store in `folder`, which may be in use. `None` if there is no store, or if its
-    /// `FORMAT` file is unreadable or names a version that is too new for this release.
-    #[doc(hidden)]
-    pub fn internal_version_in(folder: &Path) -> Option<u32> {
-        let format = format::read(&folder.join(format::FORMAT));
-        format.ok().map(|format| format.version)
-    }
-
-    /// Raises the store to the newest version. Blocks.
-    ///
-    /// # Errors
-    /// If the version cannot be written. The store then keeps the old one.
-    #[doc(hidden)]
-    pub fn internal_migrate(&self) -> Result<(), StoreError> {
-        self.inner.marker.require(Formats::RELEASE.newest())
-    }
-
     /// Checks every byte of a closed store's log. The control store gets the same checks as when it is opened, but on a
     /// temporary copy, so nothing in the folder is written.
     ///
@@ -238,17 +223,6 @@ impl Embedded {
         complete: impl FnOnce(&Self) -> Result<(), StoreError>,
     ) -> Result<Saved, OpenError> {
         repair::repair(from, to, |store, _| complete(store))
-    }
-
-    /// As [`Embedded::repair`], which calls `complete` on the new store before marking it as finished. Here `complete`
-    /// has a second argument, which is `true` if the old control store had lost commits.
-    #[doc(hidden)]
-    pub fn internal_repair(
-        from: &Path,
-        to: &Path,
-        complete: impl FnOnce(&Self, bool) -> Result<(), StoreError>,
-    ) -> Result<Saved, OpenError> {
-        repair::repair(from, to, complete)
     }
 
     /// Whether the store is ready for traffic. It is false while the disk is full, after a failed write until one
@@ -294,10 +268,6 @@ impl crate::Store for Embedded {
 
     fn head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.inner.log.head(self.inner.renames.other(stream), done);
-    }
-
-    fn internal_own_head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.inner.log.own_head(self.inner.renames.other(stream), done);
     }
 
     fn reset(&self, realm: &RealmId, stream: Stream, generation: Generation) -> Result<(), StoreError> {
@@ -448,13 +418,6 @@ impl crate::Store for Embedded {
         }
     }
 
-    fn internal_version(&self) -> Option<Version> {
-        Some(Version {
-            current: self.inner.marker.version(),
-            newest: Formats::RELEASE.newest(),
-        })
-    }
-
     fn metrics(&self, out: &mut String) {
         let mut page = Page::default();
 
@@ -486,5 +449,22 @@ impl crate::Store for Embedded {
             self.inner.groups.fill(&all);
         }
         Ok(all)
+    }
+
+    fn as_internal(&self) -> Option<&dyn StoreExt> {
+        Some(self)
+    }
+}
+
+impl StoreExt for Embedded {
+    fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.inner.log.own_head(self.inner.renames.other(stream), done);
+    }
+
+    fn version(&self) -> Option<Version> {
+        Some(Version {
+            current: self.inner.marker.version(),
+            newest: Formats::RELEASE.newest(),
+        })
     }
 }

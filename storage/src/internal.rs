@@ -7,6 +7,18 @@ pub mod priority;
 pub mod shares;
 pub mod workspaces;
 
+pub use crate::archive::state::StateExt;
+pub use crate::cluster::internal::HostExt;
+pub use crate::embedded::internal::EmbeddedExt;
+pub use crate::log::internal::SnapshotExt;
+pub use crate::store::internal::StoreExt;
+
+/// Functions on an embedded store that need not be open.
+pub mod embedded {
+    pub use crate::embedded::internal::version_in;
+    pub use crate::embedded::repair::repair;
+}
+
 /// The most threads that [`threads_for`] gives.
 pub const THREADS_MAX: usize = 8;
 

@@ -42,10 +42,30 @@ pub trait Snapshot: Send {
     /// leaves it.
     fn copy(&self, to: &Path) -> Result<Findings, OpenError>;
 
-    /// Like [`Self::copy`], but may skip the verification, which takes memory for each stream of a segment. It is for a
-    /// caller that reads the whole copy next, and so checks it anyway.
+    /// Not promised. Drover's own snapshots return themselves, to offer their further methods.
     #[doc(hidden)]
-    fn internal_copy_unverified(&self, to: &Path) -> Result<(), OpenError> {
-        self.copy(to).map(drop)
+    fn as_internal(&self) -> Option<&dyn internal::SnapshotExt> {
+        None
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of a [`Snapshot`] that are not promised.
+    pub trait SnapshotExt {
+        /// Like [`Snapshot::copy`], but may skip the verification, which takes memory for each stream of a segment. It
+        /// is for a caller that reads the whole copy next, and so checks it anyway.
+        fn copy_unverified(&self, to: &Path) -> Result<(), OpenError>;
+    }
+
+    impl SnapshotExt for dyn Snapshot + '_ {
+        fn copy_unverified(&self, to: &Path) -> Result<(), OpenError> {
+            match self.as_internal() {
+                Some(own) => own.copy_unverified(to),
+                None => self.copy(to).map(drop),
+            }
+        }
     }
 }

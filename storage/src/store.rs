@@ -107,14 +107,6 @@ pub trait Store: Send + Sync {
     /// number that only another stream has used.
     fn head(&self, stream: Stream, done: Done<Option<u64>>);
 
-    /// Like [`Self::head`], but counts only the numbers that this stream has used. It ignores the [floor](Kind::floor),
-    /// which stands in for removed streams of the same kind. A store that cannot tell the two apart answers as
-    /// [`Self::head`] does.
-    #[doc(hidden)]
-    fn internal_own_head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.head(stream, done);
-    }
-
     /// Takes over a stream for writing, and returns its [`Self::head`]. The owner of the stream's realm calls this
     /// before its first use of the stream under this generation, and again after [`StoreError::Unknown`].
     ///
@@ -224,12 +216,6 @@ pub trait Store: Send + Sync {
         Err(StoreError::NotCommitted)
     }
 
-    /// The store's format or schema version, if it has one. Answers without a request to the database.
-    #[doc(hidden)]
-    fn internal_version(&self) -> Option<Version> {
-        None
-    }
-
     /// Appends the store's own metrics in the Prometheus text format.
     fn metrics(&self, _out: &mut String) {}
 
@@ -244,6 +230,12 @@ pub trait Store: Send + Sync {
     /// [`StoreError::NotCommitted`] if the store cannot take one.
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, StoreError> {
         Err(StoreError::NotCommitted)
+    }
+
+    /// Not promised. Drover's own stores return themselves, to offer their further methods.
+    #[doc(hidden)]
+    fn as_internal(&self) -> Option<&dyn internal::StoreExt> {
+        None
     }
 }
 
@@ -263,4 +255,34 @@ pub(crate) fn take_bytes<T>(
         }
     }
     taken
+}
+
+/// The items that the crate's `internal` module exports. The name of this one keeps their `impl`s in other crates out of
+/// `api/`.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of a [`Store`] that are not promised. A store of another program gets default answers.
+    pub trait StoreExt {
+        /// Like [`Store::head`], but counts only the numbers that this stream has used. It ignores the
+        /// [floor](Kind::floor), which stands in for removed streams of the same kind. A store that cannot tell the two
+        /// apart answers as [`Store::head`] does.
+        fn own_head(&self, stream: Stream, done: Done<Option<u64>>);
+
+        /// The store's format or schema version, if it has one. Answers without a request to the database.
+        fn version(&self) -> Option<Version>;
+    }
+
+    impl StoreExt for dyn Store + '_ {
+        fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
+            match self.as_internal() {
+                Some(own) => own.own_head(stream, done),
+                None => self.head(stream, done),
+            }
+        }
+
+        fn version(&self) -> Option<Version> {
+            self.as_internal()?.version()
+        }
+    }
 }

@@ -9,6 +9,7 @@ use crate::nodes::{Cluster, Node};
 use crate::until;
 use drover_backends::scylla::simulated::{NEWEST_VERSION, TABLES};
 use drover_storage::embedded::Embedded;
+use drover_storage::internal::StoreExt as _;
 use drover_storage::internal::formats::Formats;
 use drover_storage::{Store, wait};
 use drover_test_support::relay::program;
@@ -99,7 +100,7 @@ async fn this_release_writes_no_version_or_kind_of_record_that_the_last_does_not
     let archive = std::fs::read(cluster[0].folder.join("all.tar")).unwrap();
     assert!(String::from_utf8_lossy(&archive).contains(r#"{"manifest_version":2,"#));
     let store = Embedded::open(&cluster[0].folder.join("store")).unwrap();
-    assert_eq!(store.internal_version().unwrap().current, 3);
+    assert_eq!(store.version().unwrap().current, 3);
     for listed in wait(|done| store.streams(None, None, 1000, done)).unwrap() {
         assert!(
             RELEASED_STREAMS.contains(&listed.stream.kind.0),

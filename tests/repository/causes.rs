@@ -1,5 +1,6 @@
 //! The list of causes, the code that reports them and the troubleshooting page agree.
 
+use crate::paths::paths;
 use crate::{ROOT, sources};
 use drover_engine::internal::Cause;
 use std::collections::BTreeSet;
@@ -101,14 +102,30 @@ fn every_cause_has_a_name_of_its_own_and_is_reported_somewhere() {
     }
 }
 
-/// `Effects::close` and `close_with` take no cause. They remain for protocols that other programs add.
+/// The promised `Effects` closes without a cause. It remains for other programs, and the relay uses the internal one.
 #[test]
 fn the_relay_closes_no_connection_without_a_cause() {
+    let names_promised_effects = |text: &str| {
+        paths(text).iter().any(|path| {
+            let is_from_engine = ["crate", "drover_engine"].contains(&path[0].as_str());
+            let has = |name: &str| path.iter().any(|segment| segment == name);
+            is_from_engine && has("Effects") && !has("internal")
+        })
+    };
+    assert!(names_promised_effects("use crate::core::{Cause, Effects};"));
+
+    let adapters = [
+        "engine/src/core/compat/",
+        "engine/src/lib.rs",
+        "engine/src/shard.rs",
+    ];
     for (path, text) in relay_code() {
-        let text: String = text.split_whitespace().collect();
+        // `as_released` names the promised trait, for the adapters' sake.
+        let text = text.replace("Option<&mut dyn crate::core::Effects>", "");
+        let is_adapter = adapters.iter().any(|start| path.starts_with(start));
         assert!(
-            !text.contains("fx.close(") && !text.contains("fx.close_with("),
-            "{path} must call internal_close"
+            is_adapter || !names_promised_effects(&text),
+            "{path} must use internal::Effects"
         );
     }
 }

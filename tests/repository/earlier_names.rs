@@ -5,12 +5,15 @@ use crate::{ROOT, sources};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Files whose own public items mention earlier types, and cannot change without breaking their users.
-const EXEMPT: [&str; 3] = [
+/// Files whose own public items mention earlier types or adapters, and cannot change or move without changing `api/`.
+const EXEMPT: [&str; 5] = [
     // `Effects::store`.
     "engine/src/core/effects.rs",
     // `Event::Stored`.
     "engine/src/core/event.rs",
+    // The promised `Rules` and `Shard`, which run through the adapters.
+    "engine/src/core/rules.rs",
+    "engine/src/shard.rs",
     // `Subject::Store`.
     "storage/src/contract.rs",
 ];

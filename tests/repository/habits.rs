@@ -63,3 +63,9 @@ fn each_value_has_a_let_of_its_own() {
 fn a_condition_is_an_if_and_not_a_filter() {
     assert_no_production_line(|line| line.contains(".filter(|_|"));
 }
+
+/// What is not promised goes into a crate's `internal` module under its plain name (CONTRIBUTING.md).
+#[test]
+fn no_function_is_hidden_behind_a_prefix() {
+    assert_no_production_line(|line| line.contains("fn internal_"));
+}

@@ -82,7 +82,9 @@ fn the_page_of_each_crate_lists_its_public_items() {
             let is_exhaustive = line.starts_with("pub struct") || line.starts_with("pub enum");
             assert!(!is_exhaustive, "a new public type must be non_exhaustive: {line}");
         }
-        if std::env::var_os("UPDATE_DOCS").is_some() {
+        // The order of a type's `impl` blocks depends on items that are not listed, so a new order alone is no change.
+        let has_changed = !added.is_empty() || !beyond(&listed, &now).is_empty();
+        if has_changed && std::env::var_os("UPDATE_DOCS").is_some() {
             fs::write(file, &now).unwrap();
         } else {
             changes.extend(added.iter().map(|line| format!("+ {line}")));

@@ -112,7 +112,8 @@ const CIRCLES: &[(&str, &str)] = &[
 ];
 
 /// The imports between the children of `parent`, from files named relative to `src`. Tests and `compat` modules do not
-/// count. An import of a name that `lib.rs` re-exports counts for the module that defines it.
+/// count, and neither does a crate's `internal.rs`, which like its `lib.rs` re-exports from all of them.
+/// An import of a name that `lib.rs` re-exports counts for the module that defines it.
 fn imports(files: &[(PathBuf, String)], parent: &[&str]) -> Graph {
     let child = |path: &[String]| {
         let is_within = path.iter().zip(parent).all(|(segment, name)| segment == name);
@@ -130,7 +131,8 @@ fn imports(files: &[(PathBuf, String)], parent: &[&str]) -> Graph {
         let module = module(file);
         let is_exempt = module
             .iter()
-            .any(|name| name.ends_with("tests") || name == "compat");
+            .any(|name| name.ends_with("tests") || name == "compat")
+            || module == ["internal"];
         let Some(name) = child(&module).filter(|_| !is_exempt) else {
             continue;
         };

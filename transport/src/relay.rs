@@ -31,7 +31,8 @@ use crate::shard::shared::Shared;
 use crate::shard::sockets::Sockets;
 use crate::shard::stop::Stop;
 use crate::shard::turn::{self, Turn};
-use drover_engine::core::{ConnId, Mail, Protocol, RulesFactory};
+use drover_engine::core::{ConnId, Mail, Protocol};
+use drover_engine::internal::RulesFactory;
 use drover_engine::weald::metrics::{LimitMetrics, Metrics as EngineMetrics};
 use drover_engine::weald::{Challenges, Weald};
 use drover_storage::cluster::Host;
@@ -152,21 +153,9 @@ impl Relay {
         snapshot
     }
 
-    /// Why connections have ended and requests were refused.
-    #[doc(hidden)]
-    pub fn internal_causes(&self) -> Arc<CauseLog> {
-        self.metrics[0].causes.clone()
-    }
-
     /// How long the turns of the shard loops took, in seconds.
     pub fn turn_durations(&self) -> Histogram {
         crate::metrics::TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.turn_us))
-    }
-
-    /// The CPU time of the turns that took a millisecond or more, in seconds.
-    #[doc(hidden)]
-    pub fn internal_long_turn_cpu(&self) -> Histogram {
-        crate::metrics::LONG_TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.long_turn_cpu_us))
     }
 
     /// For each shard, the seconds that it has spent in turns.
@@ -330,6 +319,25 @@ impl Relay {
         if let Some(peers) = &self.shared.peers {
             peers.stop();
         }
+    }
+}
+
+/// The methods of [`Relay`] that are not promised.
+pub trait RelayExt {
+    /// Why connections have ended and requests were refused.
+    fn causes(&self) -> Arc<CauseLog>;
+
+    /// The CPU time of the turns that took a millisecond or more, in seconds.
+    fn long_turn_cpu(&self) -> Histogram;
+}
+
+impl RelayExt for Relay {
+    fn causes(&self) -> Arc<CauseLog> {
+        self.metrics[0].causes.clone()
+    }
+
+    fn long_turn_cpu(&self) -> Histogram {
+        crate::metrics::LONG_TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.long_turn_cpu_us))
     }
 }
 

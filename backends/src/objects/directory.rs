@@ -230,13 +230,6 @@ impl Directory {
         }))
     }
 
-    /// How many more bytes of objects fit on the volume. `None` if its file system reports no size.
-    #[doc(hidden)]
-    pub fn internal_room_bytes(&self) -> Option<u64> {
-        let space = Space::of(&self.root)?;
-        Some(space.free_bytes.saturating_sub(reserve_bytes(space.total_bytes)))
-    }
-
     /// Reserves `bytes` of disk space beside what is being written, and returns a new key in the staging directory with
     /// the reservation.
     fn reserve_staging(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
@@ -436,6 +429,19 @@ impl Directory {
             }
         }
         Ok(())
+    }
+}
+
+/// The methods of [`Directory`] that are not promised.
+pub trait DirectoryExt {
+    /// How many more bytes of objects fit on the volume. `None` if its file system reports no size.
+    fn room_bytes(&self) -> Option<u64>;
+}
+
+impl DirectoryExt for Directory {
+    fn room_bytes(&self) -> Option<u64> {
+        let space = Space::of(&self.root)?;
+        Some(space.free_bytes.saturating_sub(reserve_bytes(space.total_bytes)))
     }
 }
 

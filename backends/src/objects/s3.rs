@@ -12,7 +12,7 @@
 //! | `assemble` | joining parts |
 //! | `archives` | ranged reads, conditional writes and many objects at once, for backups |
 
-mod archives;
+pub(crate) mod archives;
 mod assemble;
 mod credentials;
 pub(super) mod fault;

@@ -2,18 +2,21 @@
 
 use super::permits::{Permit, Tenant};
 use super::s3::Bucket;
-use super::{Backend, BlobStore, Found, Job, METADATA_TIMEOUT, Object, ObjectName, Output, RUNTIME};
+use super::{
+    Backend, BlobStore, Found, Job, KEEPS_PRIORITY, METADATA_TIMEOUT, Object, ObjectName, Output, RUNTIME,
+};
 use drover_storage::RealmId;
 use drover_storage::blob::UploadId;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// The most jobs that run at a time. [`Permits`](super::permits::Permits) divides these slots fairly among the
 /// workspaces.
 pub(super) const WORKERS_MAX: usize = 64;
-/// How long [`BlobStore::internal_submit_prompt`] waits for uploads to be moved to their final keys. Most moves are
+/// How long [`BlobStoreExt::submit_prompt`] waits for uploads to be moved to their final keys. Most moves are
 /// done by then, so download URLs rarely have to lead to `_incoming/`.
 const MOVE_WAIT: Duration = Duration::from_millis(250);
 
@@ -21,79 +24,9 @@ const MOVE_WAIT: Duration = Duration::from_millis(250);
 pub(super) type NoWorker = Box<dyn Fn(Tenant) + Send + Sync>;
 
 impl BlobStore {
-    /// Sets the function that counts the jobs for which no worker became free. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn internal_on_no_worker(&self, count: impl Fn(Option<RealmId>) + Send + Sync + 'static) {
-        self.on_no_worker.get_or_init(|| Box::new(count));
-    }
-
     /// Runs a job on a worker thread and calls `done` exactly once, on another thread than the caller's.
     pub fn submit(self: &Arc<Self>, job: Job, done: impl FnOnce(Output) + Send + 'static) {
-        self.internal_submit_for(None, job, done);
-    }
-
-    /// As [`BlobStore::submit`], within a workspace's share of the workers.
-    #[doc(hidden)]
-    pub fn internal_submit_for(
-        self: &Arc<Self>,
-        tenant: Option<RealmId>,
-        job: Job,
-        done: impl FnOnce(Output) + Send + 'static,
-    ) {
-        let store = self.clone();
-        RUNTIME.spawn(async move {
-            let output = match (job, store.as_bucket()) {
-                // In a bucket, the lengths are final only once the uploads have been moved out of `_incoming/`. That
-                // can take long, so this job waits for it without holding a worker.
-                (Job::Lengths(names), Some(bucket)) => {
-                    let lengths = async { Found::moved(&store.find(tenant, bucket, names).await?).await };
-                    store.reported(lengths.await.map(Output::Lengths))
-                }
-                (job, _) => store.run_on_worker(tenant, job).await,
-            };
-            done(output);
-        });
-    }
-
-    /// As [`BlobStore::internal_submit_for`], but answers [`Job::Lengths`] promptly. In a bucket, that job moves
-    /// uploads to their final keys, where no upload URL can replace them. This call waits only briefly for the moves,
-    /// and then reports the lengths anyway, since an upload can be downloaded already. The second argument of `done` is
-    /// true if any move is unfinished or has failed, so that the answer is not final.
-    #[doc(hidden)]
-    pub fn internal_submit_prompt(
-        self: &Arc<Self>,
-        tenant: Option<RealmId>,
-        job: Job,
-        done: impl FnOnce(Output, bool) + Send + 'static,
-    ) {
-        let (names, bucket) = match (job, self.as_bucket()) {
-            (Job::Lengths(names), Some(bucket)) => (names, bucket.clone()),
-            (job, _) => {
-                self.internal_submit_for(tenant, job, |output| done(output, false));
-                return;
-            }
-        };
-
-        let store = self.clone();
-        RUNTIME.spawn(async move {
-            let all = match store.find(tenant, &bucket, names).await {
-                Ok(all) => all,
-                Err(error) => {
-                    done(store.reported(Err(error)), false);
-                    return;
-                }
-            };
-
-            let _ = timeout(MOVE_WAIT, Found::moved(&all)).await;
-            let (lengths, are_placed): (Vec<_>, Vec<_>) = all.iter().map(Found::current).unzip();
-            let has_unmoved_uploads = are_placed.contains(&false);
-            done(Output::Lengths(lengths), has_unmoved_uploads);
-
-            // Uploads may still be on their way to their final keys, and the operator must learn if that fails.
-            if let Err(error) = Found::moved(&all).await {
-                store.report(&error);
-            }
-        });
+        self.submit_for(None, job, done);
     }
 
     /// Waits for a worker. A wait that times out is counted against the job's workspace.
@@ -181,4 +114,99 @@ impl BlobStore {
         }
         Ok(first.into_values().collect())
     }
+}
+
+/// The methods of [`BlobStore`] that share its workers among workspaces. They are not promised.
+pub trait BlobStoreExt {
+    /// Sets the function that counts the jobs for which no worker became free. Only the first call has an effect.
+    fn on_no_worker(&self, count: impl Fn(Option<RealmId>) + Send + Sync + 'static);
+
+    /// As [`BlobStore::submit`], within a workspace's share of the workers.
+    fn submit_for(
+        self: &Arc<Self>,
+        tenant: Option<RealmId>,
+        job: Job,
+        done: impl FnOnce(Output) + Send + 'static,
+    );
+
+    /// As [`BlobStoreExt::submit_for`], but answers [`Job::Lengths`] promptly. In a bucket, that job moves
+    /// uploads to their final keys, where no upload URL can replace them. This call waits only briefly for the moves,
+    /// and then reports the lengths anyway, since an upload can be downloaded already. The second argument of `done` is
+    /// true if any move is unfinished or has failed, so that the answer is not final.
+    fn submit_prompt(
+        self: &Arc<Self>,
+        tenant: Option<RealmId>,
+        job: Job,
+        done: impl FnOnce(Output, bool) + Send + 'static,
+    );
+}
+
+impl BlobStoreExt for BlobStore {
+    fn on_no_worker(&self, count: impl Fn(Option<RealmId>) + Send + Sync + 'static) {
+        self.on_no_worker.get_or_init(|| Box::new(count));
+    }
+
+    fn submit_for(
+        self: &Arc<Self>,
+        tenant: Option<RealmId>,
+        job: Job,
+        done: impl FnOnce(Output) + Send + 'static,
+    ) {
+        let store = self.clone();
+        RUNTIME.spawn(async move {
+            let output = match (job, store.as_bucket()) {
+                // In a bucket, the lengths are final only once the uploads have been moved out of `_incoming/`. That
+                // can take long, so this job waits for it without holding a worker.
+                (Job::Lengths(names), Some(bucket)) => {
+                    let lengths = async { Found::moved(&store.find(tenant, bucket, names).await?).await };
+                    store.reported(lengths.await.map(Output::Lengths))
+                }
+                (job, _) => store.run_on_worker(tenant, job).await,
+            };
+            done(output);
+        });
+    }
+
+    fn submit_prompt(
+        self: &Arc<Self>,
+        tenant: Option<RealmId>,
+        job: Job,
+        done: impl FnOnce(Output, bool) + Send + 'static,
+    ) {
+        let (names, bucket) = match (job, self.as_bucket()) {
+            (Job::Lengths(names), Some(bucket)) => (names, bucket.clone()),
+            (job, _) => {
+                self.submit_for(tenant, job, |output| done(output, false));
+                return;
+            }
+        };
+
+        let store = self.clone();
+        RUNTIME.spawn(async move {
+            let all = match store.find(tenant, &bucket, names).await {
+                Ok(all) => all,
+                Err(error) => {
+                    done(store.reported(Err(error)), false);
+                    return;
+                }
+            };
+
+            let _ = timeout(MOVE_WAIT, Found::moved(&all)).await;
+            let (lengths, are_placed): (Vec<_>, Vec<_>) = all.iter().map(Found::current).unzip();
+            let has_unmoved_uploads = are_placed.contains(&false);
+            done(Output::Lengths(lengths), has_unmoved_uploads);
+
+            // Uploads may still be on their way to their final keys, and the operator must learn if that fails.
+            if let Err(error) = Found::moved(&all).await {
+                store.report(&error);
+            }
+        });
+    }
+}
+
+/// Keeps the threads that drive all object stores at the process's own scheduling priority. In a relay they get a
+/// lower one, which would hold up a backup on a busy machine. A command-line tool calls this before its first
+/// request.
+pub fn keep_priority() {
+    KEEPS_PRIORITY.store(true, Relaxed);
 }

@@ -27,7 +27,7 @@ mod detector;
 mod map;
 mod metrics;
 pub(super) mod offline;
-mod options;
+pub(crate) mod options;
 mod placement;
 mod policy;
 mod reach;
@@ -52,6 +52,7 @@ use super::tables::origin::Origin;
 use arc_swap::ArcSwap;
 use drover_storage::StoreError;
 use drover_storage::cluster::{Host, Membership, NodeId, SlotSet, Survey, View};
+use drover_storage::internal::HostExt as _;
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -121,7 +122,7 @@ pub struct Node {
     cql: Arc<Cql>,
     options: NodeOptions,
     /// The rules and limits that this node applies to clients, which each beat stores for the other members to compare.
-    /// It is that of `options` until `internal_set_policy` replaces it.
+    /// It is that of `options` until `set_policy` replaces it.
     policy: ArcSwap<Policy>,
     host: OnceLock<Arc<dyn Host>>,
     request: watch::Sender<Request>,
@@ -212,12 +213,6 @@ impl Node {
     /// before the node has joined.
     pub fn view(&self) -> Option<Arc<View>> {
         self.cql.view()
-    }
-
-    /// Replaces the policy that the next beats report.
-    #[doc(hidden)]
-    pub fn internal_set_policy(&self, policy: Policy) {
-        self.policy.store(Arc::new(policy));
     }
 
     pub(super) fn render_metrics(&self) -> String {
@@ -421,8 +416,20 @@ impl Node {
     async fn call_slots(&self) -> Option<SlotSet> {
         let (done, slots) = oneshot::channel();
         let host = self.host.get()?;
-        host.internal_call_slots(Box::new(move |slots| _ = done.send(slots)));
+        host.call_slots(Box::new(move |slots| _ = done.send(slots)));
         slots.await.ok()
+    }
+}
+
+/// The methods of [`Node`] that are not promised.
+pub trait NodeExt {
+    /// Replaces the policy that the next beats report.
+    fn set_policy(&self, policy: Policy);
+}
+
+impl NodeExt for Node {
+    fn set_policy(&self, policy: Policy) {
+        self.policy.store(Arc::new(policy));
     }
 }
 

@@ -84,22 +84,29 @@ impl Options {
         }
     }
 
-    /// Sets the path of the witness file, in which the node records the highest version and beat numbers that it has
-    /// seen in the database. If its next start finds lower ones there, the database has been restored from a snapshot.
-    #[doc(hidden)]
-    pub fn internal_set_witness(&mut self, file: PathBuf) {
-        self.witness = Some(file);
-    }
-
-    /// Sets the number of database threads to what this many shards can keep busy.
-    #[doc(hidden)]
-    pub fn internal_set_shards(&mut self, shards: usize) {
-        self.threads = drover_storage::internal::threads_for(shards);
-    }
-
     /// The newest version of a keyspace that this node can use.
     pub(crate) fn newest_version(&self) -> i32 {
         (PLAIN_COUNTS as i32).max(self.formats.newest() as i32)
+    }
+}
+
+/// The methods of [`Options`] that are not promised.
+pub trait OptionsExt {
+    /// Sets the path of the witness file, in which the node records the highest version and beat numbers that it has
+    /// seen in the database. If its next start finds lower ones there, the database has been restored from a snapshot.
+    fn set_witness(&mut self, file: PathBuf);
+
+    /// Sets the number of database threads to what this many shards can keep busy.
+    fn set_shards(&mut self, shards: usize);
+}
+
+impl OptionsExt for Options {
+    fn set_witness(&mut self, file: PathBuf) {
+        self.witness = Some(file);
+    }
+
+    fn set_shards(&mut self, shards: usize) {
+        self.threads = drover_storage::internal::threads_for(shards);
     }
 }
 

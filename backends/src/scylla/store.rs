@@ -21,6 +21,7 @@ use super::tables::index;
 use super::tables::origin::{self, Import};
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
+use drover_storage::internal::StoreExt;
 use drover_storage::internal::formats::Version;
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Kind, Listed, Part, Stream};
@@ -90,42 +91,7 @@ impl Scylla {
     /// # Errors
     /// See [`ConnectError`]. [`ConnectError::Unavailable`] also names a member that does not know the newest version.
     pub fn migrate(options: Options) -> Result<(), ConnectError> {
-        Self::internal_migrate(options).map(drop)
-    }
-
-    /// As [`Self::migrate`]. Returns the number of the version that the keyspace had before, and its version now.
-    ///
-    /// # Errors
-    /// As [`Self::migrate`].
-    #[doc(hidden)]
-    pub fn internal_migrate(options: Options) -> Result<(u32, Version), ConnectError> {
-        let store = Self::start(options, Mode::Migrate, None)?;
-        let before = store.db.cql.known_version().current;
-        wait(|done| store.query(done, |db| async move { Ok(version::migrate(&db.cql).await) }))??;
-        Ok((before, store.db.cql.known_version()))
-    }
-
-    /// As [`Self::open`], for use after the database was restored from one of its own snapshots. Sequence numbers,
-    /// generations and write timestamps continue above all that were used before the restore.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    #[doc(hidden)]
-    pub fn internal_open_restored(mut options: Options) -> Result<Self, ConnectError> {
-        options.is_restored = true;
-        Self::open(options)
-    }
-
-    /// Changes the keyspace's home, the replicas whose quorum decides conditional writes, to what the datacenter and
-    /// the consistency of `options` imply. Returns a description of the new home. Blocks.
-    ///
-    /// # Errors
-    /// [`ConnectError::InUse`] while a node runs, and [`ConnectError::Unavailable`] while any replica is down.
-    #[doc(hidden)]
-    pub fn internal_move_home(mut options: Options) -> Result<String, ConnectError> {
-        options.needs_all_replicas = true;
-        let store = Self::open_read_only(options)?;
-        wait(|done| store.query(done, |db| async move { Ok(db.move_home().await) }))?
+        migrate(options).map(drop)
     }
 
     /// Removes all data, and calls `fill` to copy in the data of another store. `fill` returns that store's
@@ -250,6 +216,38 @@ impl Scylla {
     }
 }
 
+/// As [`Scylla::migrate`]. Returns the number of the version that the keyspace had before, and its version now.
+///
+/// # Errors
+/// As [`Scylla::migrate`].
+pub fn migrate(options: Options) -> Result<(u32, Version), ConnectError> {
+    let store = Scylla::start(options, Mode::Migrate, None)?;
+    let before = store.db.cql.known_version().current;
+    wait(|done| store.query(done, |db| async move { Ok(version::migrate(&db.cql).await) }))??;
+    Ok((before, store.db.cql.known_version()))
+}
+
+/// As [`Scylla::open`], for use after the database was restored from one of its own snapshots. Sequence numbers,
+/// generations and write timestamps continue above all that were used before the restore.
+///
+/// # Errors
+/// As [`Scylla::open`].
+pub fn open_restored(mut options: Options) -> Result<Scylla, ConnectError> {
+    options.is_restored = true;
+    Scylla::open(options)
+}
+
+/// Changes the keyspace's home, the replicas whose quorum decides conditional writes, to what the datacenter and
+/// the consistency of `options` imply. Returns a description of the new home. Blocks.
+///
+/// # Errors
+/// [`ConnectError::InUse`] while a node runs, and [`ConnectError::Unavailable`] while any replica is down.
+pub fn move_home(mut options: Options) -> Result<String, ConnectError> {
+    options.needs_all_replicas = true;
+    let store = Scylla::open_read_only(options)?;
+    wait(|done| store.query(done, |db| async move { Ok(db.move_home().await) }))?
+}
+
 impl Drop for Scylla {
     fn drop(&mut self) {
         let Some(FirstThread { stop, handle }) = self.thread.take() else {
@@ -283,12 +281,6 @@ impl Store for Scylla {
 
     fn head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.query(done, |db| async move { db.log.streams.head(stream).await });
-    }
-
-    fn internal_own_head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.query(done, |db| async move {
-            Ok(db.log.streams.view(stream).await?.layout.head)
-        });
     }
 
     fn take(&self, realm: RealmId, stream: Stream, generation: Generation, done: Done<Option<u64>>) {
@@ -417,10 +409,6 @@ impl Store for Scylla {
         self.db.cql.cause().or_else(busy)
     }
 
-    fn internal_version(&self) -> Option<Version> {
-        Some(self.db.cql.known_version())
-    }
-
     fn metrics(&self, out: &mut String) {
         out.push_str(&self.db.cql.metrics.render().0);
         out.extend(self.db.node.as_deref().map(Node::render_metrics));
@@ -428,5 +416,21 @@ impl Store for Scylla {
 
     fn connections(&self) -> (usize, usize) {
         self.db.cql.connections()
+    }
+
+    fn as_internal(&self) -> Option<&dyn StoreExt> {
+        Some(self)
+    }
+}
+
+impl StoreExt for Scylla {
+    fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
+        self.query(done, |db| async move {
+            Ok(db.log.streams.view(stream).await?.layout.head)
+        });
+    }
+
+    fn version(&self) -> Option<Version> {
+        Some(self.db.cql.known_version())
     }
 }

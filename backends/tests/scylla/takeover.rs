@@ -3,6 +3,7 @@
 use crate::Keyspace;
 use crate::nodes::block_on;
 use crate::proxy::{Fault, Proxy};
+use drover_backends::internal;
 use drover_backends::scylla::{Node, NodeOptions, Scylla};
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
 use drover_storage::archive::{Loader, Source, dump};
@@ -401,7 +402,7 @@ fn a_keyspace_that_no_node_has_joined_can_be_migrated() {
     let keyspace = Keyspace::new();
     Scylla::migrate(keyspace.0.clone()).unwrap();
     assert!(keyspace.execute("UPDATE $.meta SET version = 3 WHERE id = 0 IF EXISTS"));
-    let (before, after) = Scylla::internal_migrate(keyspace.0.clone()).unwrap();
+    let (before, after) = internal::keyspace::migrate(keyspace.0.clone()).unwrap();
     assert_eq!((before, after.current), (3, 4));
     counted(&Member::join(&keyspace, 1), &mut 0, &[1], 0).unwrap();
 }

@@ -133,10 +133,7 @@ impl Quic {
         let sending = Sending {
             source: seat.as_ref().and_then(|seat| seat.source(address)),
             uses_ecn: network::marks_ecn(),
-            pacer: target
-                .quic_client
-                .as_ref()
-                .and_then(|client| client.internal_pacer()),
+            pacer: target.quic_client.as_ref().and_then(|client| client.pacer()),
         };
         let udp = match seat {
             Some(Seat { udp, number }) => {
@@ -165,11 +162,11 @@ impl Quic {
         // so the two can be paired by it.
         let id = crate::keys::random();
         // `DROVER_QUIC_*` settings give the connection its own transport configuration, and an event handler if it is
-        // traced. The prefix `internal_` marks methods that are hidden from the public API.
+        // traced.
         let tuned = target
             .quic_client
             .as_ref()
-            .map(|client| client.internal_connection(now, u64::from_be_bytes(id)));
+            .map(|client| client.connection(now, u64::from_be_bytes(id)));
         let is_web = target.transport == Transport::Webtransport;
         let untuned = if is_web {
             config(&target.tls, webtransport::ALPN)

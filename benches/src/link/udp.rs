@@ -1,6 +1,6 @@
 //! A non-blocking UDP socket for quinn-proto, with batched reads and segmentation offload.
 
-use crate::options::quic_client::InternalPacer;
+use crate::options::quic_client::QuicPacer;
 use bytes::BytesMut;
 use quinn_proto::{Connection, EcnCodepoint};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
@@ -31,7 +31,7 @@ pub(super) struct Sending {
     pub(super) source: Option<IpAddr>,
     /// Whether the packets are sent as ECN-capable, so that a congested queue may mark them instead of dropping them.
     pub(super) uses_ecn: bool,
-    pub(super) pacer: Option<Box<dyn InternalPacer>>,
+    pub(super) pacer: Option<Box<dyn QuicPacer>>,
 }
 
 /// The socket and its offload capabilities.

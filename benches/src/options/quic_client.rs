@@ -10,10 +10,8 @@ use std::time::Instant;
 /// A function that is called in place of [`Connection::handle_event`] for each received packet of a traced connection.
 pub type HandleEvent = Box<dyn Fn(&mut Connection, ConnectionEvent) + Send + Sync>;
 
-/// Paces the packets of one connection at the rate that its congestion controller asks for. This trait is not part of
-/// the public interface.
-#[doc(hidden)]
-pub trait InternalPacer: Send + Sync {
+/// Paces the packets of one connection at the rate that its congestion controller asks for.
+pub trait QuicPacer: Send + Sync {
     /// Returns the next packets that the pacing rate allows. It is called in place of [`Connection::poll_transmit`].
     fn transmit(
         &mut self,
@@ -29,18 +27,12 @@ pub trait InternalPacer: Send + Sync {
 
 /// Configures the QUIC connections of the load generator.
 pub trait QuicClient: Send + Sync {
-    /// The configuration of a connection that begins now, and the handler of its packets if it is traced.
-    fn connection(&self, now: Instant) -> (TransportConfig, Option<HandleEvent>);
-
-    /// As [`Self::connection`], with the first destination connection id, which the connection's trace is named after.
-    #[doc(hidden)]
-    fn internal_connection(&self, now: Instant, _id: u64) -> (TransportConfig, Option<HandleEvent>) {
-        self.connection(now)
-    }
+    /// The configuration of a connection that begins now, and the handler of its packets if it is traced. `id` is its
+    /// first destination connection id, which the trace is named after.
+    fn connection(&self, now: Instant, id: u64) -> (TransportConfig, Option<HandleEvent>);
 
     /// Returns a pacer for a new connection, or `None` if its congestion controller never asks for a pacing rate.
-    #[doc(hidden)]
-    fn internal_pacer(&self) -> Option<Box<dyn InternalPacer>> {
+    fn pacer(&self) -> Option<Box<dyn QuicPacer>> {
         None
     }
 }

@@ -5,6 +5,7 @@ use super::journal::Journal;
 use super::link::Link;
 use super::machine::SUBMIT_WINDOW_MAX;
 use super::{Edge, Error, Event, Machine, Options, Output, Status, Visibility};
+use crate::error::ErrorExt as _;
 use crate::net::backoff::Backoff;
 use crate::{clock, random};
 use bytes::Bytes;
@@ -65,7 +66,7 @@ impl Attempt {
                 let mut refusal_body = None;
                 Link::dial(&url, &options, &mut refusal_body)
                     .await
-                    .map_err(|error| error.internal_explain(refusal_body))
+                    .map_err(|error| error.explain(refusal_body))
             };
             let link = tokio::select! {
                 link = dial => link,

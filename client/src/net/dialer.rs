@@ -11,7 +11,7 @@ use futures_util::future::{Either, select};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use crate::error::Error;
+use crate::error::{Error, ErrorExt as _};
 use crate::limits::{CONNECT_TIMEOUT, QUIC_HEAD_START};
 use crate::net::backoff::Backoff;
 use crate::net::transport::{self, Dialed, Endpoint};
@@ -94,7 +94,7 @@ impl Dialer {
 
     /// The error of the latest attempt, followed by [`Dialer::server_text`].
     pub fn explain(&self, error: &Error) -> String {
-        error.internal_explain(self.server_text())
+        error.explain(self.server_text())
     }
 
     /// Repeats `attempt` after transient failures. It is repeated three times, and beyond that for up to 10 s in total

@@ -65,12 +65,6 @@ impl Tls {
         })
     }
 
-    /// Uses a configuration of the caller's own.
-    #[doc(hidden)]
-    pub fn internal_from_config(config: Arc<ClientConfig>) -> Self {
-        Self(config)
-    }
-
     fn verified_by(verifier: impl ServerCertVerifier + 'static) -> Result<Self, Error> {
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -235,6 +229,16 @@ impl ServerCertVerifier for PinnedCertificate {
         self.provider
             .signature_verification_algorithms
             .supported_schemes()
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// Uses a configuration of the caller's own.
+    pub fn tls_from_config(config: Arc<ClientConfig>) -> Tls {
+        Tls(config)
     }
 }
 

@@ -1,4 +1,10 @@
 //! The store requests of release 0.1, for an [`Effects`](super::Effects) that implements only `store`, and earlier names.
+//! The modules adapt the promised traits to those that Drover's own code uses.
+
+pub(crate) mod effects;
+pub(crate) mod rules;
+
+pub(super) use super::internal::Effects as InternalEffects;
 
 use super::{Answer, Request};
 use bytes::Bytes;

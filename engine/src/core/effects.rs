@@ -1,14 +1,13 @@
-//! A shard's output. The transport implements it with sockets and stores; the simulator has its own.
+//! A shard's output, as other programs know it. [`Effects`] is promised, and stays as it is. Drover's own code uses the
+//! trait of the same name in `core/internal/effects.rs`.
 
-use super::refused::{ConnPhase, RefusedRequest};
+use super::compat::InternalEffects;
 use super::{Caller, Destination, Mail, Migration};
-use crate::cause::Cause;
 use crate::core::event::{ConnId, Ticket};
 use crate::core::outbox::{Outbound, Room};
 use crate::core::streams::{Lane, StreamNumber};
 use crate::core::wake::Wake;
 use bytes::Bytes;
-use drover_storage::RealmId;
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,56 +134,9 @@ pub trait Effects {
         self.close(conn, how, reason);
     }
 
-    /// As [`Effects::close`], with the cause that the operator sees. Drover's own protocols always give a cause. Like
-    /// every `internal_` method, this one is not meant for protocols outside Drover.
-    #[doc(hidden)]
-    fn internal_close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _cause: Cause) {
-        self.close(conn, how, reason);
-    }
-
-    /// As [`Effects::close_with`], with the cause that the operator sees.
-    #[doc(hidden)]
-    fn internal_close_with(
-        &mut self,
-        conn: ConnId,
-        how: CloseHow,
-        reason: CloseReason,
-        code: u16,
-        _cause: Cause,
-    ) {
-        self.close_with(conn, how, reason, code);
-    }
-
-    /// Tells the operator of a refused request. It sends nothing to the client.
-    #[doc(hidden)]
-    fn internal_refused(&mut self, _conn: ConnId, _request: RefusedRequest) {}
-
-    /// Counts a refusal for a tenant that this node serves, when the client is connected to another node. That other
-    /// node reports the refusal itself.
-    #[doc(hidden)]
-    fn internal_refused_elsewhere(&mut self, _tenant: &RealmId, _phase: ConnPhase, _cause: Cause) {}
-
-    /// Names the tenant under which the connection's refusals and its end are reported.
-    #[doc(hidden)]
-    fn internal_belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}
-
-    /// Adds a connection that is logging in to the tenant's count of connections on this node. Returns `false` if that
-    /// count is too high for the number that the node has left. This can happen only if the node is nearly out of
-    /// connections and the relay has other tenants (`has_neighbours`).
-    #[doc(hidden)]
-    fn internal_count_for(&mut self, _conn: ConnId, _tenant: &RealmId, _has_neighbours: bool) -> bool {
-        true
-    }
-
     /// Asks for one [`crate::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
     /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
     fn watch_written(&mut self, _conn: ConnId) {}
-
-    /// Whether the peer is known to be gone. Its remaining input is still delivered, but its output is discarded.
-    #[doc(hidden)]
-    fn internal_is_lost(&self, _conn: ConnId) -> bool {
-        false
-    }
 
     /// Reserves outbound memory for reading up to `bytes` from the store, replacing the connection's previous
     /// reservation. Returns how many bytes may be read; if none, ask again after [`Effects::watch_written`]. Reserve 0
@@ -216,4 +168,10 @@ pub trait Effects {
     /// Checks an invite code against its hash on another thread; answered by [`crate::Event::Offloaded`]. Returns
     /// `false` if too many checks are running.
     fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool;
+
+    /// Not promised. If this is an adapter, returns Drover's own host behind it.
+    #[doc(hidden)]
+    fn as_internal(&mut self) -> Option<&mut dyn InternalEffects> {
+        None
+    }
 }

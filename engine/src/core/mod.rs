@@ -2,7 +2,8 @@
 //!
 //! | Item | Purpose |
 //! | --- | --- |
-//! | [`Rules`] | the trait that a protocol implements |
+//! | [`Rules`] | the trait that another program's protocol implements |
+//! | `internal` | the `Rules`, `Effects` and `Shard` that Drover's own code uses |
 //! | [`event`], [`effects`], [`store`] | what comes into a shard, what goes out, and what it asks of a store |
 //! | [`Mail`], [`Migration`] | a message or a session on its way to another shard |
 //! | [`Connections`], [`outbox`] | sessions by connection, and a connection's outbound queue |
@@ -22,19 +23,20 @@
 //! | `refused` | what the operator is told about a refused request |
 //! | [`wake`], [`Counter`] | push notifications; a metric |
 //! | [`import`], `adding` | where imported records go; writing a tenant to a store that is in use |
-//! | `compat` | the store requests of release 0.1 |
+//! | `compat` | the store requests of release 0.1; adapters between the promised traits and those of `internal` |
 
 pub(crate) mod adding;
 pub mod budget;
 pub(crate) mod codec;
 mod commits;
-mod compat;
+pub(crate) mod compat;
 mod connections;
 mod counter;
 pub mod effects;
 pub mod event;
 pub mod import;
 pub(crate) mod index;
+pub(crate) mod internal;
 pub mod invariant;
 pub(crate) mod lister;
 mod mail;

@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 use drover_media::Lane;
+use drover_media::internal::LaneExt as _;
 use drover_wire::ws;
 use std::collections::VecDeque;
 
@@ -124,46 +125,6 @@ impl Outbox {
     /// Queues one framed MEDIA message. Returns how many messages were dropped to make room.
     pub fn push_media(&mut self, mono_ms: u64, message: Bytes) -> usize {
         self.media.get_or_insert_default().push(mono_ms, message)
-    }
-
-    /// Whether anything waits in the MEDIA lane.
-    #[doc(hidden)]
-    #[inline]
-    pub fn internal_has_media(&self) -> bool {
-        self.waiting_media().is_some()
-    }
-
-    /// Queues a message ahead of the MEDIA lane and the durable lane. It does not count against the outbox's limits,
-    /// and is never dropped to make room.
-    #[doc(hidden)]
-    pub fn internal_put_first(&mut self, message: Bytes) {
-        self.media.get_or_insert_default().internal_put_first(message);
-    }
-
-    /// The number of bytes to write until every message queued with [`Self::internal_put_first`] is out, or 0 if there
-    /// is no such message.
-    #[doc(hidden)]
-    pub fn internal_first_bytes(&self) -> usize {
-        match self.waiting_media().map_or(0, Lane::internal_first_bytes) {
-            0 => 0,
-            bytes => self.lead() + bytes,
-        }
-    }
-
-    /// Lets short runs at the front of the durable lane overtake MEDIA, by queueing them with `internal_put_first`. It
-    /// stops before the bytes that go first ([`Self::internal_first_bytes`]) would exceed `bytes_max`. Does nothing
-    /// while the first run is partly written.
-    #[doc(hidden)]
-    pub fn internal_advance_short_runs(&mut self, bytes_max: usize) {
-        while self.written == 0
-            && let Some(run) = self.runs.front()
-            && self.internal_first_bytes() + run.bytes.len() <= bytes_max
-            && !run.bytes.is_empty()
-        {
-            let bytes = run.bytes.clone();
-            self.advance_durable(bytes.len());
-            self.internal_put_first(bytes);
-        }
     }
 
     /// Drops MEDIA that is too old to send, and returns how many frames. Call it before [`Outbox::pieces`].
@@ -316,6 +277,60 @@ impl Outbox {
             None => {
                 self.written = 0;
                 self.released = ReleasedRoom::default();
+            }
+        }
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of [`Outbox`] that are not promised.
+    pub trait OutboxExt {
+        /// Whether anything waits in the MEDIA lane.
+        fn has_media(&self) -> bool;
+
+        /// Queues a message ahead of the MEDIA lane and the durable lane. It does not count against the outbox's
+        /// limits, and is never dropped to make room.
+        fn put_first(&mut self, message: Bytes);
+
+        /// The number of bytes to write until every message queued with [`Self::put_first`] is out, or 0 if there
+        /// is no such message.
+        fn first_bytes(&self) -> usize;
+
+        /// Lets short runs at the front of the durable lane overtake MEDIA, by queueing them with `put_first`. It
+        /// stops before the bytes that go first ([`Self::first_bytes`]) would exceed `bytes_max`. Does nothing
+        /// while the first run is partly written.
+        fn advance_short_runs(&mut self, bytes_max: usize);
+    }
+
+    impl OutboxExt for Outbox {
+        #[inline]
+        fn has_media(&self) -> bool {
+            self.waiting_media().is_some()
+        }
+
+        fn put_first(&mut self, message: Bytes) {
+            self.media.get_or_insert_default().put_first(message);
+        }
+
+        fn first_bytes(&self) -> usize {
+            match self.waiting_media().map_or(0, Lane::first_bytes) {
+                0 => 0,
+                bytes => self.lead() + bytes,
+            }
+        }
+
+        fn advance_short_runs(&mut self, bytes_max: usize) {
+            while self.written == 0
+                && let Some(run) = self.runs.front()
+                && self.first_bytes() + run.bytes.len() <= bytes_max
+                && !run.bytes.is_empty()
+            {
+                let bytes = run.bytes.clone();
+                self.advance_durable(bytes.len());
+                self.put_first(bytes);
             }
         }
     }

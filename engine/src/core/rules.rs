@@ -1,9 +1,12 @@
-//! The interface between a shard and a protocol.
+//! The interface between a shard and another program's protocol. [`Rules`] is promised, and stays as it is. Drover's
+//! own protocols implement the trait of the same name in `core/internal/rules.rs`.
 
+use super::compat::effects::close;
+use super::compat::rules::ReleasedRules;
 use super::outbox::Outbound;
 use super::{
     Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail, Migration,
-    Now, Opening, Placement, Protocol, Ticket,
+    Now, Opening, Placement, Protocol, Ticket, internal,
 };
 use crate::cause::Cause;
 use bytes::Bytes;
@@ -54,17 +57,10 @@ pub trait Rules: Send {
     /// A sign of life that is not a message: a pong, part of a message, or a full socket that drains.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {}
 
-    /// Reports a sign of life other than a pong, such as part of a message or a full socket that drains. It does not
-    /// show that the peer's application has read anything, because a socket also drains into the receive buffer of the
-    /// peer's kernel. A transport that cannot distinguish such signs from pongs calls [`Rules::activity`] instead.
-    #[doc(hidden)]
-    fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.activity(now, conn, fx);
-    }
-
     /// A WebSocket text message on a route that takes binary messages.
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        fx.internal_close(
+        close(
+            fx,
             conn,
             CloseHow::Flush,
             CloseReason::Protocol,
@@ -78,7 +74,7 @@ pub trait Rules: Send {
 
     /// The peer sends no more, but may still read. The protocol must close the connection, now or later.
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        fx.internal_close(conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft);
+        close(fx, conn, CloseHow::Flush, CloseReason::Client, Cause::ClientLeft);
     }
 
     /// The connection is gone.
@@ -123,10 +119,6 @@ pub trait Rules: Send {
     /// data that this shard has sent to it, such as usage totals.
     fn busy_slots(&self, slots: &mut SlotSet) {}
 
-    /// Adds to `slots` the cluster slots of the realms in which clients have a realtime call.
-    #[doc(hidden)]
-    fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {}
-
     /// The realm of a connection, if it has one that the operator may see.
     fn realm_of(&self, conn: ConnId) -> Option<RealmId> {
         None
@@ -138,7 +130,8 @@ pub trait Rules: Send {
     /// Another node has [forwarded](Effects::forward) a connection, for a slot that is served here. `session` may be
     /// malformed.
     fn joined(&mut self, now: Now, conn: ConnId, session: Bytes, fx: &mut dyn Effects) {
-        fx.internal_close(
+        close(
+            fx,
             conn,
             CloseHow::Restart,
             CloseReason::Shutdown,
@@ -149,7 +142,8 @@ pub trait Rules: Send {
     /// Reports that `conn`, which this shard has forwarded, is not being served: no owning node was reached, or that
     /// node has gone away. The protocol tells the client to try again, and closes the connection.
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        fx.internal_close(
+        close(
+            fx,
             conn,
             CloseHow::Restart,
             CloseReason::Shutdown,
@@ -191,4 +185,13 @@ pub trait Rules: Send {
 
     /// After [`Rules::drain`]: whether nothing is left to wait for.
     fn drained(&self) -> bool;
+
+    /// Not promised. Returns the protocol in the form that a shard runs.
+    #[doc(hidden)]
+    fn into_internal(self: Box<Self>) -> Box<dyn internal::Rules>
+    where
+        Self: 'static,
+    {
+        Box::new(ReleasedRules(self))
+    }
 }

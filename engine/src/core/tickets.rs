@@ -1,6 +1,6 @@
 //! Outstanding requests. A ticket's top byte names the protocol, so that the shard can route the answer.
 
-use super::{Effects, Protocol, Request, Ticket};
+use super::{Effects, Protocol, Request, Ticket, internal};
 use hashbrown::HashMap;
 
 const PROTOCOL_SHIFT: u32 = 56;
@@ -48,6 +48,13 @@ impl<P> Tickets<P> {
         let ticket = Ticket(self.next);
         self.next += 1;
         self.pending.insert(ticket, purpose);
+        ticket
+    }
+
+    /// Sends a request to the store under a new ticket, as [`Self::ask`] does for another program's protocol.
+    pub(crate) fn request(&mut self, purpose: P, request: Request, fx: &mut dyn internal::Effects) -> Ticket {
+        let ticket = self.issue(purpose);
+        fx.request(ticket, request);
         ticket
     }
 

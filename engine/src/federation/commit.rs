@@ -7,7 +7,8 @@ use super::records::Change;
 use super::session::Reply;
 use super::submit::refusal;
 use super::{Hub, Phase, Purpose};
-use crate::core::{Cause, Effects, Now, Request, invariant};
+use crate::core::internal::Effects;
+use crate::core::{Cause, Now, Request, invariant};
 use drover_storage::StoreError;
 use drover_wire::federation::{Code, Frame, close};
 
@@ -67,7 +68,8 @@ impl Hub {
         }
 
         if let Some(part) = self.journal.submit(generation) {
-            self.tickets.ask(Purpose::Commit, Request::Append(vec![part]), fx);
+            self.tickets
+                .request(Purpose::Commit, Request::Append(vec![part]), fx);
         }
     }
 

@@ -7,8 +7,9 @@ use super::records::{self, Change, JOURNAL, READ_BYTES_MAX, Record};
 use super::session::{Reply, State};
 use super::submit::cause_of;
 use super::{Hub, Purpose};
+use crate::core::internal::Effects;
 use crate::core::outbox::{self, Outbound, Room};
-use crate::core::{Cause, ConnId, Effects, Now, RefusedRequest, Request};
+use crate::core::{Cause, ConnId, Now, RefusedRequest, Request};
 use drover_storage::{StoreError, log};
 use drover_wire::federation::{Code, Cursor, Frame, Uuid};
 use drover_wire::ws;
@@ -99,7 +100,7 @@ impl Hub {
             match session.replies.pop() {
                 Some(Reply::Welcome(_)) => session.welcomed = true,
                 Some(Reply::Refused(_, code)) => {
-                    fx.internal_refused(conn, RefusedRequest::with_code(cause_of(code), code.as_str()))
+                    fx.refused(conn, RefusedRequest::with_code(cause_of(code), code.as_str()))
                 }
                 _ => {}
             }
@@ -230,7 +231,7 @@ impl Hub {
             seqs,
             bytes_max: READ_BYTES_MAX,
         };
-        self.tickets.ask(purpose, request, fx);
+        self.tickets.request(purpose, request, fx);
     }
 
     /// Takes the answer to [`Self::fetch`]. `first` is the position of the entry that delivery waits for, which is dropped

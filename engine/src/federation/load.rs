@@ -10,7 +10,8 @@ use super::records::{
     self, Change, JOURNAL, READ_BYTES_MAX, READ_RECORDS_MAX, ROUTING_LOG, Record, Route, Row,
 };
 use super::{Hub, Phase, Purpose};
-use crate::core::{Answer, Effects, Now, Request, invariant};
+use crate::core::internal::Effects;
+use crate::core::{Answer, Now, Request, invariant};
 use drover_storage::StoreError;
 use std::mem;
 
@@ -60,7 +61,7 @@ impl Hub {
             Step::Log { from, .. } => read(ROUTING_LOG, from),
             Step::Journal { from, .. } => read(JOURNAL, from),
         };
-        self.tickets.ask(Purpose::Load(step), request, fx);
+        self.tickets.request(Purpose::Load(step), request, fx);
     }
 
     pub(super) fn loaded(&mut self, now: Now, step: Step, answer: Answer, fx: &mut dyn Effects) {

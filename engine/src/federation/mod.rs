@@ -33,10 +33,11 @@ pub use metrics::{EdgeMetrics, Metrics};
 pub use records::{Route, Row, mark_restored, routing_log};
 
 use crate::core::budget::LogThrottle;
+use crate::core::internal::{Effects, Rules};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::{
-    Answer, Cause, ConnId, Connections, Effects, Flow, Inbound, Mail, Migration, Now, Opening, Placement,
-    Protocol, Rules, Ticket, Tickets, Timers, codec,
+    Answer, Cause, ConnId, Connections, Flow, Inbound, Mail, Migration, Now, Opening, Placement, Protocol,
+    Ticket, Tickets, Timers, codec,
 };
 use bytes::Bytes;
 use directory::Directory;

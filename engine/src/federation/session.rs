@@ -3,7 +3,8 @@
 use super::edge::{EdgeId, Edges};
 use super::{Hub, Phase};
 use crate::core::budget::Window;
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, Replies};
+use crate::core::internal::Effects;
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Now, Replies};
 use drover_wire::federation::{Code, Cursor, Frame, FrameError, Handshake, Role, Uuid, close};
 
 /// How long a closing connection may wait for its outstanding replies.
@@ -353,7 +354,7 @@ impl Hub {
             close::TIMEOUT => CloseReason::HandshakeDeadline,
             _ => CloseReason::Protocol,
         };
-        fx.internal_close_with(conn, CloseHow::Flush, reason, code, cause);
+        fx.close_with(conn, CloseHow::Flush, reason, code, cause);
     }
 
     /// Marks the connection's edge as offline.

@@ -8,11 +8,10 @@ use super::session::Session;
 use super::sweep::Sweep;
 use super::{Config, Metrics, PushSink};
 use crate::core::budget::LogThrottle;
+use crate::core::internal::Effects;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
-use crate::core::{
-    Batched, ConnId, Connections, Effects, Now, Placement, Request, Tickets, Timers, Track, Tracks,
-};
+use crate::core::{Batched, ConnId, Connections, Now, Placement, Request, Tickets, Timers, Track, Tracks};
 use drover_storage::stream::Part;
 use drover_wire::id::PublicKey;
 use hashbrown::HashMap;
@@ -46,7 +45,7 @@ pub(super) struct Common {
     pub(super) busy: SlotCounts,
     /// The number of namespaces that this node has stopped serving, and that are still in memory.
     pub(super) stopping: usize,
-    /// The realms that must not be loaded until they are released. See [`crate::core::Rules::hold`].
+    /// The realms that must not be loaded until they are released. See [`crate::core::internal::Rules::hold`].
     pub(super) held: Vec<drover_storage::RealmId>,
     pub(super) failure_log: LogThrottle,
     pub(super) refusals: RefusalLog,
@@ -118,7 +117,7 @@ pub(super) struct Context<'a> {
 
 impl Context<'_> {
     pub(super) fn ask(&mut self, purpose: Pending, request: Request) {
-        self.shard.tickets.ask(purpose, request, self.fx);
+        self.shard.tickets.request(purpose, request, self.fx);
     }
 
     pub(super) fn random(&mut self) -> [u8; 32] {

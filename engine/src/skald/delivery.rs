@@ -62,8 +62,7 @@ impl Namespace {
         if message.live {
             if !is_online || !queue.has_live_room() {
                 // This only reports the refusal to the operator.
-                cx.fx
-                    .internal_refused(conn, RefusedRequest::new(Cause::RecipientOffline));
+                cx.fx.refused(conn, RefusedRequest::new(Cause::RecipientOffline));
                 cx.reply(
                     conn,
                     encoded(&Frame::PeerOffline(proto::PeerOffline {

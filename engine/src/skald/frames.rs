@@ -28,7 +28,7 @@ impl Namespace {
             Ok(()) => return true,
             Err(Refusal::Reply(code, cause)) => {
                 cx.fx
-                    .internal_refused(conn, RefusedRequest::with_code(cause, code.as_str()));
+                    .refused(conn, RefusedRequest::with_code(cause, code.as_str()));
                 cx.shard.metrics.errors.add(1);
                 cx.reply(conn, encoded(&code.frame(true)));
             }

@@ -36,10 +36,11 @@ mod sweep;
 pub use config::{Config, Metrics, Push, PushSink};
 pub use records::{HEADER_KEY, is_namespace, purge_mark, queue_of};
 
+use crate::core::internal::{Effects, Rules};
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail,
-    Migration, Now, Opening, Placement, Protocol, Realms, Rules, Ticket, Tickets, shard_of,
+    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Flow, Held, Inbound, Mail, Migration,
+    Now, Opening, Placement, Protocol, Realms, Ticket, Tickets, shard_of,
 };
 use bytes::Bytes;
 use context::{Common, Context, Pending};
@@ -185,7 +186,7 @@ impl Rules for Skald {
     fn stranded(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.shard.sessions.get(conn) {
             Some(_) => self.router(now, fx).close(conn, End::Moved),
-            None => fx.internal_close(
+            None => fx.close(
                 conn,
                 CloseHow::Restart,
                 CloseReason::Shutdown,
@@ -199,7 +200,7 @@ impl Rules for Skald {
     }
 
     fn pinged(&mut self, now: Now, conn: ConnId, pong: Bytes, fx: &mut dyn Effects) -> Flow {
-        self.internal_progressed(now, conn, fx);
+        self.progressed(now, conn, fx);
         self.router(now, fx).close_if_holding_while_lapsed(conn);
 
         let mut cx = self.router(now, fx).cx;
@@ -219,7 +220,7 @@ impl Rules for Skald {
 
     /// Handles a pong. Besides being a sign of life, it confirms that the phone has read what was sent before the ping.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.internal_progressed(now, conn, fx);
+        self.progressed(now, conn, fx);
         if let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link)
             && link.receipt.confirm(now.mono_ms)
         {
@@ -227,7 +228,7 @@ impl Rules for Skald {
         }
     }
 
-    fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         match self.shard.sessions.get_mut(conn) {
             Some(session) if matches!(session.stage, Stage::Member(_)) => {
                 session.deadline_ms = now.mono_ms + self.shard.config.idle_timeout_ms;
@@ -239,7 +240,7 @@ impl Rules for Skald {
     }
 
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.internal_progressed(now, conn, fx);
+        self.progressed(now, conn, fx);
         let mut router = self.router(now, fx);
         if router.cx.link(conn).is_none() {
             router.close(conn, End::Error(Code::BadRequest, Cause::WrongMessageType));

@@ -319,7 +319,7 @@ impl Context<'_> {
         if session.is_pipe && !matches!(code, status::TOO_LARGE | status::SERVICE_RESTART) {
             code = status::NORMAL;
         }
-        self.fx.internal_close_with(conn, how, reason, code, end.cause());
+        self.fx.close_with(conn, how, reason, code, end.cause());
         Some(session)
     }
 }

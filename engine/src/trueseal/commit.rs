@@ -11,7 +11,8 @@ use super::inbox::Inbox;
 use super::index::stream;
 use super::push::{Origin, RefusedPush};
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Cause, Effects, Now, Placement, Request, Track, Tracks};
+use crate::core::internal::Effects;
+use crate::core::{Cause, Now, Placement, Request, Track, Tracks};
 use drover_storage::log::Record;
 use drover_storage::stream::{Append, Delete, Part};
 use drover_storage::{Generation, StoreError};
@@ -140,7 +141,7 @@ impl TrueSeal {
         if !parts.is_empty() {
             self.commits.submit(track);
             self.tickets
-                .ask(Pending::Commit(track), Request::Append(parts), fx);
+                .request(Pending::Commit(track), Request::Append(parts), fx);
         }
     }
 

@@ -6,7 +6,8 @@ use super::inbox::{Inbox, Waiter};
 use super::index::stream;
 use super::session::FrameBatch;
 use super::{Pending, TrueSeal};
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Now, Request, Tickets};
+use crate::core::internal::Effects;
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Now, Request, Tickets};
 use drover_storage::StoreError;
 use drover_storage::cluster::Slot;
 use drover_storage::log::Record;
@@ -84,7 +85,7 @@ impl Receiver {
                 records_max: PAGE_BLOBS,
                 bytes_max: PAGE_BYTES,
             };
-            tickets.ask(Pending::Page(conn, from..=inbox.durable), read, fx);
+            tickets.request(Pending::Page(conn, from..=inbox.durable), read, fx);
         }
     }
 }

@@ -6,7 +6,8 @@ use super::index::stream;
 use super::placement::realm_of;
 use super::push::RefusedPush;
 use super::{Pending, Timer, TrueSeal};
-use crate::core::{Cause, CloseHow, CloseReason, Effects, Now, Request, Track};
+use crate::core::internal::Effects;
+use crate::core::{Cause, CloseHow, CloseReason, Now, Request, Track};
 use drover_storage::cluster::Slot;
 use drover_storage::log::IndexEntry;
 use drover_storage::{Generation, StoreError};
@@ -29,7 +30,7 @@ impl TrueSeal {
                 debug_assert!(generation.is_some(), "an inbox of another node is loaded");
                 request = Request::Take(realm, stream(key), generation.unwrap_or(Generation::FIRST));
             }
-            self.tickets.ask(Pending::Load(key), request, fx);
+            self.tickets.request(Pending::Load(key), request, fx);
             Inbox::loading(slot)
         })
     }
@@ -67,7 +68,7 @@ impl TrueSeal {
     }
 
     fn read_index(&mut self, key: Key, from: u64, fx: &mut dyn Effects) {
-        self.tickets.ask(
+        self.tickets.request(
             Pending::Load(key),
             Request::Index {
                 stream: stream(key),

@@ -42,12 +42,12 @@ pub use disk_budget::DiskBudget;
 pub use store_limit::StoreLimit;
 
 use crate::core::budget::LogThrottle;
+use crate::core::internal::{Effects, Rules};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Connections, Effects, Flow, Held,
-    Inbound, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets, Timers, Track,
-    Tracks,
+    Answer, CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Connections, Flow, Held, Inbound, Mail,
+    Migration, Now, Opening, Placement, Protocol, Ticket, Tickets, Timers, Track, Tracks,
 };
 use bytes::Bytes;
 use drover_storage::RealmId;

@@ -3,7 +3,8 @@
 //! A node is *lapsed* while its lease in the cluster is overdue, so that another node may have taken over its inboxes.
 
 use super::{TrueSeal, config};
-use crate::core::{Destination, Effects, Now, Placement};
+use crate::core::internal::Effects;
+use crate::core::{Destination, Now, Placement};
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::{Generation, RealmId};
 use drover_wire::trueseal::Key;

@@ -3,7 +3,8 @@
 use super::TrueSeal;
 use super::commit::change;
 use super::inbox::Waiter;
-use crate::core::{Caller, Cause, ConnId, Effects, Now};
+use crate::core::internal::Effects;
+use crate::core::{Caller, Cause, ConnId, Now};
 use bytes::Bytes;
 use drover_wire::trueseal::{Key, Reason};
 

@@ -3,7 +3,8 @@
 use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
 use super::session::{SHARD_UNANSWERED_BYTES_MAX, Session};
 use super::{Pending, TrueSeal, placement};
-use crate::core::{CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Effects, Now, codec, outbox};
+use crate::core::internal::Effects;
+use crate::core::{CallError, Caller, Cause, CloseHow, CloseReason, ConnId, Now, codec, outbox};
 use bytes::Bytes;
 use drover_storage::cluster::Slot;
 use drover_wire::trueseal::{Key, Reason, Variant};
@@ -122,7 +123,7 @@ impl TrueSeal {
                 session.is_forwarded = true;
                 self.establish(now, conn, Box::new(session), fx);
             }
-            None => fx.internal_close(
+            None => fx.close(
                 conn,
                 CloseHow::Evict,
                 CloseReason::Shutdown,

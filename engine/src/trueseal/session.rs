@@ -3,9 +3,10 @@
 use super::deliver::Receiver;
 use super::push::{Origin, Outcome, Push, RefusedPush, ReplyTo};
 use super::{Config, Metrics, Timer, TrueSeal};
+use crate::core::internal::Effects;
 use crate::core::outbox::{self, MESSAGES_MAX, Outbound};
 use crate::core::refusal_log::FIXED;
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Flow, Now, RefusedRequest, Timers};
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Flow, Now, RefusedRequest, Timers};
 use bytes::{Buf, Bytes};
 use drover_wire::trueseal::frame::ENVELOPE_OFFSET;
 use drover_wire::trueseal::variant::Refusal;
@@ -180,7 +181,7 @@ impl Session {
                 Reply::Heartbeat => run.push(Response::Heartbeat),
                 Reply::Refused(RefusedPush { reason, cause }) => {
                     metrics.refused.add(1);
-                    fx.internal_refused(conn, RefusedRequest::new(cause));
+                    fx.refused(conn, RefusedRequest::new(cause));
                     match self.variant.refusal(reason) {
                         Refusal::Reply(error) => run.push(error),
                         Refusal::Ignore => {}
@@ -225,14 +226,14 @@ impl TrueSeal {
         fx: &mut dyn Effects,
     ) {
         if self.draining {
-            fx.internal_close(conn, CloseHow::Flush, CloseReason::Shutdown, Cause::RelayStopping);
+            fx.close(conn, CloseHow::Flush, CloseReason::Shutdown, Cause::RelayStopping);
             return;
         }
 
         if let Some(receiver) = &mut session.receiver {
             if !self.serves(receiver.key) {
                 // The session ends in the same way as an established one whose inbox leaves this node (`turn_away`).
-                fx.internal_close(
+                fx.close(
                     conn,
                     CloseHow::Evict,
                     CloseReason::Shutdown,
@@ -249,7 +250,7 @@ impl TrueSeal {
                     "receivers",
                     "DROVER_TRUESEAL_MAX_RECEIVE_SESSIONS_PER_DEVICE",
                 );
-                fx.internal_close(
+                fx.close(
                     conn,
                     CloseHow::Flush,
                     CloseReason::Protocol,
@@ -547,7 +548,7 @@ impl TrueSeal {
         cause: Cause,
         fx: &mut dyn Effects,
     ) {
-        fx.internal_close(conn, how, reason, cause);
+        fx.close(conn, how, reason, cause);
         self.forget(now, conn);
     }
 

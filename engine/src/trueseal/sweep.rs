@@ -3,8 +3,9 @@
 
 use super::inbox::Waiter;
 use super::{Config, Pending, TrueSeal};
+use crate::core::internal::Effects;
 use crate::core::lister::{LISTER, Lister};
-use crate::core::{Caller, Effects, Now, Request};
+use crate::core::{Caller, Now, Request};
 use drover_storage::StoreError;
 use drover_storage::stream::{Kind, Listed, Stream};
 use drover_wire::trueseal::Key;
@@ -54,7 +55,7 @@ impl TrueSeal {
                 after,
                 max: LIST_PAGE,
             };
-            self.tickets.ask(Pending::Sweep, request, fx);
+            self.tickets.request(Pending::Sweep, request, fx);
         }
         while let Some(key) = self.sweep.lister.next_call() {
             self.call_sweep(key, fx);

@@ -32,7 +32,7 @@ mod objects;
 pub(crate) mod realm;
 mod realtime;
 pub(crate) mod refusal;
-mod router;
+pub(crate) mod router;
 mod rules;
 mod session;
 pub mod tenant;
@@ -46,8 +46,8 @@ pub use objects::{blob, collector};
 pub use realm::{bootstrap, code, directory, wake};
 pub use tenant::public::{MintOutcome, Operator};
 
-use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Now};
+use crate::core::internal::Effects;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::wake::{Category, WakeHandle};
 use crate::core::{Answer, CallError, Placement, Ticket, Tickets, shard_of};

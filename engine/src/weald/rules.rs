@@ -2,10 +2,11 @@
 //! path that skips the general decoder. Most events end with `settle`, which dispatches the frames that no longer have to
 //! wait. The end of a turn submits the open batches to the store, and hands over the turn's wakes.
 
+use crate::core::internal::{Effects, Rules};
 use crate::core::outbox::Outbound;
 use crate::core::{
-    Answer, CallError, Caller, Cause, CloseReason, ConnId, Effects, Flow, Held, Inbound, Mail, Migration,
-    Now, Opening, Placement, Protocol, Rules, Ticket,
+    Answer, CallError, Caller, Cause, CloseReason, ConnId, Flow, Held, Inbound, Mail, Migration, Now,
+    Opening, Placement, Protocol, Ticket,
 };
 use crate::weald::connection::{Session, State, Waiting};
 use crate::weald::ids::PROTOCOL;
@@ -115,7 +116,7 @@ impl Rules for Weald {
         slots.extend(self.tenants.slots_with_handovers());
     }
 
-    fn internal_call_slots(&self, now: Now, slots: &mut SlotSet) {
+    fn call_slots(&self, now: Now, slots: &mut SlotSet) {
         let calls = &self.realtime.calls;
         let has_call = |realm| self.tenants.has_call(realm, calls, now.mono_ms);
         let calling = self.loads.io.iter().filter(|(realm, _)| has_call(*realm));
@@ -275,7 +276,7 @@ impl Rules for Weald {
     /// Notes a pong. Besides being a sign of life, it shows that the device has read what was sent before the ping, so
     /// the device need not be woken for that.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        self.internal_progressed(now, conn, fx);
+        self.progressed(now, conn, fx);
         if let Some(session) = self.sessions.get(conn)
             && let (Some(realm_idx), Some(entry)) = (session.realm, &session.entry)
             && let Some(realm) = self.realms.get_mut(realm_idx)
@@ -284,7 +285,7 @@ impl Rules for Weald {
         }
     }
 
-    fn internal_progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+    fn progressed(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.env.now = now;
         if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;

@@ -8,6 +8,7 @@ use crate::world::*;
 use bytes::Bytes;
 use drover_backends::objects::BlobStore;
 use drover_engine::core::Mail;
+use drover_engine::internal::DirectoryExt as _;
 use drover_engine::weald::blob::{Blobs, Completion, set_restore_marker};
 use drover_engine::weald::collector::Collected;
 use drover_storage::blob::{Job, ObjectName, PART_BYTES, UploadId, UrlSigner};
@@ -624,7 +625,7 @@ fn many_objects_are_loaded_and_collected_in_pages() {
 fn a_nearly_full_blob_folder_keeps_room_for_a_neighbour() {
     let mut m = Media::new();
     m.w.mint("ws:neighbour");
-    m.w.directory.internal_set_disk_room(None, Some(100 << 20));
+    m.w.directory.set_disk_room(None, Some(100 << 20));
 
     // One object cannot take all the room, and uploads that have not arrived yet count as if they had.
     m.refuses(put(9, 99 << 20), Backpressure);
@@ -633,6 +634,6 @@ fn a_nearly_full_blob_folder_keeps_room_for_a_neighbour() {
     m.refuses(put(3, 2 << 20), Backpressure);
     m.expect(put(2, 43 << 20), "Upload");
 
-    m.w.directory.internal_set_disk_room(None, Some(200 << 20));
+    m.w.directory.set_disk_room(None, Some(200 << 20));
     m.expect(put(3, 2 << 20), "Upload");
 }

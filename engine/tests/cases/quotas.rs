@@ -3,7 +3,7 @@
 use crate::world::*;
 use bytes::Bytes;
 use drover_engine::core::Mail;
-use drover_engine::internal::WorkspaceDefaults;
+use drover_engine::internal::{DirectoryExt as _, WorkspaceDefaults};
 use drover_engine::weald::removal;
 use drover_engine::weald::tenant::{Change, Limit, Order, State, Tenant, allows_transfer};
 use drover_storage::blob::ObjectName;
@@ -123,7 +123,7 @@ fn control_records_may_take_as_much_as_the_log_and_at_least_a_megabyte() {
 #[test]
 fn without_a_log_limit_the_relays_default_bounds_control_records() {
     let mut s = Scene::on(World::new());
-    s.w.directory.internal_set_defaults(WorkspaceDefaults {
+    s.w.directory.set_defaults(WorkspaceDefaults {
         control_bytes: Some(MB + 1),
         ..WorkspaceDefaults::default()
     });
@@ -324,7 +324,7 @@ fn the_limit_on_control_records_holds_through_any_node() {
 #[test]
 fn a_device_that_has_all_connections_yields_to_the_others() {
     let mut s = Scene::on(World::new());
-    s.w.directory.internal_set_defaults(WorkspaceDefaults {
+    s.w.directory.set_defaults(WorkspaceDefaults {
         connections: Some(3),
         calls: Some(0),
         ..WorkspaceDefaults::default()

@@ -3,6 +3,7 @@
 use crate::world::*;
 use drover_engine::Config;
 use drover_engine::core::Mail;
+use drover_engine::internal::{DirectoryExt as _, TotalsExt as _};
 use drover_engine::weald::tenant::Order;
 use drover_storage::RealmId;
 use drover_wire::id::CallId;
@@ -49,10 +50,7 @@ impl Neighbours {
         self.w.pump();
 
         let totals = receiver.try_recv().unwrap().unwrap().totals;
-        totals
-            .internal_refusals()
-            .filter(|(_, count)| *count > 0)
-            .collect()
+        totals.refusals().filter(|(_, count)| *count > 0).collect()
     }
 }
 
@@ -301,7 +299,7 @@ fn a_nearly_full_disk_refuses_the_workspace_that_stores_most() {
     let w = &mut n.w;
     let first = w.stored(busy, group(1), &ciphertext(0, 1_000_000));
 
-    w.directory.internal_set_disk_room(Some(100_000), None);
+    w.directory.set_disk_room(Some(100_000), None);
     for write in [
         send(group(1), b"more"),
         handshake(group(1), b"more"),
@@ -316,7 +314,7 @@ fn a_nearly_full_disk_refuses_the_workspace_that_stores_most() {
     );
     w.stored(quiet, group(90), b"news");
 
-    w.directory.internal_set_disk_room(Some(200_000), None);
+    w.directory.set_disk_room(Some(200_000), None);
     w.stored(busy, group(1), b"more");
     assert_eq!(n.refusals("ws:busy"), [("disk_share", 3)]);
     assert_eq!(n.refusals("ws:quiet"), []);
@@ -331,7 +329,7 @@ fn a_workspace_that_stores_most_of_a_disk_can_still_remove_a_device() {
     w.accept(busy, &mut n.busy, with_device);
     w.stored(busy, group(1), &ciphertext(0, 1_000_000));
 
-    w.directory.internal_set_disk_room(Some(1_000), None);
+    w.directory.set_disk_room(Some(1_000), None);
     let without_device = n.busy.removing(&[&stolen]).by(&n.busy.founder);
     w.accept(busy, &mut n.busy, without_device);
     w.shaken(busy, group(1), b"the new keys");
@@ -341,7 +339,7 @@ fn a_workspace_that_stores_most_of_a_disk_can_still_remove_a_device() {
 fn a_workspace_without_neighbours_may_fill_the_disk() {
     let (mut w, _, c) = founded_with(&[]);
     w.stored(c, group(1), &ciphertext(0, 1_000_000));
-    w.directory.internal_set_disk_room(Some(1_000), None);
+    w.directory.set_disk_room(Some(1_000), None);
     w.stored(c, group(1), b"more");
 }
 
@@ -355,7 +353,7 @@ fn a_workspace_that_stores_most_of_a_disk_can_store_the_checkpoint_of_a_drop() {
     w.ask1(busy, policy(&a_policy(group(1), 1, due_s, &[&n.busy.founder])));
     w.set_wall(due_s * 1000);
     w.stored(busy, group(1), &ciphertext(0, 1_000_000));
-    w.directory.internal_set_disk_room(Some(1_000), None);
+    w.directory.set_disk_room(Some(1_000), None);
 
     // The DROP names five snapshots of 1 MB, of which the allowance takes four in a minute.
     let snapshots = Vec::from_iter((1..=5).map(|number| ciphertext(number, 1_000_000)));

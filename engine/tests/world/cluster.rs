@@ -6,9 +6,10 @@
 use super::{Phase, ShardEvent, Store, View, World};
 use bytes::Bytes;
 use drover_engine::core::{CallError, Caller, Destination, Placement, Request, Ticket};
+use drover_engine::internal::Shard;
 use drover_engine::weald::directory::Directory;
 use drover_engine::weald::{Challenges, PROTOCOL, Weald};
-use drover_engine::{Config, ConnId, Shard};
+use drover_engine::{Config, ConnId};
 use drover_storage::cluster::{self, Map, Member, NodeId, Owner, SLOTS, Slot, SlotSet, Tenure};
 use drover_storage::memory::Memory;
 use drover_storage::stream::Stream;
@@ -380,7 +381,7 @@ impl World {
     pub fn call_slots(&self, node: usize) -> Vec<Slot> {
         let shards = self.shards[self.shards_of(node)].iter();
         shards
-            .flat_map(|shard| Vec::from_iter(shard.internal_call_slots(self.now).iter()))
+            .flat_map(|shard| Vec::from_iter(shard.call_slots(self.now).iter()))
             .collect()
     }
 

@@ -20,16 +20,17 @@ pub use store::{Fault, Kind, Store};
 use bytes::Bytes;
 use cluster::{Cluster, FromPeer};
 use conn::{Conn, Input, Phase};
-use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck, Effects};
+use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
 use drover_engine::core::{Caller, Destination, Mail, Migration};
+use drover_engine::internal::{Cause, Effects, Shard};
 use drover_engine::weald::Challenges;
 use drover_engine::weald::directory::Directory;
 use drover_engine::weald::metrics::Metrics;
 use drover_engine::weald::wake::Wake;
-use drover_engine::{Config, ConnId, Event, Flow, Now, Peer, Shard};
+use drover_engine::{Config, ConnId, Event, Flow, Now, Peer};
 use drover_storage::{Generation, Partition};
 use drover_wire::weald::envelope_hashes::LANES;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -324,7 +325,7 @@ impl World {
             me: shard,
             out: &mut self.out,
         };
-        self.shards[shard].internal_progressed(self.now, id, &mut view);
+        self.shards[shard].progressed(self.now, id, &mut view);
         self.pump();
     }
 
@@ -856,7 +857,7 @@ impl Effects for View<'_> {
         }
     }
 
-    fn internal_is_lost(&self, id: ConnId) -> bool {
+    fn is_lost(&self, id: ConnId) -> bool {
         let at = self.out.by_id.get(&(self.me, id));
         at.is_none_or(|at| self.out.conns[*at].lost)
     }
@@ -867,7 +868,7 @@ impl Effects for View<'_> {
         }
     }
 
-    fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason) {
+    fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, _: Cause) {
         let Some((at, conn)) = self.open(id) else { return };
         if how == CloseHow::Evict {
             conn.outbox.clear(true);

@@ -12,7 +12,8 @@ use drover_engine::core::wake::Wake;
 use drover_engine::core::{
     CallError, Caller, CloseHow, CloseReason, Destination, Mail, Migration, Request, Ticket,
 };
-use drover_engine::{ConnId, Effects, Event as ShardEvent};
+use drover_engine::internal::{Cause, Effects};
+use drover_engine::{ConnId, Event as ShardEvent};
 use drover_storage::cluster::{Membership, NodeId, Owner, View};
 use std::collections::BTreeMap;
 use std::mem;
@@ -351,7 +352,7 @@ impl Effects for ShardEffects<'_> {
         }
     }
 
-    fn close(&mut self, conn: ConnId, _: CloseHow, _: CloseReason) {
+    fn close(&mut self, conn: ConnId, _: CloseHow, _: CloseReason, _: Cause) {
         if let Some(line) = self.line(conn) {
             self.io.conns[line].holder = None;
             self.io.open.remove(&line);

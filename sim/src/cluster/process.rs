@@ -7,12 +7,14 @@ use crate::database;
 use crate::harness::{EPOCH_MS, Line};
 use crate::rng::Rng;
 use bytes::Bytes;
+use drover_backends::internal::NodeOptionsExt as _;
 use drover_backends::scylla::simulated::{self, Columns, Environment, Request, Response};
 use drover_backends::scylla::{Node, NodeOptions, NodeState, Options, Scylla};
 use drover_engine::core::{Answer, CallError, Caller, Destination, Migration, Ticket};
 use drover_engine::{Now, Opening, Protocol};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, NodeId, SLOTS, SlotSet, Survey, Tenure, View};
+use drover_storage::internal::HostExt;
 use scylla::errors::ExecutionError;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -145,12 +147,18 @@ impl Host for Boundary {
         self.output(Output::Survey(done));
     }
 
-    fn internal_call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
-        self.output(Output::Calls(done));
-    }
-
     fn reaches(&self, node: NodeId) -> bool {
         self.surroundings().reachable.contains(&node)
+    }
+
+    fn as_internal(&self) -> Option<&dyn HostExt> {
+        Some(self)
+    }
+}
+
+impl HostExt for Boundary {
+    fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+        self.output(Output::Calls(done));
     }
 }
 
@@ -322,7 +330,7 @@ impl Io {
         let mut node = NodeOptions::default();
         node.address = Some(([192, 0, 2, machine as u8], 7800).into());
         node.lease = Duration::from_millis(self.lease_ms);
-        node.internal_set_policy(self.policy(machine));
+        node.set_policy(self.policy(machine));
 
         let runtime = Builder::new_current_thread()
             .enable_time()

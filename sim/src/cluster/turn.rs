@@ -8,7 +8,8 @@ use super::process::{Input, Output, PendingSurvey};
 use crate::harness::Line;
 use drover_backends::scylla::NodeState;
 use drover_engine::core::{Caller, CloseHow, CloseReason, Placement};
-use drover_engine::{Effects, Event, Flow, Now, Shard};
+use drover_engine::internal::{Cause, Effects, Shard};
+use drover_engine::{Event, Flow, Now};
 use drover_storage::cluster::Survey;
 use std::cell::Cell;
 use std::mem;
@@ -320,8 +321,12 @@ impl Turn<'_> {
         if self.fx.io.open.contains(&line) {
             self.fx.io.conns[line].holder = Some(self.fx.at);
             self.shard.stranded(self.now, conn_id(line), &mut self.fx);
-            self.fx
-                .close(conn_id(line), CloseHow::Restart, CloseReason::Shutdown);
+            self.fx.close(
+                conn_id(line),
+                CloseHow::Restart,
+                CloseReason::Shutdown,
+                Cause::OwnerUnreachable,
+            );
         }
     }
 
@@ -344,7 +349,12 @@ impl Turn<'_> {
         }
 
         if self.fx.io.conns[line].has_left {
-            self.fx.close(conn_id(line), CloseHow::Evict, CloseReason::Client);
+            self.fx.close(
+                conn_id(line),
+                CloseHow::Evict,
+                CloseReason::Client,
+                Cause::ClientLeft,
+            );
         }
     }
 }

@@ -6,6 +6,7 @@ use super::site::{DATACENTERS, DatabaseLink, Place, Shared};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, NodeState, Options, Scylla, simulated};
 use drover_storage::cluster::{Host, NodeId, Owner, Slot, Survey, View};
 use drover_storage::contract::{append_part, realm, sample, stream_of};
+use drover_storage::internal::StoreExt as _;
 use drover_storage::stream::{Kind, Part, Stream};
 use drover_storage::{Done, Generation, Store, StoreError};
 use std::collections::BTreeMap;
@@ -79,7 +80,7 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn has_newest_version(&self) -> bool {
-        let version = self.store.internal_version();
+        let version = self.store.version();
         version.is_some_and(|version| version.current == version.newest)
     }
 }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use drover_engine::core::effects::CodeCheck;
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::wake::Wake;
-use drover_engine::core::{CloseHow, CloseReason, ConnId, Effects, Mail, Migration, Request, Ticket};
+use drover_engine::core::{CloseHow, CloseReason, ConnId, Mail, Migration, Request, Ticket};
+use drover_engine::internal::{Cause, Effects};
 
 /// How long the output of a closed connection may take to leave, as in the transport.
 const FLUSH_US: u64 = 5_000_000;
@@ -134,11 +135,11 @@ impl Effects for ShardEffects<'_> {
         }
     }
 
-    fn close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason) {
+    fn close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _: Cause) {
         self.end(conn, how, reason, None);
     }
 
-    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, code: u16) {
+    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, code: u16, _: Cause) {
         self.end(conn, how, reason, Some(code));
     }
 

@@ -8,7 +8,8 @@ use super::host::Queued;
 use super::net::{Input, Phase};
 use super::world::World;
 use crate::plan::Fault;
-use drover_engine::{ConnId, Event, Flow, Now, Shard};
+use drover_engine::internal::Shard;
+use drover_engine::{ConnId, Event, Flow, Now};
 use std::mem;
 
 impl World {

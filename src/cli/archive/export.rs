@@ -24,6 +24,7 @@ use crate::base::output::Output;
 use crate::protocols::weald::{blob, workspace};
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{self as relay, Claim};
+use drover_backends::internal::BucketExt as _;
 use drover_backends::objects::BlobStore;
 use drover_engine::internal::workspace_name;
 use drover_engine::{trueseal, weald};
@@ -355,9 +356,7 @@ impl Export<'_> {
     fn exists(&self) -> Result<bool, Failure> {
         Ok(match &self.to {
             Location::File(path) => path.exists(),
-            Location::S3 { bucket, key } => {
-                !matches!(self.access.bucket(bucket)?.internal_length_of(key), Ok(None))
-            }
+            Location::S3 { bucket, key } => !matches!(self.access.bucket(bucket)?.length_of(key), Ok(None)),
             Location::Pipe => false,
         })
     }

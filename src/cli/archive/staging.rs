@@ -6,6 +6,7 @@ use super::manifest::Label;
 use super::stored::{Access, Cause};
 use super::{Location, reader};
 use crate::base::failure::{Failure, Kind};
+use drover_backends::internal::BucketExt as _;
 use drover_storage::folder::sync_if_supported;
 use rustix::fs::{CWD, OFlags, RenameFlags};
 use std::fs::{self, File};
@@ -159,7 +160,7 @@ impl Staged {
                 let mut file = &self.file;
                 let uploaded = file.rewind().and_then(|()| match if_exists {
                     IfExists::Replace => bucket.write_sized(key, &mut file, bytes),
-                    IfExists::Refuse => bucket.internal_create(key, &mut file, bytes),
+                    IfExists::Refuse => bucket.create(key, &mut file, bytes),
                 });
                 if let Err(error) = &uploaded
                     && error.kind() != ErrorKind::AlreadyExists

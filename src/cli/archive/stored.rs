@@ -8,6 +8,7 @@ use super::{reader, tail};
 use crate::base::config::Config;
 use crate::base::failure::{Failure, Kind};
 use crate::protocols::weald::blob;
+use drover_backends::internal::BucketExt as _;
 use drover_backends::objects::BlobStore;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -137,7 +138,7 @@ impl<'a> Access<'a> {
             Location::S3 { bucket, key } => {
                 let bucket = self.bucket(bucket).map_err(unavailable)?;
                 // Without a length from a listing, a HEAD request asks for the object's.
-                let length = bytes.map_or_else(|| bucket.internal_length_of(key), |bytes| Ok(Some(bytes)));
+                let length = bytes.map_or_else(|| bucket.length_of(key), |bytes| Ok(Some(bytes)));
                 let length = length.map_err(|error| Unreadable::of_bucket(at, &error))?;
                 Box::new(Remote {
                     bucket,
@@ -222,14 +223,11 @@ impl Read for Remote<'_> {
                 .clamp(REQUEST_BYTES_MIN, REQUEST_BYTES_MAX);
 
             let range = self.position..self.length.min(self.position + self.request_bytes);
-            let part = self
-                .bucket
-                .internal_read_range(self.key, range)
-                .map_err(|error| {
-                    // `Access::read` reports this error in place of whatever the layers above make of the generic one.
-                    self.fault.set(Some(error));
-                    io::Error::other("the bucket has failed")
-                })?;
+            let part = self.bucket.read_range(self.key, range).map_err(|error| {
+                // `Access::read` reports this error in place of whatever the layers above make of the generic one.
+                self.fault.set(Some(error));
+                io::Error::other("the bucket has failed")
+            })?;
 
             // Keep a limited amount of what was already read, so that a short seek back needs no new request.
             if continues && self.held.len() < KEPT_BYTES {

@@ -4,6 +4,7 @@
 //! batches, whose requests run at the same time. Large objects, and those in a folder, are streamed one by one.
 
 use bytes::Bytes;
+use drover_backends::internal::BucketExt as _;
 use drover_backends::objects::BlobStore;
 use drover_storage::blob::{Object, ObjectName};
 use std::collections::HashSet;
@@ -80,7 +81,7 @@ fn download_batch(
         return Ok(());
     }
     let names = Vec::from_iter(objects.iter().map(|object| object.name.clone()));
-    for (object, content) in objects.into_iter().zip(store.internal_read_all(&names)?) {
+    for (object, content) in objects.into_iter().zip(store.read_all(&names)?) {
         if let Some(content) = content {
             let bytes = content.len() as u64;
             receive(Object { bytes, ..object }, &mut &content[..])?;
@@ -162,12 +163,12 @@ impl<'a> Upload<'a> {
         content.read_exact(&mut whole)?;
         self.batch.push((name, whole.into()), bytes);
         if self.batch.is_full() {
-            self.store.internal_write_all(self.batch.take())?;
+            self.store.write_all(self.batch.take())?;
         }
         Ok(())
     }
 
     pub(super) fn finish(mut self) -> io::Result<()> {
-        self.store.internal_write_all(self.batch.take())
+        self.store.write_all(self.batch.take())
     }
 }

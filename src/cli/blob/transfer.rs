@@ -11,6 +11,7 @@ use crate::base::runtime::runtime;
 use crate::cli::progress::Progress;
 use crate::protocols::weald::workspace::hex;
 use drover_client::blob::Transfer;
+use drover_client::internal::ErrorExt as _;
 use drover_client::{
     Client, Connection, Dialer, Endpoint, Error, Founding, Hello, Identity, InviteLink, RelayUrl, Tls,
     retention,
@@ -332,9 +333,7 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
 
 fn explained(transfer: &Transfer, error: Error) -> Failure {
     match (&error, transfer.server_text()) {
-        (Error::Http(_) | Error::Protocol(_), Some(text)) => {
-            Failure::unavailable(error.internal_explain(Some(text)))
-        }
+        (Error::Http(_) | Error::Protocol(_), Some(text)) => Failure::unavailable(error.explain(Some(text))),
         _ => failure(error),
     }
 }

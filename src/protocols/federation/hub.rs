@@ -20,6 +20,7 @@ use drover_engine::core::Counter;
 use drover_engine::federation::{Config, EdgeMetrics, Hub, Metrics, reconfigure, trust_update};
 use drover_storage::Store;
 use drover_storage::prometheus::Page;
+use drover_transport::internal::{ConnectionLimitExt as _, add_protocol};
 use drover_transport::{ConnectionLimit, Relay, federation as front_end};
 use drover_wire::federation::Trust;
 use serde_json::{Value, json};
@@ -73,7 +74,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let address = settings.address(Key::FederationListen).to_string();
     let key = settings::max_connections_key(settings);
     // The limit is given its setting's name for the log line about a refused connection.
-    let limit = ConnectionLimit::new(settings.limit(key)).internal_set_by(key.name());
+    let limit = ConnectionLimit::new(settings.limit(key)).set_by(key.name());
     let mut websocket = front_end::websocket(address, setup.tls.clone(), &config);
     for route in &mut websocket.routes {
         route.limit = Some(limit.clone());
@@ -99,7 +100,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         trust_valid: true.into(),
     });
     let hub = shared.clone();
-    setup.relay.add_protocol(move |shard| {
+    add_protocol(setup.relay, move |shard| {
         Box::new(Hub::new(
             hub.config.clone(),
             hub.trust.load_full(),

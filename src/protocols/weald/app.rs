@@ -12,6 +12,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use drover_engine::internal::Cause;
+use drover_transport::internal::HttpExchangeExt as _;
 use drover_transport::{BulkService, HttpExchange, RequestHead};
 use folder::Folder;
 use std::io;
@@ -78,7 +79,7 @@ impl BulkService for Pages {
 
     fn serve(&self, head: &RequestHead, exchange: &mut HttpExchange) -> io::Result<()> {
         if !["GET", "HEAD"].contains(&&*head.method) {
-            exchange.internal_refuse(Cause::WrongHttpMethod, None);
+            exchange.refuse(Cause::WrongHttpMethod, None);
             return exchange.respond("405 Method Not Allowed", "Allow: GET, HEAD\r\n", 0);
         }
 

@@ -17,9 +17,11 @@ use crate::base::config::sections::{node, tls};
 use crate::base::config::{Config, Key, Storage};
 use crate::base::failure::Failure;
 use crate::protocols::service::{Service, Setup};
+use drover_backends::internal::BlobStoreExt as _;
 use drover_backends::objects::{BlobStore, cause};
 use drover_engine::Directory;
 use drover_engine::core::Mail;
+use drover_engine::internal::{CallTableExt as _, CompletionExt as _, mail};
 use drover_engine::weald::blob::{Blobs, References};
 use drover_engine::weald::metrics::Limit;
 use drover_storage::blob::{Job, ObjectName, Output, UrlSigner};
@@ -230,7 +232,7 @@ impl Media {
         });
         // A job for which no worker of the object store became free counts as a refusal for its workspace.
         let counter = Arc::downgrade(&media);
-        objects.internal_on_no_worker(move |realm| {
+        objects.on_no_worker(move |realm| {
             if let Some(media) = counter.upgrade() {
                 media.count_refusal(realm, Limit::ObjectJobs);
             }
@@ -255,7 +257,7 @@ impl Media {
                 &keys,
                 is_read_only,
                 is_embedded,
-                Box::new(move |group| calls.internal_has_call_in(group)),
+                Box::new(move |group| calls.has_call_in(group)),
             )));
         } else {
             let objects = objects.clone();
@@ -298,12 +300,12 @@ impl Media {
             // An upload to a bucket arrives under a temporary key, and is then moved to its final one. A prompt job
             // looks up objects' lengths, waits only briefly for such moves, and tells the shard if one is unfinished.
             // It yields no URL whose host would need changing.
-            if completion.internal_is_prompt() {
+            if completion.is_prompt() {
                 media
                     .objects
-                    .internal_submit_prompt(tenant, job, move |output, has_unmoved| {
+                    .submit_prompt(tenant, job, move |output, has_unmoved| {
                         let mail = if has_unmoved {
-                            completion.internal_mail_unmoved(output)
+                            completion.mail_unmoved(output)
                         } else {
                             completion.mail(output)
                         };
@@ -312,7 +314,7 @@ impl Media {
                 return;
             }
 
-            media.objects.internal_submit_for(tenant, job, move |mut output| {
+            media.objects.submit_for(tenant, job, move |mut output| {
                 if let (Output::Url(url), Some(realm)) = (&mut output, completion.realm()) {
                     poster.use_own_hostname(url, realm);
                 }
@@ -333,7 +335,7 @@ impl Media {
                 .fetch_add(collected.multipart_aborted, Relaxed);
             // This cleans up only uploads that have not become objects. It does not go by the store's records, so it
             // needs no `may_delete`.
-            self.objects.submit(Job::ExpireStaged, drop);
+            self.objects.submit_for(None, Job::ExpireStaged, drop);
         });
         blobs
     }
@@ -364,7 +366,7 @@ impl Media {
     /// Tells the workspace's shard that a request was refused because of `limit`. The shard counts that in the metrics
     /// and in the workspace's statistics, and logs it.
     fn count_refusal(&self, realm: Option<RealmId>, limit: Limit) {
-        self.post(Mail::internal_refused(realm, limit, self.shards));
+        self.post(mail::refused(realm, limit, self.shards));
     }
 
     fn post(&self, (shard, mail): (usize, Mail)) {

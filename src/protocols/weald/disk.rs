@@ -3,8 +3,10 @@
 
 use crate::base::config::Config;
 use crate::base::failure::Failure;
+use drover_backends::internal::DirectoryExt as _;
 use drover_backends::objects::BlobStore;
 use drover_engine::Directory;
+use drover_engine::internal::DirectoryExt as _;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
 use std::sync::Arc;
@@ -38,11 +40,9 @@ pub(crate) fn watch(
         let object_bytes = objects
             .upgrade()?
             .as_directory()
-            .and_then(|folder| folder.internal_room_bytes());
+            .and_then(|folder| folder.room_bytes());
 
-        directory
-            .upgrade()?
-            .internal_set_disk_room(store_bytes, object_bytes);
+        directory.upgrade()?.set_disk_room(store_bytes, object_bytes);
         Some(())
     };
 

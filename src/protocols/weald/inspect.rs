@@ -4,7 +4,7 @@
 use crate::base::failure::Failure;
 use crate::protocols::weald::workspace::hex;
 use drover_engine::Directory;
-use drover_engine::internal::{Row, Unlisted, workspace_name};
+use drover_engine::internal::{Row, TotalsExt as _, Unlisted, workspace_name};
 use drover_engine::weald::inspect::{self, RealmReport, TransparencyLog};
 use drover_engine::weald::tenant::{Limit, Tenant};
 use drover_storage::{RealmId, Store, StoreError};
@@ -171,7 +171,7 @@ pub(crate) fn document(tenant: &Tenant) -> Value {
     document["created"] = tenant.created_ms.into();
     document["invite_expires"] = tenant.invite_expires_ms.into();
     document["limits"] = limits.collect();
-    document["refusals"] = totals.internal_refusals().collect();
+    document["refusals"] = totals.refusals().collect();
     document["usage"] = json!({
         "log_bytes": tenant.report.log_bytes,
         "control_bytes": tenant.control_bytes,

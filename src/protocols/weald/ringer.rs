@@ -23,6 +23,7 @@ mod tests;
 use crate::base::config::{Config, Key};
 use dispatcher::Dispatcher;
 use drover_engine::core::Mail;
+use drover_engine::internal::mail;
 use drover_engine::weald::wake::{Wake, WakeHandle};
 use drover_storage::RealmId;
 use drover_transport::WakeSink;
@@ -87,7 +88,7 @@ impl Notice {
     pub(crate) fn mail(self, shards: usize) -> (usize, Mail) {
         match self {
             Self::UnknownHandle { realm, handle } => Mail::forget_handle(realm, handle, shards),
-            Self::Lost { realm, count } => Mail::internal_wakes_lost(realm, count, shards),
+            Self::Lost { realm, count } => mail::wakes_lost(realm, count, shards),
         }
     }
 }

@@ -16,7 +16,7 @@ use drover_engine::core::Destination;
 use drover_engine::internal::{Cause, ConnPhase};
 use drover_storage::RealmId;
 use drover_transport::Relay;
-use drover_transport::internal::RecentFailure;
+use drover_transport::internal::{RecentFailure, RelayExt as _};
 use drover_transport::link::Link;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -93,7 +93,7 @@ impl Recent {
 impl Failures {
     /// The failures that this node has recorded.
     fn local(running: &Running) -> Self {
-        let Some(log) = running.with_relay(Relay::internal_causes) else {
+        let Some(log) = running.with_relay(Relay::causes) else {
             return Self::default();
         };
         let node = running
@@ -207,7 +207,7 @@ fn newest_of_each_cause_first(mut recent: Vec<Recent>, limit: usize) -> Vec<Rece
 /// The field `failures` of a workspace's JSON document: how often each cause has occurred in logins, in joins and
 /// elsewhere.
 pub(super) fn of_workspace(running: &Running, realm: &RealmId) -> Value {
-    let counts = running.with_relay(|relay| relay.internal_causes().of_tenant(realm));
+    let counts = running.with_relay(|relay| relay.causes().of_tenant(realm));
 
     let mut failures = json!({ "logins": {}, "joins": {}, "other": {} });
     for (phase, cause, count) in counts.unwrap_or_default() {
@@ -226,7 +226,7 @@ pub(super) fn of_workspace(running: &Running, realm: &RealmId) -> Value {
 /// so it is also recorded as a client failure.
 pub(super) async fn not_found(State(surface): State<Arc<Surface>>, headers: HeaderMap) -> StatusCode {
     if headers.contains_key(header::SEC_WEBSOCKET_KEY)
-        && let Some(log) = surface.running.with_relay(Relay::internal_causes)
+        && let Some(log) = surface.running.with_relay(Relay::causes)
     {
         log.turned_away(ConnPhase::Handshake, Cause::ClientOnPrivatePort);
     }

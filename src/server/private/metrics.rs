@@ -11,6 +11,7 @@ use crate::server::running::{Counters, Running, closed};
 use drover_engine::internal::{Cause, FRAME_NAMES};
 use drover_engine::weald::metrics::{Counter, Limit, Metrics as EngineMetrics};
 use drover_storage::prometheus::Page;
+use drover_transport::internal::RelayExt as _;
 use drover_transport::{CLOSE_REASON_LABELS, Relay};
 use drover_wire::weald::error::Code;
 use std::time::UNIX_EPOCH;
@@ -125,7 +126,7 @@ fn shards(page: &mut Page, relay: &Relay) {
         (
             "drover_shard_long_turn_cpu_seconds",
             "CPU time of the event loop iterations that took 1 ms or more. It leaves out the time that a shard waited for a core.",
-            relay.internal_long_turn_cpu(),
+            relay.long_turn_cpu(),
         ),
         (
             "drover_commit_seconds",
@@ -170,7 +171,7 @@ fn refusals(page: &mut Page, counters: &Counters) {
 }
 
 fn causes(page: &mut Page, relay: &Relay) {
-    let log = relay.internal_causes();
+    let log = relay.causes();
     page.by("drover_causes_total", "counter", "Connections that ended and requests that were refused, by cause. A refusal that ends its connection counts once.", "cause",
         Cause::ALL.iter().map(|&cause| (cause.name(), log.count(cause))));
 }
@@ -310,7 +311,9 @@ fn frames(page: &mut Page, counters: &Counters) {
         "counter",
         "Frames received, by type, and frames sent, of all types together.",
     );
-    for (tag, label) in FRAME_NAMES.iter().enumerate() {
+    // `frames_in` is promised at its length, so a frame with a higher tag needs a counter and a sample of its own.
+    const COUNTED_TAGS: usize = 26;
+    for (tag, label) in FRAME_NAMES.iter().enumerate().take(COUNTED_TAGS) {
         let count = sum(&counters.engines, |e| &e.frames_in[tag]);
         page.sample(name, &[("direction", "in"), ("tag", label)], count as f64);
     }

@@ -9,7 +9,7 @@ use crate::base::http::query::Query;
 use crate::protocols::weald::inspect;
 use crate::server::rows::{self, ROWS_MAX};
 use crate::server::running::Running;
-use drover_engine::internal::{RATE_WINDOW_MS, Row, Unlisted, workspace_id};
+use drover_engine::internal::{DirectoryExt as _, RATE_WINDOW_MS, Row, Unlisted, workspace_id};
 use drover_engine::weald::tenant::State;
 use drover_storage::RealmId;
 use drover_storage::cluster::{Slot, SlotSet};
@@ -149,7 +149,7 @@ impl Selection {
             let first = realms
                 .into_iter()
                 .map(|realm| ranked(((no_figure, realm), no_rates)));
-            let workspace_count = running.directory.internal_realm_count();
+            let workspace_count = running.directory.realm_count();
             return Ok(Ranking {
                 total: workspace_count,
                 first: first.collect(),

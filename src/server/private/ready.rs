@@ -8,6 +8,7 @@ use crate::base::config::Key;
 use crate::base::member::Member;
 use crate::server::running::{self, Health, Running};
 use drover_engine::weald::metrics::{Counter, Metrics as EngineMetrics};
+use drover_storage::internal::StoreExt as _;
 use serde_json::{Value, json};
 
 /// Whether a load balancer should send clients here. It stays true if the relay cannot write or its bucket is down. The
@@ -73,7 +74,7 @@ impl Readiness {
         });
 
         super::quic::readiness(running, &mut document);
-        if let Some(version) = running.store.internal_version() {
+        if let Some(version) = running.store.version() {
             document["store"] = super::store_version::document(version);
         }
         if let Some(member) = &running.member {

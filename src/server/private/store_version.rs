@@ -8,6 +8,7 @@ use axum::http::header;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use drover_storage::Store;
+use drover_storage::internal::StoreExt as _;
 use drover_storage::internal::formats::{Version, rise_notice};
 use drover_storage::prometheus::Page;
 use serde_json::{Value, json};
@@ -29,7 +30,7 @@ pub(crate) fn document(version: Version) -> Value {
 }
 
 pub(super) fn metrics(store: &dyn Store, page: &mut Page) {
-    let Some(version) = store.internal_version() else {
+    let Some(version) = store.version() else {
         return;
     };
     page.gauge(
@@ -73,9 +74,9 @@ pub(super) async fn tell_of_rise(
         return next.run(request).await;
     }
 
-    let before = store.internal_version();
+    let before = store.version();
     let response = next.run(request).await;
-    match (before, store.internal_version()) {
+    match (before, store.version()) {
         (Some(before), Some(after)) if after.current > before.current => {
             with_warning(response, rise_notice(before.current, after.current)).await
         }

@@ -10,7 +10,9 @@ use crate::protocols::weald::blob;
 use crate::protocols::weald::handoff::HandoffPage;
 use crate::server::policy;
 use crate::server::running::Running;
+use drover_backends::internal::NodeExt as _;
 use drover_engine::core::Mail;
+use drover_engine::internal::DirectoryExt as _;
 use drover_transport::Relay;
 use std::sync::{Arc, Weak};
 
@@ -51,9 +53,7 @@ pub(super) fn reloader(
             tracing::warn!("SIGHUP: the relay is starting or stopping, and the settings were not reloaded");
         } else if let Some(member) = running.member.as_ref().filter(|it| it.link.is_some()) {
             // A member without a link has no node secret and serves alone, so no other node would compare its policy.
-            member
-                .node
-                .internal_set_policy(policy::of(&running.current(), alone));
+            member.node.set_policy(policy::of(&running.current(), alone));
         }
     })
 }
@@ -88,9 +88,7 @@ fn apply(
     for shard in 0..running.config.shards() {
         relay.post(shard, Mail::limits(engine.clone()));
     }
-    running
-        .directory
-        .internal_set_defaults(workspace_defaults(&config));
+    running.directory.set_defaults(workspace_defaults(&config));
     if let Some(blobs) = running.directory.blobs() {
         blobs.set_limit(blob::default_quota(&config));
     }

@@ -17,6 +17,7 @@ use drover_engine::Directory;
 use drover_storage::RealmId;
 use drover_storage::prometheus::Page;
 use drover_transport::Certificates;
+use drover_transport::internal::CertificatesExt as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ impl Coverage {
             return (Standing::Missing, None);
         }
         let certificates = self.certificates.as_ref();
-        match certificates.and_then(|all| all.internal_validity(host)) {
+        match certificates.and_then(|all| all.validity_for(host)) {
             None => (Standing::Missing, None),
             Some([_, until_s]) if until_s < now_s() => (Standing::Expired, Some(until_s)),
             Some([from_s, until_s]) if now_s() < from_s => (Standing::NotYetValid, Some(until_s)),
@@ -140,11 +141,11 @@ impl Service for Arc<Coverage> {
             return;
         };
 
-        // This counts all loaded certificates. The prefix `internal_` only marks the method as not part of the API.
+        // This counts all loaded certificates.
         page.gauge(
             "drover_tls_certificates_expiring",
             "Certificates that have expired or are in their last 14 days (their last fifth, if that is shorter).",
-            certificates.internal_expiring() as f64,
+            certificates.expiring() as f64,
         );
         page.gauge(
             "drover_tls_workspaces_without_certificate",

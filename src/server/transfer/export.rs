@@ -6,6 +6,7 @@
 use crate::protocols::weald::blob::lacks_claimed;
 use crate::server::running::Running;
 use crate::server::snapshot::EXPORT_FOLDER;
+use drover_engine::internal::ReferencesExt as _;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::transfer::select;
@@ -13,7 +14,7 @@ use drover_storage::archive::{Scope, Source, State, dump_since};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
-use drover_storage::internal::frames;
+use drover_storage::internal::{StateExt as _, frames};
 use drover_storage::{RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -101,7 +102,7 @@ pub(in crate::server) fn read_running(
 
     // The control records are buffered in a temporary file, so check first that the disk has room for as many as the
     // previous backup had. For a full backup that size is 0.
-    check_room(&folder, previous.internal_control_bytes())?;
+    check_room(&folder, previous.control_bytes())?;
     let source = Source::Live(tempfile::tempfile_in(&folder)?);
     let Some(state) = read(&*running.store, source, workspace, &previous, &mut sink)? else {
         return Ok(None);
@@ -144,7 +145,7 @@ pub(crate) fn claims(
     after: Option<&str>,
 ) -> Result<Vec<Claim>, StoreError> {
     let after = after.and_then(ObjectName::parse);
-    let page = References(store).internal_claimed(workspace, after.as_ref(), CLAIMS_PAGE)?;
+    let page = References(store).claimed(workspace, after.as_ref(), CLAIMS_PAGE)?;
     let claims = page.into_iter().map(|object| Claim {
         name: object.name.as_str().into(),
         bytes: object.bytes,

@@ -89,12 +89,6 @@ impl State {
         Some(state)
     }
 
-    /// About how many bytes the store's control records and directory had.
-    #[doc(hidden)]
-    pub fn internal_control_bytes(&self) -> usize {
-        self.pieces.len().saturating_mul(PIECE_BYTES as usize)
-    }
-
     /// Whether the state lists any media object.
     pub fn has_objects(&self) -> bool {
         !self.objects.is_empty()
@@ -110,6 +104,18 @@ impl State {
 
     pub(super) fn object(&self, name: &str, bytes: u64) -> u64 {
         self.key.hash(&[name.as_bytes(), &bytes.to_le_bytes()])
+    }
+}
+
+/// The methods of [`State`] that are not promised.
+pub trait StateExt {
+    /// About how many bytes the store's control records and directory had.
+    fn control_bytes(&self) -> usize;
+}
+
+impl StateExt for State {
+    fn control_bytes(&self) -> usize {
+        self.pieces.len().saturating_mul(PIECE_BYTES as usize)
     }
 }
 

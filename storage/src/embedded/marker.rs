@@ -71,6 +71,7 @@ mod tests {
     use super::super::Embedded;
     use crate::contract::{outcomes, part, queue, sample, wait};
     use crate::control::{ControlBatch, Outcome, Write};
+    use crate::embedded::internal::EmbeddedExt as _;
     use crate::stream::{Delete, Kind};
     use crate::{Generation, Partition, RealmId, Store, StoreError};
     use std::fs;
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_migration_and_each_kind_of_new_record_raise_the_format() {
-        raises(|store, _| store.internal_migrate().expect("migrates"));
+        raises(|store, _| store.migrate().expect("migrates"));
         for key in ["terms", "importing", "first-seq"] {
             raises(|store, _| assert_eq!(set(store, key, Some("new")), Ok(Outcome::Applied)));
         }

@@ -19,8 +19,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// [`Embedded::repair`].
-pub(super) fn repair(
+/// As [`Embedded::repair`], but `complete` has a second argument, which is `true` if the old control store had lost
+/// commits.
+pub fn repair(
     from: &Path,
     to: &Path,
     complete: impl FnOnce(&Embedded, bool) -> Result<(), StoreError>,

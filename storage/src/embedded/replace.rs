@@ -59,7 +59,7 @@ impl Embedded {
     /// earlier release can therefore still open the store, unless the archive has a record that needs a later version.
     fn create_successor(folder: &Path, staged: &Path) -> Result<Self, OpenError> {
         let mut new = format::enter(staged)?;
-        if let Some(version) = Self::internal_version_in(folder) {
+        if let Some(version) = super::internal::version_in(folder) {
             new.format.version = version.max(format::VERSION);
         }
         create_parts(staged, &new.format.store)?;

@@ -9,6 +9,7 @@ use super::migrate::copy_records;
 use super::{CONTROL, Embedded, Findings, Inner, LOG, OpenError, committer, create_parts};
 use crate::StoreError;
 use crate::log::Snapshot;
+use crate::log::internal::SnapshotExt;
 use crate::segments::disk::System;
 use crate::segments::snapshot::LogSnapshot;
 use std::io;
@@ -46,7 +47,13 @@ impl Snapshot for StoreSnapshot {
         super::verification::check(to, &to.join(CONTROL), self.log.store())
     }
 
-    fn internal_copy_unverified(&self, to: &Path) -> Result<(), OpenError> {
+    fn as_internal(&self) -> Option<&dyn SnapshotExt> {
+        Some(self)
+    }
+}
+
+impl SnapshotExt for StoreSnapshot {
+    fn copy_unverified(&self, to: &Path) -> Result<(), OpenError> {
         self.write_or_remove(to).map(drop)
     }
 }

@@ -15,10 +15,10 @@ use super::websocket::PublicSite;
 use crate::clock;
 use crate::config::{BindError, ConnectionPolicy, RelayOptions, TlsSource};
 use crate::driver::choice::{self, IoDriver};
-use crate::limits::connections::ConnectionLimit;
+use crate::limits::connections::{ConnectionLimit, ConnectionLimitExt as _};
 use crate::limits::half_open;
 use crate::metrics::Metrics;
-use drover_engine::core::{Rules, RulesFactory};
+use drover_engine::internal::{Rules, RulesFactory};
 use std::any::Any;
 use std::mem;
 use std::net::{SocketAddr, TcpListener};
@@ -96,9 +96,7 @@ impl Bound {
             policy: ConnectionPolicy::default(),
             front_ends: Mutex::new((0..shards).map(|_| FrontEnds::default()).collect()),
             // The setting's name only labels the limit in the log of refused connections.
-            limits: vec![
-                ConnectionLimit::new(options.max_connections).internal_set_by("WEALD_RELAY_MAX_CONNECTIONS"),
-            ],
+            limits: vec![ConnectionLimit::new(options.max_connections).set_by("WEALD_RELAY_MAX_CONNECTIONS")],
             // The limit on open files covers the shards' own descriptors as well as the clients' sockets.
             sockets_max: half_open::sockets_max().saturating_sub(half_open::descriptors_of_shards(shards)),
             protocols: Vec::new(),
@@ -158,8 +156,11 @@ impl Bound {
     }
 
     /// Adds a protocol. `rules` is called once on each shard's thread, with the shard's index.
-    pub fn add_protocol(&mut self, rules: impl Fn(usize) -> Box<dyn Rules> + Send + Sync + 'static) {
-        self.protocols.push(Arc::new(rules));
+    pub fn add_protocol(
+        &mut self,
+        rules: impl Fn(usize) -> Box<dyn drover_engine::Rules> + Send + Sync + 'static,
+    ) {
+        add_protocol(self, move |shard| rules(shard).into_internal());
     }
 
     /// Adds a WebSocket path to the public listener.
@@ -298,4 +299,10 @@ impl Bound {
         };
         self.public.get_or_init(|| Arc::new(site));
     }
+}
+
+/// Adds one of Drover's own protocols to `relay`. `rules` is called once on each shard's thread, with the shard's
+/// index.
+pub fn add_protocol(relay: &mut Bound, rules: impl Fn(usize) -> Box<dyn Rules> + Send + Sync + 'static) {
+    relay.protocols.push(Arc::new(rules));
 }

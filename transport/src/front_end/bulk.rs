@@ -126,39 +126,6 @@ impl HttpExchange {
         self.stream.get_ref().pacer.is_limiting()
     }
 
-    /// Puts this transfer in a group with all others that are given the same `turn` mutex. While the rate of transfers
-    /// is limited, the whole group gets the bandwidth of a single transfer.
-    #[doc(hidden)]
-    pub fn internal_pace_in(&mut self, turn: Arc<Mutex<()>>) {
-        self.stream.get_mut().pacing_turn = turn;
-    }
-
-    /// Keeps the rest of this transfer from filling the queues on its path, where it would delay a call.
-    #[doc(hidden)]
-    pub fn internal_keep_queues_short(&mut self) {
-        let stream = self.stream.get_mut();
-        stream.window = window::Window::of(&stream.socket);
-    }
-
-    /// A function with which another thread can break the connection. Reads then end, and writes fail.
-    #[doc(hidden)]
-    pub fn internal_interrupter(&self) -> impl FnOnce() + Send + use<> {
-        let socket = Arc::downgrade(&self.stream.get_ref().socket);
-        move || {
-            if let Some(socket) = socket.upgrade() {
-                // This fails only if the connection is broken already.
-                let _ = socket.shutdown(Shutdown::Both);
-            }
-        }
-    }
-
-    /// Records why the request is refused, and which workspace it was for. Both are reported to the operator when the
-    /// exchange ends.
-    #[doc(hidden)]
-    pub fn internal_refuse(&mut self, cause: Cause, tenant: Option<RealmId>) {
-        self.refusal = Some((cause, tenant));
-    }
-
     /// Sends the head of the response. Each line of `headers` ends with CRLF.
     ///
     /// # Errors
@@ -196,6 +163,48 @@ impl HttpExchange {
         } else {
             Err(ErrorKind::UnexpectedEof.into())
         }
+    }
+}
+
+/// The methods of [`HttpExchange`] that are not promised.
+pub trait HttpExchangeExt {
+    /// Puts this transfer in a group with all others that are given the same `turn` mutex. While the rate of transfers
+    /// is limited, the whole group gets the bandwidth of a single transfer.
+    fn pace_in(&mut self, turn: Arc<Mutex<()>>);
+
+    /// Keeps the rest of this transfer from filling the queues on its path, where it would delay a call.
+    fn keep_queues_short(&mut self);
+
+    /// A function with which another thread can break the connection. Reads then end, and writes fail.
+    fn interrupter(&self) -> impl FnOnce() + Send + use<Self>;
+
+    /// Records why the request is refused, and which workspace it was for. Both are reported to the operator when the
+    /// exchange ends.
+    fn refuse(&mut self, cause: Cause, tenant: Option<RealmId>);
+}
+
+impl HttpExchangeExt for HttpExchange {
+    fn pace_in(&mut self, turn: Arc<Mutex<()>>) {
+        self.stream.get_mut().pacing_turn = turn;
+    }
+
+    fn keep_queues_short(&mut self) {
+        let stream = self.stream.get_mut();
+        stream.window = window::Window::of(&stream.socket);
+    }
+
+    fn interrupter(&self) -> impl FnOnce() + Send + use<> {
+        let socket = Arc::downgrade(&self.stream.get_ref().socket);
+        move || {
+            if let Some(socket) = socket.upgrade() {
+                // This fails only if the connection is broken already.
+                let _ = socket.shutdown(Shutdown::Both);
+            }
+        }
+    }
+
+    fn refuse(&mut self, cause: Cause, tenant: Option<RealmId>) {
+        self.refusal = Some((cause, tenant));
     }
 }
 
@@ -280,7 +289,7 @@ impl BulkRequest {
             None => {
                 // The refusal is only recorded for the operator. The client learns of it from the response.
                 let tenant = None;
-                exchange.internal_refuse(Cause::BodyMalformed, tenant);
+                exchange.refuse(Cause::BodyMalformed, tenant);
 
                 let extra_headers = "";
                 let body_bytes = 0;

@@ -3,6 +3,7 @@
 
 use super::accept::{Admission, Admitted, Attempt, Context, Handshaker, Outcome, opening};
 use super::bound::{Bound, Transport};
+use super::framing::internal::FramingExt as _;
 use super::framing::{Framer, Handshake, NewFraming};
 use super::sniff;
 use crate::config::BindError;
@@ -112,8 +113,7 @@ impl Handshaker for FramedService {
             Handshake::Partial => Outcome::Partial,
             Handshake::Refused => {
                 context.metrics.refused_malformed.add(1);
-                // The `internal_` prefix marks a method that is hidden from the public API, not an internal error.
-                let cause = mistake.unwrap_or_else(|| framed.framing.internal_refusal());
+                let cause = mistake.unwrap_or_else(|| framed.framing.refusal());
                 Outcome::Close(None, cause)
             }
             Handshake::Open { target, identity } => {

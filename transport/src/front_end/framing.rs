@@ -96,17 +96,10 @@ pub trait Framing: Send {
         Features::NONE
     }
 
-    /// Looks ahead without consuming `data`: fills `messages` with the short messages that [`Self::next`] will find at
-    /// its front, and returns their number.
+    /// Not promised. Drover's own framings return themselves, to offer their further methods.
     #[doc(hidden)]
-    fn internal_peek<'a>(&self, _data: &'a [u8], _messages: &mut [&'a [u8]]) -> usize {
-        0
-    }
-
-    /// Why [`Self::handshake`] has returned [`Handshake::Refused`].
-    #[doc(hidden)]
-    fn internal_refusal(&self) -> Cause {
-        Cause::HandshakeMalformed
+    fn as_internal(&self) -> Option<&dyn internal::FramingExt> {
+        None
     }
 }
 
@@ -130,9 +123,14 @@ pub enum Handshake {
     },
 }
 
+/// A function that looks ahead without consuming `data`: it fills `messages` with the short messages that
+/// [`Framing::next`] will find at its front, and returns their number.
+pub(crate) type Peek = for<'a> fn(data: &'a [u8], messages: &mut [&'a [u8]]) -> usize;
+
 /// A [`Framing`] with its buffers.
 pub(crate) struct Framed {
     pub(crate) framing: Box<dyn Framing>,
+    peek: Peek,
     /// Input that is incomplete or not parsed yet.
     buffered: BytesMut,
     /// Framed bytes that the socket has not taken yet.
@@ -203,8 +201,14 @@ pub(crate) enum Framer {
 
 impl Framer {
     pub(crate) fn other(framing: Box<dyn Framing>) -> Self {
+        Self::peeking(framing, |_, _| 0)
+    }
+
+    /// As [`Self::other`], for a framing whose messages can be seen before they are parsed.
+    pub(crate) fn peeking(framing: Box<dyn Framing>, peek: Peek) -> Self {
         Self::Other(Box::new(Framed {
             framing,
+            peek,
             buffered: BytesMut::new(),
             unsent: Vec::new(),
         }))
@@ -224,7 +228,7 @@ impl Framer {
     pub(crate) fn peek<'a>(&self, data: &'a mut [u8], messages: &mut [&'a [u8]]) -> usize {
         match self {
             Self::WebSocket(codec) => codec.peek(data, messages),
-            Self::Other(framed) if framed.buffered.is_empty() => framed.framing.internal_peek(data, messages),
+            Self::Other(framed) if framed.buffered.is_empty() => (framed.peek)(data, messages),
             Self::Other(_) => 0,
         }
     }
@@ -377,6 +381,26 @@ impl Framer {
         match self {
             Self::WebSocket(codec) => codec.pong_number.take(),
             Self::Other(_) => None,
+        }
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of a [`Framing`] that are not promised.
+    pub trait FramingExt {
+        /// Why [`Framing::handshake`] has returned [`Handshake::Refused`].
+        fn refusal(&self) -> Cause;
+    }
+
+    impl FramingExt for dyn Framing + '_ {
+        fn refusal(&self) -> Cause {
+            match self.as_internal() {
+                Some(own) => own.refusal(),
+                None => Cause::HandshakeMalformed,
+            }
         }
     }
 }

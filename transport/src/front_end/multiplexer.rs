@@ -180,14 +180,14 @@ pub(crate) trait Multiplexer: Any + Send {
     /// which counts it against the connection limit, until then.
     fn close(&mut self, channel: ChannelId, permit: Option<Permit>);
 
-    /// See [`drover_engine::Effects::open_stream`].
+    /// See [`drover_engine::internal::Effects::open_stream`].
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound);
 
     /// The free capacity of the queue of one of the channel's extra outbound streams. `None` if that stream's messages
     /// go to the connection's outbox.
     fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room>;
 
-    /// See [`drover_engine::Effects::send_on`].
+    /// See [`drover_engine::internal::Effects::send_on`].
     fn send_on(
         &mut self,
         channel: ChannelId,
@@ -197,7 +197,7 @@ pub(crate) trait Multiplexer: Any + Send {
         outbox: &mut Outbox,
     ) -> bool;
 
-    /// See [`drover_engine::Effects::restart_stream`].
+    /// See [`drover_engine::internal::Effects::restart_stream`].
     fn restart_stream(
         &mut self,
         channel: ChannelId,
@@ -222,10 +222,10 @@ pub(crate) trait Multiplexer: Any + Send {
         None
     }
 
-    /// See [`drover_engine::Effects::message_limit`].
+    /// See [`drover_engine::internal::Effects::message_limit`].
     fn set_message_limit(&mut self, _channel: ChannelId, _bytes_max: usize) {}
 
-    /// See [`drover_engine::Effects::watch_written`].
+    /// See [`drover_engine::internal::Effects::watch_written`].
     fn watch_written(&mut self, _channel: ChannelId) {}
 
     /// Whether the output that was queued before [`Self::watch_written`] has reached the client's socket. The shard

@@ -1,6 +1,7 @@
 //! Noise over TCP, the framing of TrueSeal's two ports. Records are decrypted in the read buffer and encrypted as they
 //! leave the outbox, so nonce order is always byte order.
 
+use super::framing::internal::FramingExt;
 use crate::front_end::framing::{Failure, Framing, Handshake, Item, NewFraming};
 use bytes::{Buf, BytesMut};
 use drover_engine::internal::Cause;
@@ -98,16 +99,22 @@ impl Framing for Noise {
         }
     }
 
-    fn internal_refusal(&self) -> Cause {
+    fn linger_bytes(&self) -> Option<usize> {
+        matches!(self, Self::Accepting { .. }).then_some(assigned::LINGER_BYTES)
+    }
+
+    fn as_internal(&self) -> Option<&dyn FramingExt> {
+        Some(self)
+    }
+}
+
+impl FramingExt for Noise {
+    fn refusal(&self) -> Cause {
         match self {
             Self::Accepting {
                 refusal: Some(cause), ..
             } => *cause,
             _ => Cause::HandshakeMalformed,
         }
-    }
-
-    fn linger_bytes(&self) -> Option<usize> {
-        matches!(self, Self::Accepting { .. }).then_some(assigned::LINGER_BYTES)
     }
 }

@@ -20,7 +20,7 @@ pub(crate) mod key_log;
 mod records;
 mod resolver;
 mod session;
-mod source;
+pub(crate) mod source;
 
 pub(crate) use records::{RECORD_BYTES, RECORD_OVERHEAD};
 pub use resolver::ChallengeAnswer;

@@ -141,14 +141,6 @@ impl ConnectionLimit {
         })
     }
 
-    /// Records the name of the setting that this limit comes from, which is logged when a connection is refused.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn internal_set_by(self: Arc<Self>, setting: &'static str) -> Arc<Self> {
-        self.setting.get_or_init(|| setting);
-        self
-    }
-
     pub(crate) fn setting(&self) -> Option<&'static str> {
         self.setting.get().copied()
     }
@@ -233,6 +225,20 @@ impl ConnectionLimit {
     /// Connections open now.
     pub fn taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
+    }
+}
+
+/// The methods of [`ConnectionLimit`] that are not promised.
+pub trait ConnectionLimitExt {
+    /// Records the name of the setting that this limit comes from, which is logged when a connection is refused.
+    #[must_use]
+    fn set_by(self: Arc<Self>, setting: &'static str) -> Arc<Self>;
+}
+
+impl ConnectionLimitExt for ConnectionLimit {
+    fn set_by(self: Arc<Self>, setting: &'static str) -> Arc<Self> {
+        self.setting.get_or_init(|| setting);
+        self
     }
 }
 

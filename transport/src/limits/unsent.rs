@@ -9,6 +9,7 @@
 //! [`Unconfirmed`] detects such queues by pinging the peer, and holds portions back as well.
 
 use drover_engine::core::outbox::{Outbox, Room};
+use drover_engine::internal::OutboxExt as _;
 use drover_media::internal::Unconfirmed;
 use drover_media::limits::LANE_AGE_MS_MAX;
 use std::mem;
@@ -160,15 +161,15 @@ impl UnsentLimit {
     /// have waited too long. Returns the number of frames dropped.
     pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> usize {
         self.sent(0, self.blocked_since_ms.is_some(), now_ms);
-        if outbox.internal_has_media() {
+        if outbox.has_media() {
             self.unconfirmed.note_media(now_ms);
         }
         self.unconfirmed.advance(now_ms);
 
         self.room = outbox.room();
         let waited_ms = now_ms.saturating_sub(self.durable_waits_since_ms.unwrap_or(now_ms));
-        if waited_ms >= ANSWER_WAIT_MS && outbox.internal_has_media() && !self.unconfirmed.is_holding() {
-            outbox.internal_advance_short_runs(ANSWER_BYTES_MAX);
+        if waited_ms >= ANSWER_WAIT_MS && outbox.has_media() && !self.unconfirmed.is_holding() {
+            outbox.advance_short_runs(ANSWER_BYTES_MAX);
         }
 
         if waited_ms >= DURABLE_WAIT_MS && outbox.room() == self.room {

@@ -14,6 +14,7 @@ use crate::driver::Driver;
 use drover_engine::core::{CallError, Placement, Ticket};
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, Map, NodeId, Owner, SLOTS, Slot, SlotSet, Survey, Tenure, View};
+use drover_storage::internal::HostExt;
 use std::any::Any;
 use std::mem;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -104,15 +105,21 @@ impl Host for ShardsHost {
         post_to_all(&shared, || ClusterEvent::Survey(answers.clone()));
     }
 
-    fn internal_call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
-        let Some(shared) = self.0.upgrade() else { return };
-        let answers = Answers::new(shared.mailboxes.len(), done);
-        post_to_all(&shared, || ClusterEvent::Calls(answers.clone()));
-    }
-
     fn reaches(&self, node: NodeId) -> bool {
         let peers = self.0.upgrade().and_then(|shared| shared.peers.clone());
         peers.is_some_and(|peers| peers.reaches(node))
+    }
+
+    fn as_internal(&self) -> Option<&dyn HostExt> {
+        Some(self)
+    }
+}
+
+impl HostExt for ShardsHost {
+    fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let answers = Answers::new(shared.mailboxes.len(), done);
+        post_to_all(&shared, || ClusterEvent::Calls(answers.clone()));
     }
 }
 
@@ -219,7 +226,7 @@ impl<D: Driver> Turn<D> {
             (ClusterEvent::Survey(answers), _) => answers.add(self.shard.busy_slots().iter()),
             // The membership asks for the slots with voice or video calls so that it can avoid moving them.
             (ClusterEvent::Calls(answers), _) => {
-                let slots_with_media_calls = self.shard.internal_call_slots(self.io.now);
+                let slots_with_media_calls = self.shard.call_slots(self.io.now);
                 answers.add(slots_with_media_calls.iter())
             }
             (ClusterEvent::Forwarder(message), _) => self.post_to_forwarder(message),

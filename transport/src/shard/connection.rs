@@ -16,6 +16,7 @@ use crate::shard::sockets::Socket;
 use bytes::{Bytes, BytesMut};
 use drover_engine::core::Migration;
 use drover_engine::core::outbox::{Outbound, Outbox};
+use drover_engine::internal::OutboxExt as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -202,7 +203,7 @@ impl<S> Conn<S> {
         }
 
         match limit.unconfirmed.allowance() {
-            0 => limit.portion_bytes().min(self.outbox.internal_first_bytes()),
+            0 => limit.portion_bytes().min(self.outbox.first_bytes()),
             allowance => limit.portion_bytes().min(allowance),
         }
     }
@@ -229,10 +230,8 @@ impl<S> Conn<S> {
             && limit.unconfirmed.wants_ping(now_ms)
             && let Some(ping) = self.framer.numbered_ping_frame(limit.unconfirmed.next_number())
         {
-            self.outbox.internal_put_first(ping);
-            limit
-                .unconfirmed
-                .pinged(self.outbox.internal_first_bytes(), now_ms);
+            self.outbox.put_first(ping);
+            limit.unconfirmed.pinged(self.outbox.first_bytes(), now_ms);
         }
     }
 

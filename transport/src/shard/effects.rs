@@ -14,13 +14,13 @@ use crate::driver::Driver;
 use crate::front_end::accept::Shards as _;
 use bytes::Bytes;
 use drover_engine::ConnId;
-use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck, Effects};
+use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Caller, Destination, Mail, Migration, Request};
-use drover_engine::internal::{Cause, ConnPhase, RefusedRequest};
+use drover_engine::internal::{Cause, ConnPhase, Effects, RefusedRequest};
 use drover_engine::weald::code;
 use drover_storage::RealmId;
 use std::mem;
@@ -147,7 +147,7 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
-    fn internal_is_lost(&self, id: ConnId) -> bool {
+    fn is_lost(&self, id: ConnId) -> bool {
         self.conns.get(id).is_none_or(|conn| conn.lost)
     }
 
@@ -160,44 +160,29 @@ impl<D: Driver> Effects for ShardIo<D> {
         }
     }
 
-    fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason) {
-        self.begin_close(id, how, reason, None, Cause::ClosedByExtension);
-    }
-
-    fn close_with(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: u16) {
-        self.begin_close(id, how, reason, Some(code), Cause::ClosedByExtension);
-    }
-
-    fn internal_close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, cause: Cause) {
+    fn close(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, cause: Cause) {
         self.begin_close(id, how, reason, None, cause);
     }
 
-    fn internal_close_with(
-        &mut self,
-        id: ConnId,
-        how: CloseHow,
-        reason: CloseReason,
-        code: u16,
-        cause: Cause,
-    ) {
+    fn close_with(&mut self, id: ConnId, how: CloseHow, reason: CloseReason, code: u16, cause: Cause) {
         self.begin_close(id, how, reason, Some(code), cause);
     }
 
-    fn internal_refused(&mut self, id: ConnId, request: RefusedRequest) {
+    fn refused(&mut self, id: ConnId, request: RefusedRequest) {
         self.report_refusal(id, request);
     }
 
-    fn internal_refused_elsewhere(&mut self, tenant: &RealmId, phase: ConnPhase, cause: Cause) {
+    fn refused_elsewhere(&mut self, tenant: &RealmId, phase: ConnPhase, cause: Cause) {
         self.metrics.causes.count_for_tenant(tenant, phase, cause);
     }
 
-    fn internal_belongs_to(&mut self, id: ConnId, tenant: &RealmId) {
+    fn belongs_to(&mut self, id: ConnId, tenant: &RealmId) {
         if let Some(conn) = self.conns.get_mut(id) {
             conn.reporting.facts.tenant = Some(tenant.clone());
         }
     }
 
-    fn internal_count_for(&mut self, id: ConnId, tenant: &RealmId, has_neighbours: bool) -> bool {
+    fn count_for(&mut self, id: ConnId, tenant: &RealmId, has_neighbours: bool) -> bool {
         let Some(permit) = self.conns.get_mut(id).and_then(|conn| conn.permit.as_mut()) else {
             return true;
         };

@@ -2,11 +2,12 @@
 //! any effect. Tests against the real engine are in `tests/`.
 
 use bytes::Bytes;
-use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck, Effects};
+use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, cost};
 use drover_engine::core::{Answer, Request};
-use drover_engine::core::{CallError, Caller, Opening, Placement, Protocol, Rules};
+use drover_engine::core::{CallError, Caller, Opening, Placement, Protocol};
+use drover_engine::internal::{Cause, Effects, Rules};
 use drover_engine::{ConnId, Event, Flow, Inbound, Now};
 use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
@@ -80,10 +81,25 @@ impl Shard {
         match text.split_once(' ').unwrap_or((&text, "")) {
             ("close", _) => {
                 fx.send(conn, framed(b"bye"));
-                fx.close(conn, CloseHow::Flush, CloseReason::Client);
+                fx.close(
+                    conn,
+                    CloseHow::Flush,
+                    CloseReason::Client,
+                    Cause::ClosedByExtension,
+                );
             }
-            ("restart", _) => fx.close(conn, CloseHow::Restart, CloseReason::Shutdown),
-            ("evict", _) => fx.close(conn, CloseHow::Evict, CloseReason::Evicted),
+            ("restart", _) => fx.close(
+                conn,
+                CloseHow::Restart,
+                CloseReason::Shutdown,
+                Cause::ClosedByExtension,
+            ),
+            ("evict", _) => fx.close(
+                conn,
+                CloseHow::Evict,
+                CloseReason::Evicted,
+                Cause::ClosedByExtension,
+            ),
             // Evicts all other connections.
             ("evictothers", _) => {
                 let others: Vec<_> = self
@@ -93,7 +109,12 @@ impl Shard {
                     .copied()
                     .collect();
                 for other in others {
-                    fx.close(other, CloseHow::Evict, CloseReason::Evicted);
+                    fx.close(
+                        other,
+                        CloseHow::Evict,
+                        CloseReason::Evicted,
+                        Cause::ClosedByExtension,
+                    );
                 }
             }
             ("authenticated", _) => {
@@ -108,6 +129,7 @@ impl Shard {
                 CloseHow::Flush,
                 CloseReason::Protocol,
                 code.parse().unwrap(),
+                Cause::ClosedByExtension,
             ),
             // Sends each word as a MEDIA frame.
             ("media", words) => {
@@ -162,7 +184,7 @@ impl Shard {
         Flow::Continue
     }
 
-    pub(crate) fn internal_progressed<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
+    pub(crate) fn progressed<E: Effects>(&mut self, now: Now, conn: ConnId, fx: &mut E) {
         self.handle(now, Event::Activity { conn }, fx);
     }
 
@@ -232,9 +254,19 @@ impl Shard {
             }
             Event::Text { conn } => {
                 fx.send(conn, framed(b"text"));
-                fx.close(conn, CloseHow::Flush, CloseReason::Protocol);
+                fx.close(
+                    conn,
+                    CloseHow::Flush,
+                    CloseReason::Protocol,
+                    Cause::ClosedByExtension,
+                );
             }
-            Event::Left { conn } => fx.close(conn, CloseHow::Flush, CloseReason::Client),
+            Event::Left { conn } => fx.close(
+                conn,
+                CloseHow::Flush,
+                CloseReason::Client,
+                Cause::ClosedByExtension,
+            ),
             Event::Closed { conn } => {
                 assert!(
                     self.sessions.remove(&conn).is_some(),
@@ -263,7 +295,12 @@ impl Shard {
                 self.draining = true;
                 for conn in self.sessions.keys() {
                     fx.send(*conn, framed(b"failover"));
-                    fx.close(*conn, CloseHow::Restart, CloseReason::Shutdown);
+                    fx.close(
+                        *conn,
+                        CloseHow::Restart,
+                        CloseReason::Shutdown,
+                        Cause::ClosedByExtension,
+                    );
                 }
             }
         }
@@ -298,7 +335,7 @@ impl Shard {
         true
     }
 
-    pub(crate) fn internal_call_slots(&self, _: Now) -> SlotSet {
+    pub(crate) fn call_slots(&self, _: Now) -> SlotSet {
         SlotSet::default()
     }
 

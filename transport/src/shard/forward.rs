@@ -22,8 +22,8 @@ use crate::metrics::connections::Meter;
 use bytes::Bytes;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::streams::{Lane, StreamNumber};
-use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, Effects as _, Ticket};
-use drover_engine::internal::Cause;
+use drover_engine::core::{Caller, CloseHow, CloseReason, Destination, Ticket};
+use drover_engine::internal::{Cause, Effects as _};
 use drover_engine::{ConnId, Event, Flow};
 use std::any::Any;
 use std::mem;
@@ -77,7 +77,7 @@ impl<D: Driver> Turn<D> {
             // The client has sent part of a message or is taking output. Unlike a pong (`Activity`), that does not show
             // that its application has read anything.
             ClientEvent::Progress => {
-                self.shard.internal_progressed(now, conn, io);
+                self.shard.progressed(now, conn, io);
                 return Flow::Continue;
             }
             ClientEvent::Text => Event::Text { conn },
@@ -199,8 +199,7 @@ impl<D: Driver> Turn<D> {
             self.deliver(id, ClientEvent::Closed);
         }
         self.shard.stranded(self.io.now, id, &mut self.io);
-        self.io
-            .internal_close(id, CloseHow::Restart, CloseReason::Shutdown, cause);
+        self.io.close(id, CloseHow::Restart, CloseReason::Shutdown, cause);
     }
 
     /// Closes the connections that `is_chosen` selects and tells their clients to try again, because this shard takes

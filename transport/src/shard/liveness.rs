@@ -9,8 +9,8 @@ use crate::shard::io::ShardIo;
 use crate::shard::sockets::Socket;
 use crate::shard::timers::Deadline;
 use drover_engine::ConnId;
-use drover_engine::core::effects::{CloseHow, CloseReason, Effects as _};
-use drover_engine::internal::Cause;
+use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_engine::internal::{Cause, Effects as _};
 use std::mem;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -247,7 +247,7 @@ impl<D: Driver> ShardIo<D> {
     }
 
     fn drop_dead(&mut self, id: ConnId) {
-        self.internal_close(id, CloseHow::Evict, CloseReason::IdleDeadline, Cause::PeerSilent);
+        self.close(id, CloseHow::Evict, CloseReason::IdleDeadline, Cause::PeerSilent);
         self.end(id, Cause::PeerSilent);
     }
 

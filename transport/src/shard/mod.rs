@@ -47,6 +47,6 @@ pub(crate) mod turn;
 pub(crate) mod write;
 
 #[cfg(not(test))]
-pub(crate) use drover_engine::Shard;
+pub(crate) use drover_engine::internal::Shard;
 #[cfg(test)]
 pub(crate) use fake::Shard;

@@ -27,8 +27,8 @@ use crate::shard::schedule::{Class, Schedule, Share};
 use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
 use drover_engine::Event;
-use drover_engine::core::effects::{CloseHow, CloseReason, Effects};
-use drover_engine::internal::Cause;
+use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_engine::internal::{Cause, Effects};
 use std::io;
 use std::mem;
 use std::sync::Arc;
@@ -185,7 +185,7 @@ impl<D: Driver> Turn<D> {
     fn shut_down(&mut self) {
         for id in self.io.conns.ids() {
             self.io
-                .internal_close(id, CloseHow::Evict, CloseReason::Shutdown, Cause::RelayStopping);
+                .close(id, CloseHow::Evict, CloseReason::Shutdown, Cause::RelayStopping);
         }
 
         let (context, sockets, _) = self.io.split();

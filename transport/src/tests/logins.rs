@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::front_end::framing::{Failure, Item};
+use crate::relay::RelayExt as _;
 use crate::{ConnectionLimit, FramedListener, Framing, Handshake};
 use bytes::BytesMut;
 use drover_engine::Protocol;
@@ -107,7 +108,7 @@ impl Storm {
     }
 
     fn await_overloads(&self, count: u64) {
-        let causes = self.served.relay().internal_causes();
+        let causes = self.served.relay().causes();
         Wait::USUAL.until(|| causes.count(Cause::RelayOverloaded) == count);
     }
 }
@@ -228,6 +229,6 @@ fn a_limit_that_an_overloaded_shard_has_filled_is_not_blamed_on_the_clients() {
 
     let refused = TcpStream::connect(storm.served.address).unwrap();
     assert!(!is_answered(&refused));
-    let causes = storm.served.relay().internal_causes();
+    let causes = storm.served.relay().causes();
     Wait::USUAL.until(|| causes.count(Cause::TooManyLoginsFromAddress) == 1);
 }

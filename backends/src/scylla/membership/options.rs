@@ -51,19 +51,6 @@ impl NodeOptions {
         self.settings.push((name.into(), values.collect()));
     }
 
-    /// Sets the policy that the node starts with.
-    #[doc(hidden)]
-    pub fn internal_set_policy(&mut self, policy: Policy) {
-        self.policy = policy;
-    }
-
-    /// Sets pairs of a setting's name and advice for the operator. If the node cannot join because that setting
-    /// differs, the advice is appended to the error.
-    #[doc(hidden)]
-    pub fn internal_set_advice(&mut self, advice: &[(&'static str, &'static str)]) {
-        self.advice = advice.into();
-    }
-
     pub(super) fn lease_ms(&self) -> u64 {
         self.lease.as_millis() as u64
     }
@@ -97,6 +84,26 @@ impl NodeOptions {
             !(accepts(&ours, &theirs) && accepts(&theirs, &ours))
         };
         self.settings.iter().find(differs).map(|(name, _)| name.as_str())
+    }
+}
+
+/// The methods of [`NodeOptions`] that are not promised.
+pub trait NodeOptionsExt {
+    /// Sets the policy that the node starts with.
+    fn set_policy(&mut self, policy: Policy);
+
+    /// Sets pairs of a setting's name and advice for the operator. If the node cannot join because that setting
+    /// differs, the advice is appended to the error.
+    fn set_advice(&mut self, advice: &[(&'static str, &'static str)]);
+}
+
+impl NodeOptionsExt for NodeOptions {
+    fn set_policy(&mut self, policy: Policy) {
+        self.policy = policy;
+    }
+
+    fn set_advice(&mut self, advice: &[(&'static str, &'static str)]) {
+        self.advice = advice.into();
     }
 }
 

@@ -14,6 +14,7 @@ use super::transfer::UNFINISHED;
 use crate::core::adding::{Frames, Heads, Problem, Target, invalid};
 use bytes::Bytes;
 use drover_storage::archive::Item;
+use drover_storage::internal::StoreExt as _;
 use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::Hash;
 use drover_wire::trueseal::Key;
@@ -99,7 +100,7 @@ pub fn add(mut target: Target<'_>, key: Key, frames: &Frames) -> Result<(), Prob
 
     // The floor is the store's lower bound for new blob ids. `stored_head` includes it, and `raise_floor` may just have
     // raised it. The device can have seen only ids that this stream has used, or that the floor covered before the run.
-    let last_used = target.read(|store, done| store.internal_own_head(stream, done))?;
+    let last_used = target.read(|store, done| store.own_head(stream, done))?;
     let floor_before_run = run.unwrap_or_default().floor;
     let ids_are_unseen = last_used.unwrap_or(0).max(floor_before_run) < first_imported;
     // `fill` replaces the stream's head with the imported one, which must not lower it even if no blob is imported.

@@ -3,11 +3,11 @@
 use super::super::sweep::SweepNote;
 use super::super::{Config, TrueSeal};
 use crate::core::effects::CodeCheck;
+use crate::core::internal::{Effects, Rules};
 use crate::core::outbox::{MESSAGES_MAX, Outbound, Room};
 use crate::core::wake::Wake;
 use crate::core::{
-    Answer, CloseHow, CloseReason, ConnId, Effects, Mail, Migration, Now, Opening, Peer, Request, Rules,
-    Ticket,
+    Answer, Cause, CloseHow, CloseReason, ConnId, Mail, Migration, Now, Opening, Peer, Request, Ticket,
 };
 use bytes::Bytes;
 use drover_storage::memory::Memory;
@@ -46,7 +46,7 @@ impl Effects for Recorder {
         }
         true
     }
-    fn close(&mut self, conn: ConnId, _: CloseHow, _: CloseReason) {
+    fn close(&mut self, conn: ConnId, _: CloseHow, _: CloseReason, _: Cause) {
         self.closed.push(conn);
     }
     fn request(&mut self, ticket: Ticket, request: Request) {

@@ -51,9 +51,9 @@ impl Challenges {
     }
 }
 
-/// The realms that a shard [holds](crate::core::Rules::hold): it keeps them out of memory so that another thread, such
-/// as an import, can write to them. Each realm is paired with a callback that tells that thread when the shard's own
-/// writes have ended. The callback is `None` once it has been called.
+/// The realms that a shard [holds](crate::core::internal::Rules::hold): it keeps them out of memory so that another
+/// thread, such as an import, can write to them. Each realm is paired with a callback that tells that thread when the
+/// shard's own writes have ended. The callback is `None` once it has been called.
 #[derive(Default)]
 pub(crate) struct Holds(Vec<(RealmId, Option<Held>)>);
 

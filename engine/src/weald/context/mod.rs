@@ -12,8 +12,9 @@ pub(crate) mod operation;
 pub(crate) mod origin;
 pub(crate) mod store_queue;
 
+use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
-use crate::core::{Answer, CallError, Cause, ConnId, Destination, Effects, Mail, Request, codec};
+use crate::core::{Answer, CallError, Cause, ConnId, Destination, Mail, Request, codec};
 use crate::weald::ids::RealmIdx;
 use crate::weald::realm::Realm;
 use crate::weald::refusal::{FrameTag, Refusal};
@@ -134,7 +135,7 @@ impl<'a, P: Part> Context<'a, P> {
     /// Reports to the operator why a request was declined. The client gets no error in this case, but an answer without
     /// what it asked for, as when a KEYS fetch finds no key packages.
     pub(crate) fn note_declined(&mut self, conn: ConnId, frame: FrameTag, cause: Cause) {
-        self.effect(move |fx| fx.internal_refused(conn, frame.declined(cause)));
+        self.effect(move |fx| fx.refused(conn, frame.declined(cause)));
     }
 
     /// Answers a JOIN or ACCESS, which may have come from another shard or node.

@@ -5,7 +5,8 @@
 //! those of its neighbours fail. Such reads therefore wait on the shard, and only a few of each workspace are at the store
 //! at a time. No read is refused here, but a workspace whose queue is long gets no new connections.
 
-use crate::core::{Effects, Request, Ticket};
+use crate::core::internal::Effects;
+use crate::core::{Request, Ticket};
 use crate::weald::ids::RealmIdx;
 use drover_storage::internal::shares::{Bounds, Shares};
 use hashbrown::HashMap;

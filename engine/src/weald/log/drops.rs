@@ -20,8 +20,8 @@ pub(crate) use anchors::{anchor_key, anchors_of, anchors_partition, imported_che
 
 use super::parts::Parts;
 use super::{Log, Pending};
-use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Ticket};
+use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
 use crate::core::{Track, store};
 use crate::weald::connection::{Member, Waiting};

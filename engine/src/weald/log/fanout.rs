@@ -7,8 +7,8 @@
 //! connection is closed. A *run* is the envelopes that one commit adds to a group.
 
 use super::ingest::NewHandshake;
-use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::core::outbox::{COST_MAX, MESSAGES_MAX, Outbound};
 use crate::core::streams::{Lane, StreamNumber};
 use crate::weald::connection::{Member, Queued, Waiting};

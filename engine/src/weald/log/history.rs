@@ -7,7 +7,8 @@
 //! waits for one page at most.
 
 use super::{Log, Pending};
-use crate::core::{ConnId, Connections, Effects, Request};
+use crate::core::internal::Effects;
+use crate::core::{ConnId, Connections, Request};
 use crate::weald::connection::{Session, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
@@ -170,7 +171,7 @@ impl Log {
         };
 
         self.history.take(&realm, charged_bytes);
-        self.tickets.ask(pending, request.into_read(bytes_max), fx);
+        self.tickets.request(pending, request.into_read(bytes_max), fx);
     }
 
     /// Stops counting a read of history against its workspace's bytes in flight, because the store has answered it.

@@ -6,7 +6,8 @@
 
 use super::{Log, Pending};
 use crate::core::index::{Evicted, Index};
-use crate::core::{Answer, ConnId, Connections, Effects, Request, Ticket};
+use crate::core::internal::Effects;
+use crate::core::{Answer, ConnId, Connections, Request, Ticket};
 use crate::weald::connection::{Member, Session, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::{GroupIdx, RealmIdx};

@@ -16,9 +16,9 @@ pub(crate) mod commit;
 pub(crate) use batch::{Batch, Ingest, NewHandshake};
 
 use super::{Log, Pending};
-use crate::core::effects::Effects;
 use crate::core::event::ConnId;
 use crate::core::index::Index;
+use crate::core::internal::Effects;
 use crate::core::outbox::cost;
 use crate::core::{Cause, Request, Track};
 use crate::weald::config::Config;

@@ -215,12 +215,6 @@ impl Directory {
         })
     }
 
-    /// The number of [`Self::realms`].
-    #[doc(hidden)]
-    pub fn internal_realm_count(&self) -> usize {
-        self.read(|m| m.realms.len())
-    }
-
     /// Applies `map` to the first `max` workspaces that sort after `after`, and to their cached figures.
     pub(crate) fn cached_after<T>(
         &self,
@@ -346,13 +340,6 @@ impl Directory {
         })
     }
 
-    /// Tells the shards how many more bytes the embedded store and the blob folder can write. `None` means that the
-    /// number is not known, as for a database or a bucket.
-    #[doc(hidden)]
-    pub fn internal_set_disk_room(&self, store_bytes: Option<u64>, object_bytes: Option<u64>) {
-        self.disk_room.set(store_bytes, object_bytes);
-    }
-
     /// Gives the shards an object store. Without one, requests about objects get `retry/backpressure`.
     pub fn attach_blobs(&self, blobs: Blobs) {
         self.write(|maps| maps.blobs = Some(Arc::new(blobs)));
@@ -368,12 +355,6 @@ impl Directory {
     /// is set here because [`Config`](crate::weald::config::Config) cannot gain a field without breaking its users.
     pub fn set_bare_refresh(&self, on: bool) {
         self.bare_refresh.store(on, Ordering::Relaxed);
-    }
-
-    /// Sets the limits of the workspaces that have none of their own. It may be called while the shards run.
-    #[doc(hidden)]
-    pub fn internal_set_defaults(&self, defaults: WorkspaceDefaults) {
-        self.write(|maps| maps.defaults = defaults);
     }
 
     pub(crate) fn defaults(&self) -> WorkspaceDefaults {
@@ -625,5 +606,37 @@ impl Directory {
                 })
                 .map(|u| u.realm.clone())
         })
+    }
+}
+
+/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+pub(crate) mod internal {
+    use super::*;
+
+    /// The methods of [`Directory`] that are not promised.
+    pub trait DirectoryExt {
+        /// The number of [`Directory::realms`].
+        fn realm_count(&self) -> usize;
+
+        /// Tells the shards how many more bytes the embedded store and the blob folder can write. `None` means that the
+        /// number is not known, as for a database or a bucket.
+        fn set_disk_room(&self, store_bytes: Option<u64>, object_bytes: Option<u64>);
+
+        /// Sets the limits of the workspaces that have none of their own. It may be called while the shards run.
+        fn set_defaults(&self, defaults: WorkspaceDefaults);
+    }
+
+    impl DirectoryExt for Directory {
+        fn realm_count(&self) -> usize {
+            self.read(|m| m.realms.len())
+        }
+
+        fn set_disk_room(&self, store_bytes: Option<u64>, object_bytes: Option<u64>) {
+            self.disk_room.set(store_bytes, object_bytes);
+        }
+
+        fn set_defaults(&self, defaults: WorkspaceDefaults) {
+            self.write(|maps| maps.defaults = defaults);
+        }
     }
 }

@@ -41,13 +41,8 @@ pub struct Totals {
     pub url_bytes_out: u64,
 }
 
+/// The engine reads totals from the store, and combines them.
 impl Totals {
-    /// The label of each limit, and how often it has refused the workspace's clients.
-    #[doc(hidden)]
-    pub fn internal_refusals(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-        self.refusals.by_label()
-    }
-
     pub(crate) fn stored(record: Option<Bytes>) -> Result<Self, StoreError> {
         record.map_or(Ok(Self::default()), |bytes| records::get(&bytes))
     }
@@ -64,6 +59,18 @@ impl Totals {
             last_active_ms: self.last_active_ms.max(other.last_active_ms),
             refusals: self.refusals.combine(other.refusals, each),
         }
+    }
+}
+
+/// The methods of [`Totals`] that are not promised.
+pub trait TotalsExt {
+    /// The label of each limit, and how often it has refused the workspace's clients.
+    fn refusals(&self) -> impl Iterator<Item = (&'static str, u64)> + use<Self>;
+}
+
+impl TotalsExt for Totals {
+    fn refusals(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        self.refusals.by_label()
     }
 }
 

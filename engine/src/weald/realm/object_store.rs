@@ -85,11 +85,4 @@ impl Completion {
     pub fn realm(&self) -> Option<&RealmId> {
         self.realm.as_ref()
     }
-
-    /// Whether the object store's job should end without waiting for uploads to be moved from their temporary keys to
-    /// their final names.
-    #[doc(hidden)]
-    pub fn internal_is_prompt(&self) -> bool {
-        self.unmoved != UnmovedUploads::Await
-    }
 }

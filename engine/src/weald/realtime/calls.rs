@@ -9,8 +9,8 @@
 use super::Realtime;
 use super::live::send_sheddable;
 use crate::core::Cause;
-use crate::core::effects::Effects;
 use crate::core::event::{ConnId, Inbound};
+use crate::core::internal::Effects;
 use crate::core::refusal_log::FIXED;
 use crate::core::wake::Category;
 use crate::weald::config::Config;
@@ -23,6 +23,7 @@ use crate::weald::realm::group::Group;
 use crate::weald::realm::meter::Meter;
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
+use drover_media::internal::CallsExt as _;
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
 use drover_media::{MediaFrame, Participant};
 use drover_storage::internal::shares::may_take_more;
@@ -107,9 +108,9 @@ impl Realtime {
         };
 
         // Joining also checks the limits of the whole relay, of this call and of this connection.
-        let joined =
-            self.calls
-                .internal_join(mono_ms, call.call_id, call.group, who, calls_max, leaves_enough);
+        let joined = self
+            .calls
+            .join_if(mono_ms, call.call_id, call.group, who, calls_max, leaves_enough);
         if is_share_taken {
             env.reached(member.realm.index, Limit::Calls);
             let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
@@ -231,7 +232,7 @@ impl Realtime {
         // Errors about the rate and about not being in the call share one throttle per connection. While it applies,
         // the frame is dropped without an ERROR, and only the operator is told.
         if !sender.may_complain(now.wall_ms) {
-            fx.internal_refused(conn, FrameTag::MEDIA.declined(refusal.cause));
+            fx.refused(conn, FrameTag::MEDIA.declined(refusal.cause));
             return Ok(0);
         }
         // `charge` reports every rate limit with this code. These limits are fixed, so the log line names no setting.

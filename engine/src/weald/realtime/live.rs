@@ -3,7 +3,7 @@
 //! are still replaying, have no room, or speak protocol version 1 miss it.
 
 use crate::core::Cause;
-use crate::core::effects::Effects;
+use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
 use crate::weald::config::Config;
 use crate::weald::connection::Member;

@@ -4,8 +4,9 @@
 //! another workspace's joiner by only one hash, and the pool's queue fills only when as many different workspaces use
 //! it at once.
 
+use crate::core::Ticket;
 use crate::core::effects::CodeCheck;
-use crate::core::{Effects, Ticket};
+use crate::core::internal::Effects;
 use crate::weald::control::join::CodeAttempt;
 use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;

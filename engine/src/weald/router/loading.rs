@@ -6,8 +6,9 @@
 //! flight.
 
 use super::remote;
-use crate::core::effects::{CloseHow, CloseReason, Effects};
+use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::core::{Answer, Cause, ConnPhase, Mail, RealmState, Request, Tickets, Track, invariant};
 use crate::weald::context::origin::Origin;
 use crate::weald::control::wake;
@@ -103,7 +104,7 @@ impl Tickets<Pending> {
     }
 
     fn load_usage(&mut self, realm_idx: RealmIdx, id: RealmId, fx: &mut dyn Effects) {
-        self.ask(Pending::Usage { realm: realm_idx }, Request::Usage(id), fx);
+        self.request(Pending::Usage { realm: realm_idx }, Request::Usage(id), fx);
     }
 }
 
@@ -351,7 +352,7 @@ impl Weald {
         match origin.caller() {
             Some(caller) => {
                 if let Verdict::Refused(cause) = verdict {
-                    fx.internal_refused_elsewhere(&realm, ConnPhase::Login, cause);
+                    fx.refused_elsewhere(&realm, ConnPhase::Login, cause);
                 }
                 fx.reply(caller, remote::encode_verdict(verdict))
             }

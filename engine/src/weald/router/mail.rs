@@ -2,7 +2,7 @@
 //! for.
 
 use super::rows::fill_row;
-use crate::core::effects::Effects;
+use crate::core::internal::Effects;
 use crate::core::wake::WakeHandle;
 use crate::core::{Mail, shard_of};
 use crate::weald::config::Config;
@@ -79,44 +79,11 @@ impl Mail {
         (shard, Self::from(Posted::ForgetHandle { realm, handle }))
     }
 
-    /// Builds the mail that reports `count` of a workspace's wakes as lost, because their queue was full or the push
-    /// gateway asked for a pause. They are counted as refusals at a limit in the workspace's totals. Returns the shard
-    /// to post it to, and the mail.
-    #[doc(hidden)]
-    pub fn internal_wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Self) {
-        (
-            shard_of(&realm, shards),
-            Posted::WakesLost { realm, count }.into(),
-        )
-    }
-
     /// Builds the mail that tells a shard to store its workspaces' changed usage totals. The first such mail also opts
     /// the shard in to keeping totals: from then on it stores them when it shuts down, and passes them on with a
     /// workspace that another node takes over.
     pub fn save_totals() -> Self {
-        Posted::SaveTotals(None).into()
-    }
-
-    /// As [`Self::save_totals`]. `reply` is told whether all usage that the shard had counted when it got the mail is
-    /// durable.
-    #[doc(hidden)]
-    pub fn internal_save_totals(reply: Reply<bool>) -> Self {
-        Posted::SaveTotals(Some(reply)).into()
-    }
-
-    /// Adds `used` to a workspace's usage totals, on whichever node serves it. Returns the shard to post it to, and the
-    /// mail.
-    #[doc(hidden)]
-    pub fn internal_used(realm: RealmId, used: Totals, shards: usize) -> (usize, Self) {
-        (shard_of(&realm, shards), Posted::Used(realm, used).into())
-    }
-
-    /// Builds the mail that reports a refusal at `limit` that happened outside the shards. The shard counts and logs it
-    /// like a refusal of its own. Returns the shard to post it to, and the mail.
-    #[doc(hidden)]
-    pub fn internal_refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Self) {
-        let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
-        (shard, Posted::Refused(realm, limit).into())
+        save_totals(None)
     }
 
     /// The mail for an operator's `order` to show or change a workspace, with the shard to post it to. If its commit
@@ -131,17 +98,61 @@ impl Mail {
     }
 }
 
+/// Builds the mail that reports `count` of a workspace's wakes as lost, because their queue was full or the push
+/// gateway asked for a pause. They are counted as refusals at a limit in the workspace's totals. Returns the shard
+/// to post it to, and the mail.
+pub fn wakes_lost(realm: RealmId, count: u64, shards: usize) -> (usize, Mail) {
+    (
+        shard_of(&realm, shards),
+        Posted::WakesLost { realm, count }.into(),
+    )
+}
+
+/// As [`Mail::save_totals`]. `reply`, if there is one, is told whether all usage that the shard had counted when it got
+/// the mail is durable.
+pub fn save_totals(reply: Option<Reply<bool>>) -> Mail {
+    Posted::SaveTotals(reply).into()
+}
+
+/// Adds `used` to a workspace's usage totals, on whichever node serves it. Returns the shard to post it to, and the
+/// mail.
+pub fn used(realm: RealmId, used: Totals, shards: usize) -> (usize, Mail) {
+    (shard_of(&realm, shards), Posted::Used(realm, used).into())
+}
+
+/// Builds the mail that reports a refusal at `limit` that happened outside the shards. The shard counts and logs it
+/// like a refusal of its own. Returns the shard to post it to, and the mail.
+pub fn refused(realm: Option<RealmId>, limit: Limit, shards: usize) -> (usize, Mail) {
+    let shard = realm.as_ref().map_or(0, |realm| shard_of(realm, shards));
+    (shard, Posted::Refused(realm, limit).into())
+}
+
 impl Completion {
     /// The mail that delivers `output`, and the shard to post it to.
     pub fn mail(self, output: Output) -> (usize, Mail) {
         (self.shard, Posted::Blob(self.ticket, output).into())
     }
+}
 
-    /// Like [`Self::mail`], for a job that has looked up the lengths of objects. Use it if one of them is an upload
-    /// that is still under its temporary key in the bucket. Unless the job was started with `UnmovedUploads::Accept`,
-    /// it gets `Output::Done` in place of the lengths, which tells it that an upload has not been moved yet.
-    #[doc(hidden)]
-    pub fn internal_mail_unmoved(self, output: Output) -> (usize, Mail) {
+/// The methods of [`Completion`] that are not promised.
+pub trait CompletionExt {
+    /// Whether the object store's job should end without waiting for uploads to be moved from their temporary keys to
+    /// their final names.
+    fn is_prompt(&self) -> bool;
+
+    /// Like [`Completion::mail`], for a job that has looked up the lengths of objects. Use it if one of them is an
+    /// upload that is still under its temporary key in the bucket. Unless the job was started with
+    /// `UnmovedUploads::Accept`, it gets `Output::Done` in place of the lengths, which tells it that an upload has not
+    /// been moved yet.
+    fn mail_unmoved(self, output: Output) -> (usize, Mail);
+}
+
+impl CompletionExt for Completion {
+    fn is_prompt(&self) -> bool {
+        self.unmoved != UnmovedUploads::Await
+    }
+
+    fn mail_unmoved(self, output: Output) -> (usize, Mail) {
         match self.unmoved {
             UnmovedUploads::Accept => self.mail(output),
             UnmovedUploads::Await | UnmovedUploads::Report => self.mail(Output::Done),

@@ -1,6 +1,7 @@
 //! Reads several records of one partition for one answer.
 
-use crate::core::{Answer, Effects, Request};
+use crate::core::internal::Effects;
+use crate::core::{Answer, Request};
 use crate::weald::context::Values;
 use crate::weald::{Pending, Then, Weald};
 use drover_storage::{Partition, StoreError};

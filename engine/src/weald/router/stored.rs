@@ -4,8 +4,8 @@
 
 use super::counting::Submitted;
 use super::loading::LoadHalf;
-use crate::core::effects::Effects;
 use crate::core::event::Ticket;
+use crate::core::internal::Effects;
 use crate::core::{Answer, Request, Tickets, invariant};
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::{Pending, Then, Waiter, Weald};
@@ -19,7 +19,7 @@ impl Tickets<Pending> {
         then: impl FnOnce(&mut Weald, Answer, &mut dyn Effects) + Send + 'static,
     ) {
         debug_assert!(!matches!(request, Request::Commit(..)), "a commit is counted");
-        self.ask(Pending::Then(Box::new(then)), request, fx);
+        self.request(Pending::Then(Box::new(then)), request, fx);
     }
 
     /// Sends any request to the store, and calls `then` with the answer. A commit is counted in the total size of its
@@ -38,7 +38,7 @@ impl Tickets<Pending> {
                 then(weald, answer, fx);
             }),
         };
-        self.ask(Pending::Then(then), request, fx);
+        self.request(Pending::Then(then), request, fx);
     }
 }
 

@@ -6,8 +6,9 @@
 //! sending, is closed only once this queue is empty.
 
 use super::Sessions;
-use crate::core::effects::{CloseHow, CloseReason, Effects};
+use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::{ConnId, Flow};
+use crate::core::internal::Effects;
 use crate::core::outbox::{MESSAGE_COST, Outbound};
 use crate::core::streams::Lane;
 use crate::core::{Cause, RefusedRequest, Replies};
@@ -77,7 +78,7 @@ impl Sessions {
     pub(super) fn report(&mut self, conn: ConnId, mut request: RefusedRequest, fx: &mut dyn Effects) {
         if let Some(session) = self.get_mut(conn) {
             request.tenant = session.awaited_realm.take();
-            fx.internal_refused(conn, request);
+            fx.refused(conn, request);
         }
     }
 
@@ -103,7 +104,7 @@ impl Sessions {
         if let Some(session) = self.get_mut(conn) {
             if session.replies.is_empty() {
                 session.closing = None;
-                fx.internal_close(conn, how, reason, cause);
+                fx.close(conn, how, reason, cause);
             } else {
                 session.closing = Some((how, reason, cause));
             }
@@ -162,9 +163,7 @@ impl Sessions {
                         match session.replies.pop() {
                             // The transport discards the output of a peer that is gone, so the key packages that were
                             // taken for this reply have reached nobody.
-                            Some(Queued::Bundles { taken, .. }) if fx.internal_is_lost(conn) => {
-                                discarded.push(taken)
-                            }
+                            Some(Queued::Bundles { taken, .. }) if fx.is_lost(conn) => discarded.push(taken),
                             Some(Queued::Bundles { taken, .. }) => delivered.push(taken),
                             // This HANDSHAKE has held up the group's live delivery, which may now resume.
                             Some(Queued::Live { group, .. }) => released.push(group),
@@ -216,7 +215,7 @@ impl Sessions {
         if session.replies.is_empty() {
             session.replies.shrink();
             if let Some((how, reason, cause)) = session.closing.take() {
-                fx.internal_close(conn, how, reason, cause);
+                fx.close(conn, how, reason, cause);
                 return;
             }
             if matches!(session.waiting, Waiting::Parked(_)) {

@@ -12,8 +12,9 @@
 use super::Sessions;
 use super::incoming::{Incoming, Unserved, is_read_only};
 use super::lookup::uncached;
-use crate::core::effects::{CloseReason, Effects};
+use crate::core::effects::CloseReason;
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, Mail, Migration, Request, shard_of};
@@ -174,7 +175,7 @@ impl Weald {
         if !challenge.is_some_and(|c| verify(&device, &c[..], signature)) {
             // This only labels the connection, so that the operator sees the refusal under the intended workspace.
             if let Some(realm) = self.env.directory.owners(&named).first() {
-                fx.internal_belongs_to(conn, realm);
+                fx.belongs_to(conn, realm);
             }
             self.refuse_auth(conn, Refusal::denied(Cause::BadLoginSignature), fx);
             return;
@@ -229,7 +230,7 @@ impl Weald {
                 fx,
             ),
             Ok(realms) => {
-                fx.internal_belongs_to(conn, &realms[0]);
+                fx.belongs_to(conn, &realms[0]);
                 admitting.candidates = realms.into();
                 self.query_next_realm(conn, fx);
             }
@@ -311,13 +312,13 @@ impl Weald {
         }
 
         // From now on, the operator sees the connection's refusals and its end under this workspace.
-        fx.internal_belongs_to(conn, &realm);
+        fx.belongs_to(conn, &realm);
 
         // The socket counts against this node's connection limit, whichever node serves the workspace. So this node
         // decides whether the workspace exceeds its share, which matters only if other workspaces need connections too.
         // Refusing the AUTH is left to the realm's shard, which can count the refusal for the workspace.
         let has_other_workspaces = self.env.directory.has_neighbours(&realm);
-        let is_within_share = fx.internal_count_for(conn, &realm, has_other_workspaces);
+        let is_within_share = fx.count_for(conn, &realm, has_other_workspaces);
         if let Some(admitting) = self.sessions.get_mut(conn).and_then(|s| s.admitting.as_mut()) {
             admitting.is_over_share = !is_within_share;
         }
@@ -363,7 +364,7 @@ impl Weald {
         let Some((id, first_entry)) = admitting.chosen.clone() else {
             return;
         };
-        fx.internal_belongs_to(conn, &id);
+        fx.belongs_to(conn, &id);
 
         // This function is called again once the realm is loaded. A node whose lease is overdue may not serve the realm
         // even from memory, and `when_loaded` then fails the AUTH instead.
@@ -464,7 +465,7 @@ impl Weald {
             realm: realm_idx,
             groups,
         };
-        self.pending.ask(claim, Request::Claim(owner, keys), fx);
+        self.pending.request(claim, Request::Claim(owner, keys), fx);
     }
 
     /// Refuses AUTH because too many of the workspace's requests are waiting for the store.

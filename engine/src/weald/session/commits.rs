@@ -2,7 +2,8 @@
 //! order.
 
 use super::Sessions;
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Effects, Track, invariant};
+use crate::core::internal::Effects;
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Track, invariant};
 use crate::weald::connection::Queued;
 use crate::weald::ids::{GroupIdx, RealmIdx};
 use crate::weald::log::fanout;
@@ -134,7 +135,7 @@ impl Weald {
                 self.flush_replies(conn, fx);
             } else {
                 self.detach(conn);
-                fx.internal_close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
+                fx.close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
             }
         }
     }
@@ -154,7 +155,7 @@ impl Weald {
         });
         for _ in 0..errors {
             self.env.metrics.count_error(Code::Backpressure);
-            fx.internal_refused(conn, refusal.for_operator());
+            fx.refused(conn, refusal.for_operator());
         }
 
         self.flush_replies(conn, fx);

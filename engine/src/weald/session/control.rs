@@ -3,8 +3,8 @@
 
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;
-use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
 use crate::core::{Cause, Mail, Now, RefusedRequest, shard_of};
 use crate::weald::connection::{FetchedPackages, Gate, Queued, Waiting};
@@ -124,7 +124,7 @@ impl Weald {
             if let Some((realm, phase)) = self.sessions.calls_in_flight.remove(&caller)
                 && let Some(cause) = cause_of(&answer)
             {
-                fx.internal_refused_elsewhere(&realm, phase, cause);
+                fx.refused_elsewhere(&realm, phase, cause);
             }
             fx.reply(caller, encode_response(&answer));
         } else if origin.shard == self.env.shard {

@@ -7,8 +7,9 @@
 
 use super::Sessions;
 use crate::core::Cause;
-use crate::core::effects::{CloseHow, CloseReason, Effects};
+use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::weald::connection::{Session, State};
 use crate::weald::context::env::Env;
 use crate::weald::limits::{PROBE_MS, PROVISIONAL_CHECK_MS, STALL_MS};
@@ -78,7 +79,7 @@ impl Weald {
             if self.sessions.get_mut(conn).and_then(stalled) == Some(since) {
                 self.detach(conn);
                 // The transport flushes for a few seconds at most, so this peer cannot hold the connection open.
-                fx.internal_close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
+                fx.close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
                 return;
             }
         }
@@ -90,7 +91,7 @@ impl Weald {
             // The login has timed out while the peer was not reading, so it would not read an ERROR either.
             Some(Expired::LoginStalled) => {
                 self.detach(conn);
-                fx.internal_close(
+                fx.close(
                     conn,
                     CloseHow::Flush,
                     CloseReason::HandshakeDeadline,

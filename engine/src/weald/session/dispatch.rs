@@ -8,8 +8,9 @@
 use super::incoming::{Incoming, Unserved, is_read_only};
 use super::{auth, control, invites, log, objects, realtime, resume};
 use crate::core::Cause;
-use crate::core::effects::{CloseReason, Effects};
+use crate::core::effects::CloseReason;
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::core::refusal_log::FIXED;
 use crate::weald::connection::{
     Allowed, Budget, Gate, Waiting, allowed, gates, needs_its_answer, why_not_allowed,
@@ -221,7 +222,7 @@ impl Weald {
         incoming.require_allowed(&frame)?;
         // If the peer has reset the connection, it will read no answer, so a request that is of no use without one is
         // skipped.
-        if needs_its_answer(&frame) && fx.internal_is_lost(conn) {
+        if needs_its_answer(&frame) && fx.is_lost(conn) {
             return Err(Unserved::Ignored);
         }
         incoming.pass_gates_of(&frame)?;

@@ -5,7 +5,8 @@
 //! gets `retry/failover` and is closed.
 
 use super::Sessions;
-use crate::core::{Cause, CloseHow, CloseReason, ConnId, Destination, Effects, Peer, codec};
+use crate::core::internal::Effects;
+use crate::core::{Cause, CloseHow, CloseReason, ConnId, Destination, Peer, codec};
 use crate::weald::connection::{AdmissionProgress, Session, State, Waiting};
 use crate::weald::context::call::{NAME_BYTES_MAX, decode_groups, encode_groups};
 use crate::weald::context::env::Env;
@@ -178,7 +179,7 @@ impl Weald {
         }
         // The client sees the same close status as at a shutdown, since it has to reconnect in both cases. The cause is
         // for the operator.
-        fx.internal_close(
+        fx.close(
             conn,
             CloseHow::Restart,
             CloseReason::Shutdown,

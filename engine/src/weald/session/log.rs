@@ -2,9 +2,10 @@
 //! returns.
 
 use super::incoming::{Incoming, Unserved};
+use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
-use crate::core::{Answer, Cause, ConnId, Effects, Request, Ticket};
+use crate::core::{Answer, Cause, ConnId, Request, Ticket};
 use crate::weald::connection::{Computation, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
@@ -180,7 +181,7 @@ pub(super) fn drop_below(
 
     let verdict = log.drop_below(&mut incoming.member()?, group, &request, message, env, fx)?;
     if verdict.is_some() {
-        fx.internal_refused(incoming.conn, FrameTag::DROP.declined(Cause::DropRefused));
+        fx.refused(incoming.conn, FrameTag::DROP.declined(Cause::DropRefused));
     }
     Ok(verdict.map(|verdict| drops::frame(&drop::Response::Against(verdict))))
 }

@@ -7,8 +7,8 @@ use super::dispatch::{UNDECODED_TAG, undecodable};
 use super::incoming::Unserved;
 use super::{auth, log};
 use crate::core::Cause;
-use crate::core::effects::Effects;
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::weald::connection::{State, Waiting, needs_its_answer};
 use crate::weald::log::ingest::Acknowledge;
 use crate::weald::log::replay::Wanted;
@@ -57,7 +57,7 @@ impl Weald {
         incoming.require_allowed(&counterpart)?;
         incoming.count(&counterpart);
         // A peer that is gone can still have frames in the input, but would never read their answers.
-        if needs_its_answer(&counterpart) && fx.internal_is_lost(conn) {
+        if needs_its_answer(&counterpart) && fx.is_lost(conn) {
             return Err(Unserved::Ignored);
         }
         incoming.pass_gates_of(&counterpart)?;

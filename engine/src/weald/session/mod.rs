@@ -23,8 +23,9 @@ pub(crate) mod realtime;
 mod resume;
 
 use crate::core::Caller;
-use crate::core::effects::{CloseHow, CloseReason, Effects};
+use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::ConnId;
+use crate::core::internal::Effects;
 use crate::core::{Cause, ConnPhase, Connections, Timers};
 use crate::weald::Weald;
 use crate::weald::connection::{Member, Session, State, Waiting};
@@ -142,7 +143,7 @@ impl Weald {
         if let Some(session) = self.sessions.get_mut(conn) {
             let owed = std::mem::take(&mut session.replies);
             self.undelivered(owed, fx);
-            fx.internal_close(conn, CloseHow::Evict, CloseReason::Evicted, cause);
+            fx.close(conn, CloseHow::Evict, CloseReason::Evicted, cause);
         }
     }
 

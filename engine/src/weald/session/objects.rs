@@ -2,7 +2,8 @@
 
 use super::incoming::{Incoming, Unserved};
 use super::lookup::uncached;
-use crate::core::{Cause, Effects};
+use crate::core::Cause;
+use crate::core::internal::Effects;
 use crate::weald::connection::Gate;
 use crate::weald::context::Operation;
 use crate::weald::ids::RealmIdx;
@@ -76,7 +77,7 @@ pub(super) fn blob(
 ) -> Result<RealmOperation, Unserved> {
     let request = Request::decode(payload).map_err(Refusal::undecodable)?;
     // A client that is gone can still have requests in the input, but would never read their answers.
-    if needs_its_answer(&request) && fx.internal_is_lost(incoming.conn) {
+    if needs_its_answer(&request) && fx.is_lost(incoming.conn) {
         return Err(Unserved::Ignored);
     }
     if writes(&request) {

@@ -10,7 +10,8 @@
 //! Any other frame is *held*, and served in order once the request is answered.
 
 use super::Sessions;
-use crate::core::{ConnId, Effects, Inbound, Ticket};
+use crate::core::internal::Effects;
+use crate::core::{ConnId, Inbound, Ticket};
 use crate::weald::connection::{Session, State};
 use crate::weald::objects::blob::task::BUSY;
 use crate::weald::{MEDIA_TAG, Weald};

@@ -1,7 +1,8 @@
 //! Checks CALL, MEDIA and LIVE against their session, and hands them to [`realtime`](crate::weald::realtime).
 
 use super::incoming::{Incoming, Unserved};
-use crate::core::{Cause, ConnId, Effects, Inbound};
+use crate::core::internal::Effects;
+use crate::core::{Cause, ConnId, Inbound};
 use crate::weald::Weald;
 use crate::weald::limits::CALL_PER_MINUTE;
 use crate::weald::realm::tables::GroupTable;

@@ -1,6 +1,7 @@
 //! A manifest that names an upload which a bucket has not moved yet.
 
 use super::*;
+use drover_engine::internal::CompletionExt as _;
 
 impl Media {
     /// Its client's manifest of object 1 waits for the move, which is the job returned.
@@ -11,11 +12,11 @@ impl Media {
         m.w.push(m.c, m.manifest(&[1]));
         m.w.pump();
         let (job, completion) = m.jobs.try_recv().unwrap();
-        let (shard, mail) = completion.internal_mail_unmoved(m.objects.run(job));
+        let (shard, mail) = completion.mail_unmoved(m.objects.run(job));
         m.w.post(shard, mail);
         m.w.pump();
         let wait = m.jobs.try_recv().unwrap();
-        assert!(!wait.1.internal_is_prompt() && m.w.got(m.c).is_empty());
+        assert!(!wait.1.is_prompt() && m.w.got(m.c).is_empty());
         (m, wait)
     }
 }

@@ -4,7 +4,7 @@
 use super::{GENUINE, NUMBERS, REFUSAL, Workload, opening};
 use crate::cluster::io::{Io, Phase};
 use bytes::Bytes;
-use drover_engine::Rules;
+use drover_engine::internal::Rules;
 use drover_engine::trueseal::{Config, PROTOCOL, TrueSeal, target, transfer};
 use drover_wire::id::Hash;
 use drover_wire::trueseal::{

@@ -5,6 +5,7 @@
 
 use super::PROTECTIONS;
 use drover_engine::internal::Cause;
+use drover_transport::internal::HttpExchangeExt as _;
 use drover_transport::{HttpExchange, RequestHead};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeMap;
@@ -75,7 +76,7 @@ impl Folder {
         exchange: &mut HttpExchange,
     ) -> io::Result<()> {
         let Some((file, content_type)) = self.open(name) else {
-            exchange.internal_refuse(Cause::UnknownPage, None);
+            exchange.refuse(Cause::UnknownPage, None);
             return exchange.respond("404 Not Found", &self.headers, 0);
         };
 
@@ -140,7 +141,7 @@ impl Folder {
     fn begin_download(&self, exchange: &HttpExchange) -> u64 {
         let number = self.downloads_begun.fetch_add(1, Ordering::Relaxed);
         let mut downloads = self.downloads();
-        downloads.insert(number, Box::new(exchange.internal_interrupter()));
+        downloads.insert(number, Box::new(exchange.interrupter()));
         if downloads.len() > DOWNLOADS_MAX
             && let Some((_, interrupt)) = downloads.pop_first()
         {

@@ -12,12 +12,13 @@ use super::moved::Moved;
 use super::places::{Place, Places, Workspace};
 use crate::protocols::weald::workspace::now_ms;
 use drover_backends::objects::{BlobStore, Directory};
-use drover_engine::internal::Cause;
+use drover_engine::internal::{Cause, ReferencesExt as _};
 use drover_engine::weald::blob::References;
 use drover_engine::weald::metrics::Limit;
 use drover_engine::weald::tenant::allows_transfer;
 use drover_storage::Store;
 use drover_storage::blob::{Access, Grant, ObjectName, PART_BYTES, UrlSigner};
+use drover_transport::internal::HttpExchangeExt as _;
 use drover_transport::{BulkService, HttpExchange, RequestHead};
 use drover_wire::id::GroupId;
 use percent_encoding::percent_decode_str;
@@ -195,19 +196,17 @@ impl Endpoints {
         if !spells_out_workspace(name) && !self.has_records() {
             return None;
         }
-        References(&*self.records).internal_user_of(name).ok().flatten()
+        References(&*self.records).user_of(name).ok().flatten()
     }
 
     /// Takes a `Place`, the permit for one concurrent transfer, or returns `None` if the transfer must be refused. If
     /// this transfer is refused, or interrupts another to make room, a refusal is counted for the workspace that lost.
     fn take_place(&self, media: &Media, name: &ObjectName, exchange: &mut HttpExchange) -> Option<Place<'_>> {
         let count_loss = |loser| media.count_refusal(loser, Limit::Transfers);
-        let place = self.places.take(
-            self.workspace_of(name),
-            exchange.internal_interrupter(),
-            count_loss,
-        )?;
-        exchange.internal_pace_in(place.pacing_turn.clone());
+        let place = self
+            .places
+            .take(self.workspace_of(name), exchange.interrupter(), count_loss)?;
+        exchange.pace_in(place.pacing_turn.clone());
         Some(place)
     }
 
@@ -274,7 +273,7 @@ impl Endpoints {
         if let Some((_, group, _)) = grant.name.split()
             && (self.has_call)(GroupId(group))
         {
-            exchange.internal_keep_queues_short();
+            exchange.keep_queues_short();
         }
 
         match grant.access {
@@ -334,7 +333,7 @@ impl BulkService for Endpoints {
         let response = outcome.unwrap_or_else(|refused| {
             let workspace = place.as_ref().and_then(|place| place.workspace.clone());
             // This only records the refusal for the operator. The response is sent below.
-            exchange.internal_refuse(refused.cause, workspace.or(refused.workspace));
+            exchange.refuse(refused.cause, workspace.or(refused.workspace));
             refused.response
         });
 
@@ -353,7 +352,7 @@ impl BulkService for Endpoints {
             for start in range.clone().step_by(PIECE_BYTES as usize) {
                 if checked.elapsed() >= CHECK_EVERY {
                     if self.is_barred(&name, Direction::Download) {
-                        exchange.internal_refuse(Cause::TransferBarred, workspace);
+                        exchange.refuse(Cause::TransferBarred, workspace);
                         return Err(ErrorKind::PermissionDenied.into());
                     }
                     checked = Instant::now();

@@ -2,7 +2,7 @@
 //! workspace's usage totals.
 
 use super::Media;
-use drover_engine::core::Mail;
+use drover_engine::internal::{ReferencesExt as _, mail};
 use drover_engine::weald::blob::References;
 use drover_engine::weald::tenant::Totals;
 use drover_storage::RealmId;
@@ -68,15 +68,11 @@ impl<'a> Moved<'a> {
         }
 
         if self.realm.is_none() {
-            self.realm = References(&*self.media.records)
-                .internal_user_of(self.name)
-                .ok()
-                .flatten();
+            self.realm = References(&*self.media.records).user_of(self.name).ok().flatten();
         }
         if let Some(realm) = self.realm.clone() {
             let used = std::mem::take(&mut self.unreported);
-            self.media
-                .post(Mail::internal_used(realm, used, self.media.shards));
+            self.media.post(mail::used(realm, used, self.media.shards));
         }
         self.reported = Instant::now();
     }

@@ -217,8 +217,8 @@ impl Forwarded {
                     clients.flush_soon(conn);
                 }
                 Record::Close { how, reason, code } => match code {
-                    Some(code) => clients.internal_close_with(conn, how, reason, code, Cause::ClosedByOwner),
-                    None => clients.internal_close(conn, how, reason, Cause::ClosedByOwner),
+                    Some(code) => clients.close_with(conn, how, reason, code, Cause::ClosedByOwner),
+                    None => clients.close(conn, how, reason, Cause::ClosedByOwner),
                 },
                 Record::Failed { failure } => clients.fail(conn, failure, Cause::ClosedByOwner),
                 _ => return None,

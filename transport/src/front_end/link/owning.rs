@@ -223,7 +223,10 @@ impl Owning {
             protocol: opened.protocol,
             session: opened.session,
             is_paused: opened.is_paused,
-            framer: Framer::other(Box::new(RecordFraming::new(client.has_variable_limit))),
+            framer: Framer::peeking(
+                Box::new(RecordFraming::new(client.has_variable_limit)),
+                input::peek,
+            ),
             carrier: client.carrier(),
         };
         Event::Joined(ChannelId([(key >> 32) as u32, key as u32]), joining)

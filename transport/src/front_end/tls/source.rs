@@ -271,32 +271,6 @@ impl Certificates {
         Some((until as f64 - now_s() as f64) / DAY_S as f64)
     }
 
-    /// When the certificate that is served for `host` becomes valid, and the earliest expiry in its chain, in Unix
-    /// seconds. `None` if no loaded certificate covers `host`.
-    #[doc(hidden)]
-    pub fn internal_validity(&self, host: &str) -> Option<[u64; 2]> {
-        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = self.leaf.load_full();
-
-        let leaf = folders.iter().find_map(|folder| folder.leaf(host));
-        let leaf = leaf.or_else(|| own.covers(host).then_some(&*own))?;
-        let [from, _] = leaf.validity()?;
-        Some([from, leaf.expiry_s()?])
-    }
-
-    /// How many of the loaded certificates have expired, or expire so soon that the log warns of it.
-    #[doc(hidden)]
-    pub fn internal_expiring(&self) -> usize {
-        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = self.leaf.load_full();
-
-        let leaves = folders.iter().flat_map(Folder::usable).map(|(_, _, leaf)| leaf);
-        leaves
-            .chain([&*own])
-            .filter(|leaf| leaf.is_expiring(now_s()))
-            .count()
-    }
-
     /// The current TLS configuration.
     pub(crate) fn current(&self) -> Arc<ServerConfig> {
         self.current.load_full()
@@ -388,6 +362,39 @@ impl Certificates {
     /// How many reloads have failed.
     pub(crate) fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
+    }
+}
+
+/// The methods of [`Certificates`] that are not promised.
+pub trait CertificatesExt {
+    /// When the certificate that is served for `host` becomes valid, and the earliest expiry in its chain, in Unix
+    /// seconds. `None` if no loaded certificate covers `host`.
+    fn validity_for(&self, host: &str) -> Option<[u64; 2]>;
+
+    /// How many of the loaded certificates have expired, or expire so soon that the log warns of it.
+    fn expiring(&self) -> usize;
+}
+
+impl CertificatesExt for Certificates {
+    fn validity_for(&self, host: &str) -> Option<[u64; 2]> {
+        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = self.leaf.load_full();
+
+        let leaf = folders.iter().find_map(|folder| folder.leaf(host));
+        let leaf = leaf.or_else(|| own.covers(host).then_some(&*own))?;
+        let [from, _] = leaf.validity()?;
+        Some([from, leaf.expiry_s()?])
+    }
+
+    fn expiring(&self) -> usize {
+        let folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = self.leaf.load_full();
+
+        let leaves = folders.iter().flat_map(Folder::usable).map(|(_, _, leaf)| leaf);
+        leaves
+            .chain([&*own])
+            .filter(|leaf| leaf.is_expiring(now_s()))
+            .count()
     }
 }
 

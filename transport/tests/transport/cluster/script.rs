@@ -4,9 +4,10 @@ use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, cost};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{
-    Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Connections, Destination, Effects, Flow,
-    Inbound, Mail, Migration, Now, Opening, Placement, Protocol, Rules, Ticket, Tickets,
+    Answer, CallError, Caller, CloseHow, CloseReason, ConnId, Connections, Destination, Flow, Inbound, Mail,
+    Migration, Now, Opening, Placement, Protocol, Ticket, Tickets,
 };
+use drover_engine::internal::{Cause, Effects, Rules};
 use drover_storage::cluster::{Owner, Slot, SlotSet};
 use std::sync::mpsc::Sender;
 
@@ -160,7 +161,7 @@ impl Rules for Script {
                 self.flood(conn, fx);
             }
             "lost" => {
-                self.log(format!("lost {}", fx.internal_is_lost(conn)));
+                self.log(format!("lost {}", fx.is_lost(conn)));
             }
             "fill" => {
                 let sent = (0..n[0]).filter(|number| fx.send(conn, framed(numbered(*number, n[1]))));
@@ -189,9 +190,20 @@ impl Rules for Script {
             }
             "code" => {
                 fx.send(conn, framed("bye"));
-                fx.close_with(conn, CloseHow::Flush, CloseReason::Protocol, n[0] as u16);
+                fx.close_with(
+                    conn,
+                    CloseHow::Flush,
+                    CloseReason::Protocol,
+                    n[0] as u16,
+                    Cause::ClosedByExtension,
+                );
             }
-            "evict" => fx.close(conn, CloseHow::Evict, CloseReason::Evicted),
+            "evict" => fx.close(
+                conn,
+                CloseHow::Evict,
+                CloseReason::Evicted,
+                Cause::ClosedByExtension,
+            ),
             _ => {
                 let out = framed(message);
                 fx.room(conn);
@@ -205,7 +217,7 @@ impl Rules for Script {
         self.log("activity");
     }
 
-    fn internal_progressed(&mut self, _: Now, _: ConnId, _: &mut dyn Effects) {
+    fn progressed(&mut self, _: Now, _: ConnId, _: &mut dyn Effects) {
         self.log("progress");
     }
 
@@ -219,7 +231,12 @@ impl Rules for Script {
 
     fn left(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.log("left");
-        fx.close(conn, CloseHow::Flush, CloseReason::Client);
+        fx.close(
+            conn,
+            CloseHow::Flush,
+            CloseReason::Client,
+            Cause::ClosedByExtension,
+        );
     }
 
     fn closed(&mut self, _: Now, conn: ConnId, _: &mut dyn Effects) {
@@ -264,7 +281,12 @@ impl Rules for Script {
 
     fn stranded(&mut self, _: Now, conn: ConnId, fx: &mut dyn Effects) {
         fx.send(conn, framed("stranded"));
-        fx.close(conn, CloseHow::Restart, CloseReason::Shutdown);
+        fx.close(
+            conn,
+            CloseHow::Restart,
+            CloseReason::Shutdown,
+            Cause::ClosedByExtension,
+        );
     }
 
     fn called(&mut self, _: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
@@ -286,7 +308,12 @@ impl Rules for Script {
     fn drain(&mut self, _: Now, fx: &mut dyn Effects) {
         for conn in self.sessions.ids() {
             fx.send(conn, framed("drained"));
-            fx.close(conn, CloseHow::Restart, CloseReason::Shutdown);
+            fx.close(
+                conn,
+                CloseHow::Restart,
+                CloseReason::Shutdown,
+                Cause::ClosedByExtension,
+            );
         }
     }
 

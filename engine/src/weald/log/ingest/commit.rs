@@ -7,7 +7,7 @@
 //! from memory, to be reloaded.
 
 use super::batch::{Batch, charge};
-use crate::core::effects::Effects;
+use crate::core::internal::Effects;
 use crate::core::wake::Category;
 use crate::core::{Request, Track};
 use crate::weald::context::env::Env;
@@ -120,7 +120,7 @@ impl Log {
         *self.ingest.open(track) = batch;
         self.ingest.submit(track);
         self.tickets
-            .ask(Pending::Batch(track), Request::Append(request.parts), fx);
+            .request(Pending::Batch(track), Request::Append(request.parts), fx);
     }
 
     /// Ends the track's batch in flight, if there is one. The store has answered it with one outcome for each realm.

@@ -30,9 +30,9 @@ const SAMPLE_OBJECTS: usize = 32;
 /// The most workspaces that [`References::some_claimed`] reads.
 const SAMPLE_WORKSPACES: usize = 1000;
 /// The bytes of a workspace's records that [`References::some_claimed`] reads. It is also the size of the first page
-/// that [`References::internal_claimed`] reads.
+/// that [`ReferencesExt::claimed`] reads.
 const SAMPLE_BYTES: usize = 1024;
-/// Bytes of records that [`References::internal_claimed`] reads at once in a workspace that has many.
+/// Bytes of records that [`ReferencesExt::claimed`] reads at once in a workspace that has many.
 const PAGE_BYTES: usize = 256 << 10;
 
 /// The realm that holds the restore marker. In a cluster only its owner may write it.
@@ -217,11 +217,61 @@ impl References<'_> {
         Ok(names)
     }
 
+    /// The workspace that an object's name belongs to, whether or not the object has a record.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn realm_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
+        name.split().map_or(Ok(None), |(prefix, ..)| self.realm(prefix))
+    }
+
+    fn workspaces(&self) -> Result<Vec<DirectoryEntry>, StoreError> {
+        wait(|done| self.0.names(Names::Realms, done))
+    }
+
+    /// The inverse of [`ObjectName::realm_prefix`]; `None` if a hashed prefix matches no workspace.
+    fn realm(&self, prefix: &str) -> Result<Option<RealmId>, StoreError> {
+        let Some(hash) = ObjectName::realm_hash(prefix) else {
+            return Ok(Some(RealmId(prefix.into())));
+        };
+        // The hash in the prefix is also the workspace's key in the directory.
+        let key = DirectoryKey {
+            kind: DirectoryKind::Realm,
+            name: hash.to_vec(),
+        };
+        let mut found = wait(|done| self.0.lookup(vec![key], done))?;
+        Ok(found.pop().flatten().map(|entry| entry.realm))
+    }
+
+    /// Whether the realm's main partition has a record with this key.
+    fn has_record(&self, realm: RealmId, key: Vec<u8>) -> Result<bool, StoreError> {
+        Ok(self.get(Partition::main(realm), key)?.is_some())
+    }
+
+    fn get(&self, partition: Partition, key: Vec<u8>) -> Result<Option<Bytes>, StoreError> {
+        wait(|done| self.0.get(partition, key, done))
+    }
+}
+
+/// The methods of [`References`] that are not promised.
+pub trait ReferencesExt {
     /// A page of the claimed objects of one workspace or of all, beginning after `after`, and ascending within each
     /// workspace. `count` is a minimum, which only the last page may fall short of. Workspaces that are being deleted
     /// are left out.
-    #[doc(hidden)]
-    pub fn internal_claimed(
+    fn claimed(
+        &self,
+        workspace: Option<&RealmId>,
+        after: Option<&ObjectName>,
+        count: usize,
+    ) -> Result<Vec<ClaimedObject>, StoreError>;
+
+    /// As [`References::realm_of`], but `name` may also be a part of a multipart upload. A part belongs to the
+    /// workspace that has the upload's record.
+    fn user_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError>;
+}
+
+impl ReferencesExt for References<'_> {
+    fn claimed(
         &self,
         workspace: Option<&RealmId>,
         after: Option<&ObjectName>,
@@ -267,18 +317,7 @@ impl References<'_> {
         Ok(claims)
     }
 
-    /// The workspace that an object's name belongs to, whether or not the object has a record.
-    ///
-    /// # Errors
-    /// Those of the store.
-    pub fn realm_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
-        name.split().map_or(Ok(None), |(prefix, ..)| self.realm(prefix))
-    }
-
-    /// As [`Self::realm_of`], but `name` may also be a part of a multipart upload. A part belongs to the workspace that
-    /// has the upload's record.
-    #[doc(hidden)]
-    pub fn internal_user_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
+    fn user_of(&self, name: &ObjectName) -> Result<Option<RealmId>, StoreError> {
         let Some((id, _)) = name.as_part() else {
             return self.realm_of(name);
         };
@@ -290,32 +329,5 @@ impl References<'_> {
             }
         }
         Ok(None)
-    }
-
-    fn workspaces(&self) -> Result<Vec<DirectoryEntry>, StoreError> {
-        wait(|done| self.0.names(Names::Realms, done))
-    }
-
-    /// The inverse of [`ObjectName::realm_prefix`]; `None` if a hashed prefix matches no workspace.
-    fn realm(&self, prefix: &str) -> Result<Option<RealmId>, StoreError> {
-        let Some(hash) = ObjectName::realm_hash(prefix) else {
-            return Ok(Some(RealmId(prefix.into())));
-        };
-        // The hash in the prefix is also the workspace's key in the directory.
-        let key = DirectoryKey {
-            kind: DirectoryKind::Realm,
-            name: hash.to_vec(),
-        };
-        let mut found = wait(|done| self.0.lookup(vec![key], done))?;
-        Ok(found.pop().flatten().map(|entry| entry.realm))
-    }
-
-    /// Whether the realm's main partition has a record with this key.
-    fn has_record(&self, realm: RealmId, key: Vec<u8>) -> Result<bool, StoreError> {
-        Ok(self.get(Partition::main(realm), key)?.is_some())
-    }
-
-    fn get(&self, partition: Partition, key: Vec<u8>) -> Result<Option<Bytes>, StoreError> {
-        wait(|done| self.0.get(partition, key, done))
     }
 }

@@ -177,18 +177,19 @@ impl Framing for RecordFraming {
     fn set_limit(&mut self, bytes_max: usize) {
         self.bytes_max = self.bytes_max.and(Some(bytes_max));
     }
+}
 
-    fn internal_peek<'a>(&self, mut data: &'a [u8], messages: &mut [&'a [u8]]) -> usize {
-        let mut count = 0;
-        while count < messages.len()
-            && let Ok(Record::Message { payload }) = Record::take(&mut data)
-            && payload.len() <= PEEKED_BYTES_MAX
-        {
-            messages[count] = payload;
-            count += 1;
-        }
-        count
+/// The [`Peek`](crate::front_end::framing::Peek) of a [`RecordFraming`].
+pub(super) fn peek<'a>(mut data: &'a [u8], messages: &mut [&'a [u8]]) -> usize {
+    let mut count = 0;
+    while count < messages.len()
+        && let Ok(Record::Message { payload }) = Record::take(&mut data)
+        && payload.len() <= PEEKED_BYTES_MAX
+    {
+        messages[count] = payload;
+        count += 1;
     }
+    count
 }
 
 #[cfg(test)]
@@ -202,7 +203,7 @@ mod tests {
         for end in [Record::Text, message(&long)] {
             let data = [message(b"one"), message(b"two"), end, message(b"three")].map(|it| it.encode());
             let (data, mut shown) = (data.concat(), [&[][..]; 4]);
-            let count = RecordFraming::new(false).internal_peek(&data, &mut shown);
+            let count = peek(&data, &mut shown);
             assert_eq!(shown[..count], [b"one", b"two"]);
         }
     }

@@ -1,0 +1,152 @@
+//! A shard's output. The transport implements it with sockets and stores; the simulator has its own.
+
+use crate::cause::Cause;
+use crate::core::effects::{CloseHow, CloseReason, CodeCheck};
+use crate::core::event::{ConnId, Ticket};
+use crate::core::outbox::{Outbound, Room};
+use crate::core::refused::{ConnPhase, RefusedRequest};
+use crate::core::streams::{Lane, StreamNumber};
+use crate::core::wake::Wake;
+use crate::core::{Caller, Destination, Mail, Migration, Request, invariant};
+use bytes::Bytes;
+use drover_storage::RealmId;
+
+/// The operations that a shard can request of its host.
+pub trait Effects {
+    /// Free room in the connection's outbox; none if the connection is gone. A transport that is short of room first
+    /// writes until the socket blocks, so a full outbox means that the peer is not reading.
+    fn room(&mut self, conn: ConnId) -> Room;
+
+    /// Queues messages in the durable lane of the connection's outbox, which drops nothing. Returns `false`, and queues
+    /// nothing, if they don't fit.
+    fn send(&mut self, conn: ConnId, out: Outbound) -> bool;
+
+    /// Opens a transport stream for `stream`, labelled `name`, and sends `first` on it. Does nothing on a connection
+    /// without streams.
+    fn open_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _name: [u8; 32], _first: Outbound) {}
+
+    /// [`Effects::room`] for one stream.
+    fn room_on(&mut self, conn: ConnId, _stream: StreamNumber) -> Room {
+        self.room(conn)
+    }
+
+    /// [`Effects::send`] on one stream. Messages keep their order within a stream only.
+    fn send_on(&mut self, conn: ConnId, _stream: StreamNumber, _lane: Lane, out: Outbound) -> bool {
+        self.send(conn, out)
+    }
+
+    /// Drops the messages queued for `stream`, except for [`Lane::Essential`], and restarts it with `first`. Returns
+    /// `false` and does nothing if its messages travel on the connection itself, and not on a separate QUIC stream.
+    fn restart_stream(&mut self, _conn: ConnId, _stream: StreamNumber, _first: Outbound) -> bool {
+        false
+    }
+
+    /// Sends one framed message as an unreliable datagram. Returns `false`, and sends nothing, if the connection cannot
+    /// carry the message as a datagram.
+    fn datagram(&mut self, _conn: ConnId, _message: &Bytes) -> bool {
+        false
+    }
+
+    /// Queues one framed MEDIA message in the connection's media lane ([`crate::core::outbox::Outbox::push_media`]). It
+    /// is sent ahead of the durable lane, or dropped. Does nothing if the connection is gone.
+    fn media(&mut self, conn: ConnId, message: &Bytes);
+
+    /// Asks for one [`crate::Event::Room`] once at least a quarter of the outbox is free.
+    fn watch_room(&mut self, conn: ConnId);
+
+    /// Closes the connection; no more of its messages are delivered. [`crate::Event::Closed`] follows. The operator
+    /// sees `cause`, and the client does not.
+    fn close(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, cause: Cause);
+
+    /// Sends a WebSocket ping with an empty payload, even if the outbox is full.
+    fn ping(&mut self, conn: ConnId);
+
+    /// Resumes delivery of the connection's messages after [`crate::Flow::Pause`].
+    fn resume(&mut self, conn: ConnId);
+
+    /// Marks the connection as authenticated, so it no longer counts against its source's limit of unauthenticated
+    /// connections.
+    fn authenticated(&mut self, conn: ConnId);
+
+    /// Moves the connection to another shard with its socket, TLS and framing state. Its id on this shard becomes
+    /// invalid.
+    fn migrate(&mut self, conn: ConnId, shard: usize, session: Box<Migration>);
+
+    /// Posts a message to another shard (or to this one, to be handled in a later turn).
+    fn post(&mut self, shard: usize, message: Mail);
+
+    /// Has another node serve the connection, starting with [`super::Rules::joined`] for `session`. The protocol on
+    /// this shard forgets the connection. If no owning node is reached, or that node goes away without closing the
+    /// connection, [`super::Rules::stranded`] is called on this shard. Called only for a realm that, according to the
+    /// [`Placement`](crate::core::Placement), this node does not serve.
+    fn forward(&mut self, _conn: ConnId, _to: Destination, _session: Bytes) {
+        invariant::violated("Effects::forward is not implemented");
+    }
+
+    /// Sends a request to the ticket's protocol on another node. [`super::Rules::replied`] follows exactly once, within
+    /// a bounded time and never within this call. A shard's calls for one slot arrive in order, if they arrive.
+    fn call(&mut self, _ticket: Ticket, _to: Destination, _request: Bytes) {
+        invariant::violated("Effects::call is not implemented");
+    }
+
+    /// Answers another node's request. It must be called on the shard whose [`super::Rules::called`] got the request.
+    fn reply(&mut self, _caller: Caller, _reply: Bytes) {
+        invariant::violated("Effects::reply is not implemented");
+    }
+
+    /// As [`Effects::close`], with a close code that the protocol defines.
+    fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _code: u16, cause: Cause) {
+        self.close(conn, how, reason, cause);
+    }
+
+    /// Tells the operator of a refused request. It sends nothing to the client.
+    fn refused(&mut self, _conn: ConnId, _request: RefusedRequest) {}
+
+    /// Counts a refusal for a tenant that this node serves, when the client is connected to another node. That other
+    /// node reports the refusal itself.
+    fn refused_elsewhere(&mut self, _tenant: &RealmId, _phase: ConnPhase, _cause: Cause) {}
+
+    /// Names the tenant under which the connection's refusals and its end are reported.
+    fn belongs_to(&mut self, _conn: ConnId, _tenant: &RealmId) {}
+
+    /// Adds a connection that is logging in to the tenant's count of connections on this node. Returns `false` if that
+    /// count is too high for the number that the node has left. This can happen only if the node is nearly out of
+    /// connections and the relay has other tenants (`has_neighbours`).
+    fn count_for(&mut self, _conn: ConnId, _tenant: &RealmId, _has_neighbours: bool) -> bool {
+        true
+    }
+
+    /// Asks for one [`super::Rules::written`] once everything queued so far has been handed to the kernel. If the peer
+    /// is gone and the connection only stays open for its remaining input, [`crate::Event::Room`] comes instead.
+    fn watch_written(&mut self, _conn: ConnId) {}
+
+    /// Whether the peer is known to be gone. Its remaining input is still delivered, but its output is discarded.
+    fn is_lost(&self, _conn: ConnId) -> bool {
+        false
+    }
+
+    /// Reserves outbound memory for reading up to `bytes` from the store, replacing the connection's previous
+    /// reservation. Returns how many bytes may be read; if none, ask again after [`Effects::watch_written`]. Reserve 0
+    /// once the read completes.
+    fn reserve(&mut self, _conn: ConnId, bytes: usize) -> usize {
+        bytes
+    }
+
+    /// Sets the size limit of the connection's next inbound messages.
+    fn message_limit(&mut self, _conn: ConnId, _bytes_max: usize) {}
+
+    /// Hands a request to a store. It is answered through [`super::Shard::stored`], never within the call.
+    fn request(&mut self, ticket: Ticket, request: Request);
+
+    /// Queues push notifications for absent devices, without waiting for their delivery. Called only if push is on.
+    fn wake(&mut self, wakes: Vec<Wake>);
+
+    /// Checks an invite code against its hash on another thread; answered by [`crate::Event::Offloaded`]. Returns
+    /// `false` if too many checks are running.
+    fn offload(&mut self, ticket: Ticket, check: CodeCheck) -> bool;
+
+    /// If this is an adapter (`core/compat/effects.rs`), returns the other program's host behind it.
+    fn as_released(&mut self) -> Option<&mut dyn crate::core::Effects> {
+        None
+    }
+}
