@@ -29,6 +29,7 @@ use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::protocols::weald::workspace;
+use drover_backends::internal::BucketExt as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::fs::{self, File};
@@ -259,9 +260,7 @@ impl Export<'_> {
     fn exists(&self) -> Result<bool, Failure> {
         Ok(match &self.to {
             Location::File(path) => path.exists(),
-            Location::S3 { bucket, key } => {
-                !matches!(self.access.bucket(bucket)?.internal_length_of(key), Ok(None))
-            }
+            Location::S3 { bucket, key } => !matches!(self.access.bucket(bucket)?.length_of(key), Ok(None)),
             Location::Pipe => false,
         })
     }

@@ -8,6 +8,7 @@ use crate::backup::format::manifest::Label;
 use crate::backup::format::reader;
 use crate::base::failure::{Failure, Kind};
 use crate::base::folder::warning_if_temporary;
+use drover_backends::internal::BucketExt as _;
 use drover_storage::folder::sync_if_supported;
 use rustix::fs::{CWD, OFlags, RenameFlags};
 use std::fs::{self, File};
@@ -163,7 +164,7 @@ impl StagedArchive {
                 let mut file = &self.file;
                 let uploaded = file.rewind().and_then(|()| match if_exists {
                     IfExists::Replace => bucket.write_sized(key, &mut file, bytes),
-                    IfExists::Refuse => bucket.internal_create(key, &mut file, bytes),
+                    IfExists::Refuse => bucket.create(key, &mut file, bytes),
                 });
                 if let Err(error) = &uploaded
                     && error.kind() != ErrorKind::AlreadyExists
