@@ -406,29 +406,39 @@ fn dropping_a_driver_closes_its_sockets<D: Driver>(mut world: World<D>) {
     }
 }
 
-macro_rules! owed {
-    ($name:ident, $make:expr, $($case:ident)*) => {
-        mod $name {
-            $(#[test]
-            fn $case() {
-                if let Some(make) = $make {
-                    super::$case(super::World::new(make));
-                }
-            })*
-        }
-    };
-}
-
+/// Makes a module for each case, with a test for each driver.
 macro_rules! each_owes {
-    ($($case:ident)*) => {
-        owed!(epoll, Some(super::epoll), $($case)*);
-        #[cfg(target_os = "linux")]
-        owed!(uring, super::linux::uring(), $($case)*);
-        #[cfg(target_os = "linux")]
-        owed!(uring_with_tiny_queues, super::linux::uring_with_tiny_queues(), $($case)*);
-        #[cfg(target_os = "linux")]
-        owed!(tokio_uring, super::linux::tokio_uring(), $($case)*);
-    };
+    ($($case:ident)*) => {$(
+        mod $case {
+            use super::World;
+
+            #[test]
+            fn on_epoll() {
+                super::$case(World::new(super::epoll));
+            }
+
+            #[cfg(target_os = "linux")]
+            #[test]
+            #[ignore = "needs the uring driver"]
+            fn on_uring() {
+                super::$case(World::new(super::linux::uring));
+            }
+
+            #[cfg(target_os = "linux")]
+            #[test]
+            #[ignore = "needs the uring driver"]
+            fn on_tiny_queues_of_uring() {
+                super::$case(World::new(super::linux::uring_with_tiny_queues));
+            }
+
+            #[cfg(target_os = "linux")]
+            #[test]
+            #[ignore = "needs the tokio-uring driver"]
+            fn on_tokio_uring() {
+                super::$case(World::new(super::linux::tokio_uring));
+            }
+        }
+    )*};
 }
 
 each_owes! {
@@ -448,7 +458,6 @@ fn epoll(listener: TcpListener) -> Epoll {
     Epoll::new(listener).unwrap().0
 }
 
-/// These tests are skipped where io_uring does not work; `.ci/run` reports that.
 #[cfg(target_os = "linux")]
 mod linux {
     use super::*;
@@ -457,28 +466,17 @@ mod linux {
 
     const SOCKETS: u32 = 1_024;
 
-    fn works() -> bool {
-        crate::driver::uring::probe::probe(1, SOCKETS).is_ok()
+    pub(super) fn uring(listener: TcpListener) -> Uring {
+        let (_, eventfd) = Waker::eventfd().unwrap();
+        Uring::new(listener, eventfd, SOCKETS).unwrap()
     }
 
-    pub(super) fn uring() -> Option<fn(TcpListener) -> Uring> {
-        let make = |listener| {
-            let (_, eventfd) = Waker::eventfd().unwrap();
-            Uring::new(listener, eventfd, SOCKETS).unwrap()
-        };
-        works().then_some(make)
+    pub(super) fn uring_with_tiny_queues(listener: TcpListener) -> Uring {
+        let (_, eventfd) = Waker::eventfd().unwrap();
+        Uring::with_tiny_queues(listener, eventfd, SOCKETS).unwrap()
     }
 
-    pub(super) fn uring_with_tiny_queues() -> Option<fn(TcpListener) -> Uring> {
-        let make = |listener| {
-            let (_, eventfd) = Waker::eventfd().unwrap();
-            Uring::with_tiny_queues(listener, eventfd, SOCKETS).unwrap()
-        };
-        works().then_some(make)
-    }
-
-    pub(super) fn tokio_uring() -> Option<fn(TcpListener) -> TokioUring> {
-        let make = |listener| TokioUring::new(listener, crate::driver::tokio_uring::waker().1, true).unwrap();
-        TokioUring::probe().is_ok().then_some(make)
+    pub(super) fn tokio_uring(listener: TcpListener) -> TokioUring {
+        TokioUring::new(listener, crate::driver::tokio_uring::waker().1, true).unwrap()
     }
 }

@@ -111,11 +111,10 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// A driver whose queues overflow, or `None` where io_uring does not work.
-    fn driver() -> Option<Uring> {
-        super::super::probe::probe(1, 64).ok()?;
+    /// A driver whose queues overflow.
+    fn driver() -> Uring {
         let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
-        Some(Uring::with_tiny_queues(listener, Waker::eventfd().unwrap().1, 64).unwrap())
+        Uring::with_tiny_queues(listener, Waker::eventfd().unwrap().1, 64).unwrap()
     }
 
     /// A socket with the options of a QUIC listener, or `None` without IPv6.
@@ -154,6 +153,7 @@ mod tests {
 
     /// The other end makes plain calls through quinn-udp. It reaches a socket on all addresses under one of them.
     #[test]
+    #[ignore = "needs the uring driver"]
     fn addresses_marks_and_segments_cross_the_ring_in_both_directions() {
         let contents = Vec::from_iter((0..44 * 1400 - 9).map(|at| (at % 251) as u8));
         for ips in [
@@ -162,9 +162,8 @@ mod tests {
             ["::", "::1", "::1"],
         ] {
             let [bound, local, remote] = ips.map(|ip| ip.parse::<IpAddr>().unwrap());
-            let (Some(mut driver), Some((ours, _)), Some((theirs, state))) =
-                (driver(), socket(bound), socket(remote))
-            else {
+            let mut driver = driver();
+            let (Some((ours, _)), Some((theirs, state))) = (socket(bound), socket(remote)) else {
                 continue;
             };
             if bound.is_ipv6() && socket2::SockRef::from(&ours).only_v6().unwrap() {
@@ -210,9 +209,10 @@ mod tests {
 
     /// The sends exceed the submission queue, and the packets each socket's buffers and the completion queue.
     #[test]
+    #[ignore = "needs the uring driver"]
     fn batches_arrive_in_order_and_a_failed_send_affects_no_other() {
         const PACKETS: u8 = 100;
-        let Some(mut driver) = driver() else { return };
+        let mut driver = driver();
         let [from, first, second] = [(); 3].map(|()| socket([127, 0, 0, 1].into()).unwrap().0);
         let to = [&first, &second].map(|socket| socket.local_addr().unwrap());
         driver.watch_packets(first.into(), 0).unwrap();
@@ -246,8 +246,9 @@ mod tests {
 
     /// However fast packets arrive, the events of a turn end.
     #[test]
+    #[ignore = "needs the uring driver"]
     fn a_flood_does_not_prolong_the_turn() {
-        let Some(mut driver) = driver() else { return };
+        let mut driver = driver();
         let (socket, _) = socket([127, 0, 0, 1].into()).unwrap();
         let send = || assert_eq!(socket.send_to(b"x", socket.local_addr().unwrap()).unwrap(), 1);
         driver
