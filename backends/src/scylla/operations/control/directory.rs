@@ -44,6 +44,7 @@ struct Entry {
     /// under an earlier schema.
     version: Option<i64>,
     slot: Option<i64>,
+    #[scylla(rename = "tenure")]
     slot_generation: Option<i64>,
 }
 
