@@ -39,6 +39,9 @@ const RECHECK_MS: u64 = 1_000;
 const CLEAR_CHECKS_MAX: u64 = 3;
 /// Jitter can imitate the result of a check, so it takes a second one within this time to limit the sender.
 const SUSPECTED_MS: u64 = 5_000;
+/// For this long after a check has found no such queue, a growing delay does not make up for the second check. A transfer
+/// on a slow way back makes the delay grow for many seconds, and its large packets imitate the result of some checks.
+const DOUBTED_MS: u64 = 5_000;
 /// One check is enough for this long after the path was last known to be too narrow.
 const REMEMBERED_MS: u64 = 15_000;
 /// One check is also enough if the delay has grown with each of the last [`RISES_MIN`] answers, and is this far above the
@@ -112,6 +115,8 @@ pub(super) struct Checks {
     clear_checks: u64,
     /// Until this time, one check that finds such a queue is enough.
     suspected_until_ms: u64,
+    /// Until this time, a recent check [speaks against](DOUBTED_MS) such a queue.
+    doubted_until_ms: u64,
     /// The latest stretch of time in which the transport has not taken all frames.
     shedding_ms: Range<u64>,
 }
@@ -300,12 +305,13 @@ impl Checks {
         if fall_ms < FALL_MS_MIN || !RISE_MS.contains(&rise_ms) {
             self.clear_checks = (self.clear_checks + 1) % CLEAR_CHECKS_MAX;
             self.next_ms = now_ms + RECHECK_MS;
+            self.doubted_until_ms = now_ms + DOUBTED_MS;
             return (self.clear_checks == 0).then_some(Finding::LongerPath);
         }
 
         let is_runaway = self.rises >= RISES_MIN && self.delay_ms > round_trip_ms + RUNAWAY_MS;
-        let is_certain =
-            is_runaway || self.floors.creep_beyond(CREEPING_MS) || now_ms < self.suspected_until_ms;
+        let is_growing = is_runaway || self.floors.creep_beyond(CREEPING_MS);
+        let is_certain = (is_growing && now_ms >= self.doubted_until_ms) || now_ms < self.suspected_until_ms;
         self.suspected_until_ms = now_ms + SUSPECTED_MS;
         self.clear_checks = 0;
         self.next_ms = now_ms;

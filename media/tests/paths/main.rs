@@ -76,6 +76,29 @@ fn a_delay_on_the_way_back_costs_no_frame() {
     }
 }
 
+/// A call beside a file that fills a queue of 2.6 s on a way back of 300 kbit/s.
+fn beside_a_slow_file(sender: Sender, seed: u64) -> Call {
+    let back = Shape {
+        file_ms: 2_000 + 7 * seed..30_000,
+        delay_ms: 20 + 2 * seed,
+        ..shape(300, 2_600)
+    };
+    Call {
+        length_ms: 30_000,
+        seed,
+        ..call(sender, shape(20_000, 100), back)
+    }
+}
+
+/// The file's packets take so long there that they imitate the result of some checks, while the delay keeps growing.
+#[test]
+fn a_file_on_a_slow_way_back_costs_no_frame() {
+    for (seed, sender) in (0..60).zip(SENDERS.into_iter().cycle()) {
+        let call = beside_a_slow_file(sender, seed);
+        assert_eq!(call.run().heard_percent(0..call.length_ms), 100.0, "{call:#?}");
+    }
+}
+
 #[test]
 fn the_checks_end_on_a_path_that_stays_longer() {
     for sender in SENDERS {

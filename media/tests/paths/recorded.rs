@@ -2,7 +2,7 @@
 
 use crate::call::{Call, FRAME_BYTES, Sender};
 use crate::way::Shape;
-use crate::{call, late_answers, random, shape};
+use crate::{beside_a_slow_file, call, late_answers, random, shape};
 use std::fmt::Write;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/uplink-cases.txt");
@@ -40,6 +40,10 @@ fn cases() -> Vec<(String, Call)> {
         changing(70, (6_000, 2000)),
         shape(4000, 100),
     );
+
+    // With this seed, one check finds a queue soon after another has found none.
+    let imitation = beside_a_slow_file(Sender::Client, 79);
+    cases.push(("a file on a slow way back imitates a queue".to_owned(), imitation));
 
     let narrow = (1..).map(random::narrow).map(|narrow| narrow.call);
     for mut call in narrow

@@ -16,6 +16,7 @@ const OVERLAP_MS = 1500;
 const RECHECK_MS = 1000;
 const CLEAR_CHECKS_MAX = 3;
 const SUSPECTED_MS = 5000;
+const DOUBTED_MS = 5000;
 const REMEMBERED_MS = 15_000;
 const RUNAWAY_MS = 500;
 const RISES_MIN = 4;
@@ -78,6 +79,8 @@ export class Checks {
   private clearChecks = 0;
   /** Until this time, one check that finds such a queue is enough. */
   private suspectedUntil = 0;
+  /** Until this time, a recent check speaks against such a queue. */
+  private doubtedUntil = 0;
 
   get isPausing(): boolean {
     return this.step === "pausing" || this.step === "ending";
@@ -178,11 +181,13 @@ export class Checks {
     if (fallMs < FALL_MS_MIN || riseMs < RISE_MS_MIN || riseMs >= RISE_MS_MAX) {
       this.clearChecks = (this.clearChecks + 1) % CLEAR_CHECKS_MAX;
       this.nextAt = now + RECHECK_MS;
+      this.doubtedUntil = now + DOUBTED_MS;
       return this.clearChecks === 0 ? "longer-path" : undefined;
     }
 
     const isRunaway = this.rises >= RISES_MIN && this.delayMs > roundTripMs + RUNAWAY_MS;
-    const isCertain = isRunaway || this.floors.creepBeyond(CREEPING_MS) || now < this.suspectedUntil;
+    const isGrowing = isRunaway || this.floors.creepBeyond(CREEPING_MS);
+    const isCertain = (isGrowing && now >= this.doubtedUntil) || now < this.suspectedUntil;
     this.suspectedUntil = now + SUSPECTED_MS;
     this.clearChecks = 0;
     this.nextAt = now;
