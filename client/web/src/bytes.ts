@@ -12,6 +12,23 @@ const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const HEX = encoder.encode("0123456789abcdef");
 const BASE64URL = encoder.encode("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_");
 
+const scratchSpace = new Uint8Array(4096);
+
+/**
+ * Space with arbitrary contents, which the next call may hand out again. An array that is passed to the platform needs
+ * memory outside the JavaScript heap, and allocating and collecting that costs more than most short conversions.
+ */
+export function scratch(length: number): Bytes {
+  return length <= scratchSpace.length ? scratchSpace.subarray(0, length) : new Uint8Array(length);
+}
+
+/** Decodes scratch space and clears it, because it may hold a secret. */
+function takeText(bytes: Bytes): string {
+  const text = fromUtf8(bytes);
+  bytes.fill(0);
+  return text;
+}
+
 export function utf8(text: string): Bytes {
   return encoder.encode(text);
 }
@@ -27,13 +44,13 @@ export function wellFormed(text: string): string {
 
 /** Hashes in this form are the keys of maps. One that is joined from pairs of digits is slow to look up, and large. */
 export function hex(bytes: Bytes): string {
-  const digits = new Uint8Array(2 * bytes.length);
+  const digits = scratch(2 * bytes.length);
   for (let at = 0; at < bytes.length; at++) {
     const byte = bytes[at] ?? 0;
     digits[2 * at] = HEX[byte >> 4] ?? 0;
     digits[2 * at + 1] = HEX[byte & 15] ?? 0;
   }
-  return fromUtf8(digits);
+  return takeText(digits);
 }
 
 /** Compares in a time that does not depend on the contents. */
@@ -50,13 +67,13 @@ export function unshared(bytes: Bytes): Uint8Array<ArrayBuffer> {
 
 /** Encodes without padding. Every envelope is saved in this form, and the way through `btoa` is ten times slower. */
 export function base64url(bytes: Bytes): string {
-  const symbols = new Uint8Array(Math.ceil((4 * bytes.length) / 3));
+  const symbols = scratch(Math.ceil((4 * bytes.length) / 3));
   for (let at = 0; at < symbols.length; at++) {
     const bit = 6 * at;
     const pair = ((bytes[bit >> 3] ?? 0) << 8) | (bytes[(bit >> 3) + 1] ?? 0);
     symbols[at] = BASE64URL[(pair >> (10 - (bit & 7))) & 63] ?? 0;
   }
-  return fromUtf8(symbols);
+  return takeText(symbols);
 }
 
 export function fromBase64url(text: string): Bytes {

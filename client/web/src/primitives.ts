@@ -4,12 +4,15 @@
 import { expand } from "@noble/hashes/hkdf.js";
 import { sha256 } from "@noble/hashes/sha2.js";
 import type * as NodeCrypto from "node:crypto";
-import { base64url, hex, unshared, type Bytes } from "./bytes.js";
+import { base64url, hex, scratch, unshared, type Bytes } from "./bytes.js";
 
 export const TAG_BYTES = 16;
 
 const HASH_BYTES = 32;
-const FIRST_BLOCK = Uint8Array.of(1);
+const BLOCK_BYTES = 64;
+const INNER_PAD = 0x36;
+const OUTER_PAD = 0x5c;
+const FIRST_COUNTER = 1;
 
 /** The public keys of at most this many devices are held in the form in which they are used. */
 const PUBLIC_KEYS_MAX = 4096;
@@ -24,10 +27,33 @@ const verifiers = new Map<string, Verifier>();
 
 /** HKDF-Expand with SHA-256. */
 export function expandSecret(secret: Bytes, info: Bytes, length: number): Bytes {
-  if (!node || length > HASH_BYTES) return expand(sha256, secret, info, length);
-  return new Uint8Array(
-    node.createHmac("sha256", secret).update(info).update(FIRST_BLOCK).digest().subarray(0, length),
-  );
+  if (!node || length > HASH_BYTES || secret.length !== HASH_BYTES) return expand(sha256, secret, info, length);
+
+  // This is one HMAC (RFC 2104). `createHmac` takes several times as long, most of it to make and collect an object.
+  const inner = padded(secret, INNER_PAD, info.length + 1);
+  inner.set(info, BLOCK_BYTES);
+  inner[BLOCK_BYTES + info.length] = FIRST_COUNTER;
+  const innerHash = node.hash("sha256", inner, "binary");
+
+  const outer = padded(secret, OUTER_PAD, HASH_BYTES);
+  copyCodes(innerHash, outer, BLOCK_BYTES);
+  const expanded = new Uint8Array(length);
+  copyCodes(node.hash("sha256", outer, "binary"), expanded, 0);
+
+  outer.fill(0);
+  return expanded;
+}
+
+/** One block with a key of HMAC, and space for a message after it. */
+function padded(key: Bytes, pad: number, messageBytes: number): Bytes {
+  const bytes = scratch(BLOCK_BYTES + messageBytes);
+  for (let at = 0; at < BLOCK_BYTES; at++) bytes[at] = at < key.length ? (key[at] ?? 0) ^ pad : pad;
+  return bytes;
+}
+
+/** Fills `bytes` from the index `start` on with the character codes of `text`. */
+function copyCodes(text: string, bytes: Bytes, start: number): void {
+  for (let at = start; at < bytes.length; at++) bytes[at] = text.charCodeAt(at - start);
 }
 
 /** Decrypts with AES-128-GCM, under a key that is used only once. */

@@ -5,8 +5,8 @@ import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { utf8 } from "../src/bytes.js";
-import { asUint } from "../src/relay/cbor.js";
-import { Tag, type Frame } from "../src/relay/frames.js";
+import { asBytes, asUint } from "../src/relay/cbor.js";
+import { decodeEnvelope, encodeEnvelope, newEnvelope, Tag, type Frame } from "../src/relay/frames.js";
 import { addSilentMembers, hasAddedAll } from "../bench/crowd.js";
 import { agree, flush, SLOW, texts, until, warnings, World, type Proxy } from "./support.js";
 
@@ -42,6 +42,36 @@ test("a catch-up reads each handshake message once, and a reconnection only the 
   const reconnection = record(proxy);
   await (await world.reopen("Bob", proxy.url)).ready();
   assert.deepEqual([Tag.HANDSHAKE, Tag.PUSH].map(reconnection.count), [1, 1]);
+});
+
+test("the next page is fetched early, and again if this one casts doubt on the handshake log", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  await (await world.add(alice, "Bob")).close();
+  const sent = Array.from({ length: 600 }, (_, number) => `message ${number}`);
+  await Promise.all(sent.map((text) => alice.send(text)));
+
+  // Junk in the second page looks like a message whose commit this device has missed.
+  const requests: { from: number; resumes: boolean }[] = [];
+  proxy.toRelay = (frame) => {
+    const { tag, fields } = frame;
+    if (tag === Tag.SUB) requests.push({ from: asUint(fields[1]), resumes: fields.length > 2 });
+    return [frame];
+  };
+  proxy.toClient = (frame) => {
+    const push = frame.tag === Tag.PUSH ? decodeEnvelope(asBytes(frame.fields[0])) : undefined;
+    if (push?.seq !== 300 || !push.envelope) return [frame];
+    const junk = { ...newEnvelope(push.group, push.envelope.epoch, utf8("junk")), seq: push.seq };
+    return [{ tag: Tag.PUSH, fields: [encodeEnvelope(junk)] }, frame];
+  };
+
+  const bob = await world.reopen("Bob", proxy.url);
+  await bob.ready();
+  assert.deepEqual(texts(bob), sent);
+  const [, , third, again] = requests;
+  assert.ok(third && again, `${requests.length} requests`);
+  assert.deepEqual([third.resumes, again.resumes, again.from], [true, false, third.from]);
 });
 
 test("a relay without the extension serves a room and its conversations", SLOW, async (t) => {

@@ -3,8 +3,11 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { expand } from "@noble/hashes/hkdf.js";
+import { sha256 } from "@noble/hashes/sha2.js";
 import { fromUtf8, hex, unhex, utf8, type Bytes } from "../src/bytes.js";
 import { hash, Identity } from "../src/crypto.js";
+import { expandSecret } from "../src/primitives.js";
 import { asArray, asBytes, decode, encode, type Value } from "../src/relay/cbor.js";
 import { contentHash, decodeFrame, encodeFrame, refusal } from "../src/relay/frames.js";
 import { decodeInvite, encodeAccessSet, encodeInvite, hashCode, parseCode } from "../src/relay/records.js";
@@ -68,6 +71,36 @@ test("CBOR that is not canonical, is truncated or is nested without end is refus
   const own = ["", "1817", "20", "f816", "f93c00", "c100", "9affffffff", "a202000100", "a201000100", "81*5000 00"];
   for (const notation of [...published.map((row) => row.bytes), ...own]) {
     assert.throws(() => decode(bytes(notation)), { code: "protocol" });
+  }
+});
+
+test("a number has its shortest form on both sides of each width", () => {
+  const forms: [Value, string][] = [
+    [23, "17"],
+    [24, "1818"],
+    [255, "18ff"],
+    [256, "190100"],
+    [65_535, "19ffff"],
+    [65_536, "1a00010000"],
+    [2 ** 32 - 1, "1affffffff"],
+    [2 ** 32, "1b0000000100000000"],
+    [2 ** 53 - 1, "1b001fffffffffffff"],
+    [2n ** 53n + 1n, "1b0020000000000001"],
+  ];
+  for (const [number, form] of forms) assert.deepEqual([hex(encode(number)), decode(unhex(form))], [form, number]);
+  for (const form of ["1900ff", "1a0000ffff", "1b00000000ffffffff", "1c01*16", "1f01*128"]) {
+    assert.throws(() => decode(bytes(form)), { code: "protocol" });
+  }
+});
+
+test("a secret expands as it does in noble's HKDF", () => {
+  const pattern = (length: number) => Uint8Array.from({ length }, (_, at) => 37 * at + length);
+  for (const secret of [32, 64, 100].map(pattern)) {
+    for (const info of [0, 17, 54, 55, 5000].map(pattern)) {
+      for (const length of [12, 16, 32, 33]) {
+        assert.deepEqual(expandSecret(secret, info, length), expand(sha256, secret, info, length));
+      }
+    }
   }
 });
 

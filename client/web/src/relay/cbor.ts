@@ -12,6 +12,7 @@ const Simple = { FALSE: 20, TRUE: 21, NULL: 22 } as const;
 
 /** Arguments from this one on are not part of the first byte, but follow it in 1, 2, 4 or 8 bytes. */
 const FIRST_LONG_ARGUMENT = 24;
+const WIDTHS = [1, 2, 4, 8];
 
 /** No frame is nested this deeply, and the limit protects the stack. */
 const DEPTH_MAX = 16;
@@ -60,9 +61,9 @@ function writeString(major: number, bytes: Bytes): void {
 }
 
 function writeHead(major: number, argument: number | bigint): void {
-  const width = argument < FIRST_LONG_ARGUMENT ? 0 : widthOf(argument);
+  const width = widthOf(argument);
   const start = reserve(1 + width);
-  buffer[start] = (major << 5) | (width === 0 ? Number(argument) : FIRST_LONG_ARGUMENT + Math.log2(width));
+  buffer[start] = (major << 5) | (width === 0 ? Number(argument) : FIRST_LONG_ARGUMENT + WIDTHS.indexOf(width));
   if (width === 0) return;
 
   for (let at = width, rest = BigInt(argument); at > 0; at--, rest >>= 8n) buffer[start + at] = Number(rest & 0xffn);
@@ -79,8 +80,12 @@ function reserve(length: number): number {
   return written - length;
 }
 
+/** How many bytes follow the first in the shortest form of an argument. */
 function widthOf(argument: number | bigint): number {
-  return [1, 2, 4].find((width) => argument < 2 ** (8 * width)) ?? 8;
+  if (argument < FIRST_LONG_ARGUMENT) return 0;
+  if (argument <= 0xff) return 1;
+  if (argument <= 0xffff) return 2;
+  return argument <= 0xffff_ffff ? 4 : 8;
 }
 
 export function decode(bytes: Bytes): Value {
@@ -142,11 +147,13 @@ class Reader {
   private argument(short: number): number | bigint {
     if (short < FIRST_LONG_ARGUMENT) return short;
 
-    const width = 2 ** (short - FIRST_LONG_ARGUMENT);
-    let long = 0n;
-    for (let count = 0; count < width; count++) long = (long << 8n) | BigInt(this.byte());
-    if (long < FIRST_LONG_ARGUMENT || widthOf(long) !== width) throw malformed("CBOR that is not in its shortest form");
-    return long > Number.MAX_SAFE_INTEGER ? long : Number(long);
+    const width = 1 << (short - FIRST_LONG_ARGUMENT);
+    let long = 0;
+    for (let count = 0; count < width; count++) long = long * 256 + this.byte();
+    if (widthOf(long) !== width) throw malformed("CBOR that is not in its shortest form");
+    if (Number.isSafeInteger(long)) return long;
+
+    return this.bytes.subarray(this.at - width, this.at).reduce((sum, byte) => sum * 256n + BigInt(byte), 0n);
   }
 
   private byte(): number {

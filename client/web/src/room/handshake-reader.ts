@@ -51,6 +51,11 @@ export abstract class HandshakeReader {
     return this.queue.length > 0;
   }
 
+  /** Whether the next SUB would go on from the last message, and not read the whole log. */
+  get knowsPlace(): boolean {
+    return this.next !== undefined && !this.mustStartOver;
+  }
+
   /** Whether the relay's answer has not begun with the message that it should have. It has then been restored. */
   get hasMissedAnchor(): boolean {
     return this.anchor !== undefined;

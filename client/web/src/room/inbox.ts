@@ -105,7 +105,7 @@ async function open(channel: Channel, envelope: Envelope): Promise<Opened | unde
   if (!unsealed?.plaintext) return unsealed && { ...unsealed, payload: undefined };
 
   const context = { group: channel.state.group, epoch: envelope.epoch, author: unhex(unsealed.sender.device) };
-  return { ...unsealed, payload: await verifyPayload(unsealed.plaintext, context).catch(() => undefined) };
+  return { payload: await verifyPayload(unsealed.plaintext, context).catch(() => undefined), ...unsealed };
 }
 
 async function receivePayload(channel: Channel, author: Leaf, payload: Payload, envelope: Envelope) {
@@ -237,13 +237,15 @@ async function receiveFromCopy(channel: Channel, author: Leaf, payload: Payload,
 async function messageIn({ device, state }: Channel, author: Leaf, payload: Payload) {
   const decoded = decodeContent(payload);
   if (!decoded) return undefined;
-  const { content, origin = author.device, ...clock } = decoded;
+  const { content, origin = author.device, clock } = decoded;
 
   // A message that was written before its author's readmission keeps the key and the id that it had then.
   const isOrigin =
     currentKey(device, origin) === currentKey(device, author.device) ||
     (await provenPredecessors(device.state.group, author)).includes(origin);
   const writer = isOrigin ? origin : author.device;
-  const message = { ...content, ...clock, device: writer, name: author.name, at: payload.sentAt, pending: false };
-  return { ...message, messageId: messageIdOf(state.group, writer, message) };
+  const at = payload.sentAt;
+  const messageId = messageIdOf(state.group, writer, { at, ...content });
+  const order = clock !== undefined && { clock };
+  return { messageId, device: writer, name: author.name, at, pending: false, ...content, ...order };
 }

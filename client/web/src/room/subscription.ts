@@ -21,8 +21,8 @@ const STEP_BACK_FACTOR = 8;
 /** Envelopes whose keys this device does not have yet are held up to this size, in case those follow. */
 const EARLY_BYTES_MAX = 4 * 1024 * 1024;
 
-/** This many envelopes are decrypted ahead of the one whose turn it is. */
-const OPEN_AHEAD = 64;
+/** This many envelopes are decrypted ahead of the one whose turn it is. That is a whole page. */
+const OPEN_AHEAD = 256;
 
 /** A cursor that asks for no stored envelope. */
 const BEYOND_ALL = Number.MAX_SAFE_INTEGER;
@@ -80,15 +80,20 @@ export class Subscription {
       const hasMore = this.head > Math.max(last, from) && emptyPages < EMPTY_PAGES_MAX;
       if (!hasMore && !this.hasSkipped) break;
 
-      const goesOn = await device.change(async () => {
+      // The next page is fetched while this one is applied, unless a handshake message may change what to ask for.
+      from = Math.max(from, last);
+      const mayPrefetch = !this.hasSkipped && handshakes.knowsPlace && !handshakes.hasNews;
+      const prefetched = mayPrefetch ? this.prefetch(from) : undefined;
+
+      const applied = device.change(async () => {
         if (!(await this.feed.prepare())) return false;
         this.noteLosses(expected, page, last);
         await this.apply(page, this.hasSkipped);
         return !handshakes.mustStartOver;
       });
+      const [goesOn] = await Promise.all([applied, prefetched]);
       if (!goesOn) return;
-      from = Math.max(from, last);
-      await this.requestPage(from);
+      if (!prefetched || !handshakes.knowsPlace) await this.requestPage(from);
     }
 
     await device.change(async () => {
@@ -173,6 +178,11 @@ export class Subscription {
     if (!handshakes.hasMissedAnchor) return;
     handshakes.forgetPlace();
     await this.requestPage(from);
+  }
+
+  private async prefetch(from: number): Promise<void> {
+    await this.requestPage(from);
+    this.openAhead(this.pushes, 0, OPEN_AHEAD);
   }
 
   /** Begins at the last envelope that was read, or before a gap whose messages could still be decrypted. */
