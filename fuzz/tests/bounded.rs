@@ -20,6 +20,15 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
+/// Unless more are asked for, a target gets the first quarter of its rounds.
+fn rounds_of(target: &Target) -> usize {
+    match number(FACTOR) {
+        Some(factor) => target.rounds * factor as usize,
+        None if std::env::var_os("DROVER_TEST_LONG_RUNS").is_some() => target.rounds,
+        None => target.rounds.div_ceil(4),
+    }
+}
+
 fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("corpus")
@@ -52,7 +61,7 @@ fn bounded(name: &str) {
     for (path, input) in &corpus {
         run(target, &path.display().to_string(), input);
     }
-    let rounds = target.rounds * number(FACTOR).unwrap_or(1) as usize;
+    let rounds = rounds_of(target);
     let mut rng = Rng::new(number(SEED).unwrap_or(0x5eed));
     let mut last = Vec::new();
     for round in 0..rounds {

@@ -31,21 +31,32 @@ fn same_seed_same_trace() {
 }
 
 #[test]
-fn every_saboteur_is_found() {
+fn one_saboteur_is_found() {
+    assert_found("forgotten-record");
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
+fn every_saboteur_of_weald_is_found() {
     for name in WEALD.saboteurs {
-        let totals = WEALD.run_all(0..SEEDS_MAX, Some(name));
-        let (seed, violation) = totals
-            .failed
-            .unwrap_or_else(|| panic!("{name} was not found in {SEEDS_MAX} seeds"));
-        println!(
-            "saboteur: {name}: found after {} seeds, by {seed}: {}",
-            totals.seeds, violation.rule
-        );
+        assert_found(name);
     }
+}
+
+fn assert_found(name: &str) {
+    let totals = WEALD.run_all(0..SEEDS_MAX, Some(name));
+    let (seed, violation) = totals
+        .failed
+        .unwrap_or_else(|| panic!("{name} was not found in {SEEDS_MAX} seeds"));
+    println!(
+        "saboteur: {name}: found after {} seeds, by {seed}: {}",
+        totals.seeds, violation.rule
+    );
 }
 
 /// A smaller world breaks the same rule, and says so on its seed line.
 #[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn a_failure_shrinks() {
     let saboteur = Some("forgotten-record");
     let totals = WEALD.run_all(0..SEEDS_MAX, saboteur);
@@ -69,6 +80,7 @@ fn a_failure_shrinks() {
 
 /// A hundred seeds keep every rule of the model, and reach every situation that the simulator exists for.
 #[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn runs_reach_the_situations_they_are_meant_to_cover() {
     let totals = WEALD.run_all(0..100, None);
     assert_eq!(totals.failed, None);

@@ -16,9 +16,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 #[test]
+fn some_crashes_while_sealing_and_compacting_lose_nothing() {
+    crash_during_maintenance(20, 25);
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn a_thousand_crashes_while_sealing_and_compacting_lose_nothing() {
+    crash_during_maintenance(400, 1_000);
+}
+
+/// Crashes a log in use under this many seeds. At least `crashes_min` of the crashes must interrupt its maintenance.
+fn crash_during_maintenance(seed_count: u64, crashes_min: u64) {
     let mut tally = Tally::default();
-    for seed in seeds(400) {
+    for seed in seeds(seed_count) {
         crash_cycles(seed, None, &mut tally);
     }
     println!(
@@ -29,7 +40,7 @@ fn a_thousand_crashes_while_sealing_and_compacting_lose_nothing() {
     let of = |work| tally.deaths.get(&work).copied().unwrap_or_default();
     let of_maintenance = of(Work::Sealing) + of(Work::Rewriting) + of(Work::Listing);
     assert!(
-        std::env::var("DROVER_SEED").is_ok() || of_maintenance >= 1_000,
+        std::env::var("DROVER_SEED").is_ok() || of_maintenance >= crashes_min,
         "{of_maintenance}"
     );
 }
