@@ -375,6 +375,8 @@ pub fn free_address() -> String {
 pub fn settings(command: &mut Command, data: &Path, listen: &str, private: &str, env: &[(String, String)]) {
     launch::place(command.env_clear(), data, listen, private)
         .env("WEALD_RELAY_HOSTNAME", "relay.example")
+        // Otherwise each start would hash the unoptimised executable, which takes a third of its CPU time.
+        .env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00")
         // Pass on `DROVER_IO`, so that the whole suite can run on each I/O driver.
         .envs(std::env::var_os("DROVER_IO").map(|io| ("DROVER_IO", io)))
         .envs(env.iter().map(|(k, v)| (k, v)))
