@@ -26,14 +26,14 @@ jobs:
       - uses: actions/checkout@v4
       - name: Install the toolchain
         run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
-      # Each run has a million seeds of its own, and a repeated run gets the same ones. The default profile keeps the engine's assertions on.
+      # Each run has a million seeds of its own, and a repeated run gets the same ones. The profile keeps the engine's assertions on.
       - name: Simulate
         env:
           PROTOCOL: ${{ matrix.protocol }}
           SEEDS: ${{ matrix.seeds }}
         run: |
           first=$((GITHUB_RUN_NUMBER * 1000000))
-          cargo run --locked -p drover-sim -- --protocol "$PROTOCOL" --seeds "$first..$((first + SEEDS))"
+          cargo run --locked --profile simulation -p drover-sim -- --protocol "$PROTOCOL" --seeds "$first..$((first + SEEDS))"
   rooms:
     name: rooms (${{ matrix.test }})
     strategy:

@@ -34,3 +34,15 @@ fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
         );
     }
 }
+
+#[test]
+fn the_demo_builds_only_the_program_and_its_importer_with_other_features() {
+    let all = built(&["--workspace"]);
+    let demo = built(&["--no-default-features", "--edges", "no-dev"]);
+    let other = demo.difference(&all).filter_map(|line| line.split(' ').next());
+    assert_eq!(
+        Vec::from_iter(other),
+        ["drover", "drover-import"],
+        "ask for the missing features in tests/features/Cargo.toml"
+    );
+}
