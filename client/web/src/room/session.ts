@@ -165,6 +165,9 @@ export class Session {
 
   private async serveAs(identity: Identity): Promise<RoomError> {
     const { device } = this;
+
+    // A change that the last connection has begun may still alter the place from which the subscriptions go on.
+    await device.settled();
     const connection = this.replacement ?? (await Connection.open(device.state.relay, this.options));
     const subscriptions = new Subscriptions(device, connection, this.options);
     this.replacement = undefined;

@@ -82,13 +82,14 @@ export class Subscription {
 
       // The next page is fetched while this one is applied, unless a handshake message may change what to ask for.
       from = Math.max(from, last);
-      const mayPrefetch = !this.hasSkipped && handshakes.knowsPlace && !handshakes.hasNews;
+      const { hasSkipped } = this;
+      const mayPrefetch = !hasSkipped && handshakes.knowsPlace && !handshakes.hasNews;
       const prefetched = mayPrefetch ? this.prefetch(from) : undefined;
 
       const applied = device.change(async () => {
         if (!(await this.feed.prepare())) return false;
         this.noteLosses(expected, page, last);
-        await this.apply(page, this.hasSkipped);
+        await this.apply(page, hasSkipped);
         return !handshakes.mustStartOver;
       });
       const [goesOn] = await Promise.all([applied, prefetched]);
