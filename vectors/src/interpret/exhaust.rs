@@ -7,14 +7,16 @@ use crate::frames::{Fields, Form, Refusal, Schema};
 use crate::link::{Stop, fail};
 use crate::script::Exhausts;
 use serde_json::Map;
+use std::time::{Duration, Instant};
 
 /// The most frames sent before their answers are read, if they have answers. It is less than a relay's queue holds.
 const PIPELINED: u64 = 100;
 
 impl Interpreter<'_> {
     /// Sends a frame repeatedly until the relay refuses it. The relay's limit may differ from the specification's, but
-    /// it must accept exactly as many frames as its own limit, or up to twice as many if that resets at each full
-    /// minute (`aligned`). A refusal that is encoded as a CBOR array must state the limit; one encoded as a map cannot.
+    /// it must accept exactly as many frames as its own limit, or that many in each minute of the clock if the limit
+    /// resets at those (`aligned`). A refusal that is encoded as a CBOR array must state the limit; one encoded as a
+    /// map cannot.
     pub(super) async fn exhaust(&mut self, who: &str, exhausts: &Exhausts) -> Result<(), Stop> {
         let mut sent = 0;
         let mut refused = 0;
@@ -27,6 +29,7 @@ impl Interpreter<'_> {
             None => false,
         };
 
+        let started = Instant::now();
         let specified_limit = exhausts.figure;
         let most = 20 * specified_limit;
         while refused == 0 {
@@ -94,7 +97,7 @@ impl Interpreter<'_> {
         let limit = limit.unwrap_or(specified_limit);
 
         let fits = if exhausts.aligned {
-            (limit..=2 * limit).contains(&accepted)
+            (limit..=minutes_touched(started.elapsed()) * limit).contains(&accepted)
         } else {
             accepted == limit
         };
@@ -134,5 +137,21 @@ impl Interpreter<'_> {
             // The limit is missing, or differs from the one that an earlier refusal stated.
             _ => fail(format!("{refusal}: the limit is not named")),
         }
+    }
+}
+
+/// The most minutes of the clock that a span of this length can lie in. A slow relay or path needs more than two.
+fn minutes_touched(span: Duration) -> u64 {
+    span.as_secs() / 60 + 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_span_touches_a_third_minute_only_if_it_lasts_a_whole_one() {
+        let touched = [0, 59, 60, 119, 120].map(|seconds| minutes_touched(Duration::from_secs(seconds)));
+        assert_eq!(touched, [2, 2, 3, 3, 4]);
     }
 }
