@@ -118,9 +118,14 @@ impl Ledger {
         deleted
     }
 
+    /// Has the next SEND go over a new connection.
+    pub(crate) fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
     /// Everything acknowledged is there, under its number and with its bytes: an empty client fetches the log.
     pub(crate) async fn check(&mut self, relay: &Relay) {
-        self.connection = None;
+        self.disconnect();
         let mut reader = self.connect(relay).await.unwrap();
         let store = MemoryStore::new();
         reader.reconcile(self.root, &store).await.unwrap();
