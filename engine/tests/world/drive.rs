@@ -3,7 +3,7 @@
 use super::{C, EPOCH_MS, World};
 use bytes::Bytes;
 use drover_engine::core::Mail;
-use drover_engine::weald::bootstrap::{self, Handoff};
+use drover_engine::weald::bootstrap::Handoff;
 use drover_engine::weald::inspect::{RealmReport, TransparencyLog};
 use drover_engine::weald::{MintOutcome, Operator};
 use drover_storage::RealmId;
@@ -514,7 +514,7 @@ impl World {
     /// Like `try_mint`, optionally storing the invite as a sealed handoff.
     pub fn mint_with(&mut self, name: &str, first: bool, handoff: Option<Handoff>) -> Option<Minted> {
         let realm = RealmId(name.into());
-        let mut minted = bootstrap::mint(&realm, self.now.wall_ms, first).expect("a mint");
+        let mut minted = super::invites::mint(&realm, self.now.wall_ms, first);
         if let Some(handoff) = handoff {
             minted = minted.with_handoff(handoff);
         }

@@ -9,6 +9,7 @@ mod cluster;
 mod conn;
 mod control;
 mod drive;
+mod invites;
 mod store;
 
 pub use access::*;
