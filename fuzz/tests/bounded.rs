@@ -10,6 +10,7 @@ use drover_fuzz::allocation;
 use drover_fuzz::mutate::mutate;
 use drover_fuzz::random::Rng;
 use drover_fuzz::targets::{self, Target};
+use drover_test_features::runs::run_length;
 
 /// Rounds are multiplied by this, for longer runs without a fuzzer.
 const FACTOR: &str = "DROVER_FUZZ_ROUNDS";
@@ -18,15 +19,6 @@ const SEED: &str = "DROVER_FUZZ_SEED";
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
-}
-
-/// Unless more are asked for, a target gets the first quarter of its rounds.
-fn rounds_of(target: &Target) -> usize {
-    match number(FACTOR) {
-        Some(factor) => target.rounds * factor as usize,
-        None if std::env::var_os("DROVER_TEST_LONG_RUNS").is_some() => target.rounds,
-        None => target.rounds.div_ceil(4),
-    }
 }
 
 fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
@@ -61,7 +53,10 @@ fn bounded(name: &str) {
     for (path, input) in &corpus {
         run(target, &path.display().to_string(), input);
     }
-    let rounds = rounds_of(target);
+    let rounds = match number(FACTOR) {
+        Some(factor) => target.rounds * factor as usize,
+        None => run_length(target.rounds),
+    };
     let mut rng = Rng::new(number(SEED).unwrap_or(0x5eed));
     let mut last = Vec::new();
     for round in 0..rounds {

@@ -7,6 +7,7 @@ use drover_client::wire::id::WrapTag;
 use drover_client::wire::wrap::Wrap;
 use drover_test_support::faults::Faults;
 use drover_test_support::relay::{Process, Relay, free_address, program, settings};
+use drover_test_support::runs::run_length;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ async fn a_start_may_be_killed_at_any_moment() {
     for _ in 0..100 {
         assert_eq!(ledger.send(&relay, 50_000).await, Fate::Acknowledged);
     }
-    for round in 0..KILLS {
+    for round in 0..run_length(KILLS) {
         faults.begin("write,grow ENOSPC half in .seg");
         while ledger.send(&relay, 20_000).await == Fate::Acknowledged {}
         relay.kill();
@@ -64,7 +65,7 @@ async fn acknowledged_wraps_survive_kills() {
     let ledger = Ledger::open(&relay).await;
     let mut acknowledged = [0u64; 8];
     let mut epoch = 0;
-    for _ in 0..KILLS {
+    for _ in 0..run_length(KILLS) {
         let end = std::time::Instant::now() + moment(200);
         // Wraps of one connection have a budget a minute.
         let mut connection = ledger.connect(&relay).await.unwrap();

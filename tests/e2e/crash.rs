@@ -6,11 +6,12 @@ use drover_client::wire::frame::{Frame, Wake};
 use drover_client::wire::id::{GroupId, Hash};
 use drover_client::{Connection, Hello, Identity, SealedEnvelope};
 use drover_test_support::relay::Relay;
+use drover_test_support::runs::run_length;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// How often the relay is killed.
+/// How often the relay is killed in a long run.
 const KILLS: usize = 50;
 /// Writers under way when it is.
 const WRITERS: usize = 4;
@@ -128,8 +129,11 @@ async fn read_all(relay: &Relay, device: &Identity, group: GroupId) -> HashMap<H
 /// Kill -9 at random moments under load, fifty times: every acknowledged envelope is there under its number, a duplicate
 /// keeps it, handshakes stay dense from 0.
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_kills_lose_nothing_that_was_acknowledged() {
-    crash_under_load(KILLS, Failure::Relay, |relay, _| relay.kill_and_restart()).await;
+async fn many_kills_lose_nothing_that_was_acknowledged() {
+    crash_under_load(run_length(KILLS), Failure::Relay, |relay, _| {
+        relay.kill_and_restart()
+    })
+    .await;
 }
 
 /// What fails in a round.

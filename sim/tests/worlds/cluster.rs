@@ -33,6 +33,7 @@ fn assert_found(saboteur: &str, fault: Fault) {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn a_write_that_is_not_confirmed_is_found() {
     assert_found("no-confirm", Fault::Clock);
 }
@@ -58,16 +59,19 @@ fn a_beat_while_a_shard_hangs_is_found() {
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn a_node_that_claims_links_it_lacks_is_found() {
     assert_found("claimed-links", Fault::Cut);
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn trouble_that_spreads_from_one_partition_is_found() {
     assert_found("trouble-spreads", Fault::SlowWrite);
 }
 
 #[test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 fn a_laxer_member_and_a_read_only_owner_are_found() {
     assert_found("hidden-rules", Fault::Order);
     assert_found("hidden-read-only", Fault::Order);
@@ -81,7 +85,8 @@ fn a_call_that_is_moved_and_busy_slots_that_stay_are_found() {
 }
 
 #[test]
-fn same_seed_same_trace() {
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
+fn a_cluster_repeats_its_trace_for_a_seed() {
     let hashes = [1, 11].map(|number| {
         let seed = Seed::new(number);
         let (first, second) = (run(&seed, None, Text::Dropped), run(&seed, None, Text::Kept));

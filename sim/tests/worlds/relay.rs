@@ -5,13 +5,14 @@ use drover_sim::plan::{Fault, Plan, Seed};
 use drover_sim::report;
 use drover_sim::trace::Text;
 use drover_sim::weald::SIMULATION as WEALD;
+use drover_test_features::runs::run_length;
 
 /// Seeds within which a saboteur is found.
 const SEEDS_MAX: u64 = 200;
 
 #[test]
 fn same_seed_same_trace() {
-    for number in 0..12 {
+    for number in 0..run_length(12) as u64 {
         let seed = Seed::new(number);
         let (first, second) = (
             WEALD.run(&seed, None, Text::Dropped),

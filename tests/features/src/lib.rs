@@ -2,4 +2,5 @@
 //! dependencies. This package depends on no other of ours, so that all of them can use it.
 
 pub mod http;
+pub mod runs;
 pub mod wait;

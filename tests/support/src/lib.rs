@@ -12,4 +12,4 @@ pub mod faults;
 pub mod memory;
 pub mod relay;
 
-pub use drover_test_features::{http, wait};
+pub use drover_test_features::{http, runs, wait};
