@@ -5,6 +5,15 @@ use std::collections::BTreeSet;
 
 /// Each package that a selection builds, with its features.
 fn built(selection: &[&str]) -> BTreeSet<String> {
+    let mut packages = tree(selection);
+
+    // A package can have other features in a macro than in the program, and one must not pass for the other.
+    let linked = tree(&[selection, &["--edges", "no-build,no-proc-macro"]].concat());
+    packages.extend(linked.iter().map(|package| format!("{package} (linked)")));
+    packages
+}
+
+fn tree(selection: &[&str]) -> BTreeSet<String> {
     let tree = ["tree", "--locked", "--prefix", "none", "--format", "{p} {f}"];
     let tree = cargo(&[&tree, selection].concat(), &[]);
     let lines = tree.lines().filter(|line| !line.is_empty());
@@ -14,7 +23,7 @@ fn built(selection: &[&str]) -> BTreeSet<String> {
 #[test]
 fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
     let all = built(&["--workspace"]);
-    let members = built(&["--workspace", "--depth", "0"]);
+    let members = tree(&["--workspace", "--depth", "0"]);
     let names = members.iter().filter_map(|line| line.split(' ').next());
     // The first three have no tests, and the last only needs the C library.
     let exempt = [
@@ -41,8 +50,8 @@ fn the_demo_builds_only_the_program_and_its_importer_with_other_features() {
     let demo = built(&["--no-default-features", "--edges", "no-dev"]);
     let other = demo.difference(&all).filter_map(|line| line.split(' ').next());
     assert_eq!(
-        Vec::from_iter(other),
-        ["drover", "drover-import"],
+        BTreeSet::from_iter(other),
+        BTreeSet::from(["drover", "drover-import"]),
         "ask for the missing features in tests/features/Cargo.toml"
     );
 }
