@@ -67,13 +67,16 @@ export function unshared(bytes: Bytes): Uint8Array<ArrayBuffer> {
 
 /** Encodes without padding. Every envelope is saved in this form, and the way through `btoa` is ten times slower. */
 export function base64url(bytes: Bytes): string {
-  const symbols = scratch(Math.ceil((4 * bytes.length) / 3));
-  for (let at = 0; at < symbols.length; at++) {
-    const bit = 6 * at;
-    const pair = ((bytes[bit >> 3] ?? 0) << 8) | (bytes[(bit >> 3) + 1] ?? 0);
-    symbols[at] = BASE64URL[(pair >> (10 - (bit & 7))) & 63] ?? 0;
+  const { length } = bytes;
+  const symbols = scratch(4 * Math.ceil(length / 3));
+  for (let from = 0, to = 0; from < length; from += 3, to += 4) {
+    const triple = ((bytes[from] ?? 0) << 16) | ((bytes[from + 1] ?? 0) << 8) | (bytes[from + 2] ?? 0);
+    symbols[to] = BASE64URL[triple >> 18] ?? 0;
+    symbols[to + 1] = BASE64URL[(triple >> 12) & 63] ?? 0;
+    symbols[to + 2] = BASE64URL[(triple >> 6) & 63] ?? 0;
+    symbols[to + 3] = BASE64URL[triple & 63] ?? 0;
   }
-  return takeText(symbols);
+  return takeText(symbols.subarray(0, Math.ceil((4 * length) / 3)));
 }
 
 export function fromBase64url(text: string): Bytes {

@@ -147,6 +147,29 @@ test(
   },
 );
 
+test("a device that is readmitted while it is away reads the pages that follow its Welcome", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  await (await world.add(alice, "Bob")).close();
+  await world.copyStore("Bob", "Restored");
+  const later = await world.reopen("Bob");
+  await later.refreshKeys();
+  await later.close();
+
+  const restored = await world.reopen("Restored");
+  await until("Bob asks", () => alice.readmissions.length === 1);
+  await restored.close();
+  await readmit(alice, "Bob");
+  await until("Bob is back in", () => notices(alice, "readmitted").length === 1);
+  const sent = Array.from({ length: 550 }, (_, number) => `message ${number}`);
+  await Promise.all(sent.map((text) => alice.send(text)));
+
+  // The second page is already on its way when the first one leads to the Welcome.
+  const bob = await world.reopen("Restored");
+  await agree(alice, bob);
+  assert.deepEqual([texts(bob), warnings(bob)], [sent, []]);
+});
+
 test("a room's only host lets itself back in, also on a relay that then forgets its new key", SLOW, async (t) => {
   const world = await World.start(t);
   const first = await world.found("Alice");

@@ -10,7 +10,7 @@ import { epochOfCommit } from "../src/mls/message.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
 import { PAST_EPOCHS } from "../src/room/group.js";
-import { names, SLOW, texts, until, warnings, World } from "./support.js";
+import { agree, flush, names, SLOW, texts, until, warnings, World } from "./support.js";
 
 const numbered = (prefix: string, count: number) => Array.from({ length: count }, (_, at) => `${prefix} ${at}`);
 
@@ -77,6 +77,27 @@ test("a device catches up over several pages and more epochs than it keeps keys 
   await until("Bob has the last", () => reported.at(-1) === sent.at(-1));
   assert.deepEqual(reported, sent);
   assert.deepEqual(warnings(bob), []);
+});
+
+test("a message from a past epoch is read after the store has been opened and saved again", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  const first = await world.add(alice, "Bob", { relay: proxy.url });
+  await flush(alice, first);
+
+  proxy.toClient = (frame) => (frame.tag === Tag.PUSH ? [] : [frame]);
+  await alice.send("late");
+  await alice.refreshKeys();
+  await agree(alice, first);
+  await first.close();
+  const second = await world.reopen("Bob", proxy.url);
+  await second.refreshKeys();
+  await second.close();
+  assert.ok(!texts(second).includes("late"));
+
+  const third = await world.reopen("Bob");
+  await until("the message has arrived", () => texts(third).includes("late"));
 });
 
 test("a message whose frame or acknowledgement is lost arrives once", SLOW, async (t) => {

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { expand } from "@noble/hashes/hkdf.js";
 import { sha256 } from "@noble/hashes/sha2.js";
-import { fromUtf8, hex, unhex, utf8, type Bytes } from "../src/bytes.js";
+import { base64url, fromUtf8, hex, unhex, utf8, type Bytes } from "../src/bytes.js";
 import { hash, Identity } from "../src/crypto.js";
 import { expandSecret } from "../src/primitives.js";
 import { asArray, asBytes, decode, encode, type Value } from "../src/relay/cbor.js";
@@ -101,6 +101,13 @@ test("a secret expands as it does in noble's HKDF", () => {
         assert.deepEqual(expandSecret(secret, info, length), expand(sha256, secret, info, length));
       }
     }
+  }
+});
+
+test("bytes of any length are encoded as in Node's base64url", () => {
+  for (const length of [0, 1, 2, 3, 4, 256, 3071, 3072, 3073, 10_001]) {
+    const bytes = Uint8Array.from({ length }, (_, at) => 37 * at + length);
+    assert.equal(base64url(bytes), Buffer.from(bytes).toString("base64url"));
   }
 });
 

@@ -12,8 +12,8 @@ import { hasKey, keyAndNonce, secretOf } from "./ratchet.js";
 
 /** The version `mls10` and the wire format `mls_private_message`. */
 const START = Uint8Array.of(0, 1, 0, 2);
-const APPLICATION = 1;
-const MEMBER = 1;
+const APPLICATION = Uint8Array.of(1);
+const MEMBER = Uint8Array.of(1);
 
 const SIGNATURE_LABEL = utf8("MLS 1.0 FramedContentTBS");
 
@@ -55,20 +55,34 @@ export async function openApplicationMessage(bytes: Bytes, keys: EpochKeys): Pro
   if (!hasKey(ratchet, generation)) return { sender, generation };
 
   const { key, nonce } = keyAndNonce(secretOf(ratchet, generation), generation);
-  const guarded = nonce.map((byte, at) => byte ^ (reuseGuard[at] ?? 0));
-  const content = new Reader(await decryptOnce(key, guarded, message.contentAad, message.ciphertext));
+  for (const [at, byte] of reuseGuard.entries()) nonce[at] = byte ^ (nonce[at] ?? 0);
+  const content = new Reader(await decryptOnce(key, nonce, message.contentAad, message.ciphertext));
   const plaintext = content.vector();
+  const data = content.since(0);
   const signature = content.vector();
   if (content.rest().some((byte) => byte !== 0)) throw malformed("an MLS message with malformed padding");
 
-  const framed = [message.groupAndEpoch, Uint8Array.of(MEMBER), senderBytes, message.aad, Uint8Array.of(APPLICATION)];
-  const signed = [START, ...framed, lengthOf(plaintext.length), plaintext, encodedContext(groupContext)];
-  const signedLength = signed.reduce((sum, part) => sum + part.length, 0);
-  const labelled = concat(lengthOf(SIGNATURE_LABEL.length), SIGNATURE_LABEL, lengthOf(signedLength), ...signed);
-  if (!(await verify(node.leaf.signaturePublicKey, labelled, signature))) {
+  const { groupAndEpoch, aad } = message;
+  const signed = labelled([
+    START,
+    groupAndEpoch,
+    MEMBER,
+    senderBytes,
+    aad,
+    APPLICATION,
+    data,
+    encodedContext(groupContext),
+  ]);
+  if (!(await verify(node.leaf.signaturePublicKey, signed, signature))) {
     throw malformed("an MLS message with a wrong signature");
   }
   return { sender, generation, plaintext };
+}
+
+/** What a sender signs for the content that consists of these parts (section 5.1.2). */
+function labelled(parts: Bytes[]): Bytes {
+  const length = parts.reduce((sum, part) => sum + part.length, 0);
+  return concat(lengthOf(SIGNATURE_LABEL.length), SIGNATURE_LABEL, lengthOf(length), ...parts);
 }
 
 /** Splits a private message into its fields, and into the runs of fields that its encryption and signature cover. */
@@ -79,7 +93,7 @@ function parse(bytes: Bytes) {
   const epoch = (BigInt(reader.number(4)) << 32n) | BigInt(reader.number(4));
   const groupAndEpoch = reader.since(START.length);
 
-  if (reader.number(1) !== APPLICATION) throw malformed("an MLS message of the wrong type");
+  if (!equal(reader.take(1), APPLICATION)) throw malformed("an MLS message of the wrong type");
   const senderDataAad = reader.since(START.length);
   reader.vector();
   const contentAad = reader.since(START.length);
@@ -104,10 +118,17 @@ function encodedContext(context: GroupContext): Bytes {
   return encoded;
 }
 
-/** The header of a vector, in its shortest form (section 2.1.2). */
+/** The bytes in the shortest header of a vector (section 2.1.2). */
+function widthOf(length: number): number {
+  if (length < 1 << 6) return 1;
+  return length < 1 << 14 ? 2 : 4;
+}
+
+/** The header of a vector, in its shortest form. */
 function lengthOf(length: number): Bytes {
-  if (length < 1 << 6) return Uint8Array.of(length);
-  if (length < 1 << 14) return Uint8Array.of(0x40 | (length >> 8), length);
+  const width = widthOf(length);
+  if (width === 1) return Uint8Array.of(length);
+  if (width === 2) return Uint8Array.of(0x40 | (length >> 8), length);
   return Uint8Array.of(0x80 | (length >> 24), length >> 16, length >> 8, length);
 }
 
@@ -132,7 +153,13 @@ class Reader {
   }
 
   number(width: number): number {
-    return this.take(width).reduce((sum, byte) => sum * 256 + byte, 0);
+    let number = 0;
+    for (let count = 0; count < width; count++) {
+      const byte = this.bytes[this.at++];
+      if (byte === undefined) throw malformed("a truncated MLS message");
+      number = number * 256 + byte;
+    }
+    return number;
   }
 
   /** With a longer header than the shortest, anybody could change a message's hash without making it invalid. */
@@ -140,7 +167,7 @@ class Reader {
     const first = this.number(1);
     const width = 1 << (first >> 6);
     const length = (first & 0x3f) * 256 ** (width - 1) + this.number(width - 1);
-    if (lengthOf(length).length !== width) throw malformed("an MLS length that is not in its shortest form");
+    if (widthOf(length) !== width) throw malformed("an MLS length that is not in its shortest form");
     return this.take(length);
   }
 }

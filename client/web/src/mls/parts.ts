@@ -29,12 +29,14 @@ const NO_RATCHETS: Ratchets = { handshake: NO_RATCHET, application: NO_RATCHET }
 const currentFixed = new WeakMap<mls.RatchetTree, Bytes>();
 const pastFixed = new WeakMap<mls.RatchetTree, Bytes>();
 const ratchetsByTree = new WeakMap<mls.SecretTree, EpochParts["ratchets"]>();
+const pastParts = new WeakMap<EpochKeys, EpochParts>();
 
 export function toParts(state: mls.GroupState): GroupParts {
   const past: GroupParts["past"] = {};
   for (const [epoch, keys] of state.historicalReceiverData) {
     const encode = () => encodeTls(epochReceiverDataEncoder)({ ...keys, secretTree: [] });
-    past[Number(epoch)] = { fixed: once(pastFixed, keys.ratchetTree, encode), ratchets: ratchetsOf(keys) };
+    const split = () => ({ fixed: once(pastFixed, keys.ratchetTree, encode), ratchets: ratchetsOf(keys) });
+    past[Number(epoch)] = once(pastParts, keys, split);
   }
 
   const encode = () => mls.encodeGroupState({ ...state, secretTree: [], historicalReceiverData: new Map() });
@@ -44,10 +46,33 @@ export function toParts(state: mls.GroupState): GroupParts {
 
 export function fromParts({ current, past }: GroupParts): mls.GroupState {
   const historicalReceiverData = new Map<bigint, EpochKeys>();
-  for (const [epoch, parts] of Object.entries(past)) {
-    historicalReceiverData.set(BigInt(epoch), assemble(parts, decodeEpochReceiverData, pastFixed));
-  }
+  for (const [epoch, parts] of Object.entries(past)) historicalReceiverData.set(BigInt(epoch), pastEpochOf(parts));
   return { ...assemble(current, mls.decodeGroupState, currentFixed), historicalReceiverData };
+}
+
+/** A past epoch is decoded when it is first used. Most never are, and they would take much of the time for opening. */
+function pastEpochOf(parts: EpochParts): EpochKeys {
+  let decoded: EpochKeys | undefined;
+  const decode = () => (decoded ??= assemble(parts, decodeEpochReceiverData, pastFixed));
+  const keys: EpochKeys = {
+    get groupContext() {
+      return decode().groupContext;
+    },
+    get ratchetTree() {
+      return decode().ratchetTree;
+    },
+    get secretTree() {
+      return decode().secretTree;
+    },
+    get senderDataSecret() {
+      return decode().senderDataSecret;
+    },
+    get resumptionPsk() {
+      return decode().resumptionPsk;
+    },
+  };
+  pastParts.set(keys, parts);
+  return keys;
 }
 
 function assemble<T extends Pick<EpochKeys, "ratchetTree" | "secretTree">>(

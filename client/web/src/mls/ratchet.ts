@@ -87,7 +87,8 @@ function successorOf(secret: Bytes, generation: number): Bytes {
 function expandWithLabel(secret: Bytes, label: Bytes, context: Bytes | number, length: number): Bytes {
   const bytes = typeof context === "number" ? [context >>> 24, context >>> 16, context >>> 8, context] : context;
   const info = new Uint8Array(4 + label.length + bytes.length);
-  info.set([0, length, label.length]);
+  info[1] = length;
+  info[2] = label.length;
   info.set(label, 3);
   info[3 + label.length] = bytes.length;
   info.set(bytes, 4 + label.length);

@@ -17,18 +17,23 @@ const WIDTHS = [1, 2, 4, 8];
 /** No frame is nested this deeply, and the limit protects the stack. */
 const DEPTH_MAX = 16;
 
-/** An encoding is put together here, and then copied out. A larger one makes this grow for good. */
+/** An encoding is put together here. A larger one makes this grow for good. */
 let buffer = new Uint8Array(4096);
 let written = 0;
 
 export function encode(value: Value): Bytes {
+  return withEncoding(value, (encoded) => encoded.slice());
+}
+
+/** Lends an encoding to `use`, which must neither keep it nor encode anything. That saves a copy, which is slow to make. */
+export function withEncoding<T>(value: Value, use: (encoded: Bytes) => T): T {
   written = 0;
   write(value);
+  const result = use(buffer.subarray(0, written));
 
   // The value may have been a secret.
-  const encoded = buffer.slice(0, written);
   buffer.fill(0, 0, written);
-  return encoded;
+  return result;
 }
 
 function write(value: Value): void {
@@ -64,9 +69,12 @@ function writeHead(major: number, argument: number | bigint): void {
   const width = widthOf(argument);
   const start = reserve(1 + width);
   buffer[start] = (major << 5) | (width === 0 ? Number(argument) : FIRST_LONG_ARGUMENT + WIDTHS.indexOf(width));
-  if (width === 0) return;
 
-  for (let at = width, rest = BigInt(argument); at > 0; at--, rest >>= 8n) buffer[start + at] = Number(rest & 0xffn);
+  if (typeof argument === "bigint") {
+    for (let at = width, rest = argument; at > 0; at--, rest >>= 8n) buffer[start + at] = Number(rest & 0xffn);
+  } else {
+    for (let at = width, rest = argument; at > 0; at--, rest = Math.floor(rest / 256)) buffer[start + at] = rest % 256;
+  }
 }
 
 /** Makes room for more bytes, and returns where they begin. */
@@ -119,7 +127,7 @@ class Reader {
     // Each item takes at least one byte, so a forged length cannot cause a large allocation.
     const length = Number(argument);
     if (length > this.remaining) throw malformed("truncated CBOR");
-    if (major === Major.BYTES) return this.take(length);
+    if (major === Major.BYTES) return this.take(length).slice();
     if (major === Major.TEXT) return fromUtf8(this.take(length));
     if (major === Major.ARRAY) return this.array(length, depth);
     if (major === Major.MAP) return this.map(length, depth);
@@ -165,7 +173,7 @@ class Reader {
   private take(length: number): Bytes {
     if (length > this.remaining) throw malformed("truncated CBOR");
     this.at += length;
-    return this.bytes.slice(this.at - length, this.at);
+    return this.bytes.subarray(this.at - length, this.at);
   }
 }
 

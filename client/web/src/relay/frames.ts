@@ -3,7 +3,7 @@
 import { equal, fromUtf8, type Bytes } from "../bytes.js";
 import { hash } from "../crypto.js";
 import { malformed, RoomError } from "../error.js";
-import { asArray, asBytes, asUint, decode, encode, type Value } from "./cbor.js";
+import { asArray, asBytes, asUint, decode, encode, withEncoding, type Value } from "./cbor.js";
 
 export const Tag = {
   CONNECT: 1,
@@ -67,7 +67,7 @@ export interface Envelope {
 
 export function contentHash(version: Value, enc: Value, group: Bytes, epoch: Value, ct: Bytes): Bytes {
   // The hash covers the fields without the array around them, whose head is one byte.
-  return hash(encode([version, enc, group, epoch, ct]).subarray(1));
+  return withEncoding([version, enc, group, epoch, ct], (encoded) => hash(encoded.subarray(1)));
 }
 
 export function newEnvelope(group: Bytes, epoch: number, ct: Bytes): Envelope {
@@ -90,8 +90,9 @@ export function decodeEnvelope(bytes: Bytes): Push {
   const place = { group: asBytes(group, 32), seq: asUint(number) };
   if (version !== ENVELOPE_VERSION || enc !== ENC_MLS || typeof epoch !== "number") return place;
 
-  const envelope = { ...newEnvelope(place.group, epoch, asBytes(ct)), seq: place.seq };
-  return equal(envelope.hash, asBytes(claimedHash)) ? { ...place, envelope } : place;
+  const envelope = newEnvelope(place.group, epoch, asBytes(ct));
+  envelope.seq = place.seq;
+  return equal(envelope.hash, asBytes(claimedHash)) ? { envelope, ...place } : place;
 }
 
 /** The error that an ERROR frame stands for. */

@@ -85,7 +85,7 @@ export class History {
 
   /** Adds an entry. Only the work of a change may call this. */
   append(fields: WithoutId<Entry>): Stored {
-    const entry = { ...fields, id: this.length };
+    const entry = { id: this.length, ...fields };
     this.index(entry, this.storage.add(entry.type === "data" ? toJson(entry) : JSON.stringify(entry)));
     if (entry.type === "gap" || (isPost(entry) && entry.pending)) this.hold(entry);
     this.all?.push(entry);

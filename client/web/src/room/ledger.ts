@@ -150,8 +150,10 @@ export class Ledger {
     const copy = bytes && known?.copyAt === undefined ? base64url(bytes) : undefined;
     if (known?.kind === kind && known.seq === seq && !copy) return;
 
-    const record: LedgerRecord = { type: "ledger", channel: this.channel, hash, kind, seq, copy };
-    const position = this.ledgers.storage.add(JSON.stringify(record));
+    // A copy needs no escapes, and `JSON.stringify` would spend most of its time on looking for them.
+    const record: LedgerRecord = { type: "ledger", channel: this.channel, hash, kind, seq };
+    const json = JSON.stringify(record);
+    const position = this.ledgers.storage.add(copy ? `${json.slice(0, -1)},"copy":"${copy}"}` : json);
     const item = Object.freeze({ hash, kind, seq, copyAt: copy ? position : known?.copyAt });
     this.items.delete(hash);
     this.items.set(hash, item);

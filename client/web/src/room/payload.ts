@@ -3,7 +3,8 @@
 import { equal, hex, unhex, utf8, type Bytes } from "../bytes.js";
 import { hash, verify, type Identity } from "../crypto.js";
 import { malformed } from "../error.js";
-import { asArray, asBytes, asMap, asText, asUint, decode, encode, numbered, type Value } from "../relay/cbor.js";
+import { asArray, asBytes, asMap, asText, asUint, decode, encode, numbered } from "../relay/cbor.js";
+import { withEncoding, type Value } from "../relay/cbor.js";
 import { ENC_MLS, ENVELOPE_VERSION } from "../relay/frames.js";
 import type { Head, Position } from "./chain.js";
 import type { Attachment } from "./entries.js";
@@ -38,6 +39,8 @@ const NOTES: number[] = [
 
 /** The history shows a payload of an unknown kind as data, whose kind is this and the number. */
 export const RESERVED_KINDS = "drover/";
+
+const MESSAGE_ID_LABEL = utf8("drover room v1 message id");
 
 /** The latest time that a `Date` can hold. */
 const TIME_MAX = 8.64e15;
@@ -88,7 +91,8 @@ export async function verifyPayload(bytes: Bytes, context: Context): Promise<Pay
 
   fields.delete(Field.SIGNATURE);
   const signed = encode(fields);
-  if (!equal(signed, encode(signedFields(payload, context)))) throw malformed("a payload in the wrong envelope");
+  const isInPlace = withEncoding(signedFields(payload, context), (expected) => equal(signed, expected));
+  if (!isInPlace) throw malformed("a payload in the wrong envelope");
   if (!(await verify(context.author, signed, signature))) throw malformed("a payload with a wrong signature");
   return { ...payload, sentAt: Math.min(payload.sentAt, TIME_MAX) };
 }
@@ -155,8 +159,8 @@ function contentOf(kind: number, fields: Map<number, Value>): Content {
 /** The id of a message. It leaves the clock out, because release 0.3.0 has saved the messages that it got without that. */
 export function messageIdOf(group: Bytes, origin: string, message: Content & { at: number }): string {
   const mark = message.type === "data" ? [message.kind, message.data] : (message.file?.hash ?? message.text);
-  const fields = [utf8("drover room v1 message id"), group, unhex(origin), message.at, mark];
-  return hex(hash(encode(fields)).slice(0, 16));
+  const fields = [MESSAGE_ID_LABEL, group, unhex(origin), message.at, mark];
+  return hex(withEncoding(fields, hash).slice(0, 16));
 }
 
 /** `heads` has the latest link that the attester has seen of each author. `vouchers` are for its conversations. */

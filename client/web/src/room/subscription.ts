@@ -80,11 +80,11 @@ export class Subscription {
       const hasMore = this.head > Math.max(last, from) && emptyPages < EMPTY_PAGES_MAX;
       if (!hasMore && !this.hasSkipped) break;
 
-      // The next page is fetched while this one is applied, unless a handshake message may change what to ask for.
+      // The next page is fetched while this one is applied. It is asked for again if that casts doubt on the handshakes.
       from = Math.max(from, last);
       const { hasSkipped } = this;
-      const mayPrefetch = !hasSkipped && handshakes.knowsPlace && !handshakes.hasNews;
-      const prefetched = mayPrefetch ? this.prefetch(from) : undefined;
+      const mayPrefetch = !hasSkipped && handshakes.knowsPlace;
+      const prefetched = mayPrefetch ? this.requestPage(from) : undefined;
 
       const applied = device.change(async () => {
         if (!(await this.feed.prepare())) return false;
@@ -181,11 +181,6 @@ export class Subscription {
     await this.requestPage(from);
   }
 
-  private async prefetch(from: number): Promise<void> {
-    await this.requestPage(from);
-    this.openAhead(this.pushes, 0, OPEN_AHEAD);
-  }
-
   /** Begins at the last envelope that was read, or before a gap whose messages could still be decrypted. */
   private firstWanted(): number {
     const { device, holes, state } = this.channel;
@@ -243,7 +238,7 @@ export class Subscription {
         await handshakes.apply(() => !channel.hasReached(envelope));
         if (mustStop()) return;
         await this.receiveEarly();
-        opened = this.openAhead(pushes, Math.max(opened, at), at + OPEN_AHEAD);
+        opened = await this.openAhead(pushes, Math.max(opened, at), at + OPEN_AHEAD);
         if (!(await receiveEnvelope(channel, envelope))) handshakes.doubtPlace();
         if (!channel.hasReached(envelope)) this.holdEarly(envelope);
       }
@@ -255,12 +250,15 @@ export class Subscription {
   }
 
   /** Begins to decrypt the envelopes from the index `first` on whose keys are there. Returns the index after them. */
-  private openAhead(pushes: Push[], first: number, end: number): number {
+  private async openAhead(pushes: Push[], first: number, end: number): Promise<number> {
     let at = first;
     for (; at < Math.min(end, pushes.length); at++) {
       const envelope = pushes[at]?.envelope;
       if (envelope && !this.channel.hasReached(envelope)) break;
       if (envelope) openAhead(this.channel, envelope);
+
+      // Envelopes that begin together advance in step, and the threads that check signatures would wait for the last one.
+      await Promise.resolve();
     }
     return at;
   }
