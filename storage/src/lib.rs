@@ -40,6 +40,7 @@
 //! | [`embedded`] | the store in one folder: the default |
 //! | `segments` | the embedded store's log of append-only files |
 //! | `health` | whether one of its committers has failed or is stuck |
+//! | `zeros` | recognising the unused, preallocated part of its files |
 //! | [`blob`] | names and signed URLs of media objects |
 //! | [`folder`] | syncing a folder, and noticing that it has moved |
 //! | [`answer`] | completion callbacks, for implementations |
@@ -74,6 +75,7 @@ mod store;
 pub mod stream;
 mod version;
 pub mod wake_queue;
+mod zeros;
 
 pub use answer::wait;
 #[doc(hidden)]

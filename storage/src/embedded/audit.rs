@@ -28,6 +28,7 @@ use super::contents;
 use super::format::{DB, io};
 use super::tables::{GROUP_KEY, GroupMark};
 use super::{OpenError, RESTORE};
+use crate::zeros::is_zero;
 use std::fs::{self, File};
 use std::io::{Read, Seek};
 use std::os::unix::fs::FileExt;
@@ -276,7 +277,7 @@ fn scan(bytes: &[u8], store: &[u8; 16], synced: u64, seqno: &mut Option<u64>) ->
         let batch =
             Batch::parse(&bytes[at..], store).filter(|batch| seqno.is_none_or(|last| last < batch.seqno));
         let Some(batch) = batch else {
-            let is_unused = bytes[at..].iter().all(|&b| b == 0);
+            let is_unused = is_zero(&bytes[at..]);
             scan.broken_at = (!is_unused).then_some(at);
             break;
         };

@@ -13,6 +13,7 @@ use super::view::{Files, Sealed, View};
 use crate::RealmId;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;
+use crate::zeros::is_zero;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -115,7 +116,7 @@ pub(super) fn scan(bytes: &[u8], salt: u64) -> Scan {
     // Zeros are unused preallocated space. A crash can tear only the last commit, so an intact commit after unparsable
     // bytes shows that the segment is damaged.
     let rest = bytes.get(scan.end..).unwrap_or_default();
-    scan.is_torn = rest.iter().any(|b| *b != 0);
+    scan.is_torn = !is_zero(rest);
     scan.is_broken = scan.is_torn && Commit::next_from(bytes, scan.end + 1, salt).is_some();
     scan
 }

@@ -16,6 +16,7 @@ use crate::control::DirectoryKind;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;
 use crate::stream::{Append, Kind, Stream};
+use crate::zeros::is_zero;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -105,7 +106,7 @@ impl Salvage {
                 (_, Some(State::Sealed { salt, .. })) => *salt,
                 // Without the salt from the header or the manifest, no commit can be parsed, so any data after the
                 // header is lost.
-                (None, None) if bytes.iter().skip(SEGMENT_HEAD).any(|byte| *byte != 0) => {
+                (None, None) if !is_zero(bytes.get(SEGMENT_HEAD..).unwrap_or_default()) => {
                     tracing::error!(file = %path.display(), "this segment's header is damaged");
                     salvage.lost += 1;
                     continue;
@@ -146,7 +147,7 @@ impl Salvage {
         while at < bytes.len() {
             let Some((commit, is_whole)) = Commit::parse_any(bytes, at, salt) else {
                 // Zeros are unused preallocated space, not a loss.
-                is_lost |= bytes[at..bytes.len().min(at + ALIGN)].iter().any(|b| *b != 0);
+                is_lost |= !is_zero(&bytes[at..bytes.len().min(at + ALIGN)]);
                 at += ALIGN;
                 continue;
             };

@@ -16,6 +16,7 @@ use super::view::{Files, Hot, View};
 use crate::RealmId;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;
+use crate::zeros::is_zero;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -238,10 +239,7 @@ impl Scanned {
             let Some(head) = head_of(&path, &bytes, &self.store, number)? else {
                 // A segment's header is synced before any commit is written. So if data follows an invalid header, the
                 // header was damaged later. If nothing follows, the segment's creation may only have been interrupted.
-                if bytes
-                    .get(SEGMENT_HEAD..)
-                    .is_some_and(|rest| rest.iter().any(|b| *b != 0))
-                {
+                if bytes.get(SEGMENT_HEAD..).is_some_and(|rest| !is_zero(rest)) {
                     return Err(damaged(path, "this segment's header, from byte 0 on, is damaged"));
                 }
                 self.obsolete.push(number);

@@ -11,6 +11,7 @@ use super::scan::scan_log;
 use super::view::Files;
 use crate::report::{Damage, Findings, OpenError};
 use crate::segments::ManifestStore;
+use crate::zeros::is_zero;
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
@@ -204,7 +205,7 @@ impl Verification<'_> {
             while let Some(commit) = Commit::parse(bytes, at, salt) {
                 at += commit.bytes;
             }
-            if bytes[at..].iter().any(|b| *b != 0) {
+            if !is_zero(&bytes[at..]) {
                 self.damaged(path, at, "what follows is damaged");
             }
         }
