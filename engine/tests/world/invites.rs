@@ -1,6 +1,9 @@
-//! The first invites of new workspaces. Hashing an invite's code takes longer than most tests, so they share them.
+//! The first invites of new workspaces, and the checks of codes. Hashing a code takes longer than most tests, so they
+//! share the results.
 
+use drover_engine::core::effects::CodeCheck;
 use drover_engine::weald::bootstrap::{self, Minted};
+use drover_engine::weald::code;
 use drover_storage::RealmId;
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -15,7 +18,14 @@ struct Call {
     number: usize,
 }
 
-static MINTED: LazyLock<Mutex<HashMap<Call, Arc<OnceLock<Minted>>>>> = LazyLock::new(Mutex::default);
+/// The code, the token and the hash of a [`CodeCheck`].
+type Check = ([u8; 12], [u8; 16], [u8; 32]);
+
+/// Results by their arguments. A test waits for another only if both need the same one.
+type Results<Key, Value> = LazyLock<Mutex<HashMap<Key, Arc<OnceLock<Value>>>>>;
+
+static MINTED: Results<Call, Minted> = LazyLock::new(Mutex::default);
+static VERDICTS: Results<Check, bool> = LazyLock::new(Mutex::default);
 
 thread_local! {
     static CALLS: Cell<usize> = const { Cell::new(0) };
@@ -33,4 +43,11 @@ pub(super) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
     minted
         .get_or_init(|| bootstrap::mint(realm, now_ms, first).expect("a mint"))
         .clone()
+}
+
+/// Like [`code::matches`], which runs once for each check that any test makes.
+pub(super) fn matches(check: &CodeCheck) -> bool {
+    let key = (check.code, check.token, check.code_hash);
+    let verdict = VERDICTS.lock().unwrap().entry(key).or_default().clone();
+    *verdict.get_or_init(|| code::matches(check))
 }

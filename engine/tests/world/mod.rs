@@ -598,9 +598,7 @@ impl World {
         match work {
             Work::Code(check) => {
                 self.out.hashes += 1;
-                let matches = self
-                    .code_verdict
-                    .unwrap_or_else(|| drover_engine::weald::code::matches(&check));
+                let matches = self.code_verdict.unwrap_or_else(|| invites::matches(&check));
                 self.handle(shard, Event::Offloaded { ticket, matches });
             }
             Work::Store(request) => {
