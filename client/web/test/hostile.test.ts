@@ -11,7 +11,7 @@ import { Connection } from "../src/relay/connection.js";
 import { decodeEnvelope, encodeEnvelope, newEnvelope, Tag, type Frame } from "../src/relay/frames.js";
 import { Group, newKeyPackage } from "../src/room/group.js";
 import { InviteKeys, parseLink } from "../src/room/invite.js";
-import { encodeContent, signPayload } from "../src/room/payload.js";
+import { encodeContent, signPayload, type Ordering } from "../src/room/payload.js";
 import { flush, names, SLOW, texts, until, warnings, World } from "./support.js";
 
 type Keys = Awaited<ReturnType<World["keysOf"]>>;
@@ -27,10 +27,16 @@ function handshake(group: Bytes, message: Bytes, seq = 0): Frame {
   return { tag: Tag.HANDSHAKE, fields: [group, seq, message] };
 }
 
+interface Forgery extends Ordering {
+  signer?: Identity;
+  sentAt?: number;
+}
+
 /** An envelope from a device, at a counter of the caller's choice and with no predecessor. */
-async function forge(keys: Keys, text: string, ctr: number, signer = keys.identity): Promise<Bytes> {
+async function forge(keys: Keys, text: string, ctr: number, forgery: Forgery = {}): Promise<Bytes> {
   const { group, state } = keys;
-  const payload = { ...encodeContent({ type: "message", text }), ctr, previous: new Uint8Array(32), sentAt: 0 };
+  const { signer = keys.identity, sentAt = 0, ...ordering } = forgery;
+  const payload = { ...encodeContent({ type: "message", text }, ordering), ctr, previous: new Uint8Array(32), sentAt };
   const encrypted = await group.encrypt(await signPayload(payload, state.group, group.epoch, signer));
   keys.group = encrypted.group;
   return encodeEnvelope(newEnvelope(state.group, group.epoch, encrypted.ciphertext));
@@ -192,7 +198,7 @@ test("a member who is no host cannot change the members, sign for another, or fo
   for (const envelope of [
     await forge(eve, "yes", 0),
     await forge(eve, "no", 0),
-    await forge(eve, "not mine", 1, other),
+    await forge(eve, "not mine", 1, { signer: other }),
   ]) {
     await connection.request({ tag: Tag.SEND, fields: [envelope] }, Tag.SEND_ACK);
   }
@@ -201,6 +207,35 @@ test("a member who is no host cannot change the members, sign for another, or fo
   assert.deepEqual(texts(alice, "Eve"), ["yes"]);
   assert.deepEqual(warnings(alice), ["fork", "unreadable"]);
 });
+
+test(
+  "a message with the highest possible clock or time leaves the later ones readable and in order",
+  SLOW,
+  async (t) => {
+    const world = await World.start(t);
+    const alice = await world.found("Alice");
+    const bob = await world.add(alice, "Bob");
+    const highest = Number.MAX_SAFE_INTEGER;
+    for (const [name, forgery] of Object.entries({ Eve: { clock: highest }, Mallory: { sentAt: highest } })) {
+      await (await world.add(alice, name)).close();
+      const keys = await world.keysOf(name);
+      const connection = await connect(world, keys.identity, keys.state.group);
+      await connection.request({ tag: Tag.SEND, fields: [await forge(keys, name, 0, forgery)] }, Tag.SEND_ACK);
+      await until("both have it", () => [alice, bob].every((room) => texts(room).includes(name)));
+    }
+
+    const sent = ["1", "2", "3", "4"];
+    for (const [at, text] of sent.entries()) {
+      const [writer, reader] = at % 2 === 0 ? [alice, bob] : [bob, alice];
+      await writer.send(text);
+      await until("it has arrived", () => texts(reader).includes(text) || warnings(reader).length > 0);
+    }
+    for (const room of [alice, bob]) {
+      const ordered = (await room.page()).flatMap((entry) => (entry.type === "message" ? [entry.text] : []));
+      assert.deepEqual([ordered, warnings(room)], [[...sent, "Mallory", "Eve"], []]);
+    }
+  },
+);
 
 test(
   "a withheld envelope is a gap, even a guest's first, and is fetched again; repeats are ignored",

@@ -93,6 +93,12 @@ test("a number has its shortest form on both sides of each width", () => {
   }
 });
 
+test("a number that the protocol cannot carry is not encoded", () => {
+  for (const number of [-1, -1n, 0.5, 24.5, NaN, Infinity, 2 ** 64, 2n ** 64n]) {
+    assert.throws(() => encode(number), RangeError);
+  }
+});
+
 test("a secret expands as it does in noble's HKDF", () => {
   const pattern = (length: number) => Uint8Array.from({ length }, (_, at) => 37 * at + length);
   for (const secret of [32, 64, 100].map(pattern)) {

@@ -38,6 +38,8 @@ export function withEncoding<T>(value: Value, use: (encoded: Bytes) => T): T {
 
 function write(value: Value): void {
   if (typeof value === "number" || typeof value === "bigint") {
+    const isInteger = typeof value === "bigint" || Number.isInteger(value);
+    if (!isInteger || value < 0 || value >= 2 ** 64) throw new RangeError(`${value} is no unsigned integer of 64 bits`);
     writeHead(Major.UINT, value);
   } else if (value === null) {
     writeHead(Major.SIMPLE, Simple.NULL);

@@ -10,6 +10,12 @@ import type { Bytes } from "../bytes.js";
 /** This many entries make one page of the index. */
 const PAGE_ENTRIES = 256;
 
+/**
+ * Own messages do not follow a clock that is further ahead of the time than this, or one member could use up the numbers.
+ * A fixed bound would not do, because a message at the bound would take all later ones beyond it.
+ */
+const CLOCK_LEAD_MS_MAX = 2 ** 52;
+
 /** An entry's position in the journal, and its clock. */
 type Slot = readonly [position: number, clock: number];
 
@@ -20,7 +26,7 @@ export interface HistoryState {
   pages: readonly Page[];
   /** The entries after the last full page. */
   tail: readonly Slot[];
-  /** The highest clock of any entry. */
+  /** The highest clock of any entry, without those that are too far ahead. */
   clock: number;
   /** The id of the first entry that `Room.unhandled` has not got past. */
   handled: number;
@@ -99,7 +105,7 @@ export class History {
 
     // A notice is this device's own observation, and stands behind the messages that it had by then.
     const clock = isPost(entry) ? (entry.clock ?? entry.at) : state.clock;
-    state.clock = Math.max(state.clock, clock);
+    if (clock <= Date.now() + CLOCK_LEAD_MS_MAX) state.clock = Math.max(state.clock, clock);
     state.tail = Object.freeze([...state.tail, [position, clock] as const]);
     if (state.tail.length < PAGE_ENTRIES) return;
 
