@@ -33,7 +33,12 @@ const RETRY_EXCLUDED_MS_MAX = 60_000;
  */
 const STALL_MS = 1000;
 
+/** How often a device looks at what depends on the time. Waking up for that is nearly all that a quiet one costs. */
 const TICK_MS = 200;
+const QUIET_TICK_MS = 1000;
+
+/** A device is not quiet for this long after a change, which may have started one of the short waits of its duties. */
+const QUIET_AFTER_MS = 5000;
 
 /** More signals and frames than this are not decrypted at once. The rest is dropped, as the relay may do too. */
 const SIGNALS_IN_PROGRESS_MAX = 256;
@@ -184,7 +189,11 @@ export class Session {
     connection.onEvent = (frame) => this.receive(frame, subscriptions);
     connection.onClose = () => device.turns.notify();
     connection.onTime = (relayTime) => this.noteRelayTime(relayTime);
-    const ticker = setInterval(() => this.tick(connection), TICK_MS);
+    const tickAndGoOn = () => {
+      ticker = setTimeout(tickAndGoOn, this.isQuiet(connection) ? QUIET_TICK_MS : TICK_MS);
+      this.tick(connection);
+    };
+    let ticker = setTimeout(tickAndGoOn, TICK_MS);
 
     try {
       if (device.turns.failure) throw device.turns.failure;
@@ -198,7 +207,7 @@ export class Session {
     } catch (error) {
       connection.close(asRoomError(error));
     } finally {
-      clearInterval(ticker);
+      clearTimeout(ticker);
     }
     return asRoomError(connection.failure);
   }
@@ -248,6 +257,12 @@ export class Session {
     if (failure) this.problems.set(name, failure);
     else if (!this.problems.delete(name)) return;
     this.device.turns.notify();
+  }
+
+  private isQuiet(connection: Connection): boolean {
+    const isWaiting = !this.live || connection.overdueMs > 0 || this.appSignals.isWaiting;
+    const hasJustChanged = performance.now() - this.device.turns.changedAt < QUIET_AFTER_MS;
+    return !isWaiting && !hasJustChanged && !this.calls.isRunning;
   }
 
   private tick(connection: Connection): void {

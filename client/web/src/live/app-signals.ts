@@ -55,6 +55,11 @@ export class AppSignals {
     this.signals = new Signals(room.context.clock, "app signal");
   }
 
+  /** Whether a signal waits for its turn, or for its keys. */
+  get isWaiting(): boolean {
+    return this.waiting.size > 0;
+  }
+
   add(channel: Channel, kind: string, data: Bytes): void {
     this.dropOld();
     this.waiting.set(`${hex(channel.state.group)} ${kind}`, { channel, kind, data, at: performance.now() });

@@ -11,6 +11,8 @@ const COMPACTION_MS = 10 * 60 * 1000;
 export class Turns {
   /** Why the device has stopped, once it has. */
   failure: RoomError | undefined;
+  /** When the last change was saved, by `performance.now`. */
+  changedAt = 0;
   /** Called after anything has changed. */
   onChange: () => void = () => undefined;
 
@@ -34,6 +36,7 @@ export class Turns {
       const value = await work();
       await this.save();
 
+      this.changedAt = performance.now();
       this.planCompaction();
       this.notify();
       return value;
