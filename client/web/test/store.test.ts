@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test, type TestContext } from "node:test";
 import { fileStore } from "../src/node.js";
-import { toJson } from "../src/store/patch.js";
+import { compare, copyOf, fromJson, toJson } from "../src/store/patch.js";
 import { Storage } from "../src/store/storage.js";
 import { Random, seeds } from "./random.js";
 
@@ -33,7 +33,7 @@ function valueOf(random: Random, depth: number): unknown {
   const makers = [
     () => random.below(5),
     () => `é "\t\n ${random.below(5)}`,
-    () => Uint8Array.of(random.below(256)),
+    () => new Uint8Array(random.below(130)).fill(random.below(256)),
     () => Object.freeze(Array.from({ length: random.below(4) }, () => random.below(3))),
     () => Array.from({ length: random.below(4) }, () => valueOf(random, depth + 1)),
     () => ({ a: valueOf(random, depth + 1), b: valueOf(random, depth + 1) }),
@@ -89,6 +89,24 @@ for (const seed of seeds(4)) {
     assert.deepEqual((await read(path)).records, records);
   });
 }
+
+test("a record is saved whole if most of it has changed, and otherwise field by field", () => {
+  const pathsOf = (before: Branch, after: Branch) =>
+    compare(copyOf({ record: before }), { record: after }).patches.map(([path]) => path.join("."));
+
+  assert.deepEqual(pathsOf({ a: 1, b: 1, rest: [] }, { a: 2, b: 2, rest: [] }), ["record"]);
+  assert.deepEqual(pathsOf({ a: 1, b: 1, rest: [1] }, { a: 2, b: 2, rest: [1] }), ["record.a", "record.b"]);
+
+  const many = { c: 0, d: 0, e: 0 };
+  assert.deepEqual(pathsOf({ a: 1, b: 1, ...many }, { a: 2, b: 2, ...many }), ["record.a", "record.b"]);
+});
+
+test("long bytes are saved in base64, and are still read from hex", () => {
+  const bytes = new Uint8Array(300).fill(0xfb);
+  assert.ok(toJson(bytes).length < 420);
+  assert.deepEqual(fromJson(toJson([bytes])), [bytes]);
+  assert.deepEqual(fromJson(`[{"hex":"${"fb".repeat(300)}"}]`), [bytes]);
+});
 
 test("a save that a crash has cut is dropped whole, and earlier damage is an error", async (t) => {
   const path = await pathFor(t);

@@ -37,7 +37,7 @@ const RECORD_STARTS = ['{"type":"ledger"', '{"type":"earlier"'];
 /** A record of the journal. A later one for the same hash updates it. */
 interface LedgerRecord {
   type: "ledger";
-  /** The number of the channel. */
+  /** The number of the channel, unless that is the room's, 0. */
   channel?: number;
   hash: string;
   kind?: Kind;
@@ -200,7 +200,8 @@ export class Ledger {
     if (link && this.ledgers.isWhole) this.marks.set(placeOf(link.author, link.ctr), link.mark);
 
     // A copy needs no escapes, and `JSON.stringify` would spend most of its time on looking for them.
-    const record: LedgerRecord = { type: "ledger", channel: this.channel, hash, kind, seq };
+    const record: LedgerRecord = { type: "ledger", hash, kind, seq };
+    if (this.channel !== 0) record.channel = this.channel;
     if (link) record.link = `${placeOf(link.author, link.ctr)} ${link.mark}`;
     const json = JSON.stringify(record);
     const position = this.ledgers.storage.add(copy ? `${json.slice(0, -1)},"copy":"${copy}"}` : json);

@@ -3,21 +3,31 @@
 // Bytes never change in place, and nor does anything inside a frozen object. Both are therefore compared by identity,
 // which keeps the comparison short.
 
-import { hex, unhex } from "../bytes.js";
+import { base64url, fromBase64url, hex, unhex } from "../bytes.js";
 
 /** Sets the value at a path, or deletes it if there is none. */
 export type Patch = [path: string[], value?: unknown];
 
 type Branch = Record<string, unknown>;
 
+/** Keys, hashes and signatures are saved in hex, as they appear everywhere else. Longer bytes take a third less in base64. */
+const HEX_BYTES_MAX = 64;
+
 export function toJson(value: unknown): string {
-  return JSON.stringify(value, (_, inner: unknown) => (inner instanceof Uint8Array ? { hex: hex(inner) } : inner));
+  return JSON.stringify(value, (_, inner: unknown) => {
+    if (!(inner instanceof Uint8Array)) return inner;
+    return inner.length <= HEX_BYTES_MAX ? { hex: hex(inner) } : { base64url: base64url(inner) };
+  });
 }
 
 export function fromJson(text: string): unknown {
   // A reviver makes parsing several times slower, and most records have no bytes.
-  if (!text.includes('{"hex":')) return JSON.parse(text);
-  return JSON.parse(text, (_, value: { hex?: string } | null) => (value?.hex === undefined ? value : unhex(value.hex)));
+  if (!text.includes('{"hex":') && !text.includes('{"base64url":')) return JSON.parse(text);
+
+  return JSON.parse(text, (_, value: { hex?: string; base64url?: string } | null) => {
+    if (value?.hex !== undefined) return unhex(value.hex);
+    return value?.base64url === undefined ? value : fromBase64url(value.base64url);
+  });
 }
 
 /** A copy of a tree that later changes of the tree do not reach. */
@@ -42,12 +52,13 @@ export function applyPatch(tree: unknown, [path, value]: Patch): void {
 
 function compareAt(path: string[], copy: unknown, tree: unknown, patches: Patch[]): unknown {
   const hasShrunk = Array.isArray(copy) && Array.isArray(tree) && tree.length < copy.length;
-  if (!isBranch(copy) || !isBranch(tree) || Array.isArray(copy) !== Array.isArray(tree) || hasShrunk || isUnit(tree)) {
+  if (!isBranch(copy) || !isBranch(tree) || Array.isArray(copy) !== Array.isArray(tree) || hasShrunk) {
     patches.push(tree === undefined ? [[...path]] : [[...path], tree]);
     return copyOf(tree);
   }
 
   // The copy may share frozen branches with an earlier tree, so it is not changed in place.
+  const firstPatch = patches.length;
   let changed: Branch | undefined;
   const change = () => (changed ??= (Array.isArray(copy) ? [...copy] : { ...copy }) as Branch);
   for (const key in tree) {
@@ -63,12 +74,27 @@ function compareAt(path: string[], copy: unknown, tree: unknown, patches: Patch[
     patches.push([[...path, key]]);
     Reflect.deleteProperty(change(), key);
   }
+
+  if (patches.length - firstPatch > 1 && isShorterAsOne(tree, patches.slice(firstPatch), path.length)) {
+    patches.splice(firstPatch, Infinity, [[...path], tree]);
+  }
   return Object.isFrozen(tree) ? tree : (changed ?? copy);
 }
 
-/** A frozen record of plain values is saved as a whole, which is shorter than a path for each of its fields. */
-function isUnit(branch: Branch): boolean {
-  return Object.isFrozen(branch) && !Array.isArray(branch) && !Object.values(branch).some(isBranch);
+/**
+ * Whether a branch at this depth is better saved whole than as these patches, each of which repeats its path. That is so
+ * if they replace at least half of its fields, and the other fields hold next to nothing. The root has no path to save.
+ */
+function isShorterAsOne(branch: Branch, patches: Patch[], depth: number): boolean {
+  const keys = Object.keys(branch);
+  if (depth === 0 || 2 * patches.length < keys.length) return false;
+
+  const replaced = new Set(patches.filter(([path]) => path.length === depth + 1).map(([path]) => path[depth]));
+  return keys.every((key) => replaced.has(key) || isSlight(branch[key]));
+}
+
+function isSlight(value: unknown): boolean {
+  return isBranch(value) ? Object.keys(value).length === 0 : !(value instanceof Uint8Array);
 }
 
 function isBranch(value: unknown): value is Branch {

@@ -10,7 +10,10 @@ import type { Store } from "./store.js";
 
 const SEPARATOR = "\t";
 
-/** A new snapshot is written once the patches are longer than the last one and than this, which doubles the cost at most. */
+/**
+ * A new snapshot is written once the patches are twice as long as the last one, and longer than this. Snapshots then add
+ * at most half to the bytes that are saved.
+ */
 const PATCHES_LENGTH_MIN = 64 * 1024;
 
 /** Records that are at most this far apart are read in one go, up to a number that bounds the memory for that. */
@@ -100,7 +103,7 @@ export class Storage {
     this.savedState = copy;
     if (patches.length === 0 && records.length === 0) return;
 
-    const isLong = this.patchesLength > Math.max(this.snapshotLength, PATCHES_LENGTH_MIN);
+    const isLong = this.patchesLength > Math.max(2 * this.snapshotLength, PATCHES_LENGTH_MIN);
     await this.guard(async () => {
       if (isFirst || isLong || !this.store.extend) return this.saveSnapshot(records);
       const suffix = SEPARATOR + toJson(patches);
