@@ -159,6 +159,7 @@ fn map_pushes<'a>(envelopes: impl Iterator<Item = &'a [u8]>) -> Outbound {
 }
 
 /// Appends the WebSocket and frame headers of a PUSH for an envelope of this length.
+#[inline]
 pub(crate) fn push_heads(envelope_bytes: usize, buffer: &mut Vec<u8>) {
     // A PUSH begins with the three bytes 82 0a 81, which the head of the envelope's byte string follows.
     let frame_bytes = 3 + bytes_head_len(envelope_bytes) + envelope_bytes;

@@ -41,6 +41,8 @@ impl<'a> Envelope<'a> {
     ///
     /// # Errors
     /// `reject/noncanonical_cbor`, or `reject/malformed_header` for an `enc` other than 0 and 1.
+    // Returned through memory, the fields would be read back in other widths than they were written, which stalls the CPU.
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         r.array_of(FIELDS)?;
@@ -109,11 +111,13 @@ impl<'a> Envelope<'a> {
     }
 
     /// Appends the encoding up to and including the head of `ct`; `ct` itself follows unchanged.
+    #[inline]
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         self.write_head(Appender(out));
     }
 
     /// Appends the whole encoding.
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.encoded_len());
         self.encode_head(out);
