@@ -174,7 +174,7 @@ fn every_name_has_its_default_and_refuses_what_it_must() {
         ("DROVER_SHARDS", "", "4", &["0", "1025", "x"]),
         ("DROVER_INDEX_BYTES", "268435456", "1", &["0", "x"]),
         ("DROVER_ERASE_INTERVAL", "24h", "1h", &["x"]),
-        ("DROVER_DIRECT_IO_MIB_PER_S", "1024", "32", &["0", "x"]),
+        ("DROVER_DIRECT_IO_MIB_PER_S", "32", "1024", &["0", "x"]),
         ("DROVER_BACKUP_KEY_FILE", "unset", "/etc/drover-backup.key", &[]),
         (
             "DROVER_PUBLIC_URL",

@@ -14,9 +14,9 @@ use std::time::Instant;
 /// The memory of a direct write begins at a multiple of this many bytes, which suits every block size in use.
 pub(super) const MEMORY_ALIGN: usize = 4096;
 /// By default, writes up to this rate go through the page cache. A sustained higher rate is a *flood*, and bypasses it.
-/// The first read of such records comes from the disk, so the cache is given up only at rates where it would soon limit
-/// the log's throughput.
-const CACHED_BYTES_PER_S: u64 = 1 << 30;
+/// The first read of such records comes from the disk. This rate is 80 000 small envelopes a second, so a relay's ordinary
+/// traffic stays cached.
+const CACHED_BYTES_PER_S: u64 = 32 << 20;
 /// Each byte that is read allows this many more written bytes into the page cache, so that writes stay cached as long
 /// as readers keep up with them.
 const CACHED_PER_BYTE_READ: u64 = 2;
@@ -185,7 +185,6 @@ mod tests {
     #[test]
     fn only_sustained_writes_that_nobody_reads_are_a_flood() {
         let (bypass, began) = (Bypass::new(Limits::default()), Instant::now());
-        bypass.set_cached_rate(32 << 20);
         let writes = |mib: usize, at_s: u64| bypass.is_flood(mib << 20, began + Duration::from_secs(at_s));
         assert!((0..100).all(|second| !writes(30, second)), "a steady rate");
         assert!(!writes(60, 100), "a burst");
@@ -202,14 +201,5 @@ mod tests {
         let bypass = Bypass::new(Limits::default());
         bypass.set_cached_rate(u64::MAX);
         assert!(!bypass.is_flood(1 << 30, Instant::now()));
-    }
-
-    #[test]
-    fn by_default_a_gibibyte_a_second_stays_in_the_cache() {
-        for (mib_per_ms, expected) in [(1, false), (2, true)] {
-            let (bypass, began) = (Bypass::new(Limits::default()), Instant::now());
-            let writes = |ms| bypass.is_flood(mib_per_ms << 20, began + Duration::from_millis(ms));
-            assert_eq!((0..5000).any(writes), expected);
-        }
     }
 }

@@ -147,7 +147,7 @@ settings! {
         "Memory for the indexes of groups, per shard, subscribed groups included. Beyond it, unused parts and then those of the workspace that holds most are evicted, and read again when needed. Only what a request in progress needs can exceed it: 12 bytes per envelope of its group, or 52 for a DROP. That stays for 10 s after a DROP, and for the group used last.";
     EraseInterval "DROVER_ERASE_INTERVAL": Kind::Duration, Some("24h"), Plain,
         "How often the embedded store [erases deleted data](../concepts/security.md#deleted-data) from its files. A pass rewrites the control store and each segment that holds a deleted record.";
-    DirectIoMibPerS "DROVER_DIRECT_IO_MIB_PER_S": Kind::Number { min: 1, max: 1 << 20, off: Off::Unlimited }, Some("1024"), Plain,
+    DirectIoMibPerS "DROVER_DIRECT_IO_MIB_PER_S": Kind::Number { min: 1, max: 1 << 20, off: Off::Unlimited }, Some("32"), Plain,
         "The sustained rate of writes of all shards together, in MiB a second, above which the embedded store [bypasses the page cache](../lab/performance.md#the-log). That saves CPU, but the first replay of those envelopes reads the disk. With `unlimited` it always uses the cache.";
     BackupKeyFile "DROVER_BACKUP_KEY_FILE": Kind::Path, None, Plain,
         "A file with age identities, from `age-keygen`. `export` then [encrypts archives](../operating/backup.md#keys-and-encryption) for the first, and adds the relay's keys and settings. Any of them may open an archive.";
