@@ -22,6 +22,7 @@
 //! | `requests` | queueing the store's requests for the writers and the readers |
 //! | `writers` | the writers' queues, and the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
+//! | `spacing` | the wait before a commit while many realms each write a little |
 //! | `reader` | finding and reading records |
 //! | `cursor` | merging one stream's index entries, and fetching their records |
 //! | `ahead` | reading ahead of a replay |
@@ -61,6 +62,7 @@ mod rewrite;
 pub(crate) mod salvage;
 mod scan;
 pub(crate) mod snapshot;
+mod spacing;
 mod synced;
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,9 @@
 //! A writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
-//! [`COMMIT_BYTES_MAX`], with one sync. It moves on to a new segment when the open one is full or an erasure asks for
-//! that. When free disk space is below the reserve it refuses batches that append records, and below an eighth of the
-//! reserve it refuses all batches. After a failed write the requests are not committed and the next commit may succeed.
-//! After a failed sync their outcome is unknown, and all writes are refused until a restart.
+//! [`COMMIT_BYTES_MAX`], with one sync. It may first wait a moment for more ([`Spacing`]). It moves on to a new segment
+//! when the open one is full or an erasure asks for that. When free disk space is below the reserve it refuses batches that
+//! append records, and below an eighth of the reserve it refuses all batches. After a failed write the requests are not
+//! committed and the next commit may succeed. After a failed sync their outcome is unknown, and all writes are refused
+//! until a restart.
 //!
 //! A commit becomes visible only once it is durable, and starts only after the previous one is. So only a segment's
 //! last commit can be torn.
@@ -12,6 +13,7 @@ use super::disk::DiskFile;
 use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD};
 use super::index::SegmentVersion;
 use super::maintenance::{self, Task};
+use super::spacing::Spacing;
 use super::view::Hot;
 use super::writers::{Request, refuse};
 use super::{Core, Purpose};
@@ -21,6 +23,7 @@ use crate::segments::Batch;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// A commit takes no further requests at this size, so that a burst of large records does not delay the first for long.
@@ -85,7 +88,13 @@ impl Committer {
         // This thread is the queue's only consumer.
         let consumer = 0;
         queue.requests.waker(consumer).register();
+        let mut spacing = Spacing::default();
         while let Some(first) = queue.requests.pop_wait(consumer, || core.closed()) {
+            if let Some(realm) = first.realms.first() {
+                thread::sleep(spacing.delay(realm, Instant::now()));
+            }
+
+            let began = Instant::now();
             let mut bytes = first.bytes;
             let mut taken = vec![first];
             while bytes < COMMIT_BYTES_MAX
@@ -96,9 +105,10 @@ impl Committer {
             }
 
             let realms = taken.iter_mut().flat_map(|request| request.realms.drain(..));
-            let realms = realms.collect();
+            let realms = Vec::from_iter(realms);
             self.commit(taken);
-            core.answered(self.writer, bytes, realms);
+            core.answered(self.writer, bytes, &realms);
+            spacing.note(began, realms);
         }
         self.close();
     }

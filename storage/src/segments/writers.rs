@@ -184,7 +184,7 @@ impl Core {
     /// Notes that a writer has answered requests of this many bytes, and passes on the batches that were held back
     /// until their realms were no longer spread over several writers. `realms` joins the `Request::realms` of all the
     /// answered requests, including repeats.
-    pub(super) fn answered(&self, writer: usize, bytes: usize, realms: Vec<RealmId>) {
+    pub(super) fn answered(&self, writer: usize, bytes: usize, realms: &[RealmId]) {
         self.writers[writer]
             .waiting_bytes
             .fetch_sub(bytes, Ordering::Relaxed);
@@ -195,7 +195,7 @@ impl Core {
         let mut assignments = self.assignments.lock().unwrap_or_else(PoisonError::into_inner);
         // `parts` counts how often the realm occurs in unanswered batches.
         for realm in realms {
-            if let Entry::Occupied(mut entry) = assignments.realms.entry(realm) {
+            if let Entry::Occupied(mut entry) = assignments.realms.entry(realm.clone()) {
                 entry.get_mut().parts -= 1;
                 if entry.get().parts == 0 {
                     entry.remove();
