@@ -31,6 +31,18 @@ struct Change<'a> {
 /// Writes a part's records and deletions as the owner `stamp`. Before the caller acknowledges them, it must confirm
 /// that this node still owns the realm.
 pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> Result<()> {
+    // Nearly every part appends to a single stream, and needs none of the bookkeeping for several.
+    if let [first, rest @ ..] = &part.appends[..]
+        && part.deletes.is_empty()
+        && rest.iter().all(|append| append.stream == first.stream)
+    {
+        let change = Change {
+            appends: part.appends.iter().collect(),
+            deletes: Vec::new(),
+        };
+        return change_stream(streams, first.stream, stamp, part.generation, &change).await;
+    }
+
     let mut changes = BTreeMap::<Stream, Change<'_>>::new();
     for run in part.appends.chunk_by(|a, b| a.stream == b.stream) {
         changes.entry(run[0].stream).or_default().appends.extend(run);
