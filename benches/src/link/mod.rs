@@ -11,8 +11,9 @@ mod webtransport;
 use crate::error::{Doing, Error};
 use crate::options::{Options, Transport, quic_client};
 use drover_client::Tls;
+use rustls::ClientConfig;
+use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -230,12 +231,10 @@ impl Target {
 
         let name = ServerName::try_from(self.host().to_owned())
             .map_err(|_| Error::Usage(format!("{} is no server name", self.host())))?;
-        let session = ClientConnection::new(Arc::clone(&self.tls), name)
+        let session = UnbufferedClientConnection::new(Arc::clone(&self.tls), name)
             .map_err(|error| Error::Unexpected(format!("TLS: {error}")))?;
-        Ok(ByteStream::Tls(Box::new(TlsStream {
-            inner: StreamOwned::new(session, stream),
-            is_drained: false,
-        })))
+        let stream = TlsStream::new(session, stream).doing("begin the TLS handshake")?;
+        Ok(ByteStream::Tls(Box::new(stream)))
     }
 
     /// Returns the target for a WebSocket connection to the same port: `wss` if this target uses QUIC, and otherwise
@@ -291,7 +290,7 @@ impl ByteStream {
     pub(crate) fn short_read_is_last(&self) -> bool {
         match self {
             ByteStream::Plain(_) | ByteStream::Quic(_) => true,
-            ByteStream::Tls(stream) => stream.is_drained,
+            ByteStream::Tls(stream) => stream.is_drained(),
             ByteStream::Turn(_) => false,
         }
     }
@@ -340,7 +339,7 @@ impl ByteStream {
     pub(crate) fn set_nonblocking(&mut self) -> Result<(), Error> {
         match self {
             ByteStream::Plain(stream) => stream.set_nonblocking(true),
-            ByteStream::Tls(stream) => stream.inner.sock.set_nonblocking(true),
+            ByteStream::Tls(stream) => stream.socket.set_nonblocking(true),
             ByteStream::Turn(turn) => turn.socket.set_nonblocking(true),
             ByteStream::Quic(quic) => {
                 quic.is_blocking = false;
@@ -355,7 +354,7 @@ impl AsRawFd for ByteStream {
     fn as_raw_fd(&self) -> RawFd {
         match self {
             ByteStream::Plain(stream) => stream.as_raw_fd(),
-            ByteStream::Tls(stream) => stream.inner.sock.as_raw_fd(),
+            ByteStream::Tls(stream) => stream.socket.as_raw_fd(),
             ByteStream::Turn(turn) => turn.socket.as_raw_fd(),
             ByteStream::Quic(quic) => quic.udp.socket.as_raw_fd(),
         }
@@ -377,7 +376,7 @@ impl Write for ByteStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             ByteStream::Plain(stream) => stream.write(bytes),
-            ByteStream::Tls(stream) => stream.inner.write(bytes),
+            ByteStream::Tls(stream) => stream.write(bytes),
             ByteStream::Quic(quic) => quic.write(bytes),
             ByteStream::Turn(turn) => turn.write(bytes),
         }
@@ -386,7 +385,7 @@ impl Write for ByteStream {
     fn flush(&mut self) -> io::Result<()> {
         match self {
             ByteStream::Plain(_) => Ok(()),
-            ByteStream::Tls(stream) => stream.inner.flush(),
+            ByteStream::Tls(stream) => stream.flush(),
             ByteStream::Quic(quic) => quic.flush(),
             ByteStream::Turn(turn) => turn.flush(),
         }

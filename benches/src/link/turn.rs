@@ -2,11 +2,14 @@
 //!
 //! TURN has no fan-out, so a participant sends each frame once per recipient, on a channel bound to that recipient's own
 //! UDP socket. This is the cheapest use of TURN: one packet in and one out per delivery, without authentication or DTLS.
+//! The copies leave in one system call, so that sending them costs the generator less than relaying them costs the server.
 
 use crate::keys::random;
 use crate::wsframe;
+use quinn_udp::{Transmit, UdpSocketState};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 const COOKIE: u32 = 0x2112_a442;
@@ -30,6 +33,7 @@ pub(crate) struct Participant {
     pub(crate) socket: UdpSocket,
     server: SocketAddr,
     channels: u16,
+    sender: Arc<UdpSocketState>,
 }
 
 /// Sets up one call on the TURN server: each participant gets an allocation, and a channel to every other participant.
@@ -42,12 +46,16 @@ pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Pa
         .map(|socket| Ok(socket.local_addr()?.port()))
         .collect::<io::Result<Vec<_>>>()?;
 
+    // This turns on options for QUIC in the socket that it probes, so it gets one of its own.
+    let sender = Arc::new(UdpSocketState::new((&UdpSocket::bind("127.0.0.1:0")?).into())?);
+
     let join = |(socket, own): (UdpSocket, &u16)| {
         socket.set_read_timeout(Some(Duration::from_secs(1)))?;
         let participant = Participant {
             socket,
             server,
             channels: participants as u16 - 1,
+            sender: Arc::clone(&sender),
         };
         participant.request(ALLOCATE, &field(REQUESTED_TRANSPORT, &TRANSPORT_UDP))?;
 
@@ -103,8 +111,19 @@ impl Read for Participant {
 impl Write for Participant {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (payload, rest) = wsframe::split_sent(bytes).ok_or(io::ErrorKind::InvalidInput)?;
-        for channel in FIRST_CHANNEL..FIRST_CHANNEL + self.channels {
-            self.socket.send_to(&field(channel, payload), self.server)?;
+        let channels = FIRST_CHANNEL..FIRST_CHANNEL + self.channels;
+        let copies = Vec::from_iter(channels.map(|channel| field(channel, payload)));
+
+        // A batch must stay below 64 KiB, which this many of the largest frames do.
+        for batch in copies.chunks(self.sender.max_gso_segments().min(32)) {
+            let transmit = Transmit {
+                destination: self.server,
+                ecn: None,
+                contents: &batch.concat(),
+                segment_size: Some(batch[0].len()),
+                src_ip: None,
+            };
+            self.sender.try_send((&self.socket).into(), &transmit)?;
         }
         Ok(bytes.len() - rest.len())
     }
