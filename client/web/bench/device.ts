@@ -74,6 +74,8 @@ function now(): Figures {
 }
 
 function memoryBytes(): number {
+  // A collection frees dead buffers in the background, and they count until the next one has waited for that.
+  gc?.();
   gc?.();
   const { heapUsed, external } = process.memoryUsage();
   return heapUsed + external;
