@@ -1,4 +1,4 @@
-//! The console's files (docs/operating/console.md). They hold no data and so need no token: the page asks for one, and sends it to
+//! The console's files (docs/operating/hosting.md). They hold no data and so need no token: the page asks for one, and sends it to
 //! the operator routes.
 //!
 //! | File | Purpose |

@@ -1,5 +1,5 @@
 //! `/hostnames`: which node serves each workspace whose name is a DNS name. A load balancer that follows this list
-//! sends clients straight to their workspace's owner (docs/operating/load-balancer.md). The list needs only the
+//! sends clients straight to their workspace's owner (docs/operating/cluster.md). The list needs only the
 //! cluster's map and the workspaces' names, so no workspace is loaded for it.
 
 use super::{Surface, listing};

@@ -1,4 +1,4 @@
-//! `/nodes`: the figures of every node, for the console, `drover top` (docs/operating/console.md) and `drover bench`. They are
+//! `/nodes`: the figures of every node, for the console, `drover top` (docs/operating/hosting.md) and `drover bench`. They are
 //! polled, so unlike `/metrics` they probe nothing, wake no shard, and cost the same with any number of workspaces and connections.
 
 use super::access::Role;
