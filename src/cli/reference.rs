@@ -10,7 +10,8 @@ const HEAD: &str = "\
 
 <!-- Generated from the command line's definition: UPDATE_DOCS=1 cargo test -p drover --lib page_of_commands -->
 
-This page lists every command and flag. `drover help COMMAND` prints the same, and the package installs it as man pages, such as
+This page lists every command. The bench's flags depend on the scenario, so ask `drover bench SCENARIO --help` for those.
+`drover help COMMAND` prints the others too, and the package installs man pages, such as
 `man drover-workspace-new`. Under systemd, run commands on the relay's data with [`drover-admin`](../operating/install.md#running-commands).
 ";
 
@@ -148,11 +149,17 @@ fn section(out: &mut String, command: &Command, parent: Option<&Command>) {
 
     let usage = command.clone().render_usage().to_string();
     let forms = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim));
-    let _ = writeln!(out, "\n```text\n{}\n```", forms.join("\n"));
-    subcommands(out, command);
-    arguments(out, command, parent);
-    if name == "drover bench" {
-        let _ = write!(out, "\n{}", drover_benches::reference());
+    let usage = forms.join("\n");
+    if usage != format!("{name} [OPTIONS]") {
+        let _ = writeln!(out, "\n```text\n{usage}\n```");
+    }
+
+    // Only the program gets a table of its commands, because the sections of other subcommands follow at once.
+    if parent.is_none() {
+        subcommands(out, command);
+    }
+    if name != "drover bench" {
+        arguments(out, command, parent);
     }
 
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
