@@ -1,5 +1,5 @@
-//! Turns the [table of usages](crate::options::usage) into each scenario's help, the warnings about flags that a scenario
-//! ignores, and the scenarios' part of the reference of commands.
+//! Turns the [table of usages](crate::options::usage) into each scenario's help, and into the warnings about flags that a
+//! scenario ignores.
 
 use crate::command::BenchCommand;
 use crate::options::part::Part;
@@ -180,47 +180,6 @@ fn entry(out: &mut String, term: &str, description: &str) {
         let _ = write!(line, " {word}");
     }
     let _ = writeln!(out, "{}", line.trim_end());
-}
-
-/// Markdown that says which flags each scenario takes.
-pub fn reference() -> String {
-    let flags = flags();
-    let quoted = |is_listed: &dyn Fn(&Arg) -> bool| {
-        let listed = flags.iter().filter(|flag| is_listed(flag));
-        Vec::from_iter(listed.map(|flag| format!("`{}`", name(flag)))).join(", ")
-    };
-    // No scenario takes the workload flags as a group. Each lists those that it takes under "Further flags".
-    let groups = || {
-        heading::ALL
-            .into_iter()
-            .filter(|group| *group != heading::WORKLOAD)
-    };
-
-    let mut out = String::from(
-        "A scenario warns of a flag that it does not take, and `drover bench SCENARIO --help` explains those that it does. \
-         Some flags come in groups, of which every scenario takes the last:\n\n| Group | Flags |\n| --- | --- |\n",
-    );
-    for group in groups() {
-        let members = quoted(&|flag| flag.get_help_heading() == Some(group));
-        let _ = writeln!(out, "| {group} | {members} |");
-    }
-
-    out += "\n| Scenario, with an example | Groups | Further flags |\n| --- | --- | --- |\n";
-    for scenario in SCENARIOS {
-        let usage = Usage::of(scenario.name);
-        let is_grouped = |flag: &Arg| {
-            flag.get_help_heading()
-                .is_some_and(|group| usage.has_heading(group))
-        };
-        let further = quoted(&|flag| usage.takes(flag) && !is_grouped(flag));
-        let _ = writeln!(
-            out,
-            "| `{}` | {} | {further} |",
-            usage.example,
-            usage.headings.join("; ")
-        );
-    }
-    out
 }
 
 #[cfg(test)]

@@ -115,7 +115,7 @@ mod wsframe;
 
 pub use args::BenchCommand;
 pub use error::Error;
-pub use help::{help, reference};
+pub use help::help;
 pub use interruption::abandon;
 pub use options::quic_client::{HandleEvent, NewQuicClient, QuicClient, QuicPacer};
 pub use runner::{run, run_with};

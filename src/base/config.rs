@@ -484,7 +484,6 @@ impl Config {
     }
 
     /// The value of a duration setting that has a default.
-    #[allow(dead_code)]
     pub(crate) fn duration(&self, key: Key) -> Duration {
         match self.value(key) {
             Value::Duration(duration, _) => *duration,

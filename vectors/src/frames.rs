@@ -68,7 +68,6 @@ struct MapEntry {
 /// What the schema says about one type of frame.
 #[derive(Debug)]
 struct Kind {
-    from_client: bool,
     from_relay: bool,
     array: Option<Shape>,
     map: Option<Shape>,
@@ -546,7 +545,6 @@ fn kind(json: &Json) -> Result<Kind, Bad> {
     };
 
     Ok(Kind {
-        from_client: matches!(from, "client" | "both"),
         from_relay: matches!(from, "relay" | "both"),
         array: shape("array")?,
         map: shape("map")?,
@@ -558,12 +556,6 @@ fn kind(json: &Json) -> Result<Kind, Bad> {
 }
 
 impl Schema {
-    /// Whether clients send the frame, and whether the relay does.
-    pub fn directions(&self, name: &str) -> (bool, bool) {
-        let kind = self.kind(name);
-        kind.map_or((false, false), |kind| (kind.from_client, kind.from_relay))
-    }
-
     /// What the frame's signature covers.
     pub fn signing_input(&self, name: &str, fields: &Fields) -> Result<Vec<u8>, Bad> {
         match &self.kind(name)?.sign {

@@ -1,5 +1,4 @@
-//! Which flags each scenario takes. The warnings about ignored flags, the scenario's help and the reference of commands all come
-//! from [`USAGES`].
+//! Which flags each scenario takes. The warnings about ignored flags and the scenario's help both come from [`USAGES`].
 //!
 //! A flag under the heading "Workload" that a scenario's entry leaves out is reset to its default before the scenario
 //! runs, so the scenario cannot depend on it unnoticed. A test compares the entries with the flags that the scenario's

@@ -2,12 +2,11 @@
 
 use ciborium::Value;
 
-use super::generate::{document, uint as number};
+use super::generate::uint as number;
 use super::{
     Fault, MALFORMED, Shape, U8, U16, U32, U64, any_bytes, array, bytes_of, fixed, list, list_up_to, or_null,
     require, rule, uint,
 };
-use crate::random::Rng;
 
 /// The longest list of an access set, a retention record, a BLOB or DROP body.
 const LIST_MAX: usize = 4096;
@@ -375,33 +374,5 @@ fn is_verdict(reason: &[u8]) -> bool {
                 && digits.parse::<u64>().is_ok()
         }
         None => PLAIN_VERDICTS.contains(&reason),
-    }
-}
-
-/// One of all bodies, to try decoders on what is meant for others.
-pub fn any_body(rng: &mut Rng) -> Vec<u8> {
-    let step = rng.below(5) as u8;
-    let shapes: [fn() -> Shape; 17] = [
-        access_set,
-        access_state,
-        recon,
-        join_request,
-        invite_request,
-        invite_response,
-        invite_record,
-        wrap,
-        blob_request,
-        blob_response,
-        control,
-        manifest,
-        policy,
-        destruction,
-        resolution,
-        drop_request,
-        drop_answer,
-    ];
-    match rng.below(shapes.len() + 1) {
-        0 => document(&join_response(step), rng),
-        n => document(&shapes[n - 1](), rng),
     }
 }
