@@ -25,8 +25,8 @@ export function suite(): Promise<CiphersuiteImpl> {
 }
 
 /**
- * ts-mls asks WebCrypto for every small hash, and imports a key for every signature. Those calls cost several times as
- * much as the work that they do, so hashes are computed here, and keys are imported once.
+ * Builds the cipher suite of ts-mls with faster hashes and signatures. ts-mls asks WebCrypto for every small hash, and
+ * imports a key for every signature, which costs several times as much as the work itself.
  */
 async function loadSuite(): Promise<CiphersuiteImpl> {
   const given = await getCiphersuiteImpl(getCiphersuiteFromName("MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519"));
@@ -106,6 +106,7 @@ export class Cipher {
     return concat(nonce, await this.encrypt(nonce, plaintext));
   }
 
+  /** Decrypts the result of `seal`. Throws if it has been changed, or is for another key. */
   open(sealed: Bytes): Promise<Bytes> {
     return this.decrypt(sealed.slice(0, NONCE_BYTES), sealed.slice(NONCE_BYTES));
   }
@@ -116,6 +117,7 @@ export class Cipher {
   }
 }
 
+/** The public key of the HPKE key pair that is derived from `seed`. */
 export async function hpkePublicKey(seed: Bytes): Promise<Bytes> {
   const { hpke } = await suite();
   return hpke.exportPublicKey((await hpke.deriveKeyPair(seed)).publicKey);
@@ -136,6 +138,7 @@ export async function hpkeSeal(publicKey: Bytes, info: string, plaintext: Bytes)
   return concat(enc, ct);
 }
 
+/** Decrypts the result of `hpkeSeal`, with the key pair that is derived from `seed`. */
 export async function hpkeOpen(seed: Bytes, info: string, sealed: Bytes): Promise<Bytes> {
   const { hpke } = await suite();
   const { privateKey } = await hpke.deriveKeyPair(seed);

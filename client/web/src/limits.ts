@@ -2,24 +2,27 @@
 // that the model test can make them small enough to be reached.
 
 export const limits = {
-  /** An epoch that has been read to its end is kept for envelopes on their way, until the reading is this much further. */
+  /** For how many fully read epochs a device keeps the keys, so that it can decrypt envelopes that are stored late. */
   pastEpochs: 8,
-  /** A relay lets one connection subscribe to 256 groups, and the room is one of them. */
+  /** How many conversations a device subscribes to. A relay allows a connection 256 groups, and the room is one. */
   conversationsFollowed: 255,
-  /** The conversations of one other member that a device takes up, including those that are over. */
+  /** How many conversations a device accepts from one other member, including those that have ended. */
   conversationsPerStarter: 4096,
-  /** A maker uses only its latest generation. Of its earlier ones, a device that has read everything keeps this many. */
+  /**
+   * How many of one member's generations a device keeps in a conversation that it has read to the end. The member
+   * writes only to its latest.
+   */
   generationsPerMaker: 64,
-  /** An author can skip counters at will, so only its latest holes can still be filled. */
+  /** How many ranges of missing counters are tracked for one author, who could otherwise create any number of them. */
   holesPerChain: 1000,
-  /** The latest envelopes that were passed over, which a host names to a guest. Anybody can send junk. */
+  /** How many unreadable or refused envelopes a device remembers for a guest's starting point. They may all be junk. */
   passedOver: 64,
-  /** The keys of former members. One that is forgotten has no rights either. */
+  /** How many former members a device remembers. Forgetting one is safe, because an unknown key has no rights. */
   exits: 4096,
-  /** A device and the copies of it can each ask for readmission. */
+  /** How many requests for readmission are kept for one member. Each restored copy of its device may make one. */
   requestsPerMember: 8,
-  /** The reports of signers that are no members. A host can sign over to any number of keys. */
+  /** How many reports are kept from signers that are not members. A host could endorse any number of such keys. */
   outsideReports: 64,
-  /** The open invites of each other host, and the closed ones of all. */
+  /** How many open invites are kept for each other host, and how many closed ones in all. */
   invites: 4096,
 };

@@ -6,10 +6,14 @@ import { asBytes, asMap, asText, asUint, decode, encode, numbered, withEncoding,
 import type { Attachment } from "./entries.js";
 import { Kind, type Body } from "./payload.js";
 
+/** What a message says: a text, a file, or data of an app's own kind. */
 export type Content =
   { type: "message"; text: string; file?: Attachment } | { type: "data"; kind: string; data: Bytes };
 
-/** What gives a message its id and its place. `origin` is the key that its author had when writing it, if that differs. */
+/**
+ * The fields that decide a message's place and id. `clock` is its logical time. `origin` is the key with which it was
+ * written, if its author has been readmitted since.
+ */
 export interface Ordering {
   clock?: number;
   origin?: string;
@@ -17,6 +21,7 @@ export interface Ordering {
 
 type Fields = Map<number, Value>;
 
+/** Converts one kind of content to and from the fields of a payload's body. */
 interface Codec {
   kind: number;
   /** Returns `undefined` for content of another kind. */
@@ -62,11 +67,12 @@ const CODECS = [TEXT, FILE, DATA];
 /** The fields that the body of any message may have, after its own. */
 const Order = { CLOCK: 16, ORIGIN: 17 } as const;
 
-/** The history shows a payload of an unknown kind as data, whose kind is this and the number. */
+/** The prefix of the kinds that apps may not use. A payload of an unknown kind is shown as `drover/NUMBER`. */
 export const RESERVED_KINDS = "drover/";
 
 const MESSAGE_ID_LABEL = utf8("drover room v1 message id");
 
+/** Encodes a message as the kind and the body of a payload. */
 export function encodeContent(content: Content, { clock, origin }: Ordering = {}): Body {
   for (const codec of CODECS) {
     const fields = codec.write(content);
@@ -79,7 +85,7 @@ export function encodeContent(content: Content, { clock, origin }: Ordering = {}
   throw new TypeError("no codec writes this content");
 }
 
-/** Throws if the body is malformed. */
+/** Decodes a message from a payload. One of an unknown kind is kept as data. Throws if the body is malformed. */
 export function decodeContent({ kind, body }: Body): Ordering & { content: Content } {
   const codec = CODECS.find((candidate) => candidate.kind === kind);
   if (!codec) return { content: { type: "data", kind: `${RESERVED_KINDS}${kind}`, data: body } };
@@ -90,7 +96,10 @@ export function decodeContent({ kind, body }: Body): Ordering & { content: Conte
   return { content: codec.read(fields), ...clock, ...origin };
 }
 
-/** The id of a message. It leaves the clock out, because release 0.3.0 has saved the messages that it got without that. */
+/**
+ * Computes a message's id from its group, author, time and content, so that all devices get the same. The clock is left
+ * out, because release 0.3.0 saved messages without it.
+ */
 export function messageIdOf(group: Bytes, origin: string, message: Content & { at: number }): string {
   const mark = message.type === "data" ? [message.kind, message.data] : (message.file?.hash ?? message.text);
   const fields = [MESSAGE_ID_LABEL, group, unhex(origin), message.at, mark];

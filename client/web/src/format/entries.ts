@@ -12,7 +12,7 @@ interface Common {
 }
 
 interface Written extends Common {
-  /** Names the message on every device. */
+  /** The message's id, which is the same on every device. */
   readonly messageId: string;
   /** Set if the message fills a gap, and so has arrived after later ones of its author. */
   readonly late?: true;
@@ -41,7 +41,7 @@ export function isPost(entry: Entry): entry is Post {
   return entry.type === "message" || entry.type === "data";
 }
 
-/** Messages that their author has sent, but that this device has not got. Its attestations count as messages here. */
+/** Messages that their author has sent, but that this device has not got. The author's attestations count too. */
 export interface Gap extends Common {
   readonly type: "gap";
   /** How many are missing at least. It falls to 0 if they arrive after all. */

@@ -7,12 +7,12 @@ import { asArray, decode } from "../relay/cbor.js";
 /** The first field of the handshake messages that are not MLS messages. */
 export const Handshake = { KNOCK: 1, WELCOME: 2, REPORT: 3, READMISSION: 4, GENERATION: 5 } as const;
 
-/** A knock holds a key and a proof, and nothing else. */
+/** The size of the largest knock, which is a guest's request to join. It holds only a key and a proof. */
 const KNOCK_BYTES_MAX = 80;
 
 export type Header = { is: "commit"; epoch: number } | { is: "knock" | "welcome" | "report" | "readmission" | "junk" };
 
-/** What a message looks like. Any admitted device can publish anything, so this proves nothing. */
+/** Classifies a handshake message by its unencrypted fields. Any admitted device can forge those. */
 export function headerOf(message: Bytes): Header {
   const epoch = epochOfCommit(message);
   if (epoch !== undefined) return { is: "commit", epoch };
@@ -25,6 +25,7 @@ export function headerOf(message: Bytes): Header {
   return { is: "junk" };
 }
 
+/** The first item of a CBOR array, or `undefined` if the bytes are not one. */
 function firstField(message: Bytes): unknown {
   try {
     return asArray(decode(message))[0];

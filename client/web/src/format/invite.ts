@@ -19,7 +19,7 @@ const SECRET_SYMBOLS = 43;
 export interface InviteLink {
   relay: string;
   token: Bytes;
-  /** A relay's first invite has no secret. */
+  /** The secret after the link's `#`. A relay's first invite has none. */
   secret: Bytes | undefined;
 }
 
@@ -59,7 +59,10 @@ export function knockerOf(message: Bytes): string | undefined {
   return device instanceof Uint8Array ? hex(device) : undefined;
 }
 
-/** The keys that the secret of an invite to `group` stands for. */
+/**
+ * The two keys that are derived from an invite's secret. One encrypts what guest and hosts leave at the relay for each
+ * other, and the other authenticates their messages.
+ */
 export class InviteKeys {
   private readonly sealSeed: Bytes;
   private readonly proofKey: Bytes;
@@ -76,11 +79,15 @@ export class InviteKeys {
     return hpkePublicKey(this.sealSeed);
   }
 
+  /** Encrypts the room's retention seed for the guest. This *bundle* is stored at the relay with the invite. */
   async sealBundle(retentionSeed: Bytes): Promise<Bytes> {
     return hpkeSeal(await this.publicKey(), "bundle", encode([retentionSeed, this.proof("bundle", retentionSeed)]));
   }
 
-  /** Returns the retention seed. Anybody can seal to the public key, so it is the proof that vouches for the group. */
+  /**
+   * Decrypts the bundle, and returns the retention seed. Anybody can encrypt to the public key, so only the proof
+   * inside shows that the inviter has made it for this group.
+   */
   async openBundle(bundle: Bytes): Promise<Bytes> {
     const [seed, proof] = asArray(decode(await hpkeOpen(this.sealSeed, "bundle", bundle)), 2);
     const retentionSeed = asBytes(seed, 32);
@@ -88,7 +95,7 @@ export class InviteKeys {
     return retentionSeed;
   }
 
-  /** A key package is sealed because it holds the member's name. */
+  /** Encrypts a guest's key package for the hosts, because the relay must not see the name in it. */
   async sealKeyPackage(keyPackage: Bytes): Promise<Bytes> {
     return hpkeSeal(await this.publicKey(), "key package", keyPackage);
   }
@@ -97,31 +104,35 @@ export class InviteKeys {
     return hpkeOpen(this.sealSeed, "key package", sealed);
   }
 
-  /** The message by which a device shows that it holds the link. */
+  /** Makes a *knock*: a guest's request to join, which proves that it has the link's secret. */
   knock(device: Bytes): Bytes {
     return encode([Handshake.KNOCK, device, this.proof("knock", device)]);
   }
 
   /** The device that is knocking, if this message is a knock for this invite. */
   readKnock(message: Bytes): string | undefined {
-    const device = this.provenBody(message, Handshake.KNOCK, "knock");
+    const device = this.verifiedBody(message, Handshake.KNOCK, "knock");
     return device?.length === 32 ? hex(device) : undefined;
   }
 
-  /** Wraps an MLS Welcome, so that the guest can tell it from one into a group of the relay's making. */
+  /**
+   * Adds the hosts and a proof to an MLS Welcome. Without the proof, the relay could lure the guest into its own group.
+   */
   wrapWelcome(welcome: Bytes, hosts: readonly string[], startingPoint?: Value): Bytes {
     const body = encode([welcome, hosts.map(unhex), ...(startingPoint ? [startingPoint] : [])]);
     return encode([Handshake.WELCOME, body, this.proof("welcome", body)]);
   }
 
+  /** Unpacks a message from `wrapWelcome`. Returns `undefined` unless its proof is that of this invite. */
   readWelcome(message: Bytes): { welcome: Bytes; hosts: string[]; startingPoint: Value | undefined } | undefined {
-    const body = this.provenBody(message, Handshake.WELCOME, "welcome");
+    const body = this.verifiedBody(message, Handshake.WELCOME, "welcome");
     if (!body) return undefined;
     const [welcome, hosts, startingPoint] = asArray(decode(body));
     return { welcome: asBytes(welcome), hosts: asArray(hosts).map((key) => hex(asBytes(key, 32))), startingPoint };
   }
 
-  private provenBody(message: Bytes, expectedKind: number, purpose: string): Bytes | undefined {
+  /** Returns the body of a message `[kind, body, proof]`, or `undefined` if its kind or its proof is wrong. */
+  private verifiedBody(message: Bytes, expectedKind: number, purpose: string): Bytes | undefined {
     try {
       const [kind, body, proof] = asArray(decode(message), 3);
       const isProven = kind === expectedKind && equal(asBytes(proof), this.proof(purpose, asBytes(body)));
@@ -132,6 +143,7 @@ export class InviteKeys {
     }
   }
 
+  /** Computes a MAC over a purpose, the group and a subject. Only those who have the invite's secret can. */
   private proof(purpose: string, subject: Bytes): Bytes {
     return blake3(encode([utf8(purpose), this.group, subject]), { key: this.proofKey });
   }

@@ -48,6 +48,7 @@ export interface Head {
   hash: Bytes;
 }
 
+/** A payload's kind, and the encoded body that belongs to that kind. */
 export interface Body {
   kind: number;
   body: Bytes;
@@ -58,7 +59,9 @@ export interface Payload extends Position, Body {
 }
 
 export interface SignedPayload extends Payload {
-  /** Names what the author has signed. Any member can encrypt that again, so the envelope's hash does not. */
+  /**
+   * Identifies the payload by its signature. The envelope's hash cannot, since any member can encrypt a payload again.
+   */
   mark: string;
 }
 
@@ -74,6 +77,7 @@ interface Context {
   author: Bytes;
 }
 
+/** The fields that a payload's signature covers. Rooms leave the protocol's field for a certificate out. */
 function signedFields(payload: Payload, { group, epoch, author }: Context) {
   const header = numbered(ENVELOPE_VERSION, ENC_MLS, group, epoch);
   const certificate = undefined;
@@ -89,6 +93,7 @@ function signedFields(payload: Payload, { group, epoch, author }: Context) {
   );
 }
 
+/** Signs a payload for one group and epoch, and returns the bytes to encrypt. */
 export async function signPayload(payload: Payload, group: Bytes, epoch: number, author: Identity): Promise<Bytes> {
   const fields = signedFields(payload, { group, epoch, author: author.publicKey });
   return encode(fields.set(Field.SIGNATURE, await author.sign(encode(fields))));
@@ -99,11 +104,15 @@ export function markOfSigned(bytes: Bytes): string {
   return markOf(bytes.subarray(-SIGNATURE_BYTES));
 }
 
-/** Only the signer can change how a signature begins. */
+/**
+ * Identifies a payload by the first bytes of its signature. Another member can encrypt the payload again, but cannot
+ * change those.
+ */
 function markOf(signature: Bytes): string {
   return hex(signature.subarray(0, MARK_BYTES));
 }
 
+/** Decodes a payload. Throws unless the author in `context` has signed it, for that group and epoch. */
 export async function verifyPayload(bytes: Bytes, context: Context): Promise<SignedPayload> {
   const fields = asMap(decode(bytes));
   const signature = asBytes(fields.get(Field.SIGNATURE), SIGNATURE_BYTES);
@@ -117,8 +126,8 @@ export async function verifyPayload(bytes: Bytes, context: Context): Promise<Sig
 
   fields.delete(Field.SIGNATURE);
   const signed = encode(fields);
-  const isInPlace = withEncoding(signedFields(payload, context), (expected) => equal(signed, expected));
-  if (!isInPlace) throw malformed("a payload in the wrong envelope");
+  const matchesEnvelope = withEncoding(signedFields(payload, context), (expected) => equal(signed, expected));
+  if (!matchesEnvelope) throw malformed("a payload in the wrong envelope");
   if (!(await verify(context.author, signed, signature))) throw malformed("a payload with a wrong signature");
   return { ...payload, sentAt: Math.min(payload.sentAt, TIME_MAX), mark: markOf(signature) };
 }

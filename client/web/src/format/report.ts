@@ -1,5 +1,5 @@
-// The two statements with which a room heals: a device's report of where it stands, and a host's Welcome for a device
-// that it lets back in (docs/protocol/rooms.md). A reader throws unless its message is one, with valid signatures.
+// The two statements with which a room recovers from a split or a copied device (docs/protocol/rooms.md). A *report* is
+// a device's view of the room. A *readmission* is a host's Welcome for a device that it lets back in.
 
 import { hex, unhex, type Bytes } from "../bytes.js";
 import type { Identity } from "../crypto.js";
@@ -10,53 +10,56 @@ import { keysIn } from "./notes.js";
 import { openStatement, sealStatement, type Venue } from "./statement.js";
 import { provenEarlierKeys } from "./succession.js";
 
-/** Two sides of a split recognise it if they are at most this many epochs apart. */
+/** How many epoch ids a report lists. Two sides of a split must have one epoch in both their lists to notice it. */
 export const EPOCH_IDS_MAX = 256;
 
-/** Each list of keys in a statement has at most this many, the latest. */
+/** The most keys in a list of exits, or of a report's hosts. A longer list is cut to its last ones. */
 const KEYS_MAX = 1000;
 
-/** An honest device's key package has about a kilobyte. */
+/** The largest key package that a request may have. An honest device's has about a kilobyte. */
 const KEY_PACKAGE_BYTES_MAX = 16 * 1024;
 
 /** The keys that are out of a room. */
 export interface Exits {
-  /** Those of removed devices, which take the device's earlier and later keys with them. */
+  /** The keys of removed devices. Such a device's earlier and later keys are out too. */
   removed: readonly string[];
-  /** Those that readmitted devices have given up. */
+  /** The keys that readmitted devices have replaced with new ones. */
   replaced: readonly string[];
 }
 
-/** Where a device stands. */
+/** A device's view of the room: its epochs, its hosts, and the keys that are out. */
 export interface Standpoint extends Exits {
   /** The signer's epoch, and the ids of that one and those before it, oldest first. */
   epoch: number;
   epochIds: readonly string[];
-  /** The first epoch in which the signer has seen another side, or else the one after its own. */
+  /** The first epoch in which another report has conflicted with the signer's view, or else the one after its own. */
   fork: number;
   /** The signer's hosts, or in a request all those whose Welcome it would take. */
   hosts: readonly string[];
 }
 
+/** A received report, whose signatures have been checked. */
 export interface Report extends Standpoint {
   signer: string;
-  /** The keys that have signed over to the signer. */
+  /** The signer's earlier keys, each of which has signed its present one. */
   earlierKeys: readonly string[];
-  /** Set if the signer cannot go on, and asks to be let back in. */
+  /** Set if the signer is out of step, and asks for readmission. */
   request?: Request;
   /** The new key of a request that the signer takes back. */
   withdraws?: string;
 }
 
+/** A device's request to be readmitted under a new key. */
 export interface Request {
   keyPackage: Bytes;
   /** The key and the name in the package. */
   successor: string;
   name: string;
-  /** The keys that have signed over to it. The first is the report's signer. */
+  /** The device's keys so far, each of which has signed the new one. The first is the report's signer. */
   earlierKeys: readonly string[];
 }
 
+/** A report that this device is about to sign. */
 export interface Draft extends Standpoint {
   predecessors: Predecessor[];
   /** With a key package, the report is a request. */
@@ -64,14 +67,16 @@ export interface Draft extends Standpoint {
   withdraws?: string;
 }
 
+/** A host's answer to a request: the MLS Welcome for the new key, with the room's hosts and exits. */
 export interface Readmission extends Exits {
   welcome: Bytes;
   hosts: readonly string[];
 }
 
-/** Release 0.4.0 lists devices here that it would admit on the signer's word alone. */
+/** Fills a field that is always empty. Release 0.4.0 would admit the devices in it on the signer's claim alone. */
 const NO_DEVICES: Value[] = [];
 
+/** Encodes, signs and encrypts a report for the handshake log. */
 export function writeReport(venue: Venue, signer: Identity, draft: Draft): Promise<Bytes> {
   return sealStatement(venue, signer, Handshake.REPORT, [
     encodePredecessors(draft.predecessors),
@@ -86,6 +91,7 @@ export function writeReport(venue: Venue, signer: Identity, draft: Draft): Promi
   ]);
 }
 
+/** Decrypts a report, and throws unless its signature is valid. The roster decides whether to trust its signer. */
 export async function readReport(venue: Venue, message: Bytes): Promise<Report> {
   const { signer, fields } = await openStatement(venue, Handshake.REPORT, message);
   const [predecessors, epoch, epochIds, fork, , hosts, removed, replaced, keyPackage, withdraws = null] = fields;
@@ -110,6 +116,9 @@ export function writeReadmission(venue: Venue, signer: Identity, readmission: Re
   return sealStatement(venue, signer, Handshake.READMISSION, fields);
 }
 
+/**
+ * Decrypts a readmission, and throws unless its signature is valid. The caller must check that a host has signed it.
+ */
 export async function readReadmission(venue: Venue, message: Bytes): Promise<Readmission & { signer: string }> {
   const { signer, fields } = await openStatement(venue, Handshake.READMISSION, message);
   const [welcome, hosts, removed, replaced] = fields;
@@ -117,6 +126,7 @@ export async function readReadmission(venue: Venue, message: Bytes): Promise<Rea
   return { signer, welcome: asBytes(welcome), hosts: listed, ...readExits(removed, replaced) };
 }
 
+/** Reads a request from its key package. Throws unless the report's signer has also signed the new key. */
 async function readRequest({ group }: Venue, signer: string, keyPackage: Bytes): Promise<Request> {
   if (keyPackage.length > KEY_PACKAGE_BYTES_MAX) throw new Error("the request's key package is too large");
   const { device, name, profile } = ownerOf(keyPackage);

@@ -1,5 +1,6 @@
-// Handshake messages that pass between devices which may share no epoch. They are signed with device keys, and hidden
-// from the relay with a key that everybody has who was ever invited (docs/protocol/rooms.md).
+// A *statement* is a handshake message between devices that may share no epoch, and so cannot use MLS. It is signed
+// with a device key, and hidden from the relay with a key that everybody has who was ever invited
+// (docs/protocol/rooms.md).
 
 import { equal, hex, utf8, type Bytes } from "../bytes.js";
 import { Cipher, deriveKey, verify, type Identity } from "../crypto.js";
@@ -8,20 +9,21 @@ import { signed } from "../relay/records.js";
 
 const LABEL = utf8("drover room v1 healing");
 
-/** The group whose handshake log a statement is for, and the seed of the room's retention key. */
+/** A *venue* is a group at the relay, with the seed of the keys for its statements and its retention records. */
 export interface Venue {
   group: Bytes;
   retentionSeed: Bytes;
 }
 
+/** Signs `fields` for one group and kind, and encrypts them into a handshake message. */
 export async function sealStatement(venue: Venue, signer: Identity, kind: number, fields: Value[]): Promise<Bytes> {
   const statement = await signed(signer, [LABEL, venue.group, kind, signer.publicKey, fields]);
   return encode([kind, await (await cipherOf(venue)).seal(encode(statement))]);
 }
 
 /**
- * Throws unless the message is a statement of this kind for this group, with a valid signature. Any member can encrypt
- * a statement again, so a new hash does not show that its signer has said anything new.
+ * Decrypts a statement, and returns its signer and fields. Throws unless it is signed for this kind and group. Any
+ * member can encrypt a statement again, so one with a new hash may still be a replay.
  */
 export async function openStatement(venue: Venue, kind: number, message: Bytes) {
   const [outerKind, sealed] = asArray(decode(message), 2);
@@ -30,8 +32,8 @@ export async function openStatement(venue: Venue, kind: number, message: Bytes) 
 
   const signer = asBytes(key, 32);
   const isOfKind = outerKind === kind && statedKind === kind;
-  const isForThis = isOfKind && equal(asBytes(label), LABEL) && equal(asBytes(group), venue.group);
-  if (!isForThis || !(await verify(signer, encode(statement.slice(0, -1)), asBytes(signature, 64)))) {
+  const isForThisGroup = isOfKind && equal(asBytes(label), LABEL) && equal(asBytes(group), venue.group);
+  if (!isForThisGroup || !(await verify(signer, encode(statement.slice(0, -1)), asBytes(signature, 64)))) {
     throw new Error("the statement is not signed for this group");
   }
   return { signer: hex(signer), fields: asArray(fields) };

@@ -1,6 +1,7 @@
 // Makes this device's commits: it removes and promotes members, lets guests and readmitted devices in, and replaces its keys.
 //
-// Every wish is saved first and carried out from the state, so it survives a crash, a lost connection and a lost race.
+// Each intended change is saved first, and the commit is made from the saved state. So the change survives a crash, a
+// lost connection, and a race that another member's commit wins.
 
 import type { Bytes } from "../bytes.js";
 import type { Diagnose } from "../diagnostics.js";
@@ -20,8 +21,9 @@ import type { RoomChannel } from "./room-channel.js";
 const DAY_MS = 24 * 3600 * 1000;
 
 /**
- * A device replaces its keys after one to two of these times: first after joining, and then regularly. Every newcomer
- * reads all commits, so they must stay rare. The random part keeps members from all committing at once.
+ * How long a device waits before it renews its keys: once after joining, and then regularly. Every newcomer reads all
+ * commits, so they must stay rare. Each wait is stretched at random up to twice this, so that members do not all commit
+ * at once.
  */
 const FIRST_RENEWAL_MS = 5000;
 const RENEWAL_MS = 30 * DAY_MS;
@@ -29,11 +31,13 @@ const RENEWAL_MS = 30 * DAY_MS;
 export interface CommitsState {
   /** The members that this host wants to make hosts. */
   promotions: string[];
+  /** Set from a call of `Room.refreshKeys` until a commit has renewed this device's keys. */
   wantsNewKeys: boolean;
   /** The Welcomes of own commits that have won, until the relay has stored them. */
   welcomes: Bytes[];
 }
 
+/** The other parts of the membership that a commit depends on. */
 export interface Parts {
   room: RoomChannel;
   packages: Packages;
@@ -43,7 +47,10 @@ export interface Parts {
   readmissions: Readmissions;
 }
 
-/** The methods that take no connection, and change the state, run inside a change. */
+/**
+ * Decides on this device's next commit, and publishes it. Methods that change the state run inside a change, unless
+ * they take a connection.
+ */
 export class Commits {
   /** Whether any member is in the room's call. */
   hasCall: () => boolean = () => false;
@@ -56,14 +63,15 @@ export class Commits {
     this.diagnose = parts.room.context.diagnostics.of("commits");
   }
 
+  /** Whether a commit must be made or published. A host that is out of step makes only removals and readmissions. */
   get hasWork(): boolean {
     const { room, rejoin, invites, readmissions } = this.parts;
     const { roster } = room.context;
-    const hasOrders = roster.isHost && (readmissions.hasConsents || this.removals.length > 0);
-    if (rejoin.isOutOfStep) return hasOrders && rejoin.followsCommits;
+    const hasUrgentWork = roster.isHost && (readmissions.hasConsents || this.removals.length > 0);
+    if (rejoin.isOutOfStep) return hasUrgentWork && rejoin.followsCommits;
 
     const hasOtherWork = roster.isHost && (this.state.promotions.length > 0 || invites.ready !== undefined);
-    return room.state.ownCommit !== undefined || hasOrders || hasOtherWork || this.isRenewalDue;
+    return room.state.ownCommit !== undefined || hasUrgentWork || hasOtherWork || this.isRenewalDue;
   }
 
   get wantsNewKeys(): boolean {
@@ -78,11 +86,13 @@ export class Commits {
     return this.state.promotions.includes(member);
   }
 
+  /** Queues a member to be made a host by a later commit. */
   promote(member: string): void {
     const isHost = this.parts.room.context.roster.may(member, "host");
     if (!isHost && !this.isPromoting(member)) this.state.promotions.push(member);
   }
 
+  /** Asks for a commit that renews this device's keys. */
   renew(): void {
     this.state.wantsNewKeys = true;
   }
@@ -90,10 +100,10 @@ export class Commits {
   /** Plans the next renewal, for a device that has just got new keys. */
   noteRenewed(): void {
     this.state.wantsNewKeys = false;
-    this.parts.room.state.renewAt = after(RENEWAL_MS);
+    this.parts.room.state.renewAt = randomTimeAfter(RENEWAL_MS);
   }
 
-  /** Begins anew in the group of a Welcome. */
+  /** Drops the pending commit, promotions and Welcomes when this device joins a group, and plans its first renewal. */
   begin(group: Group): void {
     const { state } = this.parts.room;
     this.state.promotions = [];
@@ -102,10 +112,13 @@ export class Commits {
 
     // The commit that adds a member brings no new secret, and the key package has been lying on the relay. If the room
     // has a host on release 0.3.0, a removed device may even know the keys, so they are replaced before the first message.
-    state.renewAt = group.hasEarlierRelease ? undefined : after(FIRST_RENEWAL_MS);
+    state.renewAt = group.hasEarlierRelease ? undefined : randomTimeAfter(FIRST_RENEWAL_MS);
   }
 
-  /** If an own commit has lost, the wish behind it is still in the state, and leads to a new one. */
+  /**
+   * Clears the pending commit when an epoch begins, and queues its `welcome` if it has won. If it has lost, the
+   * intended change is still in the state, and leads to a new commit.
+   */
   noteEpoch(welcome: Bytes | undefined): void {
     const { state } = this;
     const { room } = this.parts;
@@ -131,6 +144,7 @@ export class Commits {
     await turns.until(() => state.ownCommit !== own || !this.hasWork || connection.failure !== undefined);
   }
 
+  /** Publishes the oldest queued Welcome, and drops it from the queue once the relay has stored it. */
   async publishWelcome(connection: Connection): Promise<void> {
     const { state } = this;
     const { room } = this.parts;
@@ -141,7 +155,10 @@ export class Commits {
     await room.context.turns.change(() => (state.welcomes = state.welcomes.filter((other) => other !== welcome)));
   }
 
-  /** A host that is out of step still carries out its own decisions, because another's report may be what has put it there. */
+  /**
+   * The members that this host should remove now. One that is out of step still makes the certain removals, because the
+   * member to be removed may have put it out of step with a false report.
+   */
   private get removals(): readonly string[] {
     const { room, rejoin, readmissions } = this.parts;
     const { roster } = room.context;
@@ -149,6 +166,7 @@ export class Commits {
     return rejoin.isOutOfStep && !readmissions.hasConsents ? roster.certainlyUnwanted : roster.unwanted;
   }
 
+  /** Whether this device should renew its keys now: on request, because they may be unsafe, or by the schedule. */
   private get isRenewalDue(): boolean {
     const { room } = this.parts;
     const { renewAt } = room.state;
@@ -161,6 +179,7 @@ export class Commits {
     return Date.now() >= dueAt || renewAt - Date.now() > 2 * RENEWAL_MS + DAY_MS;
   }
 
+  /** Prepares the most urgent commit: a removal, or else a readmission, a guest, or the promotions and a renewal. */
   private async prepareNext(): Promise<void> {
     const { room, rejoin, invites, readmissions } = this.parts;
     const { roster } = room.context;
@@ -171,7 +190,7 @@ export class Commits {
     const listed = roster.record.hosts;
     const hosts = roster.isHost ? [...new Set(listed)].filter((host) => roster.has(host)) : listed;
 
-    // The removals that this host is sure of come first, because they may end the say of those who want the others.
+    // The certain removals come first. They may remove the host on whose claim the other removals rest.
     const [leaving] = [...roster.certainlyUnwanted, ...roster.unwanted].filter((key) => this.removals.includes(key));
     if (leaving) {
       const staying = hosts.filter((host) => host !== leaving);
@@ -186,6 +205,7 @@ export class Commits {
     if (promotions.length > 0 || this.isRenewalDue) await this.prepare("refresh", [...hosts, ...promotions]);
   }
 
+  /** Prepares the commit that adds a readmitted device's new key. `before` lists the hosts until then. */
   private async prepareReadmission(consent: Consent, before: readonly string[]): Promise<void> {
     const { room, readmissions } = this.parts;
     const { roster, self } = room.context;
@@ -199,6 +219,7 @@ export class Commits {
     });
   }
 
+  /** Prepares the commit that adds an invite's guest, or closes the invite if MLS refuses the guest's key package. */
   private async prepareGuest(invite: OpenInvite, before: readonly string[]): Promise<void> {
     const { room, invites } = this.parts;
     const keyPackage = invite.keyPackage as Bytes;
@@ -214,6 +235,10 @@ export class Commits {
     });
   }
 
+  /**
+   * Makes a commit, and keeps it as `ownCommit` without entering its epoch. `wrap` turns an addition's MLS Welcome into
+   * the message to publish. A commit that replaces this device's leaf also offers a new key package for conversations.
+   */
   private async prepare(change: Change, hosts: readonly string[], wrap?: (welcome: Bytes) => Bytes | Promise<Bytes>) {
     const { room, packages } = this.parts;
     const { self } = room.context;
@@ -228,6 +253,6 @@ export class Commits {
 }
 
 /** A random time between one and two waits from now. */
-function after(waitMs: number): number {
+function randomTimeAfter(waitMs: number): number {
   return Math.round(Date.now() + waitMs * (1 + Math.random()));
 }

@@ -24,11 +24,11 @@ import type { OwnCommit } from "./room-channel.js";
 import type { Splits } from "./split.js";
 
 export interface EpochsState {
-  /** Set until a guest's Welcome has come. */
+  /** The invite's secret and this device's key package, while it is a guest that waits for its Welcome. */
   joining?: { secret: Bytes; keyPackage: KeyPackageSecrets } | undefined;
 }
 
-/** A Welcome for this device's new key. Whether its signer may send one is asked when it is used. */
+/** An offer of readmission: a Welcome for this device's new key. `takeOffer` checks that it comes from a host. */
 export interface Offer extends Readmission {
   signer: string;
   earlierKeys: string[];
@@ -49,7 +49,7 @@ export class Epochs {
     return this.state.joining;
   }
 
-  /** Makes this device a guest. */
+  /** Saves what this device needs, as a guest, to recognise and open its Welcome. */
   awaitWelcome(joining: EpochsState["joining"]): void {
     this.state.joining = joining;
   }
@@ -77,19 +77,21 @@ export class Epochs {
     if (!applied) return splits.noteRefusal();
 
     if (applied.sender === self.key) {
-      // Another member can encrypt this device's commit again, but cannot sign another.
+      // The same signature means that this is the pending commit, which another member has encrypted again. Any other
+      // commit with this device's signature proves that a copy of the device exists.
       if (own && equal(applied.signature, (await apply(own.message)).signature)) return this.enterOwn(group, own);
       await rejoin.noteCopy();
       if (!applied.group) roster.takeHosts(applied.hosts);
     }
 
-    // The losing side of a split drops the keys that the other side has replaced, which is no removal from the room.
+    // On the losing side of a split, a commit may drop this key only because the winning side has replaced it. The
+    // device then waits for its Welcome, and does not take itself for removed.
     const isDropped = rejoin.isOutranked && !applied.group?.member(self.key);
     if (!applied.group || isDropped) return rejoin.stopFollowing();
     await this.enter(group, applied.group, applied.hosts, applied.sender);
   }
 
-  /** Lets a guest into the group, if the message is its Welcome. Returns whether it was. */
+  /** Joins the group if the message is the Welcome for this device's invite. Returns whether it has joined. */
   async receiveWelcome(message: Bytes): Promise<boolean> {
     const { room, invites } = this.parts;
     const { roster, self } = room.context;
@@ -129,7 +131,7 @@ export class Epochs {
     }
   }
 
-  /** Lets this device back into the group under its new key, unless the offer is not a host's. Returns whether it has. */
+  /** Joins the offer's group under this device's new key, if a trusted host has signed it. Returns whether it has. */
   async takeOffer(offer: Offer): Promise<boolean> {
     const { room, rejoin, packages, invites, access, readmissions, splits, channels } = this.parts;
     const { roster, self } = room.context;
@@ -167,7 +169,10 @@ export class Epochs {
     return true;
   }
 
-  /** Takes up the group of a Welcome, which the roster has entered. */
+  /**
+   * Switches to the group of a Welcome, and resets the parts that depend on it. The roster must be in its epoch
+   * already.
+   */
   private beginWith(group: Group): void {
     const { room, packages, commits, splits, channels } = this.parts;
     room.group = group;
@@ -180,6 +185,7 @@ export class Epochs {
     splits.begin();
   }
 
+  /** Enters the epoch of this device's own commit, which has won, and notes what has to be published because of it. */
   private async enterOwn(before: Group, own: OwnCommit): Promise<void> {
     const { room, access, commits, splits } = this.parts;
     const { roster, self } = room.context;
@@ -194,6 +200,7 @@ export class Epochs {
     await this.enter(before, next, own.hosts, self.key, own.welcome);
   }
 
+  /** Enters the epoch after a valid commit: updates the roster and the group, and tells the other parts. */
   private async enter(before: Group, next: Group, hosts: readonly string[], committer: string, welcome?: Bytes) {
     const { room, rejoin, packages, commits, splits, channels } = this.parts;
     const { roster, self } = room.context;
@@ -201,7 +208,8 @@ export class Epochs {
     const epoch = await epochOf(room.state.group, next, hosts, recordBefore, before.member(committer));
     const newcomers = Object.keys(epoch.newcomers);
 
-    // Whoever has decided to remove a host has not been shown those whom it adds afterwards.
+    // If this host is removing the committer, it also removes the devices that this commit adds. Its user has decided
+    // without seeing them in the list of that host's guests.
     const isBeingRemoved = roster.certainlyUnwanted.includes(committer) && !room.state.leavers.includes(committer);
     const strangers = newcomers.filter(
       (key) => !epoch.newcomers[key]?.earlierKeys.some((earlier) => roster.has(earlier)),
@@ -215,7 +223,7 @@ export class Epochs {
 
     noteChanges(channels(), recordBefore, committer);
     this.noteNewName(before.member(committer), next.member(committer));
-    this.informRelay(recordBefore, committer);
+    this.scheduleRelayUpdate(recordBefore, committer);
     if (roster.record.lastRemoval !== recordBefore.lastRemoval) channels().forEach(forgetDeparted);
 
     // An invite may have been cancelled while the commit was on its way. Its guest then gets no keys.
@@ -225,7 +233,7 @@ export class Epochs {
     rejoin.noteEpoch();
   }
 
-  /** A commit can change no other leaf than its maker's. */
+  /** Adds a warning to the history if the committer has changed its name. A commit can change no other member's. */
   private noteNewName(before: Leaf | undefined, after: Leaf | undefined): void {
     if (before && after && before.name !== after.name) {
       this.parts.room.appendNotice("renamed", after.device, undefined, { text: after.name });
@@ -233,7 +241,7 @@ export class Epochs {
   }
 
   /** Has a host look at the relay's access set and invites, if a commit has changed who may do what. */
-  private informRelay(before: RosterRecord, committer: string): void {
+  private scheduleRelayUpdate(before: RosterRecord, committer: string): void {
     const { room, invites, access } = this.parts;
     const { roster, self } = room.context;
     const { hosts, lastAddition, lastRemoval } = roster.record;
@@ -248,7 +256,10 @@ export class Epochs {
   }
 }
 
-/** Describes a group for the roster. Without a committer, this device has not seen who has added the newcomers. */
+/**
+ * Describes an MLS group for the roster, with the details of the members that `before` lacks. `committer` is the member
+ * that has added them, if this device has seen the commit.
+ */
 export async function epochOf(
   room: Bytes,
   group: Group,
@@ -258,7 +269,8 @@ export async function epochOf(
 ): Promise<Epoch> {
   const newcomers: Record<string, Membership> = {};
   for (const { device, name, profile } of group.members.filter((leaf) => !(leaf.device in before.members))) {
-    // Any host may let a guest in. One that has a profile has checked whose invite the guest says that it came with.
+    // The guest names its own inviter, and a committer with a profile has checked that. One without has not, so the
+    // claim is then ignored.
     const inviter = !committer || committer.profile ? group.member(profile?.inviter ?? "") : undefined;
     const admittedBy = [...new Set([inviter, committer].flatMap((host) => host?.device ?? []))];
     newcomers[device] = { name, earlierKeys: await provenEarlierKeys(room, device, profile?.predecessors), admittedBy };

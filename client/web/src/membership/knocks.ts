@@ -1,4 +1,5 @@
-// The knocks of the last days. Every member remembers them, because it may yet become a host and learn an invite's secret.
+// Remembers the knocks of the last days. A *knock* is a guest's request to join, with a proof that it has an invite's
+// secret. Every member keeps them, because it may yet become a host and learn that secret.
 
 import type { Bytes } from "../bytes.js";
 import type { InviteKeys } from "../format/invite.js";
@@ -13,9 +14,9 @@ export interface Knock {
   at: number;
 }
 
-/** The methods that change the list run inside a change. */
+/** The saved knocks, oldest first. The methods that change the list run inside a change. */
 export class Knocks {
-  /** The invites are reviewed after every message, and a room's log can hold thousands of knocks. */
+  /** The last knock that was checked for each invite, so that thousands are not checked again after every message. */
   private readonly lastChecked = new WeakMap<object, Knock>();
 
   constructor(private readonly state: { knocks: readonly Knock[] }) {
@@ -34,7 +35,9 @@ export class Knocks {
     if (state.knocks[0] && !isRecent(state.knocks[0])) state.knocks = Object.freeze(state.knocks.filter(isRecent));
   }
 
-  /** The first device that has knocked for an invite since the last call for it. */
+  /**
+   * Checks the knocks that have not been checked for this invite yet, and returns the device of the first valid one.
+   */
   firstGuest(invite: object, keysOf: () => InviteKeys): string | undefined {
     const { knocks } = this.state;
     const checked = knocks.findLastIndex((knock) => knock === this.lastChecked.get(invite)) + 1;

@@ -11,7 +11,7 @@ import { Rejoin, type RejoinState } from "./rejoin.js";
 import { RoomChannel, type RoomState } from "./room-channel.js";
 import { Splits, type SplitsState } from "./split.js";
 
-/** Each part is handed only its own field. */
+/** The saved state of the membership. Each part is handed only its own field. */
 export interface MembershipState {
   packages: PackagesState;
   rejoin: RejoinState;
@@ -71,7 +71,10 @@ export class Membership {
     return !this.access.chore.isPending && !this.invites.chore.isPending;
   }
 
-  /** Acts on all that has been read. This runs inside a change, when the room is up to date. */
+  /**
+   * Makes the decisions that need the whole log: which side of a split goes on, which invites and keys have ended, and
+   * which members to remove because they want to leave. This runs inside a change, when the room is up to date.
+   */
   async settle(): Promise<void> {
     const { room } = this;
     const { roster, self } = room.context;

@@ -3,7 +3,10 @@
 import type { Channel } from "../log/channel.js";
 import type { RosterRecord } from "../roster/record.js";
 
-/** Compares the roster with an earlier record. `channels` begins with the room's. After a Welcome there is no committer. */
+/**
+ * Adds a notice for each difference between the roster and its earlier record. `channels` begins with the room's. After
+ * a Welcome there is no committer.
+ */
 export function noteChanges(channels: Channel[], before: RosterRecord, committer: string | undefined): void {
   const [room] = channels as [Channel];
   const { roster, self } = room.context;
@@ -16,9 +19,9 @@ export function noteChanges(channels: Channel[], before: RosterRecord, committer
     else room.appendNotice("joined", key, committer && admittedBy[0]);
   }
 
-  const goesOn = (key: string) => Object.values(members).some(({ earlierKeys }) => earlierKeys.includes(key));
+  const hasSuccessor = (key: string) => Object.values(members).some(({ earlierKeys }) => earlierKeys.includes(key));
   for (const key of Object.keys(before.members)) {
-    if (!roster.has(key) && (key === self.key || !goesOn(key))) noteDeparture(channels, key, committer);
+    if (!roster.has(key) && (key === self.key || !hasSuccessor(key))) noteDeparture(channels, key, committer);
   }
   room.state.leavers = room.state.leavers.filter((key) => roster.has(key));
 
@@ -29,6 +32,7 @@ export function noteChanges(channels: Channel[], before: RosterRecord, committer
   }
 }
 
+/** Adds the notice that a member has left or was removed, to the room and to each conversation that it was in. */
 function noteDeparture(channels: Channel[], key: string, committer: string | undefined): void {
   const [{ context, state }] = channels as [Channel];
   const hasLeft = key === context.self.key ? state.leaving === "announced" : state.leavers.includes(key);

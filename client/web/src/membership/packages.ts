@@ -21,6 +21,7 @@ export function newConversationPackage(identity: Identity, name: string): Promis
   return newKeyPackage(identity, name, null);
 }
 
+/** Makes the key package for joining the room. Its leaf's profile contains a second one, for conversations. */
 export async function newJoinPackages(identity: Identity, name: string, claims: Claims): Promise<JoinPackages> {
   const conversationPackage = await newConversationPackage(identity, name);
   const keyPackage = await newKeyPackage(identity, name, {
@@ -40,6 +41,7 @@ export class Packages {
     return this.state.kept.toReversed();
   }
 
+  /** Saves a package with its private keys, so that this device can open the Welcomes that are made for it. */
   keep(keyPackage: KeyPackageSecrets): void {
     this.state.kept.push({ ...keyPackage });
   }
@@ -54,12 +56,12 @@ export class Packages {
     }
   }
 
-  /** Whether a package has been offered only in epochs before this one. */
+  /** Whether a package is still kept that this device has offered only before `epoch`. */
   hasAnyBefore(epoch: number): boolean {
     return this.state.kept.some(({ retiredIn = Infinity }) => retiredIn <= epoch);
   }
 
-  /** Deletes those packages. Every conversation must have been read past that epoch. */
+  /** Deletes the packages that were offered only before `epoch`. Every conversation must have been read that far. */
   forgetBefore(epoch: number): void {
     if (!this.hasAnyBefore(epoch)) return;
     this.state.kept = this.state.kept.filter(({ retiredIn = Infinity }) => retiredIn > epoch);

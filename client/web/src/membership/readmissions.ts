@@ -1,4 +1,4 @@
-// A host's side of readmission: the requests that it may grant, and those that its person has granted.
+// A host's side of readmission: the requests that it may grant, and those that its user has granted.
 
 import type { Bytes } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -12,6 +12,7 @@ export interface ReadmissionsState {
   consents: Consent[];
 }
 
+/** A granted request for readmission, with all that the commit for it needs. */
 export interface Consent {
   /** The new key, and the keys that it takes over from. The first of those has signed the request. */
   successor: string;
@@ -20,10 +21,13 @@ export interface Consent {
   makesHost: boolean;
 }
 
-/** A request, and the members that its device knows to be out. It would not write while they stay. */
+/**
+ * A request, with the members that its device takes for removed. Granting it removes those, because the device would
+ * not write while they stay.
+ */
 export type OpenRequest = Request & { removes: string[] };
 
-/** The methods that change the state run inside a change. */
+/** Lists and grants requests for readmission. The methods that change the state run inside a change. */
 export class Readmissions {
   constructor(
     private readonly state: ReadmissionsState,
@@ -40,8 +44,8 @@ export class Readmissions {
       const { request } = report;
       // The device accepts a Welcome only from a host that it knows.
       if (!request || !report.hosts.some((host) => self.isOwn(host)) || this.isGranted(request.successor)) return [];
-      const hasItsName = request.earlierKeys.every((key) => !roster.has(key) || roster.nameOf(key) === request.name);
-      return hasItsName && mayTakeOver(roster.record, request) ? { ...request, removes: this.removedBy(report) } : [];
+      const keepsName = request.earlierKeys.every((key) => !roster.has(key) || roster.nameOf(key) === request.name);
+      return keepsName && mayTakeOver(roster.record, request) ? { ...request, removes: this.removedBy(report) } : [];
     });
 
     const { rejoining } = this.rejoin;
@@ -57,6 +61,7 @@ export class Readmissions {
     return this.state.consents.some((consent) => consent.successor === successor);
   }
 
+  /** Records the user's consent to the request for this new key, and the removals that come with it. Commits follow. */
   grant(successor: string): void {
     const { roster } = this.room.context;
     if (this.isGranted(successor)) return;
@@ -69,7 +74,7 @@ export class Readmissions {
     for (const member of removes) roster.remove(member);
   }
 
-  /** Returns the next consent to carry out, and drops those that can no longer be. */
+  /** Returns the next consent to carry out. Drops those whose request has been fulfilled, withdrawn or made invalid. */
   next(): Consent | undefined {
     const { record, reports } = this.room.context.roster;
     const isAskedFor = ({ successor }: Consent) => reports.some(({ request }) => request?.successor === successor);
@@ -85,6 +90,7 @@ export class Readmissions {
     this.state.consents = [];
   }
 
+  /** The members that a request's report lists as removed or replaced, apart from this device and the one that asks. */
   private removedBy({ removed, replaced, request }: Report): string[] {
     const { roster, self } = this.room.context;
     const isOut = (key: string) =>
@@ -94,8 +100,8 @@ export class Readmissions {
   }
 
   /**
-   * A host that is only behind another copy of itself is still a host, and may be the only one. On the losing side of a
-   * split it waits for the others, unless none of them can go on either.
+   * Whether this host may grant its own request. It may if it is only behind another copy of itself, since it may be
+   * the only host. On the losing side of a split it waits for another host, unless all hosts are asking too.
    */
   private get mayReadmitItself(): boolean {
     const { rejoin } = this;

@@ -1,5 +1,8 @@
-// The side of a device that cannot go on, and asks to be let back in. It keeps its history, but comes back with a new
-// key. Its old key is then removed like any member's, which shuts out every other copy of it.
+// The side of a readmission that asks for it.
+//
+// A device is *out of step*, and stops writing, if another copy of it has been in use, or if it is *outranked*: on the
+// losing side of a split. It then asks a host to let it back in. It keeps its history, but comes back with a new key.
+// Its old key is removed like any member's, which shuts out every other copy of it.
 
 import type { Bytes } from "../bytes.js";
 import { Identity, random } from "../crypto.js";
@@ -19,20 +22,30 @@ import type { RoomChannel, Step } from "./room-channel.js";
 const ASKED_MAX = 256;
 
 export interface RejoinState {
-  /** Set while this device cannot go on. */
+  /** Set while this device is out of step. */
   rejoining?: Rejoining | undefined;
-  /** The last request that it has taken back. A host may have been granting it just then. */
+  /**
+   * The last request that this device has withdrawn. It is kept, because a host may have been granting it just then.
+   */
   withdrawn?: Rejoining | undefined;
+  /** Set until the withdrawal has been published. */
   owesWithdrawal?: boolean;
+  /** The new keys that this copy of the device has asked for. */
   askedFor: string[];
 }
 
+/** Why this device is out of step, and what it needs to come back. */
 export interface Rejoining {
-  /** Whether another copy of this device has gone on, which only a new key cures. */
+  /** Whether another copy of this device has signed something. Only a new key makes it safe to write again. */
   isCopied: boolean;
-  /** Set if the room has gone on with other keys, according to the reports of these signers. If there are none, that is final. */
+  /**
+   * The signers of the reports that put this device on the losing side of a split. With an empty list, `recover` cannot
+   * undo that.
+   */
   outrankedBy?: string[];
-  /** Cleared once the group has a commit that only the other copy can apply. */
+  /**
+   * Whether this device can still apply commits. It cannot after one that replaces its leaf's keys or drops the leaf.
+   */
   canFollow: boolean;
   /** The key that this device will have, its seed, and its packages. */
   successor: string;
@@ -45,12 +58,17 @@ export interface Rejoining {
   cursor: number;
 }
 
-/** What the asking device and the host both show, so that a person can tell the device from a stolen copy. */
+/**
+ * The code of a request for readmission. The asking device and the host both show it, so that a person can tell the
+ * device from a stolen copy.
+ */
 export function codeOf(successor: string): string {
   return formatCode(successor.slice(0, 16));
 }
 
-/** The methods that change the state run inside a change, except for `ask`. */
+/**
+ * Tracks whether this device is out of step. The methods that change the state run inside a change, except for `ask`.
+ */
 export class Rejoin implements Step {
   constructor(
     private readonly state: RejoinState,
@@ -65,6 +83,7 @@ export class Rejoin implements Step {
     return this.state.rejoining !== undefined;
   }
 
+  /** Whether this device is on the losing side of a split. */
   get isOutranked(): boolean {
     return this.state.rejoining?.outrankedBy !== undefined;
   }
@@ -103,23 +122,28 @@ export class Rejoin implements Step {
     return this.state.askedFor.includes(successor);
   }
 
-  /** Stops the device from writing until a host has let it back in. */
+  /** Records that another copy of this device exists, which stops this one from writing until it is readmitted. */
   async noteCopy(): Promise<void> {
     (await this.fallOutOfStep()).isCopied = true;
   }
 
-  /** Does the same, unless all who have reported that another side is ahead turn out to have no say. */
+  /**
+   * Records that these signers report a side of a split that is further ahead, which stops this device from writing.
+   */
   async noteOutranked(signers: string[]): Promise<void> {
     const rejoining = await this.fallOutOfStep();
     rejoining.outrankedBy = [...new Set([...signers, ...(rejoining.outrankedBy ?? [])])].slice(0, ASKED_MAX);
   }
 
-  /** Takes the request back if it rests only on signers that no longer have a say. Returns whether it has. */
-  recover(hasSay: (signer: string) => boolean): boolean {
+  /**
+   * Gets back in step without a readmission, if none of the signers that have outranked this device is trusted any
+   * more, and nothing else keeps it out. Returns whether it has, in which case its request is withdrawn.
+   */
+  recover(isTrusted: (signer: string) => boolean): boolean {
     const { state } = this;
     const { rejoining } = state;
     const signers = rejoining?.outrankedBy ?? [];
-    if (!rejoining || signers.length === 0 || signers.some(hasSay)) return false;
+    if (!rejoining || signers.length === 0 || signers.some(isTrusted)) return false;
 
     Reflect.deleteProperty(rejoining, "outrankedBy");
     if (rejoining.isCopied || !this.followsCommits) return false;
@@ -129,11 +153,15 @@ export class Rejoin implements Step {
     return true;
   }
 
+  /** Stops applying commits until the readmission, after one that this device cannot apply. */
   stopFollowing(): void {
     if (this.state.rejoining) this.state.rejoining.canFollow = false;
   }
 
-  /** If a host has granted a request that was taken back, the old key is about to be removed. */
+  /**
+   * Resumes a withdrawn request if the new epoch shows that a host has granted it anyway. The old key is then about to
+   * be removed, so the device has to go on with the new one.
+   */
   noteEpoch(): void {
     const { state, room } = this;
     if (!state.withdrawn || !room.context.roster.has(state.withdrawn.successor)) return;
@@ -173,7 +201,7 @@ export class Rejoin implements Step {
     if (request) await post(request.message);
   }
 
-  /** Makes a report of where this device stands. */
+  /** Signs and encrypts a report of this device's view of the room. `changes` make it a request or a withdrawal. */
   writeReport(changes: Partial<Draft> = {}): Promise<Bytes> {
     const { room } = this;
     const { roster, self } = room.context;
@@ -181,12 +209,15 @@ export class Rejoin implements Step {
     return writeReport(room.venue, self.identity, { ...roster.standpoint, predecessors, ...changes });
   }
 
-  /** Changes with the hosts that a request names, and with the removals that it passes on. */
+  /**
+   * A fingerprint of the hosts and the removals that a request would list now. When it changes, a new request is due.
+   */
   private get summary(): string {
     const { record } = this.room.context.roster;
     return [record.lastRemoval, ...healers(record)].join();
   }
 
+  /** Whether no host can readmit this device, so that only a new invite brings it back. */
   private get needsInvite(): boolean {
     const { context, state } = this.room;
     const { roster, self } = context;
@@ -198,6 +229,10 @@ export class Rejoin implements Step {
     return rivals.some((rival) => (forkEpoch(roster.record, rival) ?? Infinity) <= state.firstEpoch);
   }
 
+  /**
+   * Marks this device as out of step, unless it is already. It makes the new key to ask for, and signs that with its
+   * present and earlier keys to prove that it is the same device.
+   */
   private async fallOutOfStep(): Promise<Rejoining> {
     const { state, room } = this;
     if (state.rejoining) return state.rejoining;

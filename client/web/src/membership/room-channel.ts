@@ -12,6 +12,7 @@ import type { Envelope } from "../relay/frames.js";
 export interface RoomState extends ChannelState {
   /** The MLS group as of the last save. */
   mls?: GroupParts | undefined;
+  /** Set once a commit has removed this device. */
   isRemoved: boolean;
   /** When this device finished reading each of the past epochs whose keys it has. */
   leftAt: Record<number, number>;
@@ -23,6 +24,7 @@ export interface RoomState extends ChannelState {
   ownCommit?: OwnCommit | undefined;
 }
 
+/** A commit that this device has made, and whose epoch it has not entered yet. */
 export interface OwnCommit {
   message: Bytes;
   /** The group and the hosts as they will be if the commit wins. */
@@ -31,7 +33,9 @@ export interface OwnCommit {
   welcome?: Bytes | undefined;
 }
 
-/** Whether the device is in step with the room. */
+/**
+ * What the channel needs to know from `Rejoin`: whether the device is out of step, and whether a split is the cause.
+ */
 export interface Step {
   readonly isOutOfStep: boolean;
   readonly isOutranked: boolean;
@@ -41,6 +45,7 @@ export function newRoomState(group: Bytes): RoomState {
   return { ...newChannelState(group), earlier: [], isRemoved: false, leftAt: {} };
 }
 
+/** Caches the members' keys for each list of leaves. */
 const keysByLeaves = new WeakMap<Leaf[], string[]>();
 
 export class RoomChannel extends Channel<RoomState> {
@@ -82,6 +87,9 @@ export class RoomChannel extends Channel<RoomState> {
     return this.members.length > 1;
   }
 
+  /**
+   * Whether to publish again what the relay has lost. The losing side of a split must not, or others might follow it.
+   */
   get mayPutBack(): boolean {
     return !this.step().isOutranked;
   }
@@ -90,6 +98,7 @@ export class RoomChannel extends Channel<RoomState> {
     return Math.min(this.epoch, ...(this.group?.pastEpochs ?? []));
   }
 
+  /** The group to encrypt for. There is none while an own commit is pending, because the epoch is about to end. */
   get writingGroup(): Group | undefined {
     return this.state.ownCommit ? undefined : this.group;
   }
@@ -98,7 +107,7 @@ export class RoomChannel extends Channel<RoomState> {
     return this.group ? [this.group] : [];
   }
 
-  /** Whether the keys of a past epoch have had their time. */
+  /** Whether `expireKeys` has keys of a past epoch to delete. */
   get hasExpiredKeys(): boolean {
     return Object.values(this.state.leftAt).some(isExpired);
   }
@@ -107,11 +116,12 @@ export class RoomChannel extends Channel<RoomState> {
     return this.group?.member(key);
   }
 
-  /** A member that leaves the room stays in it until a host has removed it. */
+  /** Always true, because even a member that has said that it leaves is in the room until a host has removed it. */
   includes(): boolean {
     return true;
   }
 
+  /** Whether a member's client sends attestations, which it shows by having a profile in its leaf. */
   attests(member: string): boolean {
     return this.leafOf(member)?.profile !== undefined;
   }
@@ -126,6 +136,7 @@ export class RoomChannel extends Channel<RoomState> {
     return epoch <= this.epoch;
   }
 
+  /** Decrypts an envelope. Its key is deleted only when the caller accepts it and calls `useKey`. */
   async unseal({ ct, epoch }: Envelope): Promise<Unsealed> {
     const decrypted = await (this.group as Group).decrypt(ct, epoch);
     const useKey = () => {
@@ -136,7 +147,9 @@ export class RoomChannel extends Channel<RoomState> {
     return { author: decrypted.sender.device, plaintext: decrypted.plaintext, useKey };
   }
 
-  /** Also deletes the keys that are then too far behind. */
+  /**
+   * Records that all envelopes from before `epoch` have been read, and deletes the keys that are now too far behind.
+   */
   override passBarrier(epoch: number): void {
     const { state } = this;
     if (epoch <= state.readEpoch) return;
@@ -144,7 +157,10 @@ export class RoomChannel extends Channel<RoomState> {
     this.forget((past) => past < state.readEpoch - limits.pastEpochs);
   }
 
-  /** Call this only inside a change and when the room is up to date, so that an absence costs no message. */
+  /**
+   * Deletes the keys of past epochs whose lifetime is over, and starts the lifetime of those that have been read since.
+   * Call this only inside a change and when the room is up to date, so that an absence costs no message.
+   */
   expireKeys(): void {
     const { state } = this;
     this.forget((past) => isExpired(state.leftAt[past] ?? Infinity));
@@ -153,12 +169,13 @@ export class RoomChannel extends Channel<RoomState> {
     state.leftAt = Object.fromEntries(read.map((past) => [past, state.leftAt[past] ?? Date.now()]));
   }
 
-  /** Brings the group in the state up to date. Doing that for each message would slow a catch-up down. */
+  /** Copies the MLS group into the state before a save. Doing that for each message would slow a catch-up down. */
   prepareSave(): void {
     if (this.group !== this.savedGroup) this.state.mls = this.group?.toParts();
     this.savedGroup = this.group;
   }
 
+  /** Deletes the keys of the chosen past epochs, and has the whole state rewritten so that the store keeps no copy. */
   private forget(isDue: (epoch: number) => boolean): void {
     const epochs = this.group?.pastEpochs.filter(isDue) ?? [];
     if (epochs.length === 0) return;

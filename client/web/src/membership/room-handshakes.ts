@@ -9,20 +9,26 @@ import { speaksForHost } from "../roster/may.js";
 import type { Offer } from "./epochs.js";
 import type { Membership } from "./membership.js";
 
-/** Any member can make a Welcome for a device that asks, so beyond this many only those of hosts are held. */
+/**
+ * How many offers of readmission are held from any signer. Beyond that only hosts' are, since any member can make one.
+ */
 const OFFERS_MAX = 256;
 
-/** Commits for later epochs are held up to this size. Those for the latest epochs are read again when these have come. */
+/** How many bytes of commits for future epochs are held. The furthest are dropped, and fetched again when needed. */
 const LATER_COMMITS_BYTES_MAX = 16 * 1024 * 1024;
 
 export class RoomHandshakes extends HandshakeReader {
+  /** Set when this reading of the log has taken a Welcome, after which the log must be read again. */
   private hasJoined = false;
-  /** The commits that have arrived before their epoch, and their size. */
+  /** The commits that have arrived before their epoch, each with that epoch. */
   private readonly later = new Map<Item, number>();
   private laterBytes = 0;
-  /** Those of them that have had their turn in the queue, as when several members put commits back in another order. */
+  /**
+   * The commits of `later` that have left the queue and still wait for their epoch. That happens when several members
+   * publish lost commits again, in another order.
+   */
   private early: { item: Item; epoch: number; isNew: boolean }[] = [];
-  /** The first epoch for which a commit may be in the log, and yet not be held. */
+  /** The first epoch for which the log may have a commit that is not in memory. */
   private missingFrom: number;
   /** The hashes of the commits for the current epoch that have been refused, so that a new reading gets past them. */
   private readonly refused = new Set<string>();
@@ -36,19 +42,27 @@ export class RoomHandshakes extends HandshakeReader {
     this.missingFrom = membership.room.state.revisitEpoch ?? Infinity;
   }
 
-  /** That is so after a Welcome, for dropped commits that can now be applied, and after this device's removal. */
+  /**
+   * Whether this reading must end: after a Welcome or this device's removal, or because a dropped commit is now needed.
+   */
   get mustStartOver(): boolean {
     const { room } = this.membership;
-    const hasMovedOn = this.missingFrom <= room.epoch;
-    return this.hasJoined || room.state.isRemoved || (hasMovedOn && this.queue.length === 0);
+    const needsDroppedCommit = this.missingFrom <= room.epoch;
+    return this.hasJoined || room.state.isRemoved || (needsDroppedCommit && this.queue.length === 0);
   }
 
+  /**
+   * Whether messages are skipped that will be needed later, as they are until the log is read again after a Welcome.
+   */
   protected get isHoldingBack(): boolean {
     const { room, rejoin } = this.membership;
     const waitsForWelcome = !room.isJoined || rejoin.isOutOfStep;
     return waitsForWelcome || this.hasJoined;
   }
 
+  /**
+   * Takes a waiting offer of readmission, or else lets the membership act on the log, which has been read to its end.
+   */
   async settle(): Promise<void> {
     if (!this.membership.room.isJoined) return;
     await this.takeOffer();
@@ -63,9 +77,13 @@ export class RoomHandshakes extends HandshakeReader {
     this.later.clear();
     this.laterBytes = 0;
     this.missingFrom = Infinity;
-    this.noteRevisit();
+    this.saveRevisitEpoch();
   }
 
+  /**
+   * Whether to queue a message. A guest wants only its Welcome. A member wants new messages, and known ones that it
+   * could not use before: commits whose epoch had not come, and readmissions while it is out of step.
+   */
   protected isWanted(item: Item, isKnown: boolean): boolean {
     const { hash, message } = item;
     const { room, epochs, invites, rejoin } = this.membership;
@@ -76,11 +94,12 @@ export class RoomHandshakes extends HandshakeReader {
       return header.is === "welcome" && keys?.readWelcome(message) !== undefined;
     }
 
-    if (header.is === "commit" && header.epoch > group.epoch) return this.makeRoomFor(item, header.epoch);
+    if (header.is === "commit" && header.epoch > group.epoch) return this.holdFutureCommit(item, header.epoch);
     if (header.is === "commit") return !isKnown || (header.epoch === group.epoch && !this.refused.has(hash));
     return !isKnown || (header.is === "readmission" && rejoin.isOutOfStep);
   }
 
+  /** Records a message in the ledger, and hands it to the part that deals with its kind. */
   protected async applyOne(item: Item): Promise<void> {
     const { room, epochs, invites } = this.membership;
     const { group, ledger } = room;
@@ -109,7 +128,10 @@ export class RoomHandshakes extends HandshakeReader {
     if (report) await splits.receive(report);
   }
 
-  /** A device that still follows commits reads on before it decides, because one of them may remove the signer. */
+  /**
+   * Holds a readmission that is meant for this device. A device that still follows commits decides on it at the end of
+   * the log, because one of them may remove the signer. Any other decides at once.
+   */
   private async applyReadmission({ message }: Item): Promise<void> {
     const { room, epochs, rejoin } = this.membership;
     const offer = await epochs.readOffer(message);
@@ -120,15 +142,20 @@ export class RoomHandshakes extends HandshakeReader {
     if (!rejoin.followsCommits) this.hasJoined = await epochs.takeOffer(offer);
   }
 
+  /** Joins by the first of the held offers that comes from a trusted host. */
   private async takeOffer(): Promise<void> {
     for (const offer of this.offers.values()) this.hasJoined ||= await this.membership.epochs.takeOffer(offer);
   }
 
+  /**
+   * Applies a commit for the current epoch, and then queues those that have waited for the next. A commit for a future
+   * epoch is set aside, and one for a past epoch is only looked at as a sign of a split.
+   */
   private async applyCommit(group: Group, item: Item, epoch: number, isNew: boolean): Promise<void> {
     const { room, epochs, rejoin, splits } = this.membership;
     if (epoch > group.epoch) {
       if (this.later.has(item)) this.early.push({ item, epoch, isNew });
-      return this.noteRevisit();
+      return this.saveRevisitEpoch();
     }
     this.release(item);
 
@@ -144,11 +171,14 @@ export class RoomHandshakes extends HandshakeReader {
     this.refused.clear();
     this.queue = [...this.early.filter((held) => held.epoch === room.epoch).map((held) => held.item), ...this.queue];
     this.early = this.early.filter((held) => held.epoch !== room.epoch);
-    this.noteRevisit();
+    this.saveRevisitEpoch();
   }
 
-  /** Returns whether a commit for a later epoch is held. Anybody can claim any epoch, so the nearest ones come first. */
-  private makeRoomFor(item: Item, epoch: number): boolean {
+  /**
+   * Holds a commit for a future epoch, and returns whether it has fitted. Anybody can claim any epoch, so when the
+   * limit is reached, the commits for the furthest epochs are dropped.
+   */
+  private holdFutureCommit(item: Item, epoch: number): boolean {
     if (epoch >= this.missingFrom) return false;
     item.hasOwnBound = true;
     this.later.set(item, epoch);
@@ -164,16 +194,20 @@ export class RoomHandshakes extends HandshakeReader {
     }
     this.queue = this.queue.filter((held) => !dropped.has(held));
     this.early = this.early.filter((held) => !dropped.has(held.item));
-    this.noteRevisit();
+    this.saveRevisitEpoch();
     return !dropped.has(item);
   }
 
+  /** Takes a commit out of `later`, so that it no longer counts against the limit. */
   private release(item: Item): void {
     if (this.later.delete(item)) this.laterBytes -= item.message.length + FRAME_OVERHEAD_BYTES;
   }
 
-  /** A commit that has already been too early on an earlier reading is junk, and is worth no further one. */
-  private noteRevisit(): void {
+  /**
+   * Saves the first epoch whose commit is waiting or dropped, so that a later connection reads the log again for it. A
+   * commit that was too early on a previous reading too is taken for junk, and does not count.
+   */
+  private saveRevisitEpoch(): void {
     const first = this.early.reduce(
       (lowest, { epoch, isNew }) => (isNew ? Math.min(lowest, epoch) : lowest),
       this.missingFrom,
@@ -181,7 +215,10 @@ export class RoomHandshakes extends HandshakeReader {
     this.membership.room.state.revisitEpoch = Number.isSafeInteger(first) ? first : undefined;
   }
 
-  /** What was in the log before this device was added is for those to put back who were members then. */
+  /**
+   * Whether a message comes at or after the commit that added this device. Only those are copied for repairing a
+   * restored relay. The earlier ones are left to those who were members then.
+   */
   private isSinceJoining(header: Header): boolean {
     const { ledger, firstEpoch } = this.membership.room.state;
     return ledger.copiesHandshakes || firstEpoch === 0 || (header.is === "commit" && header.epoch >= firstEpoch - 1);

@@ -12,9 +12,9 @@ import type { Rejoin } from "./rejoin.js";
 import type { RoomChannel } from "./room-channel.js";
 
 export interface SplitsState {
-  /** The latest epoch in which each host has been seen to have this device's keys. */
+  /** For each host, the latest epoch of this device's side in which it has been seen to be active. */
   hostEpochs: Record<string, number>;
-  /** Set if this host has something to report, and has not done so since. */
+  /** Set while this host has to publish a report. */
   owesReport: boolean;
   /** Set if this device has refused a commit for the current epoch, which others may have followed. */
   hasRefused?: boolean;
@@ -26,7 +26,7 @@ interface Rank {
   id: string;
 }
 
-/** The methods that change the state run inside a change, except for `report`. */
+/** Compares the sides of a split. The methods that change the state run inside a change, except for `report`. */
 export class Splits {
   constructor(
     private readonly state: SplitsState,
@@ -39,21 +39,26 @@ export class Splits {
     return this.state.owesReport;
   }
 
-  /** Has a host say where it stands, so that a device on another side would find out. */
+  /** Notes a sign of a possible split. A host then publishes a report, from which devices on another side find out. */
   noteSign(): void {
     this.state.owesReport ||= this.room.context.roster.isHost;
   }
 
-  /** The two sides would differ only in the next epoch, so the report waits for that. */
+  /**
+   * Notes that this device has refused a commit, which others may have accepted. The report waits for the next epoch,
+   * because only then would the two sides differ.
+   */
   noteRefusal(): void {
     this.state.hasRefused = true;
   }
 
+  /** Records that a member was active on this side in `epoch`, if it is a host. `ownRank` is based on that. */
   noteActivity(member: string, epoch: number): void {
     const { hostEpochs } = this.state;
     if (this.room.context.roster.may(member, "host")) hostEpochs[member] = Math.max(hostEpochs[member] ?? 0, epoch);
   }
 
+  /** On a new epoch, schedules the report for a refused commit, and forgets the activity of hosts that have gone. */
   noteEpoch(): void {
     const { state } = this;
     const { roster } = this.room.context;
@@ -62,14 +67,14 @@ export class Splits {
     state.hostEpochs = Object.fromEntries(Object.entries(state.hostEpochs).filter(([host]) => roster.has(host)));
   }
 
-  /** Begins anew in the group of a Welcome, in which all hosts count as active. */
+  /** Resets the state after a Welcome. All hosts count as active in its epoch. */
   begin(): void {
     const { roster } = this.room.context;
     Object.assign(this.state, { hostEpochs: {}, owesReport: false, hasRefused: false });
     for (const host of roster.record.hosts) this.noteActivity(host, roster.epoch);
   }
 
-  /** Takes a report in, at its place in the log. */
+  /** Stores a report, and notes what it shows: a host's activity, a copy of this device, or another side. */
   async receive(report: Report): Promise<void> {
     const { roster, self } = this.room.context;
     if (!roster.hold(report)) return;
@@ -84,7 +89,10 @@ export class Splits {
     if (report.request || forkEpoch(roster.record, report) !== undefined) this.access.chore.request();
   }
 
-  /** Decides whether this device's side goes on. Call this only when the room is up to date. */
+  /**
+   * Compares this device's side with the conflicting reports. If one is ahead, the device falls out of step. Otherwise
+   * a host answers them with a report of its own. Call this only when the room is up to date.
+   */
   async weigh(): Promise<void> {
     const { state, rejoin } = this;
     const { roster, self } = this.room.context;
@@ -106,7 +114,7 @@ export class Splits {
     if (rivals.some((rival) => !published || !outranks(rankOf(published), rankOf(rival)))) state.owesReport = true;
   }
 
-  /** Publishes where this host stands, unless it has done so in this epoch. */
+  /** Publishes this host's report, unless it has published one in this epoch. */
   async report(connection: Connection): Promise<void> {
     const { state, room } = this;
     const { roster, turns } = room.context;
@@ -116,7 +124,7 @@ export class Splits {
       await connection.post({ tag: Tag.HANDSHAKE, fields: [room.state.group, 0, message] });
     }
 
-    // A sign that has come up in a later epoch needs a report of its own.
+    // If the epoch has changed meanwhile, the new one needs a report of its own.
     await turns.change(() => (state.owesReport &&= roster.epochId !== epochId));
   }
 
@@ -126,8 +134,9 @@ export class Splits {
   }
 
   /**
-   * A side counts as far as one of its hosts has been seen on it, because only a host can let the other side in. That goes
-   * for this device too: the commits that it has just caught up on may be those of a side that has given up.
+   * Ranks this device's side of a split by the latest epoch in which one of its hosts was active. Later epochs do not
+   * count, because only a host can readmit the other side. This device's current epoch is no exception, since it may
+   * just have caught up on a side that has given up. `hostsElsewhere` are on another side, or ask for readmission.
    */
   private ownRank(hostsElsewhere: Set<string>): Rank {
     const { roster } = this.room.context;
@@ -143,6 +152,7 @@ function rankOf({ epoch, epochIds }: Report): Rank {
   return { epoch, id: epochIds.at(-1) ?? "" };
 }
 
+/** Whether one side of a split wins over another: the higher epoch does, and at equal epochs the higher id. */
 function outranks(one: Rank, other: Rank): boolean {
   return one.epoch === other.epoch ? one.id > other.id : one.epoch > other.epoch;
 }

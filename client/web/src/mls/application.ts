@@ -23,11 +23,11 @@ const SAMPLE_BYTES = 32;
 const encodedContexts = new WeakMap<GroupContext, Bytes>();
 
 export interface OpenedMessage {
-  /** The index of the sender's leaf. Without `plaintext`, only some member of the epoch has named that leaf. */
+  /** The index of the sender's leaf. It is verified only if there is a `plaintext`: any member can name any leaf. */
   sender: number;
-  /** Which of the sender's keys the message has. */
+  /** The position of the message's key in the sender's ratchet. */
   generation: number;
-  /** Missing if that key has been used before. */
+  /** The decrypted message. It is missing if its key has been used and deleted before. */
   plaintext?: Bytes;
 }
 
@@ -63,7 +63,7 @@ export async function openApplicationMessage(bytes: Bytes, keys: EpochKeys): Pro
   if (content.rest().some((byte) => byte !== 0)) throw malformed("an MLS message with malformed padding");
 
   const { groupAndEpoch, aad } = message;
-  const signed = labelled([
+  const signed = signContentOf([
     START,
     groupAndEpoch,
     MEMBER,
@@ -79,10 +79,10 @@ export async function openApplicationMessage(bytes: Bytes, keys: EpochKeys): Pro
   return { sender, generation, plaintext };
 }
 
-/** What a sender signs for the content that consists of these parts (section 5.1.2). */
-function labelled(parts: Bytes[]): Bytes {
+/** Builds `SignContent` of section 5.1.2, the bytes that a sender signs: a label, and then the content's parts. */
+function signContentOf(parts: Bytes[]): Bytes {
   const length = parts.reduce((sum, part) => sum + part.length, 0);
-  return concat(lengthOf(SIGNATURE_LABEL.length), SIGNATURE_LABEL, lengthOf(length), ...parts);
+  return concat(lengthPrefix(SIGNATURE_LABEL.length), SIGNATURE_LABEL, lengthPrefix(length), ...parts);
 }
 
 /** Splits a private message into its fields, and into the runs of fields that its encryption and signature cover. */
@@ -105,6 +105,7 @@ function parse(bytes: Bytes) {
   return { groupId, epoch, groupAndEpoch, senderDataAad, contentAad, aad, senderData, ciphertext };
 }
 
+/** Decrypts the part of a message that says who has sent it, and with which of its keys (section 6.3.2). */
 async function openSenderData(message: ReturnType<typeof parse>, { senderDataSecret }: EpochKeys) {
   const { key, nonce } = keyAndNonce(senderDataSecret, message.ciphertext.subarray(0, SAMPLE_BYTES));
   const reader = new Reader(await decryptOnce(key, nonce, message.senderDataAad, message.senderData));
@@ -112,26 +113,28 @@ async function openSenderData(message: ReturnType<typeof parse>, { senderDataSec
   return { sender, senderBytes: reader.since(0), generation: reader.number(4), reuseGuard: reader.take(4) };
 }
 
+/** Encodes a group context once for each epoch, since every message's signature covers it. */
 function encodedContext(context: GroupContext): Bytes {
   const encoded = encodedContexts.get(context) ?? encodeTls(groupContextEncoder)(context);
   encodedContexts.set(context, encoded);
   return encoded;
 }
 
-/** The bytes in the shortest header of a vector (section 2.1.2). */
+/** How many bytes the shortest encoding of a vector's length takes (section 2.1.2). */
 function widthOf(length: number): number {
   if (length < 1 << 6) return 1;
   return length < 1 << 14 ? 2 : 4;
 }
 
-/** The header of a vector, in its shortest form. */
-function lengthOf(length: number): Bytes {
+/** Encodes a vector's length in its shortest form. */
+function lengthPrefix(length: number): Bytes {
   const width = widthOf(length);
   if (width === 1) return Uint8Array.of(length);
   if (width === 2) return Uint8Array.of(0x40 | (length >> 8), length);
   return Uint8Array.of(0x80 | (length >> 24), length >> 16, length >> 8, length);
 }
 
+/** Reads the fields of an MLS message in order, and throws if the bytes run out. */
 class Reader {
   private at = 0;
 
@@ -152,6 +155,7 @@ class Reader {
     return this.take(this.bytes.length - this.at);
   }
 
+  /** Reads a big-endian integer of `width` bytes. */
   number(width: number): number {
     let number = 0;
     for (let count = 0; count < width; count++) {
@@ -162,7 +166,10 @@ class Reader {
     return number;
   }
 
-  /** With a longer header than the shortest, anybody could change a message's hash without making it invalid. */
+  /**
+   * Reads bytes that are preceded by their length. That must be in its shortest form, or anybody could change a
+   * message's hash without making it invalid.
+   */
   vector(): Bytes {
     const first = this.number(1);
     const width = 1 << (first >> 6);

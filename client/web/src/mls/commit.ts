@@ -36,7 +36,9 @@ const FORMAT = "mls_private_message";
 /** The commit secret of a commit without a path, and the secret of no pre-shared keys. */
 const ZEROS = new Uint8Array(32);
 
-/** What a commit makes of the tree and of this device's keys in it. */
+/**
+ * The result of a commit's proposals and path: the new tree, this device's private keys in it, and the commit secret.
+ */
 export interface Outcome {
   tree: mls.RatchetTree;
   privateKeys: Record<number, Bytes>;
@@ -49,7 +51,7 @@ export interface OwnCommit {
   welcome?: Bytes;
 }
 
-/** Commits an addition, a removal or no proposal. Only the first has no path. */
+/** Makes a commit with these proposals. It has an update path, which renews this device's keys, unless it only adds. */
 export async function createCommit(state: mls.ClientState, proposals: mls.Proposal[], aad: Bytes): Promise<OwnCommit> {
   const cs = await suite();
   const self = state.privatePath.leafIndex;
@@ -63,7 +65,7 @@ export async function createCommit(state: mls.ClientState, proposals: mls.Propos
   const { groupContext, signaturePrivateKey } = state;
   const makePath = (impl: mls.CiphersuiteImpl) =>
     createUpdatePath(tree, toLeafIndex(self), groupContext, signaturePrivateKey, impl);
-  const [newTree, path, pathSecrets, leafKey] = await makePath(cs).catch(() => makePath(sparingUnusableKeys(cs)));
+  const [newTree, path, pathSecrets, leafKey] = await makePath(cs).catch(() => makePath(toleratingUnusableKeys(cs)));
   const privateKeys = { ...state.privatePath.privateKeys, [2 * self]: await cs.hpke.exportPrivateKey(leafKey) };
 
   // A committer that is left alone has no parent nodes. Its commit secret follows from its new leaf's random secret,
@@ -71,19 +73,22 @@ export async function createCommit(state: mls.ClientState, proposals: mls.Propos
   const [lowest] = pathSecrets;
   const nodes = pathSecrets.map(({ nodeIndex }) => nodeIndex);
   const outcome = lowest
-    ? await climb(newTree, privateKeys, nodes, lowest.secret)
+    ? await derivePathKeys(newTree, privateKeys, nodes, lowest.secret)
     : { tree: newTree, privateKeys, commitSecret: random(32) };
   return sealCommit(state, { proposals: listed, path }, outcome, aad);
 }
 
-/** A member can put a key into its leaf to which nothing can be encrypted. Only that member then lacks the new secret. */
-function sparingUnusableKeys(cs: mls.CiphersuiteImpl): mls.CiphersuiteImpl {
-  const stranger = async () => (await cs.hpke.generateKeyPair()).publicKey;
-  const importPublicKey = (bytes: Bytes) => importUsable(bytes).catch(stranger);
+/**
+ * Returns a cipher suite that encrypts to a throwaway key in place of an invalid one. A member could otherwise block
+ * every commit by putting such a key into its leaf. This way only that member lacks the new secret.
+ */
+function toleratingUnusableKeys(cs: mls.CiphersuiteImpl): mls.CiphersuiteImpl {
+  const throwawayKey = async () => (await cs.hpke.generateKeyPair()).publicKey;
+  const importPublicKey = (bytes: Bytes) => importUsable(bytes).catch(throwawayKey);
   return { ...cs, hpke: { ...cs.hpke, importPublicKey } };
 }
 
-/** Throws unless something can be encrypted to the key. */
+/** Imports an HPKE public key, and throws unless a trial encryption to it succeeds. */
 async function importUsable(bytes: Bytes) {
   const { hpke } = await suite();
   const key = await hpke.importPublicKey(bytes);
@@ -199,14 +204,17 @@ export function proposalsOf(commit: mls.Commit): mls.Proposal[] {
   return [...distinct.values()];
 }
 
+/** Wraps a proposal for a commit that includes it whole, and not by reference. */
 function byValue(proposal: mls.Proposal): mls.ProposalOrRef {
   return { proposalOrRefType: "proposal", proposal };
 }
 
+/** The key packages of the members that a commit adds. */
 function addedBy(commit: mls.Commit): mls.KeyPackage[] {
   return proposalsOf(commit).flatMap((proposal) => (proposal.proposalType === "add" ? proposal.add.keyPackage : []));
 }
 
+/** The positions in the tree of the leaves that a commit's proposals have added. */
 function addedLeaves({ additionalResult }: ApplyProposalsResult): NodeIndex[] {
   if (additionalResult.kind !== "memberCommit") return [];
   return additionalResult.addedLeafNodes.map(([leaf]) => leafToNodeIndex(leaf));
@@ -255,11 +263,11 @@ async function openPath(
 
   const levels = filteredDirectPathAndCopathResolution(toLeafIndex(sender), tree);
   const nodes = levels.map(({ nodeIndex }) => nodeIndex);
-  return climb(tree, privatePath.privateKeys, nodes.slice(nodes.indexOf(found.nodeIndex)), found.pathSecret);
+  return derivePathKeys(tree, privatePath.privateKeys, nodes.slice(nodes.indexOf(found.nodeIndex)), found.pathSecret);
 }
 
 /** Derives the keys of a path's nodes, lowest first, and then the commit secret (RFC 9420, section 7.4). */
-async function climb(
+async function derivePathKeys(
   tree: mls.RatchetTree,
   keysBefore: Record<number, Bytes>,
   nodes: number[],
@@ -285,7 +293,7 @@ async function climb(
   return { tree, privateKeys, commitSecret: secret };
 }
 
-/** Runs the key schedule. The keys of the past epochs are left to the caller. */
+/** Runs the key schedule for a commit, and returns the next epoch's state. That has no keys of past epochs. */
 async function nextEpoch(
   state: mls.ClientState,
   content: mls.FramedContent,
@@ -318,6 +326,9 @@ async function nextEpoch(
   return { state: next, secrets };
 }
 
+/**
+ * Makes the Welcome for the added members: the group's state with its tree, and the joiner secret encrypted for each.
+ */
 async function welcomeFor(added: mls.KeyPackage[], next: mls.ClientState, secrets: EpochSecrets): Promise<Bytes> {
   const cs = await suite();
   const { groupContext, confirmationTag, ratchetTree } = next;

@@ -38,14 +38,18 @@ export type Change = { add: Bytes } | { remove: Leaf } | "refresh";
 export interface Decrypted {
   sender: Leaf;
   epoch: number;
-  /** Which of the sender's keys in that epoch the message has. */
+  /** The position of the message's key in the sender's ratchet. */
   generation: number;
   /** Missing if the key for this message has been used before. */
   plaintext: Bytes | undefined;
 }
 
+/** The result of applying a received commit. */
 export interface Applied {
-  /** Missing for a commit from this device's own leaf that replaces its keys. Only the maker has the new ones. */
+  /**
+   * The group after the commit. It is missing if the commit has replaced this device's own leaf, because only the copy
+   * of the device that made it has the new keys.
+   */
   group: Group | undefined;
   hosts: string[];
   sender: string;
@@ -65,6 +69,7 @@ export class Group {
     return new Group(await mls.createGroup(id, keyPackage, own.privateKeys, [], await suite(), CONFIG));
   }
 
+  /** Joins the group with this id from a Welcome. Throws unless the tree in it is valid. */
   static async join(id: Bytes, welcome: Bytes, own: KeyPackageSecrets): Promise<Group> {
     const { state, info } = await openWelcomeTo(id, welcome, own);
     await verifyTree(state.ratchetTree, info, CONFIG);
@@ -120,7 +125,7 @@ export class Group {
     return this.members.find((member) => member.device === device);
   }
 
-  /** A key that only the members of this epoch can derive. */
+  /** Derives a cipher for one purpose from the MLS exporter. Only the members of this epoch can derive it. */
   async exportCipher(purpose: string, context: Bytes = EMPTY): Promise<Cipher> {
     const label = `drover room v1 ${purpose}`;
     return Cipher.fromKey(
@@ -128,6 +133,9 @@ export class Group {
     );
   }
 
+  /**
+   * Pads and encrypts a message. The returned group has used the key up, and must be saved before the message is sent.
+   */
   async encrypt(plaintext: Bytes): Promise<{ group: Group; ciphertext: Bytes }> {
     const blocks = Math.max(2, Math.ceil((plaintext.length + FRAMING_BYTES) / PADDING_BYTES));
     const paddingConfig = { kind: "padUntilLength", padUntilLength: blocks * PADDING_BYTES } as const;
@@ -185,7 +193,7 @@ export class Group {
     return welcomeTogether(this.state, keyPackages.map(decodeKeyPackage));
   }
 
-  /** Enters the epoch of another group, and takes along the keys of this one's earlier epochs. */
+  /** Returns `next` with the keys of this group's epochs before it, so that late messages can still be decrypted. */
   advanceTo(next: Group): Group {
     const all = new Map(this.state.historicalReceiverData).set(BigInt(this.epoch), keysOfEpoch(this.state));
     const historicalReceiverData = new Map([...all].filter(([epoch]) => epoch < next.epoch));
@@ -226,10 +234,12 @@ export class Group {
     return { ...facts, group: this.advanceTo(next) };
   }
 
+  /** The keys for reading the current or a past epoch, if this device has them. */
   private keysOf(epoch: number) {
     return epoch === this.epoch ? keysOfEpoch(this.state) : this.state.historicalReceiverData.get(BigInt(epoch));
   }
 
+  /** Returns the state with `claims` in this device's leaf, from which a commit then makes and signs the new leaf. */
   private async stateWithProfile(claims: Claims): Promise<mls.ClientState> {
     const { state } = this;
     const position = 2 * state.privatePath.leafIndex;
@@ -241,6 +251,7 @@ export class Group {
   }
 }
 
+/** Opens a Welcome with this device's key package. Throws unless it leads into the group with this id. */
 async function openWelcomeTo(id: Bytes, welcome: Bytes, own: KeyPackageSecrets) {
   const message = decodeMessage(welcome);
   if (message.wireformat !== "mls_welcome") throw malformed("a message that should be a Welcome");

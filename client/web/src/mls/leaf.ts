@@ -14,7 +14,7 @@ export const NAME_LENGTH_MAX = 64;
 /** The type of the leaf extension that holds a `Profile`, from MLS's range for private use. */
 const PROFILE = 0xf0d1;
 
-/** Of the extension types that the RFC defines, this is the only one that belongs in a leaf. */
+/** The type of the extension that holds a member's name. No other type that the RFC defines belongs in a leaf. */
 const NAME = "application_id";
 
 /** A key that a device had before it was readmitted, and that key's signature over the present one. */
@@ -23,11 +23,14 @@ export interface Predecessor {
   signature: Bytes;
 }
 
-/** A device that has a profile sends attestations, and can be told the secret of another host's invite. */
+/**
+ * What a device publishes in its leaf besides its name. Having a profile also shows that its client sends attestations,
+ * and can be told the secret of another host's invite.
+ */
 export interface Profile {
-  /** The HPKE key for what only this device may read. */
+  /** The HPKE public key with which others encrypt for this device alone. */
   sealKey: Bytes;
-  /** The device's own claims, newest first. `provenEarlierKeys` checks them. */
+  /** The earlier keys that the device claims, newest first. `provenEarlierKeys` checks them. */
   predecessors: Predecessor[];
   /** The key package with which any member can put the device into a conversation, also while it is offline. */
   conversationPackage?: Bytes | undefined;
@@ -38,6 +41,7 @@ export interface Profile {
 /** What a device says in its profile, besides its seal key. */
 export type Claims = Partial<Omit<Profile, "sealKey">>;
 
+/** A member as its leaf in the MLS tree describes it. `device` is its key in hex. */
 export interface Leaf {
   index: number;
   device: string;
@@ -138,6 +142,7 @@ export function checkKeyPackage({ leafNode, extensions }: mls.KeyPackage, contex
   checkExtensions(extensions, (type) => typeof type === "number" && leafNode.capabilities.extensions.includes(type));
 }
 
+/** Throws if a type of extension occurs twice, or is not allowed here. */
 function checkExtensions(extensions: mls.Extension[], isAllowed: (type: mls.ExtensionType) => boolean): void {
   const types = extensions.map(({ extensionType }) => extensionType);
   if (new Set(types).size !== types.length || !types.every(isAllowed))
@@ -162,13 +167,14 @@ async function profileExtension(device: Identity, claims: Claims): Promise<mls.E
   return { extensionType: PROFILE, extensionData: encode(fields) };
 }
 
+/** Reads a member's key, name and profile from its leaf. */
 function describe({ signaturePublicKey, extensions }: mls.LeafNode): Omit<Leaf, "index"> {
   const data = (type: mls.ExtensionType) =>
     extensions.find(({ extensionType }) => extensionType === type)?.extensionData;
   return { device: hex(signaturePublicKey), name: nameIn(data(NAME)), profile: profileIn(data(PROFILE)) };
 }
 
-/** Another client chose these bytes, so they may be anything. */
+/** Decodes a member's name. Another client may have put anything there, so malformed bytes give an empty name. */
 function nameIn(extension = EMPTY): string {
   try {
     return fromUtf8(decodeVarLenData(extension, 0)?.[0] ?? EMPTY).slice(0, NAME_LENGTH_MAX);
@@ -177,6 +183,7 @@ function nameIn(extension = EMPTY): string {
   }
 }
 
+/** Decodes a member's profile, or returns `undefined` if it is missing or malformed. */
 function profileIn(extension = EMPTY): Profile | undefined {
   try {
     const [sealKey, predecessors, conversationPackage, inviter] = asArray(decode(extension));

@@ -37,13 +37,16 @@ export function keysOfEpoch(state: mls.GroupState): EpochKeys {
   return { secretTree, ratchetTree, groupContext, senderDataSecret, resumptionPsk };
 }
 
+/** Decodes an MLS message, and throws unless the bytes are its one valid encoding. */
 export function decodeMessage(bytes: Bytes): mls.MLSMessage {
   const [message] = mls.decodeMlsMessage(bytes, 0) ?? [];
   if (!message || !equal(mls.encodeMlsMessage(message), bytes)) throw malformed("bytes that are not an MLS message");
   return message;
 }
 
-/** Rooms use only encrypted messages from members, which rules out joining by an external commit. */
+/**
+ * Decodes a commit without decrypting it. Only private messages pass, which rules out joining by an external commit.
+ */
 export function decodeCommit(bytes: Bytes): mls.PrivateMessage {
   const message = decodeMessage(bytes);
   if (message.wireformat !== "mls_private_message") throw malformed("an MLS message that is not encrypted");
@@ -51,7 +54,7 @@ export function decodeCommit(bytes: Bytes): mls.PrivateMessage {
   return message.privateMessage;
 }
 
-/** The epoch that a commit is for, or `undefined` if the bytes are no commit. Nothing vouches for that number. */
+/** The epoch that a commit claims to be for, unverified, or `undefined` if the bytes are not a commit. */
 export function epochOfCommit(bytes: Bytes): number | undefined {
   try {
     return Number(decodeCommit(bytes).epoch);

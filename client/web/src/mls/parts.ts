@@ -21,36 +21,43 @@ export interface GroupParts {
   past: Record<number, EpochParts>;
 }
 
-/** ts-mls also has ratchets for parent nodes and blank leaves, which nobody uses. */
+/** A placeholder for the ratchets of parent nodes and blank leaves, which ts-mls has but never uses. */
 const NO_RATCHET = { secret: EMPTY, generation: 0, unusedGenerations: {} };
 const NO_RATCHETS: Ratchets = { handshake: NO_RATCHET, application: NO_RATCHET };
 
-/** Each epoch has a tree object of its own. The current epoch's fixed part has more secrets than a past one's. */
+/**
+ * These cache each epoch's encoded parts, with its tree object as the key. The current epoch has a cache of its own,
+ * because its fixed part has more secrets than a past one's.
+ */
 const currentFixed = new WeakMap<mls.RatchetTree, Bytes>();
 const pastFixed = new WeakMap<mls.RatchetTree, Bytes>();
 const ratchetsByTree = new WeakMap<mls.SecretTree, EpochParts["ratchets"]>();
 const pastParts = new WeakMap<EpochKeys, EpochParts>();
 
+/** Splits a state into parts for saving. A part that has not changed is the same object as the last time. */
 export function toParts(state: mls.GroupState): GroupParts {
   const past: GroupParts["past"] = {};
   for (const [epoch, keys] of state.historicalReceiverData) {
     const encode = () => encodeTls(epochReceiverDataEncoder)({ ...keys, secretTree: [] });
-    const split = () => ({ fixed: once(pastFixed, keys.ratchetTree, encode), ratchets: ratchetsOf(keys) });
-    past[Number(epoch)] = once(pastParts, keys, split);
+    const split = () => ({ fixed: cached(pastFixed, keys.ratchetTree, encode), ratchets: ratchetsOf(keys) });
+    past[Number(epoch)] = cached(pastParts, keys, split);
   }
 
   const encode = () => mls.encodeGroupState({ ...state, secretTree: [], historicalReceiverData: new Map() });
-  const current = { fixed: once(currentFixed, state.ratchetTree, encode), ratchets: ratchetsOf(state) };
+  const current = { fixed: cached(currentFixed, state.ratchetTree, encode), ratchets: ratchetsOf(state) };
   return Object.freeze({ current, past });
 }
 
+/** Rebuilds a state from its saved parts. */
 export function fromParts({ current, past }: GroupParts): mls.GroupState {
   const historicalReceiverData = new Map<bigint, EpochKeys>();
   for (const [epoch, parts] of Object.entries(past)) historicalReceiverData.set(BigInt(epoch), pastEpochOf(parts));
   return { ...assemble(current, mls.decodeGroupState, currentFixed), historicalReceiverData };
 }
 
-/** A past epoch is decoded when it is first used. Most never are, and they would take much of the time for opening. */
+/**
+ * Returns a past epoch's keys, which are decoded on first use. Most are never used, and would slow the opening down.
+ */
 function pastEpochOf(parts: EpochParts): EpochKeys {
   let decoded: EpochKeys | undefined;
   const decode = () => (decoded ??= assemble(parts, decodeEpochReceiverData, pastFixed));
@@ -75,6 +82,7 @@ function pastEpochOf(parts: EpochParts): EpochKeys {
   return keys;
 }
 
+/** Decodes an epoch's fixed part and adds its ratchets. The bytes are cached in `encodings` for the next save. */
 function assemble<T extends Pick<EpochKeys, "ratchetTree" | "secretTree">>(
   { fixed, ratchets }: EpochParts,
   decode: (bytes: Bytes, offset: number) => [T, number] | undefined,
@@ -86,8 +94,9 @@ function assemble<T extends Pick<EpochKeys, "ratchetTree" | "secretTree">>(
   return { ...decoded, secretTree: Array.from(decoded.ratchetTree, (_, at) => ratchets[at] ?? NO_RATCHETS) };
 }
 
+/** Picks the members' ratchets out of the secret tree. Leaves are at the even positions. */
 function ratchetsOf({ ratchetTree, secretTree }: Pick<EpochKeys, "ratchetTree" | "secretTree">) {
-  return once(ratchetsByTree, secretTree, () => {
+  return cached(ratchetsByTree, secretTree, () => {
     const ratchets: EpochParts["ratchets"] = {};
     for (let at = 0; at < secretTree.length; at += 2) {
       if (ratchetTree[at]) ratchets[at] = Object.freeze(secretTree[at] ?? NO_RATCHETS);
@@ -96,7 +105,7 @@ function ratchetsOf({ ratchetTree, secretTree }: Pick<EpochKeys, "ratchetTree" |
   });
 }
 
-function once<Key extends object, Value>(known: WeakMap<Key, Value>, key: Key, make: () => Value): Value {
+function cached<Key extends object, Value>(known: WeakMap<Key, Value>, key: Key, make: () => Value): Value {
   const value = known.get(key) ?? make();
   known.set(key, value);
   return value;

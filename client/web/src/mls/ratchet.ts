@@ -19,15 +19,17 @@ const NONCE_BYTES = 12;
 
 const Label = { SECRET: utf8("MLS 1.0 secret"), KEY: utf8("MLS 1.0 key"), NONCE: utf8("MLS 1.0 nonce") };
 
-/** The secret that follows each one, so that the messages of one page do not each derive all those before theirs. */
+/**
+ * Caches the secret that follows each one, so that the messages of a page do not each derive all those before theirs.
+ */
 const successors = new WeakMap<Bytes, Bytes>();
 
-/** Whether the key of a generation is still to be used. */
+/** Whether the key at this position of the ratchet, which MLS calls a generation, has not been used yet. */
 export function hasKey(ratchet: GenerationSecret, generation: number): boolean {
   return generation >= ratchet.generation || generation in ratchet.unusedGenerations;
 }
 
-/** The key and the nonce of a generation that is still to be used. */
+/** Derives the key and the nonce of an unused generation, without advancing the ratchet. */
 export function keyOf(ratchet: GenerationSecret, generation: number): { key: Bytes; nonce: Bytes } {
   const skipped = ratchet.unusedGenerations[generation];
   if (skipped) return { key: skipped.slice(0, KEY_BYTES), nonce: skipped.slice(KEY_BYTES) };
@@ -38,7 +40,10 @@ export function keyOf(ratchet: GenerationSecret, generation: number): { key: Byt
   return keyAndNonce(secret, generation);
 }
 
-/** What is kept for a skipped message. Its secret would also give the keys of all later ones (section 9.2). */
+/**
+ * Derives the key and nonce to keep for a skipped message. Its secret is not kept, because that would also give the
+ * keys of all later messages (section 9.2).
+ */
 export function skippedKey(secret: Bytes, generation: number): Bytes {
   const { key, nonce } = keyAndNonce(secret, generation);
   return concat(key, nonce);
@@ -48,10 +53,11 @@ export function skippedKey(secret: Bytes, generation: number): Bytes {
 export function useKey(tree: SecretTree, sender: number, generation: number): SecretTree | undefined {
   const ratchets = tree[2 * sender];
   if (!ratchets || !hasKey(ratchets.application, generation)) return undefined;
-  return tree.with(2 * sender, { ...ratchets, application: without(ratchets.application, generation) });
+  return tree.with(2 * sender, { ...ratchets, application: withoutKey(ratchets.application, generation) });
 }
 
-function without(ratchet: GenerationSecret, generation: number): GenerationSecret {
+/** Returns the ratchet without one generation's key. If it has to advance for that, it keeps the keys that it skips. */
+function withoutKey(ratchet: GenerationSecret, generation: number): GenerationSecret {
   if (generation < ratchet.generation) {
     const unusedGenerations = { ...ratchet.unusedGenerations };
     Reflect.deleteProperty(unusedGenerations, generation);
@@ -79,6 +85,7 @@ export function keyAndNonce(secret: Bytes, context: Bytes | number): { key: Byte
   };
 }
 
+/** Derives the ratchet's next secret from that of `generation`. */
 function successorOf(secret: Bytes, generation: number): Bytes {
   const known = successors.get(secret);
   if (known) return known;

@@ -23,7 +23,7 @@ import { equal } from "../bytes.js";
 import { suite } from "../crypto.js";
 import { malformed } from "../error.js";
 
-/** Opens a Welcome. The caller decides with `verifyTree` whether the tree in it must be valid. */
+/** Decrypts a Welcome, and builds the new member's state. It does not check the tree, which `verifyTree` does. */
 export async function openWelcome(
   welcome: Welcome,
   keyPackage: KeyPackage,

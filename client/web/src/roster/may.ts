@@ -1,6 +1,8 @@
 // Decides what a key may do in a room. Everything here is a pure function of one `RosterRecord`.
 //
-// A host's word is never copied into the record as a fact. It is weighed again for each record, so it dies with the host.
+// A key is *out* if it must not be a member. That is *certain* if a commit or this device has decided it. Otherwise it
+// is another host's claim. Claims are evaluated again for each record, so they lose their effect when that host is
+// removed.
 
 import type { Report, Request } from "../format/report.js";
 import { forkEpoch, type RosterRecord } from "./record.js";
@@ -14,6 +16,7 @@ import { forkEpoch, type RosterRecord } from "./record.js";
  */
 export type Action = "read" | "write" | "host" | "heal" | "join";
 
+/** Whether a key has the right to an action. `asOf` matters only for `write`. */
 export function may(record: RosterRecord, key: string, action: Action, asOf = record.epoch): boolean {
   const isMember = Object.hasOwn(record.members, key);
   const { out, healers } = standingOf(record);
@@ -21,7 +24,7 @@ export function may(record: RosterRecord, key: string, action: Action, asOf = re
     case "read":
       return isMember && !out.has(key);
     case "write": {
-      // Until a commit has removed it, a member writes whatever any host says of it.
+      // Only a commit ends the right to write. A host's claim that the member is out does not.
       const removedIn = record.exits[key]?.epoch;
       return removedIn === undefined ? isMember : asOf < removedIn;
     }
@@ -44,17 +47,20 @@ export function unwanted(record: RosterRecord): readonly string[] {
   return standingOf(record).unwanted;
 }
 
-/** The keys that may `heal`. */
+/** Lists the keys whose reports and readmissions this device trusts: its hosts, and those that they name in a split. */
 export function healers(record: RosterRecord): string[] {
   return [...standingOf(record).healers].sort();
 }
 
-/** Whether a key may `heal`, or has taken over from one that may. */
+/** Whether a statement has a host's authority: its signer is not out, and it or one of its earlier keys may `heal`. */
 export function speaksForHost(record: RosterRecord, { signer, earlierKeys }: Pick<Report, "signer" | "earlierKeys">) {
   return !whyOut(record, signer) && [signer, ...earlierKeys].some((key) => may(record, key, "heal"));
 }
 
-/** Whether a request's new key may take over. A removed device has no key left that is a member's. */
+/**
+ * Whether a request for readmission may be granted, so that its new key replaces the earlier ones. One of those must be
+ * a member's, and none may have been removed, or a removed device could come back under a new key.
+ */
 export function mayTakeOver(record: RosterRecord, request: Pick<Request, "successor" | "earlierKeys">): boolean {
   const { successor, earlierKeys } = request;
   const [signer = ""] = earlierKeys;
@@ -63,67 +69,74 @@ export function mayTakeOver(record: RosterRecord, request: Pick<Request, "succes
   return earlierKeys.some((key) => may(record, key, "read"));
 }
 
+/** Why a key is out: its device has been `removed`, or has `replaced` the key with a new one in a readmission. */
 export type Reason = "removed" | "replaced";
 
+/** What follows from a record: the keys that are out, those that may `heal`, and the members that are out. */
 interface Standing {
   out: Map<string, Reason>;
   healers: Set<string>;
   unwanted: string[];
 }
 
-/** Every message asks, so each record is weighed only once. */
+/** Caches each record's standing, because every message needs it. */
 const standings = new WeakMap<RosterRecord, Standing>();
 
 function standingOf(record: RosterRecord): Standing {
-  const standing = standings.get(record) ?? weigh(record);
+  const standing = standings.get(record) ?? computeStanding(record);
   standings.set(record, standing);
   return standing;
 }
 
-function weigh(record: RosterRecord): Standing {
+/**
+ * Works out which keys are out, and which hosts are trusted. It starts from what is certain, and then adds the claims
+ * of those hosts that are still trusted.
+ */
+function computeStanding(record: RosterRecord): Standing {
   const out = new Map<string, Reason>();
-  const putOut = (key: string, reason: Reason) => {
+  const exclude = (key: string, reason: Reason) => {
     if (key !== record.self && out.get(key) !== "removed") out.set(key, reason);
   };
-  const followLineage = () => {
+  // A removal applies to the device, and so also to the keys that have replaced a removed one.
+  const excludeLaterKeys = () => {
     for (const [key, { earlierKeys }] of Object.entries(record.members)) {
-      if (earlierKeys.some((earlier) => out.get(earlier) === "removed")) putOut(key, "removed");
+      if (earlierKeys.some((earlier) => out.get(earlier) === "removed")) exclude(key, "removed");
     }
     for (const [earlier, key] of Object.entries(record.successors)) {
-      if (out.get(earlier) === "removed") putOut(key, "removed");
+      if (out.get(earlier) === "removed") exclude(key, "removed");
     }
   };
 
-  // What is certain comes first, and decides whose word counts.
+  // The certain exits come first, because they decide which hosts' claims count.
   const exits = Object.entries(record.exits);
   for (const [key, { by, isReplaced }] of exits) {
-    if (by === undefined) putOut(key, isReplaced ? "replaced" : "removed");
+    if (by === undefined) exclude(key, isReplaced ? "replaced" : "removed");
   }
-  followLineage();
+  excludeLaterKeys();
   const certainlyOut = new Set(out.keys());
-  const speakers = new Set(record.hosts.filter((host) => host in record.members && !certainlyOut.has(host)));
+  const trustedHosts = new Set(record.hosts.filter((host) => host in record.members && !certainlyOut.has(host)));
 
   for (const [key, { by, isReplaced }] of exits) {
-    if (by !== undefined && speakers.has(by)) putOut(key, isReplaced ? "replaced" : "removed");
+    if (by !== undefined && trustedHosts.has(by)) exclude(key, isReplaced ? "replaced" : "removed");
   }
 
   // Of two hosts that report each other's removal, the one that has reported first is believed.
   for (const report of record.reports) {
-    const isHeard = [report.signer, ...report.earlierKeys].some((key) => speakers.has(key) && !out.has(key));
-    if (!isHeard || out.has(report.signer)) continue;
+    const isTrusted = [report.signer, ...report.earlierKeys].some((key) => trustedHosts.has(key) && !out.has(key));
+    if (!isTrusted || out.has(report.signer)) continue;
 
-    for (const key of report.replaced) putOut(key, "replaced");
-    for (const key of report.removed) putOut(key, "removed");
+    for (const key of report.replaced) exclude(key, "replaced");
+    for (const key of report.removed) exclude(key, "removed");
 
     // The commits say who the hosts are, so a report adds to them only for epochs that this device has not been in.
-    const isElsewhere = report.epoch > record.epoch || forkEpoch(record, report) !== undefined;
-    if (isElsewhere && !report.request) for (const host of report.hosts) speakers.add(host);
+    const isAheadOrForked = report.epoch > record.epoch || forkEpoch(record, report) !== undefined;
+    if (isAheadOrForked && !report.request) for (const host of report.hosts) trustedHosts.add(host);
   }
-  followLineage();
+  excludeLaterKeys();
 
   return {
     out,
-    healers: new Set([...speakers].filter((key) => !out.has(key))),
+    healers: new Set([...trustedHosts].filter((key) => !out.has(key))),
     unwanted: Object.keys(record.members).filter((key) => out.has(key)),
   };
 }

@@ -5,13 +5,14 @@ import { limits } from "../limits.js";
 import { may, speaksForHost, unwanted, whyOut, type Action } from "./may.js";
 import { forkEpoch, type Exit, type HeldReport, type Membership, type RosterRecord } from "./record.js";
 
-/** The group in an epoch that this device enters. */
+/** Describes the MLS group in an epoch that this device enters. */
 export interface Epoch {
   epoch: number;
   id: string;
   hosts: readonly string[];
-  /** The keys of all leaves, and what is true of those that the roster lacks. */
+  /** The keys of all members. */
   keys: string[];
+  /** The details of those members that the roster does not have yet. */
   newcomers: Record<string, Membership>;
 }
 
@@ -43,14 +44,17 @@ export class Roster {
     return unwanted(this.record);
   }
 
-  /** Those of the unwanted members whose removal is certain, and does not just rest on another host's word. */
+  /** The members that must be removed by this device's own decision or by a commit, and not just on a host's claim. */
   get certainlyUnwanted(): string[] {
     const { exits, members } = this.record;
     const isRemoved = (key: string) => exits[key]?.isReplaced === false && !exits[key].by;
     return this.unwanted.filter((key) => [key, ...(members[key]?.earlierKeys ?? [])].some(isRemoved));
   }
 
-  /** The keys that are out for certain. Passing on another host's word would let that outlive the host. */
+  /**
+   * Lists the keys that a commit or this device has put out, for a report or a readmission. Other hosts' claims are
+   * left out, because repeating one would keep it in force after that host's removal.
+   */
   get certainExits(): Exits {
     const { exits, self, successors } = this.record;
     // Own earlier keys are left out, because the other side may know no later one.
@@ -61,7 +65,7 @@ export class Roster {
     };
   }
 
-  /** What this device would report. */
+  /** This device's view of the room, as it goes into a report. */
   get standpoint(): Standpoint {
     const { record } = this;
     const { epoch, epochIds } = record;
@@ -70,7 +74,7 @@ export class Roster {
     return { epoch, epochIds, fork: Math.min(epoch + 1, ...forks), hosts, ...this.certainExits };
   }
 
-  /** The reports that count: those of hosts, and the requests that have not been taken back. */
+  /** The reports that are in force: those of trusted hosts, and the requests that have not been withdrawn. */
   get reports(): Report[] {
     const { record } = this;
     return record.reports.filter((report) => (report.request ? !report.isWithdrawn : speaksForHost(record, report)));
@@ -80,12 +84,12 @@ export class Roster {
     return may(this.record, key, action, asOf);
   }
 
-  /** Whether the key has a leaf, even one that a host must remove. */
+  /** Whether the key is in the MLS group. That includes a member that a host still has to remove. */
   has(key: string): boolean {
     return Object.hasOwn(this.record.members, key);
   }
 
-  /** Whether the key is a member's present, earlier or requested one. */
+  /** Whether a member has this key, has had it earlier, or has asked to be readmitted with it. */
   knows(key: string): boolean {
     const { members, reports } = this.record;
     const isEarlier = Object.values(members).some(({ earlierKeys }) => earlierKeys.includes(key));
@@ -98,7 +102,7 @@ export class Roster {
     return members[key]?.name ?? exits[key]?.name;
   }
 
-  /** The key that the device with this key has now, as far as this device has seen it readmitted. */
+  /** Returns the latest known key of the device that has or had `key`. A readmission gives a device a new key. */
   currentKey(key: string): string {
     return this.record.successors[key] ?? key;
   }
@@ -106,9 +110,9 @@ export class Roster {
   /** The members that a host has admitted, itself or through others whom it has admitted. */
   admittedBy(host: string): string[] {
     const found = new Set([host]);
-    for (const sponsor of found) {
+    for (const admitter of found) {
       for (const [key, { admittedBy }] of Object.entries(this.record.members)) {
-        if (admittedBy.some((other) => this.currentKey(other) === sponsor)) found.add(key);
+        if (admittedBy.some((other) => this.currentKey(other) === admitter)) found.add(key);
       }
     }
     return [...found].slice(1);
@@ -119,7 +123,9 @@ export class Roster {
     this.update({ exits: withExit(this.record.exits, key, { isReplaced: false, ...(by && { by }) }) });
   }
 
-  /** Takes the hosts from a commit that this device has signed, but cannot follow. */
+  /**
+   * Adopts the list of hosts from a commit that another copy of this device has made, and that this one cannot apply.
+   */
   takeHosts(hosts: readonly string[]): void {
     this.update({ hosts });
   }
@@ -129,7 +135,7 @@ export class Roster {
     this.update({ epoch, epochIds: [id], hosts, members: newcomers, lastAddition: epoch });
   }
 
-  /** Enters the epoch after a commit. */
+  /** Enters the epoch after a commit, and records an exit for each member that the commit has removed. */
   advance(next: Epoch): void {
     const before = this.record;
     const departed = Object.keys(before.members).filter((key) => !next.keys.includes(key));
@@ -138,11 +144,11 @@ export class Roster {
     for (const key of departed) {
       const { name, earlierKeys } = before.members[key] as Membership;
       const isReplaced = (whyOut(before, key) ?? this.presumedReason(key)) === "replaced";
-      // A commit that removes this device leaves its group in the old epoch.
+      // `next.epoch` cannot be used here, because a commit that removes this device leaves its group in the old epoch.
       const epoch = before.exits[key]?.epoch ?? before.epoch + 1;
       let exits = { ...this.record.exits, [key]: { isReplaced, epoch, name } } as RosterRecord["exits"];
 
-      // A store from before the device's readmission must not bring it back either.
+      // A removed device's earlier keys are out too, so that an old backup of its store cannot bring it back.
       for (const earlier of isReplaced ? [] : earlierKeys) exits = withExit(exits, earlier, { isReplaced });
       this.update({ exits, lastRemoval: before.epoch + 1 });
     }
@@ -154,18 +160,23 @@ export class Roster {
     this.prune();
   }
 
-  /** Enters the epoch in which `host` has let this device back in under the key `self`. `exits` are that host's word. */
+  /**
+   * Enters the epoch in which `host` has readmitted this device under the new key `self`. `exits` are the keys that the
+   * host says are out, and are recorded as its claims.
+   */
   rejoin(next: Epoch, self: string, host: string, exits: Exits): void {
     const before = this.record;
     const { epoch } = next;
     this.update({ self, epochIds: [next.id], lastAddition: epoch, lastRemoval: epoch });
 
-    // A leaf can claim earlier keys at any time, and such a claim must not push a member out.
-    const isLineage = (key: string) =>
+    // Another newcomer's earlier keys count as replaced only if none of them is still a member. A leaf can list earlier
+    // keys at any time, and that must not push a member out.
+    const isCredible = (key: string) =>
       key === self || !next.newcomers[key]?.earlierKeys.some((earlier) => next.keys.includes(earlier));
-    this.replaceMembers(next, Object.keys(next.newcomers).filter(isLineage));
+    this.replaceMembers(next, Object.keys(next.newcomers).filter(isCredible));
 
-    // Those that are missing may only have joined on the other side, so only the host's word removes their devices.
+    // A member that the new group lacks may only have joined on the losing side of a split. So its key counts as
+    // replaced, and its device as removed only if the host says so.
     let known = this.record.exits;
     for (const [key, { name }] of Object.entries(before.members)) {
       if (!this.has(key)) known = withExit(known, key, { isReplaced: true, by: host, epoch, name });
@@ -173,19 +184,24 @@ export class Roster {
     for (const key of exits.replaced) known = withExit(known, key, { isReplaced: true, by: host });
     for (const key of exits.removed) known = withExit(known, key, { isReplaced: false, by: host });
 
-    // If the room has gone on from before a removal, the removed device is a member again, and must go once more.
-    const inNewEpochs = ([key, exit]: [string, Exit]) =>
+    // The new group may be in a lower epoch than a removal that this device has seen, and still contain that member.
+    // Such exits are dated back, so that they apply at once.
+    const capEpoch = ([key, exit]: [string, Exit]) =>
       [key, exit.epoch === undefined ? exit : { ...exit, epoch: Math.min(exit.epoch, epoch) }] as const;
-    this.update({ exits: Object.fromEntries(Object.entries(known).map(inNewEpochs)) });
+    this.update({ exits: Object.fromEntries(Object.entries(known).map(capEpoch)) });
     this.prune();
   }
 
-  /** Holds a report for as long as it could count. Returns whether it is held. */
+  /**
+   * Stores a report in place of its signer's older one, and marks the request that it withdraws. Returns `false` if the
+   * report is refused, because its signer is out or unknown, or because it repeats a withdrawn request.
+   */
   hold(report: Report): boolean {
     const { record } = this;
     const held = record.reports.find((other) => isSameSlot(other, report));
-    if (!this.couldCount(report) || held?.isWithdrawn) return false;
-    // A signer that a host has reported as removed must not answer from its earlier place in the order.
+    if (!this.isWorthKeeping(report) || held?.isWithdrawn) return false;
+    // Earlier places in the list win. So a signer that is reported as removed must not update its entry, or it could
+    // remove its accuser in return.
     if (!report.request && whyOut(record, report.signer)) return false;
 
     const isWithdrawn = ({ signer, request }: Report) =>
@@ -199,6 +215,7 @@ export class Roster {
     return true;
   }
 
+  /** Sets the members and hosts of a new epoch, and records the earlier keys of the `readmitted` ones as replaced. */
   private replaceMembers({ epoch, hosts, keys, newcomers }: Epoch, readmitted: string[]): void {
     const before = this.record;
     let { exits } = before;
@@ -210,33 +227,45 @@ export class Roster {
       for (const earlier of earlierKeys) exits = withExit(exits, earlier, { isReplaced: true });
     }
 
-    // Whoever has admitted a device that is gone also answers for its later key, and for those whom it has admitted.
-    const sponsorsOf = (key: string) => (keys.includes(key) ? [] : (before.members[key]?.admittedBy ?? []));
+    // When a key goes, the hosts that admitted it count as having admitted its successor and its guests. That keeps
+    // `admittedBy` able to trace those to a present member.
+    const admittersOfDeparted = (key: string) => (keys.includes(key) ? [] : (before.members[key]?.admittedBy ?? []));
     const members: Record<string, Membership> = {};
     for (const key of keys) {
       const member = (before.members[key] ?? newcomers[key]) as Membership;
-      const inherited = [...member.admittedBy, ...member.earlierKeys].flatMap(sponsorsOf);
-      const isLive = (sponsor: string) => keys.includes(successors[sponsor] ?? sponsor);
-      const admittedBy = [...new Set([...member.admittedBy, ...inherited])].filter(isLive);
+      const inherited = [...member.admittedBy, ...member.earlierKeys].flatMap(admittersOfDeparted);
+      const isStillMember = (admitter: string) => keys.includes(successors[admitter] ?? admitter);
+      const admittedBy = [...new Set([...member.admittedBy, ...inherited])].filter(isStillMember);
       members[key] = admittedBy.join() === member.admittedBy.join() ? member : { ...member, admittedBy };
     }
     this.update({ epoch, hosts, members, exits, successors });
   }
 
-  /** A device that has joined between the two commits of a readmission has not seen the first. */
+  /**
+   * Infers why a key without an exit has left the group: it was replaced if a member lists it as an earlier key. A
+   * readmission takes two commits, and a device that has joined between them sees only the one that removes the old
+   * key.
+   */
   private presumedReason(key: string): "removed" | "replaced" {
     const hasSuccessor = Object.values(this.record.members).some(({ earlierKeys }) => earlierKeys.includes(key));
     return hasSuccessor ? "replaced" : "removed";
   }
 
-  private couldCount({ signer, earlierKeys, request }: Report): boolean {
+  /**
+   * Whether a report may matter now or later: its signer is not out for certain, and one of the signer's keys is that
+   * of a member or of a trusted host.
+   */
+  private isWorthKeeping({ signer, earlierKeys, request }: Report): boolean {
     const exit = this.record.exits[signer];
     if (exit && !exit.by) return false;
     const keys = [signer, ...earlierKeys, ...(request?.earlierKeys ?? [])];
     return keys.some((key) => this.has(key) || this.may(key, "heal"));
   }
 
-  /** Drops the oldest of the reports that share a bound with a new one, so that no member can push out another's. */
+  /**
+   * Returns `reports` with room for one more, by dropping the oldest in the new report's quota if that is full. Each
+   * member has its own quota of requests, and all non-members share one, so that nobody can push out another member's.
+   */
   private withRoomFor(report: Report, reports: HeldReport[]): HeldReport[] {
     const memberOf = ({ request }: Report) => request?.earlierKeys.find((key) => this.has(key));
     const member = memberOf(report);
@@ -247,6 +276,7 @@ export class Roster {
     return isFull ? reports.filter((other) => other !== peers[0]) : reports;
   }
 
+  /** Forgets the oldest former members beyond the limit, and the reports that can no longer matter. */
   private prune(): void {
     const { exits, successors, reports } = this.record;
     const former = Object.keys(exits).filter((key) => !this.has(key));
@@ -256,7 +286,7 @@ export class Roster {
     this.update({
       exits: Object.fromEntries(Object.entries(exits).filter(isKept)),
       successors: Object.fromEntries(Object.entries(successors).filter(isKept)),
-      reports: reports.filter((report) => this.couldCount(report)),
+      reports: reports.filter((report) => this.isWorthKeeping(report)),
     });
   }
 
@@ -265,7 +295,10 @@ export class Roster {
   }
 }
 
-/** Adds an exit. What is certain outweighs a host's word, and among equals a removal outweighs a replacement. */
+/**
+ * Returns `exits` with an exit for `key`. If the key has one already, a certain exit wins over a host's claim, and
+ * otherwise a removal wins over a replacement. The epoch and the name that were recorded first stay.
+ */
 function withExit(exits: RosterRecord["exits"], key: string, exit: Exit): RosterRecord["exits"] {
   const known = exits[key] ?? exit;
   const weightOf = ({ by, isReplaced }: Exit) => (by === undefined ? 2 : 0) + (isReplaced ? 0 : 1);
@@ -277,7 +310,7 @@ function withExit(exits: RosterRecord["exits"], key: string, exit: Exit): Roster
   return { ...exits, [key]: { isReplaced, ...(by && { by }), ...membership } };
 }
 
-/** A signer has one report, and one request for each new key. */
+/** Whether one report would replace the other. The roster keeps one for each signer, and a request for each new key. */
 function isSameSlot(one: Report, other: Report): boolean {
   return one.signer === other.signer && one.request?.successor === other.request?.successor;
 }

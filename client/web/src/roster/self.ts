@@ -12,6 +12,7 @@ export interface SelfState {
   /** The seed of the room's retention key, which all members share. */
   retentionSeed: Bytes;
   name: string;
+  /** The seed of the device's Ed25519 key. */
   seed: Bytes;
   /** The seeds that this device had before it was readmitted, newest first. A restored relay may know only those. */
   formerSeeds: Bytes[];
@@ -37,7 +38,7 @@ export class Self {
     return this.ownKeys.has(key);
   }
 
-  /** Goes on with a new key. This runs inside a change. */
+  /** Switches to a new key after a readmission, and keeps the old one as a former key. This runs inside a change. */
   async takeKey(seed: Bytes): Promise<void> {
     const { state } = this;
     state.formerSeeds = [state.seed, ...state.formerSeeds].slice(0, EARLIER_KEYS_MAX);
