@@ -37,12 +37,15 @@ export function fromUtf8(bytes: Bytes): string {
   return decoder.decode(bytes);
 }
 
-/** A text as the others will get it. Half of a character, as cutting a string can leave, does not survive UTF-8. */
+/** Returns a text as the others will receive it. UTF-8 replaces a lone surrogate, which cutting a string can leave. */
 export function wellFormed(text: string): string {
   return fromUtf8(utf8(text));
 }
 
-/** Hashes in this form are the keys of maps. One that is joined from pairs of digits is slow to look up, and large. */
+/**
+ * Encodes bytes in lower-case hex. The string is made in one piece, because it is often a map's key, and one that is
+ * concatenated from pairs of digits is large and slow to look up.
+ */
 export function hex(bytes: Bytes): string {
   const digits = scratch(2 * bytes.length);
   for (let at = 0; at < bytes.length; at++) {
@@ -65,7 +68,7 @@ export function unshared(bytes: Bytes): Uint8Array<ArrayBuffer> {
   return bytes as Uint8Array<ArrayBuffer>;
 }
 
-/** Encodes without padding. Every envelope is saved in this form, and the way through `btoa` is ten times slower. */
+/** Encodes bytes in base64url without padding. Every envelope is saved so, and `btoa` would be ten times slower. */
 export function base64url(bytes: Bytes): string {
   const { length } = bytes;
   const symbols = scratch(4 * Math.ceil(length / 3));

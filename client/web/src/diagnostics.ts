@@ -1,4 +1,4 @@
-// Tells the application what the library has passed over, and why. Such things are no failure of any call.
+// Tells the application what the library has refused or ignored, and why. None of that makes a call fail.
 
 /** Something that the library has refused or ignored. It has no text, name or secret of any member. */
 export interface Diagnostic {
@@ -15,6 +15,7 @@ export type Diagnose = (message: string, cause?: unknown) => undefined;
 export class Diagnostics {
   constructor(private readonly listener?: (diagnostic: Diagnostic) => unknown) {}
 
+  /** Returns the function with which one part of the library reports its diagnostics. */
   of(part: string): Diagnose {
     const { listener } = this;
     return (message, cause) => {

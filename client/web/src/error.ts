@@ -51,10 +51,12 @@ export function malformed(what: string, cause?: unknown): RoomError {
   return new RoomError("protocol", `Received ${what}. Check that the address is that of a Drover relay.`, { cause });
 }
 
+/** Returns a `RoomError` as it is, and wraps any other error as a fault of the protocol. */
 export function asRoomError(error: unknown): RoomError {
   return error instanceof RoomError ? error : malformed("data that could not be processed", error);
 }
 
+/** Whether an error is the relay's refusal with this code. */
 export function isRefusal(error: unknown, relayCode: string): boolean {
   return error instanceof RoomError && error.relayCode === relayCode;
 }

@@ -29,7 +29,7 @@ export class Conversation {
     private readonly channel: Channel,
   ) {}
 
-  /** Names the conversation on every device. */
+  /** The conversation's id, which is the same on every device. */
   get id(): string {
     return hex(this.channel.state.group);
   }
@@ -96,7 +96,10 @@ export class Conversation {
     return (await this.post({ type: "message", text: "", file: attachment })) as Message;
   }
 
-  /** Tells the members who are online something that is not stored. Of signals that come too fast, the last of a kind is sent. */
+  /**
+   * Sends a transient signal, such as "is typing", to the members who are online. It is not stored. If signals come too
+   * fast, only the last of each kind is sent.
+   */
   signal(kind: string, data: Uint8Array = EMPTY): void {
     const copy = checkedCopy(kind, data);
     if (copy.length > SIGNAL_BYTES_MAX) throw new RoomError("invalid", "This signal is over 2 KiB. Use sendData.");
@@ -112,6 +115,7 @@ export class Conversation {
     await this.runtime.progress.until("the relay to tell the others that it leaves", () => subgroup.hasLeft);
   }
 
+  /** Puts a message into the outbox, and waits until the relay has stored it. */
   private async post(content: Content): Promise<Post> {
     const { channel } = this;
     const { progress, session } = this.runtime;
@@ -127,7 +131,9 @@ export class Conversation {
   }
 }
 
-/** Checks an app's kind and bytes. The copy keeps the app from changing them before they are sent. */
+/**
+ * Validates an app's kind and bytes, and returns a copy of the bytes, which the app cannot change before they are sent.
+ */
 function checkedCopy(kind: string, data: Uint8Array): Uint8Array {
   if (typeof kind !== "string" || kind === "" || kind.length > KIND_LENGTH_MAX || kind.startsWith(RESERVED_KINDS)) {
     throw new RoomError("invalid", `A kind has 1 to 64 characters, and does not begin with ${RESERVED_KINDS}.`);

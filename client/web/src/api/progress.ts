@@ -1,24 +1,24 @@
-// What a room tells the application about how it is getting on. Every call waits through this file, so that none can
-// wait without a problem that says what for.
+// Works out a room's `status` and `problem`. Every call of the API waits through this file, so that `problem` can say
+// what a slow one is waiting for.
 
 import type { Device } from "../device/device.js";
 import type { Session } from "../device/session.js";
 import { RoomError } from "../error.js";
 import { mustPutBack } from "../log/restore.js";
 
-/** A call that has waited this long becomes the room's problem, unless there is a more telling one. */
+/** How long a call may wait before `problem` reports it. */
 const WAIT_MS_QUIET = 2000;
 
 /**
- * `waiting` lasts until a host has let this device in, or back in. `closed` is final. So is `removed`, unless a relay
- * that has been restored from a backup had only forgotten the device.
+ * The state of a room. `waiting` lasts until a host has let this device in, or back in. `closed` is final. So is
+ * `removed`, unless a relay that has been restored from a backup had only forgotten the device.
  */
 export type Status = "connecting" | "waiting" | "online" | "removed" | "closed";
 
 export class Progress {
-  /** One for each call that is taking long. */
+  /** For each call that is taking long, the problem that says what it waits for. */
   private readonly slowCalls = new Set<RoomError>();
-  /** One for each call that is under way, which makes it fail. */
+  /** For each call that is under way, the function that makes it fail. */
   private readonly rejecters = new Set<(reason: RoomError) => void>();
 
   constructor(
@@ -34,6 +34,7 @@ export class Progress {
     return device.room.isJoined && !device.membership.rejoin.isOutOfStep ? "online" : "waiting";
   }
 
+  /** The most serious of the room's current problems. */
   get problem(): RoomError | undefined {
     const { device, session } = this;
     const [slowCall] = this.slowCalls;
@@ -80,7 +81,7 @@ export class Progress {
     }
   }
 
-  /** Changes the device, which has to wait for its store. */
+  /** Runs and saves a change of the device, and reports a slow store as the room's problem. */
   change<T>(work: () => T | Promise<T>): Promise<T> {
     return this.during("its store", this.device.turns.change(work));
   }
@@ -97,7 +98,7 @@ export class Progress {
     if (!this.session.live) return undefined;
     if (!room.isJoined) return waiting("Your invite is accepted. You get in as soon as a host of the room is online.");
 
-    // The other two usually pass in a moment.
+    // The obstacles below usually pass in a moment, so they are reported only while a call is taking long.
     if (this.slowCalls.size === 0) return undefined;
     if (mustPutBack(room)) return waiting("The relay has lost part of the room, and this device is putting it back.");
     if (roster.isHost || roster.unwanted.length === 0) return undefined;

@@ -22,7 +22,10 @@ import type { Progress, Status } from "./progress.js";
 import { notLetIn, Runtime } from "./runtime.js";
 import { cancellable, unhandledMessages } from "./unhandled.js";
 
-/** Closing waits this long for the farewells to be sent, and gives the calls that wait for the store as long to end. */
+/**
+ * How long closing waits to tell the others that this device goes offline, and how long it lets calls wait for the
+ * store.
+ */
 const FAREWELL_MS = 1000;
 
 export interface OpenOptions extends ConnectOptions {
@@ -33,7 +36,7 @@ export interface OpenOptions extends ConnectOptions {
   fileOrigins?: string[] | undefined;
   /** With `false`, `history` stays empty, so opening is as quick with a long history as with a short one. */
   keepHistory?: boolean | undefined;
-  /** Is told whatever the library refuses or ignores, such as a commit or an envelope, and why. */
+  /** Called with whatever the library refuses or ignores, such as a commit or an envelope, and the reason. */
   onDiagnostic?: ((diagnostic: Diagnostic) => unknown) | undefined;
 }
 
@@ -70,7 +73,7 @@ export interface Readmission {
   name: string;
   /** The code that the asking device shows. A stolen copy of it shows another. */
   code: string;
-  /** The keys of members that it knows to have been removed. Letting it in removes them. */
+  /** The members that the asking device takes for removed. Letting it in removes them. */
   removes: string[];
 }
 
@@ -126,6 +129,10 @@ export class Room extends Conversation {
     });
   }
 
+  /**
+   * Opens the store, lets `choose` take the saved device or make a new one, finishes redeeming its invite, and starts
+   * the room. The store is closed again if any of that fails.
+   */
   private static async start(
     options: OpenOptions,
     choose: (saved: Device | undefined, diagnostics: Diagnostics) => Promise<Device>,
@@ -180,7 +187,7 @@ export class Room extends Conversation {
     }));
   }
 
-  /** For a host: the members that cannot go on, and ask to be let back in. */
+  /** For a host: the requests of members that are out of step, and ask to be let back in. */
   get readmissions(): Readmission[] {
     return this.self.membership.readmissions.open.map(({ successor, name, removes }) => ({
       device: successor,
@@ -195,7 +202,7 @@ export class Room extends Conversation {
     return this.self.room.history.all ?? [];
   }
 
-  /** Changes with every commit. Members who see the same code have the same keys and the same list of members. */
+  /** A code for members to compare. Those who see the same have the same keys and members. Every commit changes it. */
   get safetyCode(): string {
     return formatCode(hex(this.self.room.group?.authenticator.slice(0, 12) ?? new Uint8Array()));
   }
@@ -363,6 +370,9 @@ export class Room extends Conversation {
     return this.closing;
   }
 
+  /**
+   * The generator behind `unhandled`. It allows one loop at a time, and ends without an error when the room is closed.
+   */
   private async *handle(isCancelled: () => boolean) {
     if (this.isHandling) throw new RoomError("invalid", "Another loop is handling this room's messages. End it first.");
     this.isHandling = true;
@@ -377,12 +387,13 @@ export class Room extends Conversation {
     }
   }
 
+  /** Finishes the pending saves, tells the others that this device goes offline, and releases the store. */
   private async shutDown(): Promise<void> {
     const { progress, session } = this;
     const { turns } = this.self;
 
     // A message that was handed over just before must still be saved, but no call has to wait for a store that hangs.
-    const patience = setTimeout(() => progress.abandon(closed()), FAREWELL_MS);
+    const abandonTimer = setTimeout(() => progress.abandon(closed()), FAREWELL_MS);
     await turns.settled();
     const connection = session.writable;
     if (connection && !turns.failure) {
@@ -392,15 +403,17 @@ export class Room extends Conversation {
     }
 
     await turns.release();
-    clearTimeout(patience);
+    clearTimeout(abandonTimer);
     await this.store.close();
   }
 
+  /** Whether the relay has stored all of this device's notes, which are control payloads such as a shared invite. */
   private get hasSentNotes(): boolean {
     const { notes, sealed } = this.self.room.state;
     return notes.length === 0 && !sealed.some(({ note }) => note);
   }
 
+  /** Returns the public object for a channel, and the same one each time. */
   private conversationOf(channel: Channel): Conversation {
     const conversation = this.conversationsByChannel.get(channel) ?? new Conversation(this.runtime, channel);
     this.conversationsByChannel.set(channel, conversation);

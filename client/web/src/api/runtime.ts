@@ -42,9 +42,9 @@ export class Runtime {
     this.session = new Session(device, options);
     this.progress = new Progress(device, this.session);
     this.files = new Files(device.state.files, device.room, fileOrigins);
-    device.turns.onChange = () => this.changed();
-    device.onEntry = (channel, entry) => this.added(channel, entry);
-    this.session.appSignals.onSignal = (channel, signal) => tell(this.listeners.get(channel)?.signal, signal);
+    device.turns.onChange = () => this.handleChange();
+    device.onEntry = (channel, entry) => this.emitEntry(channel, entry);
+    this.session.appSignals.onSignal = (channel, signal) => emit(this.listeners.get(channel)?.signal, signal);
     if (device.room.state.isRemoved) device.turns.stop(removed());
     void this.session.run();
   }
@@ -60,34 +60,39 @@ export class Runtime {
     return listeners;
   }
 
-  /** A connection on which this device is a member, although it may be unable to write. */
+  /** Waits for a connection on which this device is an up-to-date member, although it may be unable to write. */
   memberConnection(): Promise<Connection> {
     return this.connection(() => (this.device.room.isJoined ? this.session.live : undefined));
   }
 
+  /** Waits for a connection on which this device is up to date and may encrypt for the room. */
   writableConnection(): Promise<Connection> {
     return this.connection(() => this.session.writable);
   }
 
-  /** Waits a while for a connection that is fit for a request, and otherwise fails with the reason. */
-  private async connection(fit: () => Connection | undefined): Promise<Connection> {
+  /** Waits a while until `usable` returns a connection, and otherwise throws the reason why there is none. */
+  private async connection(usable: () => Connection | undefined): Promise<Connection> {
     const { device, progress, session } = this;
-    const isReady = () => fit() !== undefined && !session.isStalled && !device.clock.hasJumped;
+    const isReady = () => usable() !== undefined && !session.isStalled && !device.clock.hasJumped;
     await progress.until("a connection", isReady, OFFLINE_WAIT_MS);
-    const connection = fit();
+    const connection = usable();
     if (connection) return connection;
     if (progress.status !== "waiting" || device.room.isJoined)
       throw progress.problem ?? unreachable(device.state.relay);
     throw notLetIn();
   }
 
-  private added(channel: Channel, entry: Entry): void {
+  /** Tells the application's listeners of another member's message, once it is saved. */
+  private emitEntry(channel: Channel, entry: Entry): void {
     if (this.device.self.isOwn(entry.device)) return;
-    if (entry.type === "message") tell(this.listeners.get(channel)?.message, entry);
-    if (entry.type === "data") tell(this.listeners.get(channel)?.data, entry);
+    if (entry.type === "message") emit(this.listeners.get(channel)?.message, entry);
+    if (entry.type === "data") emit(this.listeners.get(channel)?.data, entry);
   }
 
-  private changed(): void {
+  /**
+   * Ends the connection and the transfers of a device that has stopped, and emits one `change` for a burst of changes.
+   */
+  private handleChange(): void {
     const { device, files, listeners, session } = this;
     const { turns } = device;
     if (device.room.state.isRemoved && !turns.failure) turns.stop(removed());
@@ -100,7 +105,7 @@ export class Runtime {
     this.isChangeDue = true;
     queueMicrotask(() => {
       this.isChangeDue = false;
-      for (const { change } of listeners.values()) tell(change);
+      for (const { change } of listeners.values()) emit(change);
     });
   }
 }
@@ -109,7 +114,7 @@ export function notLetIn(): RoomError {
   return new RoomError("refused", "No host has let this device in yet. Wait for one.", { retryable: true });
 }
 
-/** Listeners run in tasks of their own, so that one that throws cannot leave the room half changed. */
-function tell<Values extends unknown[]>(listeners: Set<(...values: Values) => unknown> | undefined, ...values: Values) {
+/** Calls each listener in a microtask of its own, so that one that throws cannot leave the room half changed. */
+function emit<Values extends unknown[]>(listeners: Set<(...values: Values) => unknown> | undefined, ...values: Values) {
   for (const listener of listeners ?? []) queueMicrotask(() => listener(...values));
 }

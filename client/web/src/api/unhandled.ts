@@ -46,7 +46,10 @@ export async function* unhandledMessages(
   }
 }
 
-/** A generator's `return` waits behind a `next` that is under way. This has it call `cancel` first, which must end that. */
+/**
+ * Makes a generator's `return` call `cancel` first, which must end a pending `next`. Otherwise `return` would wait
+ * behind that `next` until another message arrives.
+ */
 export function cancellable<T>(generator: AsyncGenerator<T, void, undefined>, cancel: () => void) {
   const end = generator.return.bind(generator);
   generator.return = (value) => {

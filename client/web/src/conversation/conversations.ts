@@ -1,5 +1,5 @@
-// The conversations of a device: it starts them, tells their members in a note of the room, and learns of others' there.
-// The methods that change the list run inside a change.
+// A device's list of conversations. Whoever starts one *announces* it to its members, in a payload of the room that
+// only they can decrypt. The methods that change the list run inside a change.
 
 import { equal, type Bytes } from "../bytes.js";
 import { deriveKey, random, sharedSecret } from "../crypto.js";
@@ -12,7 +12,7 @@ import type { RoomChannel } from "../membership/room-channel.js";
 import { Subgroup, type SubgroupState } from "./subgroup.js";
 
 export class Conversations {
-  /** Oldest first. None is ever dropped, because the journal knows each by its place. */
+  /** All conversations, oldest first. None is ever dropped, because the journal refers to each by its index. */
   readonly all: Subgroup[];
 
   constructor(
@@ -28,8 +28,8 @@ export class Conversations {
   }
 
   /**
-   * Those of the active ones that a connection has room for. The ones that are being left come first. Then each starter
-   * gets a place in turn, so that no member can crowd out another's conversations.
+   * The active conversations to subscribe to. If a connection cannot hold all, those that are being left come first.
+   * Then each starter gets a place in turn, so that no member can crowd out another's conversations.
    */
   get followed(): Subgroup[] {
     const { active } = this;
@@ -54,7 +54,10 @@ export class Conversations {
     return new RoomError("waiting", message, { retryable: true });
   }
 
-  /** Whether an announcement has not reached the relay. A message that overtook it could be stored, and yet never be found. */
+  /**
+   * Whether an announcement has not reached the relay yet. Messages wait for that, or one could be stored in a
+   * conversation that its readers never learn of.
+   */
   get isAnnouncing(): boolean {
     const { notes, sealed } = this.room.state;
     return [...notes, ...sealed.map(({ note }) => note)].some((note) => note?.kind === Kind.CONVERSATION);
@@ -80,12 +83,13 @@ export class Conversations {
     return this.add(deriveKey("conversation id", secret), name, [self.key, ...others], self.key);
   }
 
-  /** Whether a member of the conversation has not been told of it. One with a new key may have missed the first time. */
+  /** Whether a member has not been told of the conversation under its present key. A readmitted one is told again. */
   needsAnnouncing(subgroup: Subgroup): boolean {
     const { announced, leaving } = subgroup.state;
     return leaving !== "announced" && subgroup.members.some((member) => !announced.includes(member));
   }
 
+  /** Queues the conversation's announcement in the room's outbox, encrypted for each of its members. */
   async announce(subgroup: Subgroup): Promise<void> {
     const { room } = this;
     const { members, currentKeys, state } = subgroup;
@@ -97,12 +101,12 @@ export class Conversations {
     state.announced = [...members];
   }
 
-  /** Has all conversations announced again, because the notes that were still to be sent have been given up. */
+  /** Marks all conversations as unannounced. A readmission needs that, because it drops the unsent announcements. */
   announceAgain(): void {
     for (const { state } of this.all) state.announced = [];
   }
 
-  /** Takes up the conversation in an announcement, if that is for this device. Throws if the body is malformed. */
+  /** Adds the conversation in an announcement, if that lists this device and its author. Throws if it is malformed. */
   async receiveAnnouncement(author: string, body: Bytes): Promise<void> {
     const { room } = this;
     const { roster, self } = room.context;
@@ -129,6 +133,10 @@ export class Conversations {
     state.announced = members.filter((member) => state.announced.includes(member) || told.includes(member));
   }
 
+  /**
+   * Returns the HPKE key of a member for a new conversation. Throws if it is no member, or its app has no
+   * conversations.
+   */
   private sealKeyOf(key: string): Bytes {
     const { roster } = this.room.context;
     if (!roster.may(key, "read")) throw new RoomError("invalid", "This device is not a member of the room.");
@@ -142,7 +150,10 @@ export class Conversations {
     return profile.sealKey;
   }
 
-  /** Two members who start their direct message at the same time arrive at the same id, which nobody else can compute. */
+  /**
+   * Computes the secret from which a direct message's id is derived. Both members get the same and nobody else can, so
+   * two who start it at once end up in one conversation.
+   */
   private async secretWith(sealKey: Bytes): Promise<Bytes> {
     try {
       return await sharedSecret(this.room.context.self.identity.sealSeed, sealKey);

@@ -71,6 +71,9 @@ export class Device implements Context {
     return [this.room, ...this.conversations.all];
   }
 
+  /**
+   * Saves the state, and only then reports the new entries, so that the application sees none that a crash could lose.
+   */
   private async save(): Promise<void> {
     const added = this.channels.flatMap((channel) => channel.history.takeAdded().map((entry) => ({ channel, entry })));
     this.room.prepareSave();

@@ -1,6 +1,7 @@
 // Turns an invite into a device that the relay admits (docs/protocol/invites.md).
 //
-// The device is saved before it takes the invite's only seat, so that an interrupted attempt can be continued.
+// A *seat* is one use of an invite, which a device first reserves and then commits. The device is saved before it takes
+// the invite's only seat, so that an interrupted attempt can be continued.
 
 import { equal, hex, utf8, type Bytes } from "../bytes.js";
 import { Identity, random } from "../crypto.js";
@@ -21,9 +22,13 @@ import { newState, type Seat } from "./state.js";
 const Join = { RESERVE: 0, COMMIT: 2 } as const;
 const KEYS_PUBLISH = 1;
 
-/** The relay serves each key package once. Further copies are for other hosts, and for a second try after a lost answer. */
+/**
+ * How many copies of its key package a guest leaves with the relay, which serves each once. The spare ones are for
+ * other hosts, and for a second try after a lost answer.
+ */
 const KEY_PACKAGE_COPIES = 8;
 
+/** What is needed to make a device from an invite. */
 export interface Application {
   link: InviteLink;
   code: string;
@@ -67,6 +72,9 @@ export async function newDevice(connection: Connection, { link, code, name, stor
   return device;
 }
 
+/**
+ * Returns the room's retention seed from an invite's bundle. Throws `bad-link` if the link's secret does not open it.
+ */
 async function openBundle(keys: InviteKeys, bundle: Bytes | undefined): Promise<Bytes> {
   try {
     return await keys.openBundle(asBytes(bundle));
@@ -111,7 +119,9 @@ export async function takeSeat(device: Device, connection: Connection): Promise<
   });
 }
 
-/** Leaves a guest's key package with the relay, and knocks. The relay stores a repeated knock only once. */
+/**
+ * Leaves a guest's key package with the relay, and publishes its request to join. The relay stores a repeat only once.
+ */
 export async function askToJoin({ membership, self, state }: Device, connection: Connection): Promise<void> {
   const { joining } = membership.epochs;
   if (!joining) return;
@@ -168,21 +178,24 @@ export function removed(): RoomError {
   );
 }
 
+/** The error for a device that the relay has lost by a restore, and that has not necessarily been removed. */
 function forgotten(): RoomError {
   const message =
     "The relay does not know this device, as after a restore from a backup. Unless it has been removed, it gets back in when a host connects.";
   return new RoomError("waiting", message, { retryable: true });
 }
 
+/** Reserves the invite's seat for this device. This is the step in which the relay checks the code. */
 function reserve({ state, self }: Device, connection: Connection, { code, nonce }: Seat) {
   return connection.ask(Tag.JOIN, [Join.RESERVE, state.enrolment.token, utf8(code), nonce, self.identity.publicKey]);
 }
 
+/** Uses up the reserved seat, after which the relay admits this device. */
 function commitSeat({ state, self }: Device, connection: Connection, { nonce }: Seat) {
   return connection.ask(Tag.JOIN, [Join.COMMIT, state.enrolment.token, nonce, self.identity.publicKey, state.group]);
 }
 
-/** The relay gives one answer for every refusal, but the invite's record tells them apart. */
+/** Finds out from the invite's record why a seat was refused, since the relay gives one answer for every cause. */
 async function explainRefusal(connection: Connection, token: Bytes, code: string): Promise<RoomError> {
   const record = await fetchRecord(connection, token);
   if (!record) return inviteUsed();

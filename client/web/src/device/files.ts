@@ -20,16 +20,19 @@ const Answer = { UPLOAD: 1, DOWNLOAD: 4 } as const;
 const FILE_BYTES_MAX = 50 * 1024 * 1024;
 const TRANSFER_TIMEOUT_MS = 10 * 60 * 1000;
 
-/** A key encrypts only one file, so the nonce can be constant. */
+/** The nonce for every file. It can be constant, because each key encrypts only one file. */
 const NONCE = new Uint8Array(NONCE_BYTES);
 
 export interface FilesState {
-  /** The group for this device's files, with a key that it alone has, if a member has taken the room's retention chain. */
+  /**
+   * The group in which this device stores its files if a member has taken over the room's retention chain. Only this
+   * device has its retention key.
+   */
   own?: Venue;
 }
 
 export class Files {
-  /** One for each transfer that is under way. */
+  /** The controllers that abort the transfers under way. */
   private readonly transfers = new Set<AbortController>();
 
   /** Without `origins`, the relay may name any web address for the files. */
@@ -39,6 +42,10 @@ export class Files {
     private readonly origins: string[] | undefined,
   ) {}
 
+  /**
+   * Encrypts a file under a new key, uploads it, and has the relay keep it. Returns what a message needs to refer to
+   * it.
+   */
   async upload(connection: Connection, options: ConnectOptions, file: File): Promise<Attachment> {
     if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB. Choose a smaller one.");
     const key = random(32);
@@ -58,6 +65,7 @@ export class Files {
     return { name: file.name, type: file.type, size: file.size, hash: hex(address), key: hex(key), ...elsewhere };
   }
 
+  /** Fetches a file, checks it against the hash in its message, and decrypts it. */
   async download(connection: Connection, file: Attachment): Promise<Bytes> {
     if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB, which is too large.");
     const address = unhex(file.hash);
@@ -80,6 +88,7 @@ export class Files {
     for (const transfer of this.transfers) transfer.abort(reason);
   }
 
+  /** Returns this device's own group for files, and creates one if it has none whose retention chain it controls. */
   private async ownVenue(connection: Connection, options: ConnectOptions): Promise<Venue> {
     const { self, turns } = this.room.context;
     const isUsable = async (venue: Venue) => {
@@ -95,6 +104,10 @@ export class Files {
     return venue;
   }
 
+  /**
+   * Makes an HTTP request to an address that the relay has named, and reads the response with `read`. It has a timeout,
+   * sends no cookies and follows no redirect, because the relay is not trusted.
+   */
   private async transfer<T>(address: Value | undefined, init: RequestInit, read: (response: Response) => Promise<T>) {
     const url = this.urlIn(address);
     const transfer = new AbortController();
@@ -118,6 +131,7 @@ export class Files {
     }
   }
 
+  /** Decodes a file's address from the relay. Throws unless it is a web address at an allowed origin. */
   private urlIn(address: Value | undefined): string {
     const url = fromUtf8(asBytes(address));
     if (!/^https?:\/\//.test(url) || !URL.canParse(url)) throw malformed("a file's address that is not a web address");

@@ -19,6 +19,7 @@ interface Parts {
 export class Routing implements Listener {
   constructor(private readonly device: Parts) {}
 
+  /** Hands a control payload of the room to the part that deals with its kind. */
   async receiveNote(channel: Channel, author: string, { kind, body }: Body): Promise<void> {
     if (!channel.isRoom) return;
     const { conversations, membership } = this.device;
@@ -39,15 +40,18 @@ export class Routing implements Listener {
     return this.device.membership.rejoin.noteCopy();
   }
 
+  /** After a readmission, announces the conversations again, and forgets the invite's seat, which was the old key's. */
   noteNewKey(): void {
     this.device.conversations.announceAgain();
     this.device.state.enrolment.takenSeat = undefined;
   }
 
+  /** Takes an envelope of the room that cannot be decrypted as a sign of a split. */
   noteUnreadable(channel: Channel): void {
     if (channel.isRoom) this.device.membership.splits.noteSign();
   }
 
+  /** Has the invites and the access set checked again after the relay has lost data, since they may be outdated too. */
   noteLoss(channel: Channel): void {
     if (!channel.isRoom) return;
     const { membership, state } = this.device;
@@ -58,7 +62,9 @@ export class Routing implements Listener {
     state.enrolment.takenSeat = undefined;
   }
 
-  /** The room's attestations vouch for the conversations. */
+  /**
+   * Schedules an attestation in the room after a message in a conversation, so that readers notice if that is withheld.
+   */
   noteSent(channel: Channel): void {
     if (!channel.isRoom) this.device.membership.room.state.owesAttestation = true;
   }
@@ -67,6 +73,9 @@ export class Routing implements Listener {
     return channel.isRoom ? writeVouchers(this.device.conversations.active) : undefined;
   }
 
+  /**
+   * Whether this device must wait before it says that it leaves the room, because a conversation has unsent payloads.
+   */
   holdsFarewell(channel: Channel): boolean {
     return channel.isRoom && this.device.conversations.followed.some((subgroup) => subgroup.hasUnsent);
   }

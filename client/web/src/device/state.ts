@@ -8,6 +8,7 @@ import { emptyRoster, type RosterRecord } from "../roster/record.js";
 import type { SelfState } from "../roster/self.js";
 import type { FilesState } from "./files.js";
 
+/** The version of the saved state. migration.ts converts the earlier ones. */
 export const FORMAT = 3;
 
 export interface State extends SelfState {
@@ -20,15 +21,17 @@ export interface State extends SelfState {
   files: FilesState;
 }
 
+/** How this device has come by its admission at the relay. */
 export interface Enrolment {
   /** The token of the invite with which this device came. */
   token: Bytes;
-  /** Set until the relay is known to have admitted this device. */
+  /** The seat that this device is taking, until the relay is known to have admitted it. */
   seat?: Seat | undefined;
   /** The seat once it is taken. Until the invite expires, asking for it again shows whether the relay remembers it. */
   takenSeat?: Seat | undefined;
 }
 
+/** One use of an invite. The relay recognises a repeated attempt to take it by the nonce. */
 export interface Seat {
   code: string;
   nonce: Bytes;

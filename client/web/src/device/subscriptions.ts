@@ -22,8 +22,11 @@ export class Subscriptions {
   readonly room: Subscription;
   private readonly conversations = new Map<string, { subgroup: Subgroup; subscription: Subscription }>();
   private isDrainDue = false;
+  /** Cleared if the relay lacks the extension by which a SUB skips the handshake messages that have been read. */
   private mayResume = true;
-  /** Pages are asked for one at a time, because the relay shortens a page that finds its outbox filled by another. */
+  /**
+   * The end of the queue of SUBs. They go one at a time, because the relay shortens a page if another fills its outbox.
+   */
   private lastRequest: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -33,7 +36,7 @@ export class Subscriptions {
   ) {
     this.room = new Subscription(device.room, new RoomHandshakes(device.membership), {
       drain: () => this.drain(),
-      request: (from, firstHandshake) => this.inTurn(() => this.subscribe(device.state.group, from, firstHandshake)),
+      request: (from, firstHandshake) => this.enqueue(() => this.subscribe(device.state.group, from, firstHandshake)),
       prepare: () => Promise.resolve(true),
     });
   }
@@ -45,20 +48,23 @@ export class Subscriptions {
     return conversations.followed.filter(({ id }) => !this.conversations.has(id));
   }
 
-  /** The conversations that are not up to date, without those that do not fit. */
+  /** The conversations that have not caught up yet, apart from those that the connection has no room for. */
   get unread(): Subgroup[] {
     const behind = [...this.conversations.values()].filter(({ subscription }) => !subscription.isLive);
     return [...behind.map(({ subgroup }) => subgroup).filter(({ hasLeft }) => !hasLeft), ...this.missing];
   }
 
-  /** No conversation has anything left to read from before this epoch. */
+  /** The epoch before which no followed conversation has anything left to read, so that older keys can be deleted. */
   get clearedEpoch(): number {
     const { conversations, room } = this.device;
     const cleared = conversations.followed.map(({ id }) => this.conversations.get(id)?.subscription.clearedEpoch ?? 0);
     return Math.min(room.oldestEpoch, ...cleared);
   }
 
-  /** Returns `undefined` if the connection is full. No frame ends a subscription, so it is then closed to make room. */
+  /**
+   * Adds a subscription for a conversation. If the connection is full, this closes it and returns `undefined`, because
+   * the protocol has no other way to end the subscriptions that are no longer needed.
+   */
   add(subgroup: Subgroup): Subscription | undefined {
     if (this.conversations.size === limits.conversationsFollowed) {
       this.connection.close();
@@ -67,13 +73,14 @@ export class Subscriptions {
 
     const subscription = new Subscription(subgroup, new GenerationReader(subgroup, this.device.membership.packages), {
       drain: () => this.drain(),
-      request: (from, firstHandshake) => this.inTurn(() => this.subscribeOrClaim(subgroup, from, firstHandshake)),
+      request: (from, firstHandshake) => this.enqueue(() => this.subscribeOrClaim(subgroup, from, firstHandshake)),
       prepare: () => this.applyRoom(),
     });
     this.conversations.set(subgroup.id, { subgroup, subscription });
     return subscription;
   }
 
+  /** Hands a PUSH, SUB_ACK or HANDSHAKE frame to the subscription of its group. */
   receive({ tag, fields }: Frame): void {
     if (tag === Tag.PUSH) {
       const push = decodeEnvelope(asBytes(fields[0]));
@@ -85,14 +92,17 @@ export class Subscriptions {
     else subscription?.receiveHandshake(asUint(fields[1]), asBytes(fields[2]));
   }
 
-  /** The relay goes on sending the frames of a conversation that this device has left, until the connection ends. */
+  /**
+   * Returns the subscription for a group's frames, which is the room's unless the group is a conversation's. There is
+   * none for a conversation that this device has left, whose frames the relay sends until the connection ends.
+   */
   private find(group: Bytes): Subscription | undefined {
     const found = this.conversations.get(hex(group));
     if (!found) return this.room;
     return found.subgroup.hasLeft ? undefined : found.subscription;
   }
 
-  /** Applies everything that has arrived by the time that the change runs, so a burst costs only one save. */
+  /** Schedules a change that applies all frames that have arrived by then, so that a burst costs only one save. */
   private drain(): void {
     if (this.isDrainDue) return;
     this.isDrainDue = true;
@@ -113,19 +123,24 @@ export class Subscriptions {
     });
   }
 
-  /** Returns whether the room is up to date afterwards. */
+  /** Applies the frames that have arrived for the room, and returns whether the room is up to date afterwards. */
   private async applyRoom(): Promise<boolean> {
     const { room } = this;
     if (room.isLive && room.hasNews) await room.applyAll();
     return room.isLive;
   }
 
-  private inTurn(request: () => Promise<void>): Promise<void> {
+  /** Runs a request after the earlier ones have ended, whether or not they have failed. */
+  private enqueue(request: () => Promise<void>): Promise<void> {
     const result = this.lastRequest.then(request);
     this.lastRequest = Promise.allSettled([result]);
     return result;
   }
 
+  /**
+   * Sends a SUB for the envelopes from `from` on, and the handshake messages from `firstHandshake` on. A relay that
+   * refuses the latter is asked for all handshake messages instead.
+   */
   private async subscribe(group: Bytes, from: number, firstHandshake: number): Promise<void> {
     if (firstHandshake > 0 && this.mayResume) {
       try {
@@ -138,7 +153,10 @@ export class Subscriptions {
     await this.connection.post({ tag: Tag.SUB, fields: [group, from] });
   }
 
-  /** The relay knows no group that is new, or that has been made after the backup from which it was restored. */
+  /**
+   * Subscribes to a conversation, and claims its group if the relay does not know it. That is so for a new group, and
+   * for one that is newer than the backup from which the relay was restored.
+   */
   private async subscribeOrClaim(subgroup: Subgroup, from: number, firstHandshake: number): Promise<void> {
     const { state } = subgroup;
     const isKnown = () =>

@@ -12,10 +12,13 @@ import { Signals } from "./signal.js";
 
 const APP_SIGNAL = 2;
 
-/** A LIVE frame holds 4096 bytes. */
+/** The most data in one signal. With its other fields, it must fit into a LIVE frame of 4096 bytes. */
 export const SIGNAL_BYTES_MAX = 2048;
 
-/** A relay allows 60 LIVE frames a minute, and presence needs some of them. These allow 45. */
+/**
+ * The rate limit: a burst, and then one signal after each pause, or 45 a minute. A relay allows 60 LIVE frames a
+ * minute, and presence needs some of them.
+ */
 const BURST_MAX = 5;
 const PAUSE_MS = 1500;
 
@@ -42,9 +45,11 @@ export class AppSignals {
   onSignal: (channel: Channel, signal: Signal) => void = () => undefined;
 
   private readonly signals: Signals;
-  /** The latest signal of each kind in each channel. */
+  /** The unsent signals, of which only the latest of each kind in each channel is kept. */
   private readonly waiting = new Map<string, Waiting>();
-  /** When the signals that have been sent would have been, had each waited for its pause. */
+  /**
+   * The rate limiter's clock. Each signal moves it on by one pause, and it may run at most one burst ahead of the time.
+   */
   private pacedUntil = 0;
   private isSending = false;
 
@@ -60,6 +65,7 @@ export class AppSignals {
     return this.waiting.size > 0;
   }
 
+  /** Queues a signal for `tick`. In a conversation without keys to write with, it also asks for those to be made. */
   add(channel: Channel, kind: string, data: Bytes): void {
     this.dropOld();
     this.waiting.set(`${hex(channel.state.group)} ${kind}`, { channel, kind, data, at: performance.now() });
@@ -68,7 +74,7 @@ export class AppSignals {
     this.room.context.turns.recheck();
   }
 
-  /** Sends the signals whose turn it is. The room must be fit to write in. */
+  /** Sends as many queued signals as the rate limit allows. Call this only while the device may write in the room. */
   async tick(connection: Connection): Promise<void> {
     if (this.isSending || this.waiting.size === 0) return;
     this.isSending = true;
@@ -88,6 +94,9 @@ export class AppSignals {
     }
   }
 
+  /**
+   * Decrypts a LIVE frame, and reports its signal if that is from a member of its channel. Throws if no key opens it.
+   */
   async receive([group, , sealed]: Value[]): Promise<void> {
     const { room } = this;
     const id = hex(asBytes(group));

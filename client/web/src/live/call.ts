@@ -14,14 +14,14 @@ import { Signals } from "./signal.js";
 
 const Signal = { OFFER: 1, ANSWER: 2, BYE: 4 } as const;
 
-/** A relay allows 120 signals a minute. */
+/** How often a participant repeats its signal, and how soon at the earliest. A relay allows 120 signals a minute. */
 const SIGNAL_MS = 3000;
 const SIGNAL_MS_MIN = 600;
 
 /** A participant that has sent neither a signal nor a frame for this long has gone. */
 const SILENCE_MS = 10_000;
 
-/** With its headers, a frame of this size still fits into a datagram on any path. */
+/** The size of the largest encrypted frame. With its headers, it still fits into a datagram on any path. */
 const FRAME_BYTES_MAX = 1000 + TAG_BYTES;
 
 /** The loss is measured, and repeats are recognised, over this many frames of each participant. */
@@ -54,6 +54,7 @@ export interface Call {
   leave(): Promise<void>;
 }
 
+/** Another device in the call: the key for its frames, and which of those have arrived. */
 interface Participant {
   stream: Bytes;
   salt: Bytes;
@@ -65,7 +66,8 @@ interface Participant {
   highest: number;
 }
 
-interface Membership {
+/** This device's state while it is in the call. */
+interface OwnParticipation {
   onFrame: (frame: CallFrame) => void;
   stream: Bytes;
   nextSeq: number;
@@ -78,9 +80,12 @@ export class Calls {
   private readonly id: Bytes;
   private readonly signals: Signals;
   private readonly participants = new Map<string, Participant>();
-  private own: Membership | undefined;
+  private own: OwnParticipation | undefined;
   /** When the last signal was confirmed. While one is on its way, no other is due, since it might name another key. */
   private signalledAt = -Infinity;
+  /**
+   * Set when a participant is new or has a new key. This device then signals early, so that the other learns its key.
+   */
   private owesGreeting = false;
 
   constructor(
@@ -100,9 +105,10 @@ export class Calls {
     return member === this.room.context.self.key ? this.own !== undefined : this.participants.has(member);
   }
 
+  /** Joins the call by signalling this device's stream and key, and returns the handle for sending frames. */
   async join(connection: Connection, onFrame: (frame: CallFrame) => void): Promise<Call> {
     if (this.own) throw new RoomError("invalid", "This device is in the call already.");
-    const own: Membership = { onFrame, stream: random(4), nextSeq: 0, dropped: 0 };
+    const own: OwnParticipation = { onFrame, stream: random(4), nextSeq: 0, dropped: 0 };
     this.own = own;
     for (const participant of this.participants.values()) participant.seen.clear();
 
@@ -120,6 +126,7 @@ export class Calls {
     return { send: (data) => this.send(own, data), stats: () => this.stats(own), leave: () => this.leave(own) };
   }
 
+  /** Leaves the call and tells the others. It does nothing for the handle of a call that has been left before. */
   async leave(own = this.own): Promise<void> {
     if (!own || own !== this.own) return;
     this.own = undefined;
@@ -149,6 +156,7 @@ export class Calls {
     if (now - this.signalledAt >= pauseMs) await this.signal(connection, own, Signal.ANSWER);
   }
 
+  /** Adds, refreshes or removes a participant according to its signal. A new salt means that it has a new key. */
   async receiveSignal([, , , , sealed]: Value[]): Promise<void> {
     const { group } = this.room;
     const signal = group && (await this.signals.open(group, asBytes(sealed)));
@@ -176,6 +184,7 @@ export class Calls {
     this.room.context.turns.notify();
   }
 
+  /** Decrypts a participant's frame, and passes it to the application unless it is a repeat or too old. */
   async receiveMedia([, streamField, seqField, ciphertext]: Value[]): Promise<void> {
     const stream = asBytes(streamField, 4);
     const seq = asUint(seqField);
@@ -196,12 +205,18 @@ export class Calls {
     queueMicrotask(() => this.own?.onFrame({ device: member, seq, data }));
   }
 
-  /** A key ends with its epoch, so that a removed device hears nothing new. */
-  private currentKey({ key }: Membership) {
+  /**
+   * Returns the key for own frames, if it was announced in this epoch and on this connection. Each epoch needs a new
+   * one, so that a removed device hears nothing more.
+   */
+  private currentKey({ key }: OwnParticipation) {
     return key?.epoch === this.room.epoch && key.connection === this.liveConnection() ? key : undefined;
   }
 
-  private async signal(connection: Connection, own: Membership, kind: number): Promise<void> {
+  /**
+   * Sends a signal with this device's stream and salt. Frames use the key from that salt once the relay has the signal.
+   */
+  private async signal(connection: Connection, own: OwnParticipation, kind: number): Promise<void> {
     const { context, group, state } = this.room;
     const { identity } = context.self;
     if (!group) return;
@@ -221,7 +236,8 @@ export class Calls {
     }
   }
 
-  private send(own: Membership, data: Bytes): void {
+  /** Encrypts and sends a frame. It is dropped if there is no current key, or if the uplink is congested. */
+  private send(own: OwnParticipation, data: Bytes): void {
     if (!ArrayBuffer.isView(data)) throw new RoomError("invalid", "A call's frame must be a Uint8Array.");
     if (data.length + TAG_BYTES > FRAME_BYTES_MAX)
       throw new RoomError("invalid", "A call's frame may have 1000 bytes.");
@@ -239,7 +255,7 @@ export class Calls {
     });
   }
 
-  private stats({ dropped }: Membership): CallStats {
+  private stats({ dropped }: OwnParticipation): CallStats {
     let expected = 0;
     let arrived = 0;
     for (const { seen, first, highest } of this.participants.values()) {
@@ -254,10 +270,12 @@ export class Calls {
   }
 }
 
+/** Derives the cipher for one participant's frames from the epoch's secret, its key and its salt. */
 function mediaCipher(group: Group, sender: Bytes, salt: Bytes): Promise<Cipher> {
   return group.exportCipher("call media", concat(sender, salt));
 }
 
+/** A frame's nonce: the stream's four bytes, and then the frame's number in eight. */
 function nonceOf(stream: Bytes, seq: number): Bytes {
   const counter = new Uint8Array(8);
   new DataView(counter.buffer).setBigUint64(0, BigInt(seq));

@@ -1,4 +1,5 @@
-// Who is there: each device repeats a claim in a LIVE frame, which holds for a short time.
+// Tracks which members are online. Each device repeats a heartbeat in a LIVE frame: a *claim* to be present for a
+// while.
 
 import type { RoomChannel } from "../membership/room-channel.js";
 import { asBytes, asUint, type Value } from "../relay/cbor.js";
@@ -11,17 +12,18 @@ const Claim = { ACTIVE: 1, AWAY: 3 } as const;
 
 const BEAT_MS = 15_000;
 
-/** A browser runs the timers of a hidden tab only once a minute, and such a tab should stay present. */
+/** For how many seconds a claim holds. That is over a minute, because a hidden tab's timers may run only that often. */
 const CLAIM_S = 75;
 const CLAIM_S_MAX = 120;
 
-/** A relay allows 60 LIVE frames a minute. */
+/** The shortest time between two heartbeats. A relay allows 60 LIVE frames a minute. */
 const BEAT_MS_MIN = 1200;
 
 export class Presence {
   private readonly signals: Signals;
   private readonly presentUntil = new Map<string, number>();
   private lastBeat: { connection: Connection; epoch: number; at: number } | undefined;
+  /** Set when a member has come online. The next heartbeat is then sent early, so that it learns of this device. */
   private owesGreeting = false;
 
   constructor(private readonly room: RoomChannel) {
@@ -58,6 +60,9 @@ export class Presence {
     return this.claim(connection, Claim.AWAY);
   }
 
+  /**
+   * Marks a member as present or away according to its LIVE frame. Throws if the key for presence does not open that.
+   */
   async receive([, , sealed]: Value[]): Promise<void> {
     const { group } = this.room;
     const signal = group && (await this.signals.open(group, asBytes(sealed)));
@@ -74,6 +79,7 @@ export class Presence {
     this.room.context.turns.notify();
   }
 
+  /** Tells the other members that this device is active or away. */
   private async claim(connection: Connection, claim: number): Promise<void> {
     const { context, group, state } = this.room;
     const { identity } = context.self;

@@ -14,6 +14,7 @@ const OWN_CLOCK_SKEW_MS_MAX = 60_000;
 const MEMBER = 1;
 const TIME = 4;
 
+/** Seals and opens the signals for one purpose, and rejects replays by their times. */
 export class Signals {
   private lastSentAt = 0;
   private readonly lastSeenAt = new Map<string, number>();
@@ -31,12 +32,16 @@ export class Signals {
     return this.lastSentAt;
   }
 
+  /** Signs a signal's fields, and encrypts them for the members of the group's epoch. */
   async seal(group: Group, identity: Identity, fields: Value[]): Promise<Bytes> {
     const cipher = await group.exportCipher(this.purpose);
     return cipher.seal(encode(await signed(identity, fields)));
   }
 
-  /** Returns `undefined` unless the signal is a member's, and newer than that member's last one. */
+  /**
+   * Decrypts a signal, or throws if it is for another key. Returns `undefined` unless a member has signed it, recently
+   * and later than its last one.
+   */
   async open(group: Group, sealed: Bytes): Promise<{ member: string; fields: Value[] } | undefined> {
     const cipher = await group.exportCipher(this.purpose);
     const fields = asArray(decode(await cipher.open(sealed)));

@@ -5,36 +5,40 @@ import { equal, type Bytes } from "../bytes.js";
 import type { Head, Position } from "../format/payload.js";
 import { limits } from "../limits.js";
 
+/** What this device has received of one author's chain. A *link* of it is one payload. */
 export interface Chain {
-  /** Where the author's next payload belongs. If the last link is withdrawn, the reset goes back to `beforeLast`. */
+  /**
+   * Where the author's next payload belongs. `beforeLast` is the hash that a reset would follow if it withdrew the last
+   * link.
+   */
   next: Position & { beforeLast?: Bytes };
-  /** The relay's number of the envelope before that. */
+  /** The relay's number of the envelope with the last link. */
   seq: number;
   holes: Hole[];
   /** After a reset, how many of the author's next messages may be ones that have arrived before. */
   repeatsMax?: number;
 }
 
-/** Where missing payloads could be found. */
+/** Where in the relay's log to look for missing payloads. */
 export interface Search {
-  /** They come after this number in the relay's log, and are from this epoch at the latest. */
+  /** The missing payloads come after this number in the relay's log, and are from `epoch` at the latest. */
   afterSeq: number;
   epoch: number;
-  /** Set once the log has been read again from there. What the relay gets later has a higher number, and comes unasked. */
+  /** Set once the log has been read again for them. One search is enough, since the relay pushes what it gets later. */
   isFinal?: boolean;
-  /** The gap in the history that stands for them. */
+  /** The id of the history's entry that shows the gap. */
   entryId: number;
 }
 
-/** Payloads after the end of a chain. */
+/** Payloads that are missing after the end of a chain, and that members say exist. */
 export interface Tail extends Search {
-  /** By member, the last counter that it has vouched for. */
+  /** The highest counter that each of those members has claimed for the author. */
   claims: Record<string, number>;
   /** The hash of the last envelope that has been vouched for, in hex. */
   hash?: string;
 }
 
-/** A range of counters that were skipped. */
+/** A *hole* is a range of counters that are missing within a chain: a later payload has arrived without them. */
 export interface Hole extends Search {
   first: number;
   last: number;
@@ -44,6 +48,7 @@ export interface Hole extends Search {
   isOpen: boolean;
 }
 
+/** A received payload's place in its author's chain, and its envelope's hash, number and epoch. */
 export interface Link extends Position {
   hash: Bytes;
   seq: number;
@@ -54,7 +59,14 @@ export interface Link extends Position {
   follows: number;
 }
 
-/** A link is `detached` if it has the next counter, but names another envelope than this device has read before it. */
+/**
+ * How a link fits into its chain.
+ *
+ * - `next`: it continues the chain.
+ * - `detached`: it has the next counter, but names another envelope before it than this device has read.
+ * - `after-gap`: it skips counters, and so opens a hole.
+ * - `late`: it belongs into a hole.
+ */
 export type Verdict = { is: "next" | "detached" } | { is: "after-gap" | "late"; hole: Hole };
 
 /** The chain of an author who has not written yet. */
@@ -62,12 +74,12 @@ export function emptyChain(seq: number): Chain {
   return { next: { ctr: 0, previous: new Uint8Array(32) }, seq, holes: [] };
 }
 
-/** Whether a chain has a free place for this counter. */
+/** Whether the payload with this counter has yet to arrive: it is beyond the chain's end, or in a hole. */
 export function lacks(chain: Chain | undefined, ctr: number): boolean {
   return !chain || ctr >= chain.next.ctr || holeFor(chain, ctr) !== undefined;
 }
 
-/** Adds a link that its author's chain `lacks`. If that opens a hole, the hole gets `entryId`. */
+/** Adds a link that its author's chain `lacks`, and returns how it fits. A hole that it opens gets `entryId`. */
 export function observe(chains: Record<string, Chain>, author: string, link: Link, entryId: number): Verdict {
   // An author who was there before this device may continue from any envelope of that time.
   const isFirstSeen = !chains[author];
@@ -96,14 +108,17 @@ export function observe(chains: Record<string, Chain>, author: string, link: Lin
   return { is: "after-gap", hole };
 }
 
+/** Finds the hole in which this counter is still missing. */
 function holeFor({ holes }: Chain, ctr: number): Hole | undefined {
   return holes.find(({ first, last, filled }) => first <= ctr && ctr <= last && !filled.includes(ctr));
 }
 
+/** Records a late link in its hole, and removes the hole once nothing is missing in it. */
 function fill(chain: Chain, hole: Hole, link: Link): Verdict {
   hole.filled.push(link.ctr);
 
-  // What a late reset withdraws will never come.
+  // The counters before the link are no longer awaited if it is a reset that withdraws them, or if they turn out to be
+  // from before this device joined.
   const isAtStart = link.follows <= hole.first || (hole.isOpen && link.followsEarlier);
   if (isAtStart && (link.follows < link.ctr || hole.isOpen)) {
     hole.first = link.ctr;

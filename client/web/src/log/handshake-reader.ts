@@ -6,14 +6,15 @@ import { hash } from "../crypto.js";
 import type { Channel } from "./channel.js";
 import { PRESENT, type Place } from "./ledger.js";
 
-/** A larger message is not kept for putting back. No commit or Welcome of a room with five hundred members is. */
+/** The largest message that is copied for repairing a restored relay. The commits and Welcomes of 500 members fit. */
 const COPY_BYTES_MAX = 512 * 1024;
 
+/** A received handshake message, with its number and hash. */
 export interface Item extends Place {
   message: Bytes;
   /** The room's epoch after the message, once it has been applied. */
   epochAfter?: number;
-  /** Set if the reader bounds the memory for messages like this one by itself. */
+  /** Set if the reader limits the memory for this message itself, so that it does not count towards the backlog. */
   hasOwnBound?: boolean;
 }
 
@@ -24,12 +25,16 @@ export abstract class HandshakeReader {
 
   /** The number that the next message should have, unless the whole log must be read. */
   private next: number | undefined;
-  /** The message before that. */
+  /** The last message that has arrived in sequence. */
   private last: Place | undefined;
-  /** The message that the relay must send first, until it has. */
+  /**
+   * The last message that an earlier connection has applied. The relay must send it first, to show that its log is
+   * still the same, and then this is cleared.
+   */
   private anchor: Place | undefined;
   /** The number from which the latest SUB has asked. A relay without the extension sends the earlier ones too. */
   private first = 0;
+  /** Set from a SUB that asks for the whole log until its answer begins. */
   private startsOver = false;
   private hasReadWholeLog = false;
   /** While the whole log is being read, the hashes of the known messages in it. */
@@ -37,7 +42,7 @@ export abstract class HandshakeReader {
   /** The number after the highest one that has arrived since the last SUB's answer began. */
   private expected = Infinity;
   /** The highest number that has arrived ahead of another. */
-  private overtaker = 0;
+  private highestOutOfOrder = 0;
 
   protected constructor(private readonly channel: Channel) {
     this.anchor = channel.state.lastHandshake;
@@ -53,10 +58,13 @@ export abstract class HandshakeReader {
   /** Acts on all that has been read. This runs inside a change, when the channel is up to date. */
   abstract settle(): Promise<void>;
 
+  /** Whether to queue a message. `isKnown` says that the ledger has it from an earlier reading. */
   protected abstract isWanted(item: Item, isKnown: boolean): boolean;
 
+  /** Applies one queued message. This runs inside a change. */
   protected abstract applyOne(item: Item): Promise<void>;
 
+  /** Whether messages wait to be applied. */
   get hasNews(): boolean {
     return this.queue.length > 0;
   }
@@ -66,7 +74,7 @@ export abstract class HandshakeReader {
     return this.next !== undefined && !this.mustStartOver;
   }
 
-  /** Whether the relay's answer has not begun with the message that it should have. It has then been restored. */
+  /** Whether the relay has not sent the `anchor`. After a SUB's answer, that means that the relay has been restored. */
   get hasMissedAnchor(): boolean {
     return this.anchor !== undefined;
   }
@@ -82,7 +90,7 @@ export abstract class HandshakeReader {
     return this.first;
   }
 
-  /** Notes that the answer to a SUB begins. */
+  /** Notes that the answer to a SUB begins, and resets the reader if that answer has the whole log. */
   begin(): void {
     this.expected = this.first;
     if (!this.startsOver) return;
@@ -101,23 +109,30 @@ export abstract class HandshakeReader {
     this.next = undefined;
   }
 
-  /** After a restore, one message can be back in its place while those before it have changed. Call this on a sign of that. */
+  /**
+   * Has the whole log read, unless this connection has done so. Call it on any sign that the relay has been restored,
+   * because the anchor can be back in its place while the messages before it have changed.
+   */
   doubtPlace(): void {
     if (!this.hasReadWholeLog) this.forgetPlace();
   }
 
   /**
-   * Whether a message has overtaken another, as it may do with the acknowledgement of an own one. If the same happens
-   * on the next reading, the relay withholds the other, and waiting for it would be in vain.
+   * Notes a message's number, and returns whether it has arrived ahead of an earlier one, as can happen with the
+   * acknowledgement of an own message. Each number is reported only once: if it is ahead on the next reading too, the
+   * relay withholds the earlier one, and waiting would be in vain.
    */
   hasOvertaken(seq: number): boolean {
-    const isNews = seq > this.expected && seq > this.overtaker;
-    if (isNews) this.overtaker = seq;
+    const isNews = seq > this.expected && seq > this.highestOutOfOrder;
+    if (isNews) this.highestOutOfOrder = seq;
     this.expected = Math.max(this.expected, seq + 1);
     return isNews;
   }
 
-  /** Takes a message from the relay, and returns it if it now waits for `apply`. */
+  /**
+   * Takes a message from the relay, and returns its item if it has been queued for `apply`. Without `hasRoom`, the
+   * message is dropped, and the whole log is read again later.
+   */
   offer(seq: number, message: Bytes, hasRoom: boolean): Item | undefined {
     const { ledger } = this.channel;
     if (seq < this.first) return undefined;
@@ -126,11 +141,11 @@ export abstract class HandshakeReader {
     if (this.anchor) {
       if (seq !== this.anchor.seq || item.hash !== this.anchor.hash) return undefined;
       this.anchor = undefined;
-      this.count(item);
+      this.advancePlace(item);
       return undefined;
     }
 
-    this.count(item);
+    this.advancePlace(item);
     const isKnown = ledger.kindOf(item.hash) !== undefined;
     if (isKnown) this.note(item, false);
     if (!hasRoom) this.forgetPlace();
@@ -141,9 +156,9 @@ export abstract class HandshakeReader {
     return item;
   }
 
-  /** Applies messages in the relay's order, for as long as `goesOn` says so. This runs inside a change. */
-  async apply(goesOn: () => boolean): Promise<void> {
-    while (this.queue.length > 0 && goesOn() && !this.mustStartOver) {
+  /** Applies messages in the relay's order, for as long as `shouldContinue` says so. This runs inside a change. */
+  async apply(shouldContinue: () => boolean): Promise<void> {
+    while (this.queue.length > 0 && shouldContinue() && !this.mustStartOver) {
       const item = this.queue.shift() as Item;
       await this.applyOne(item);
       item.epochAfter ??= this.channel.epoch;
@@ -152,7 +167,9 @@ export abstract class HandshakeReader {
     this.savePlace(this.queue.length === 0 ? this.last : undefined);
   }
 
-  /** Marks what the whole log has lacked, if that has been read. Call it after the last page, inside a change. */
+  /**
+   * After a reading of the whole log, marks the copied messages that were not in it as lost. This runs inside a change.
+   */
   noteLosses(): void {
     const { shown } = this;
     const { ledger } = this.channel;
@@ -170,7 +187,7 @@ export abstract class HandshakeReader {
     this.latest = undefined;
   }
 
-  /** Notes that the relay has a message. */
+  /** Records in the ledger that the relay has a message, with a copy if one is wanted and the message is new. */
   protected note({ hash, message }: Item, isWorthACopy: boolean): void {
     const { ledger } = this.channel;
     const isCopied = isWorthACopy && message.length <= COPY_BYTES_MAX && !ledger.kindOf(hash);
@@ -178,15 +195,21 @@ export abstract class HandshakeReader {
     this.shown?.add(hash);
   }
 
-  /** The acknowledgement of a repeated message has an earlier number. A later one shows that something was skipped. */
-  private count({ seq, hash }: Item): void {
+  /**
+   * Moves the reader's place past a message that has the next number. A lower number only acknowledges a repeated
+   * message, and is ignored. A higher one shows that something was skipped, so the whole log must be read.
+   */
+  private advancePlace({ seq, hash }: Item): void {
     if (this.next === undefined || seq < this.next) return;
     if (seq > this.next) return this.forgetPlace();
     this.next++;
     this.last = { seq, hash };
   }
 
-  /** Notes that all messages up to this one have been applied, if the next connection may rely on that. */
+  /**
+   * Saves the last applied message as the place from which the next connection resumes. Clears that place instead if
+   * the next connection must read the whole log.
+   */
   private savePlace(place: Place | undefined): void {
     const { state } = this.channel;
     if (this.next === undefined || this.shown || this.isHoldingBack) {

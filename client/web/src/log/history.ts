@@ -11,8 +11,9 @@ import type { Storage } from "../store/storage.js";
 const PAGE_ENTRIES = 256;
 
 /**
- * Own messages do not follow a clock that is further ahead of the time than this, or one member could use up the numbers.
- * A fixed bound would not do, because a message at the bound would take all later ones beyond it.
+ * How far a message's clock may be ahead of the time and still raise this device's clock. Without a bound, one member
+ * could use up the numbers. A fixed one would not do, because a message at the bound would take all later ones beyond
+ * it.
  */
 const CLOCK_LEAD_MS_MAX = 2 ** 52;
 
@@ -32,13 +33,14 @@ export interface HistoryState {
   handled: number;
 }
 
+/** What the index says of one entry. */
 interface Indexed {
   id: number;
   position: number;
   clock: number;
 }
 
-/** An entry as it is saved. A message has a clock unless its author's release knew none. */
+/** An entry as it is saved. A message has a logical `clock` for ordering, unless its author's release sent none. */
 export type Stored<T extends Entry = Entry> = T & { clock?: number };
 
 type WithoutId<T> = T extends Entry ? Omit<Stored<T>, "id"> : never;
@@ -53,7 +55,9 @@ export class History {
 
   /** The entries that can still change: pending messages, and gaps that are not filled. */
   private readonly open = new Map<number, Stored>();
-  /** The pending messages once more, out of the reach of an application that changes its entries. */
+  /**
+   * Private copies of the pending messages, so that an application that changes an entry cannot change what is sent.
+   */
   private readonly originals = new Map<number, Stored<Post>>();
   private added: Entry[] = [];
 
@@ -70,7 +74,10 @@ export class History {
     return this.state.pages.length * PAGE_ENTRIES + this.state.tail.length;
   }
 
-  /** Reads the entries that can still change. The journal is never rewritten, so their fields come from the state. */
+  /**
+   * Loads the pending messages and the open gaps, given their ids and how much each gap lacks. Those come from the
+   * state, because the journal is never rewritten.
+   */
   async reopen(pending: number[], missing: Map<number, number>): Promise<void> {
     const ids = [...pending, ...missing.keys()].sort((a, b) => a - b);
     for (const entry of await this.load(await this.find(ids))) {
@@ -80,6 +87,7 @@ export class History {
     }
   }
 
+  /** Loads the whole history into `all`, and keeps it in memory from then on. */
   async keepAll(): Promise<void> {
     this.all = await this.range(0, this.length);
   }
@@ -89,7 +97,7 @@ export class History {
     return Math.max(now, this.state.clock + 1);
   }
 
-  /** Adds an entry. Only the work of a change may call this. */
+  /** Adds an entry to the journal and the index. This runs inside a change. */
   append(fields: WithoutId<Entry>): Stored {
     const entry = { id: this.length, ...fields };
     this.index(entry, this.storage.add(entry.type === "data" ? toJson(entry) : JSON.stringify(entry)));
@@ -125,6 +133,7 @@ export class History {
     return this.originals.get(id) as Stored<Post>;
   }
 
+  /** Marks a pending message as stored by the relay. */
   noteSent(id: number): void {
     const entry = this.open.get(id);
     if (entry && isPost(entry)) entry.pending = false;
@@ -132,6 +141,7 @@ export class History {
     this.originals.delete(id);
   }
 
+  /** Updates how many messages a gap lacks. At 0 the gap is closed for good. */
   noteMissing(id: number, missing: number): void {
     const gap = this.open.get(id);
     if (gap?.type === "gap") gap.missing = missing;
@@ -178,6 +188,7 @@ export class History {
     return distinct.slice(Math.max(0, distinct.length - limit)).map((entry) => ({ ...entry }));
   }
 
+  /** Keeps an entry that can still change in memory. */
   private hold(entry: Stored): void {
     this.open.set(entry.id, entry);
     if (isPost(entry)) this.originals.set(entry.id, structuredClone(entry));
@@ -212,6 +223,7 @@ export class History {
     return found;
   }
 
+  /** Reads one page of the index. The number after the last full page gives the tail. */
   private async pageOfIndex(number: number): Promise<Indexed[]> {
     const page = this.state.pages[number];
     const [record] = page ? await this.storage.read([page[0]]) : [];
@@ -219,6 +231,7 @@ export class History {
     return slots.map(([position, clock], at) => ({ id: number * PAGE_ENTRIES + at, position, clock }));
   }
 
+  /** Returns the entries that the index has found, from memory if they are there, and otherwise from the journal. */
   private async load(wanted: Indexed[]): Promise<Stored[]> {
     const { all } = this;
     if (all) return wanted.map(({ id }) => all[id] as Stored);
@@ -247,19 +260,26 @@ function floorOf(entries: Indexed[], bound: number, count: number): number {
   return clocks.sort((a, b) => b - a)[count - 1] ?? -Infinity;
 }
 
+/** Orders two entries that have the same clock: by their sort keys, and then by their arrival. */
 function compareAtOneClock(a: Stored, b: Stored): number {
-  const [first, second] = [a, b].map(rankOf) as [string, string];
+  const [first, second] = [a, b].map(sortKeyOf) as [string, string];
   if (first === second) return a.id - b.id;
   return first < second ? -1 : 1;
 }
 
-/** Notices come last. Messages without a clock may have one time and one author, and then keep that author's order. */
-function rankOf(entry: Stored): string {
+/**
+ * The key that orders entries with the same clock. It is a message's id, and puts notices last. For a message without a
+ * clock it is the author, so that one author's messages keep their order.
+ */
+function sortKeyOf(entry: Stored): string {
   if (!isPost(entry)) return "~";
   return entry.clock === undefined ? entry.device : entry.messageId;
 }
 
-/** A device whose store has been restored may send a message that its later self had sent already. */
+/**
+ * Whether an entry is the same message as the one before it. A device that is restored from a backup may send one
+ * again.
+ */
 function isRepeat(entry: Stored, previous: Stored | undefined): boolean {
-  return previous !== undefined && entry.clock !== undefined && rankOf(entry) === rankOf(previous);
+  return previous !== undefined && entry.clock !== undefined && sortKeyOf(entry) === sortKeyOf(previous);
 }

@@ -1,8 +1,9 @@
-// What this device has seen in the relay's logs, by content. The relay's numbers are only hints, because a relay that is
-// restored from a backup forgets some of them and may use them again. The ledger also keeps copies, so that the device
-// can put back what the relay has lost.
+// The *ledger* records the envelopes and handshake messages that this device has seen at the relay, by their hashes.
+// The relay's numbers are only hints, because a relay that is restored from a backup forgets some of them and may use
+// them again. The ledger also keeps copies, so that the device can put back what the relay has lost.
 //
-// All of it is in the journal. Memory has only the latest items, except for a while after something unusual has needed the others.
+// All of it is in the journal. Memory has only the latest items, except for a while after `recall` has loaded the
+// others.
 
 import { base64url, fromBase64url, type Bytes } from "../bytes.js";
 import type { Storage } from "../store/storage.js";
@@ -19,16 +20,19 @@ const COPIES_PER_READ = 64;
 /** Memory keeps all items for this long after they were last needed. */
 const RECALL_MS = 60_000;
 
-/** Nobody can make a key that begins like another's for this many digits. */
+/** How many hex digits of an author's key a record keeps. Nobody can make a key that shares so many with another's. */
 const AUTHOR_DIGITS = 20;
 
-/** The number of something that the relay had, and no longer has. */
+/** The `seq` of an item that the relay has lost. */
 const LOST = 0;
 
-/** The number of every handshake message that the relay has. Their places do not matter here. */
+/** The `seq` of every handshake message that the relay has. The ledger does not need their real numbers. */
 export const PRESENT = 1;
 
-/** An envelope is `earlier` if it is from before this device joined, and `unread` while it cannot be decrypted. */
+/**
+ * What an item is: a handshake message, or an envelope that is from `earlier` than this device's joining, `unread`
+ * because it could not be decrypted, or `read`.
+ */
 export type Kind = "handshake" | "earlier" | "unread" | "read";
 
 /** How a record of the ledger begins. Release 0.3.0 wrote the second form, with only a hash after it. */
@@ -44,10 +48,11 @@ interface LedgerRecord {
   seq?: number;
   /** The payload's author and counter, a space, and its mark. */
   link?: string | undefined;
+  /** The item's bytes in base64url. */
   copy?: string | undefined;
 }
 
-/** What an author has signed for one counter of its chain. */
+/** Identifies the payload that an author has signed for one counter. Two marks for one counter prove a fork. */
 export interface LinkMark {
   author: string;
   ctr: number;
@@ -60,10 +65,11 @@ interface Recalled {
   marks: Map<string, string>;
 }
 
+/** An envelope or a handshake message that this device has seen. */
 interface Item {
   hash: string;
   kind: Kind;
-  /** Missing if release 0.3.0 has noted the item. */
+  /** The relay's number for the item, `LOST` or `PRESENT`. Release 0.3.0 recorded none. */
   seq: number | undefined;
   /** The position of the journal's record that has a copy. */
   copyAt: number | undefined;
@@ -76,13 +82,13 @@ export interface Place {
 }
 
 export interface LedgerState {
-  /** A ring with the latest of the `noted` notes on envelopes. */
+  /** A ring buffer with the latest records of envelopes. `noted` counts all that have been written to it. */
   recent: Item[];
   noted: number;
   /** The highest number of an envelope that has left the ring. */
   forgottenSeq: number;
   hasHandshakes: boolean;
-  /** Whether the copies of handshake messages have begun, which they do where this device joined. */
+  /** Whether a handshake message has been copied yet. The copies begin where this device joined. */
   copiesHandshakes: boolean;
   /** Whether the relay lacks something that this device can put back. */
   hasLost: boolean;
@@ -111,18 +117,22 @@ export class Ledgers {
     return this.isWhole && performance.now() - this.neededAt > RECALL_MS;
   }
 
+  /** Loads all items of all ledgers from the journal into memory, unless they are there. */
   recall(): Promise<void> {
     this.neededAt = performance.now();
     return (this.recalling ??= this.read());
   }
 
-  /** Keeps only the latest items. No channel may be catching up, because that relies on what it has recalled. */
+  /**
+   * Drops all but the latest items from memory. No channel may be catching up, because that relies on the older ones.
+   */
   release(): void {
     this.isWhole = false;
     this.recalling = undefined;
     for (const ledger of this.all) ledger.forgetOldest();
   }
 
+  /** Scans the whole journal, and gives each ledger its items. */
   private async read(): Promise<void> {
     const byChannel = new Map<number, Recalled>();
     await this.storage.scan((line, position) => {
@@ -145,7 +155,7 @@ export class Ledgers {
 
 export class Ledger {
   private items = new Map<string, Item>();
-  /** The marks of the payloads by their places, while memory holds all items. */
+  /** The payloads' marks by author and counter, while memory holds all items. */
   private marks = new Map<string, string>();
   private readonly lost = new Set<string>();
   private readonly channel: number;
@@ -161,7 +171,7 @@ export class Ledger {
     }
   }
 
-  /** What is known of a recent item. An older one may be reported as unknown. */
+  /** The kind of an item that is in memory. An older item may be reported as unknown. */
   kindOf(hash: string): Kind | undefined {
     return this.items.get(hash)?.kind;
   }
@@ -179,40 +189,41 @@ export class Ledger {
   /** The mark of the payload that this device has read or written for an author's counter. */
   async markOf(author: string, ctr: number): Promise<string | undefined> {
     await this.recall();
-    return this.marks.get(placeOf(author, ctr));
+    return this.marks.get(linkKeyOf(author, ctr));
   }
 
-  /** Takes up all items of the journal. Those in memory are at least as new. */
+  /** Merges the items from the journal with those in memory. The latter win, because they are at least as new. */
   complete({ items, marks }: Recalled): void {
     const newer = this.items;
     this.marks = marks;
     this.items = items;
     for (const item of newer.values())
       items.set(item.hash, { ...item, copyAt: items.get(item.hash)?.copyAt ?? item.copyAt });
-    for (const item of items.values()) this.track(item);
+    for (const item of items.values()) this.updateFlags(item);
   }
 
-  /** Notes that the relay has an item. A copy that is given once stays. */
+  /** Records that the relay has an item under the number `seq`. The first `bytes` given for it are kept as its copy. */
   note(hash: string, kind: Kind, seq: number, bytes?: Bytes, link?: LinkMark): void {
     const known = this.items.get(hash);
     const copy = bytes && known?.copyAt === undefined ? base64url(bytes) : undefined;
     if (known?.kind === kind && known.seq === seq && !copy) return;
-    if (link && this.ledgers.isWhole) this.marks.set(placeOf(link.author, link.ctr), link.mark);
+    if (link && this.ledgers.isWhole) this.marks.set(linkKeyOf(link.author, link.ctr), link.mark);
 
     // A copy needs no escapes, and `JSON.stringify` would spend most of its time on looking for them.
     const record: LedgerRecord = { type: "ledger", hash, kind, seq };
     if (this.channel !== 0) record.channel = this.channel;
-    if (link) record.link = `${placeOf(link.author, link.ctr)} ${link.mark}`;
+    if (link) record.link = `${linkKeyOf(link.author, link.ctr)} ${link.mark}`;
     const json = JSON.stringify(record);
     const position = this.ledgers.storage.add(copy ? `${json.slice(0, -1)},"copy":"${copy}"}` : json);
     const item = Object.freeze({ hash, kind, seq, copyAt: copy ? position : known?.copyAt });
     this.items.delete(hash);
     this.items.set(hash, item);
-    this.track(item);
+    this.updateFlags(item);
     if (kind !== "handshake") this.noteRecent(item);
     if (!this.ledgers.isWhole && this.items.size > 2 * ITEMS_MAX) this.forgetOldest();
   }
 
+  /** Records that the relay no longer has an item. If there is a copy, it will be put back. */
   noteLost(hash: string): void {
     const kind = this.kindOf(hash);
     if (kind) this.note(hash, kind, LOST);
@@ -223,7 +234,10 @@ export class Ledger {
     this.note(hash, "read", LOST, undefined, link);
   }
 
-  /** The envelopes that the relay had when this device last looked, by ascending number, from one at or before `seq` on. */
+  /**
+   * Lists the envelopes that the relay had when this device last looked, by ascending number. The list reaches back to
+   * `seq` at least, and the journal is read only if the recent ones do not.
+   */
   async envelopesFrom(seq: number): Promise<Place[]> {
     const { forgottenSeq } = this.state;
     const recent = this.placesAbove(forgottenSeq);
@@ -239,7 +253,7 @@ export class Ledger {
     return copied.map(({ hash }) => hash);
   }
 
-  /** What the relay lacks, in the order in which this device dealt with it. What it gets back meanwhile is left out. */
+  /** Yields the copies of what the relay has lost, in their original order. What it gets back meanwhile is skipped. */
   async *lostItems(): AsyncGenerator<{ hash: string; kind: Kind; bytes: Bytes }> {
     const lost = [...this.lost].map((hash) => this.items.get(hash) as Item & { copyAt: number });
     lost.sort((a, b) => a.copyAt - b.copyAt);
@@ -254,6 +268,7 @@ export class Ledger {
     }
   }
 
+  /** Drops the marks and the older items from memory, except for items that are in the state or must be put back. */
   forgetOldest(): void {
     const recent = new Set(this.state.recent.map(({ hash }) => hash));
     for (const hash of [...this.items.keys()].slice(0, -ITEMS_MAX)) {
@@ -262,6 +277,7 @@ export class Ledger {
     this.marks.clear();
   }
 
+  /** The envelopes in memory whose numbers are above `floor`, by ascending number. */
   private placesAbove(floor: number): Place[] {
     const places: Place[] = [];
     for (const { hash, kind, seq = 0 } of this.items.values()) {
@@ -270,7 +286,8 @@ export class Ledger {
     return places.sort((a, b) => a.seq - b.seq);
   }
 
-  private track({ hash, kind, seq, copyAt }: Item): void {
+  /** Brings the set of lost items and the state's flags up to date with one item. */
+  private updateFlags({ hash, kind, seq, copyAt }: Item): void {
     const { state, lost } = this;
     if (copyAt !== undefined && seq === LOST) lost.add(hash);
     else lost.delete(hash);
@@ -280,6 +297,7 @@ export class Ledger {
     state.copiesHandshakes ||= kind === "handshake" && copyAt !== undefined;
   }
 
+  /** Adds an envelope to the state's ring buffer, in place of the oldest. */
   private noteRecent(item: Item): void {
     const { state } = this;
     const slot = state.noted++ % RECENT_MAX;
@@ -288,6 +306,7 @@ export class Ledger {
   }
 }
 
-function placeOf(author: string, ctr: number): string {
+/** The key under which the mark for an author's counter is stored. */
+function linkKeyOf(author: string, ctr: number): string {
   return `${author.slice(0, AUTHOR_DIGITS)}/${ctr}`;
 }

@@ -6,6 +6,7 @@ import type { Channel } from "./channel.js";
 import { PRESENT } from "./ledger.js";
 import { storeEnvelope } from "./retention.js";
 
+/** Whether the relay has lost something of this channel that this device should publish again. */
 export function mustPutBack(channel: Channel): boolean {
   return channel.state.ledger.hasLost && channel.mayPutBack;
 }

@@ -1,7 +1,9 @@
-// A group's chain of retention keys at the relay (docs/protocol/retention.md).
+// A group's chain of retention keys at the relay (docs/protocol/retention.md). Its latest key signs the *manifest*,
+// which lists the files that the relay must keep.
 //
 // Any device that the relay admits can begin the chain of a group whose id it knows. Whoever has a key of the chain can
-// freeze the group, and can also end a freeze. So the first key must be one that the honest members have.
+// *freeze* the group, so that the relay refuses its envelopes, and can also end a freeze. So the first key must be one
+// that the honest members have.
 
 import type { Bytes } from "../bytes.js";
 import { Identity } from "../crypto.js";
@@ -18,12 +20,13 @@ const Request = { CONTROL: 6, MANIFEST: 7, RESOLUTION: 11, POSITION: 12 } as con
 const DOES_NOT_FIT = "reject/malformed_header";
 const FROZEN = "denied/group_frozen";
 
-/** Rooms never change their retention key. */
+/** The retention epoch of every record. It stays 0, because rooms never change their retention key. */
 const EPOCH = 0;
 
 const MANIFEST_FILES_MAX = 4096;
 const CLAIM_ATTEMPTS_MAX = 10;
 
+/** Makes a BLOB request, and returns which form its answer has, and the answer's fields. */
 export async function askBlob(connection: Connection, request: number, fields: Value[]) {
   const [form, answer] = await connection.ask(Tag.BLOB, [request, fields]);
   return { form: asUint(form), fields: asArray(answer) };
@@ -40,11 +43,14 @@ export async function beginChain(connection: Connection, { group, retentionSeed 
   }
 }
 
-/** Whether the shared key can sign the group's manifests. A member may have handed the chain over to a key of its own. */
+/**
+ * Returns whether the shared key can sign the group's manifests, since a member may have moved the chain on to a key of
+ * its own. On the way, it begins a missing chain and ends a freeze.
+ */
 export async function holdsChain(connection: Connection, venue: Venue): Promise<boolean> {
   const [epoch, control] = (await askBlob(connection, Request.POSITION, [venue.group])).fields;
   if (control === null) await beginChain(connection, venue);
-  return epoch === EPOCH && (await thaw(connection, venue));
+  return epoch === EPOCH && (await unfreeze(connection, venue));
 }
 
 /** Adds a file to the group's manifest, without which the relay would delete it after a day. */
@@ -65,14 +71,18 @@ export async function claim(connection: Connection, { group, retentionSeed }: Ve
   }
 }
 
-/** Has the relay store an envelope, and returns its number. A freeze only protects deletions, which rooms do not make. */
+/**
+ * Has the relay store an envelope, and returns its number. If the group is frozen, this tries to end the freeze, and
+ * throws an error that is retryable if it could. That is safe, because a freeze guards against deletions, which rooms
+ * do not make.
+ */
 export async function storeEnvelope(connection: Connection, venue: Venue, envelope: Bytes): Promise<number> {
   try {
     const [, seq] = await connection.request({ tag: Tag.SEND, fields: [envelope] }, Tag.SEND_ACK);
     return asUint(seq);
   } catch (cause) {
     if (!isRefusal(cause, FROZEN)) throw cause;
-    const retryable = await thaw(connection, venue);
+    const retryable = await unfreeze(connection, venue);
     const advice = retryable ? "If that goes on, a host must remove that member." : "Leave it, and start another.";
     const message = `A member has frozen a conversation at the relay. ${advice}`;
     throw new RoomError("refused", message, { cause, retryable, relayCode: FROZEN });
@@ -85,7 +95,7 @@ export function isFrozenForGood(error: unknown): boolean {
 }
 
 /** Ends the group's freeze, if it has one. Returns `false` if the chain has not begun with the shared key. */
-async function thaw(connection: Connection, { group, retentionSeed }: Venue): Promise<boolean> {
+async function unfreeze(connection: Connection, { group, retentionSeed }: Venue): Promise<boolean> {
   const signer = await Identity.fromSeed(retentionSeed);
   try {
     await askBlob(connection, Request.RESOLUTION, await signed(signer, [group, EPOCH, signer.publicKey]));

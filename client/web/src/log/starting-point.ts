@@ -1,4 +1,5 @@
-// Lets a guest begin to read where its host stands, so that it does not download the history that it cannot decrypt.
+// A *starting point* tells a guest how far its host has read the log. The guest begins there, and so does not download
+// the history that it cannot decrypt.
 //
 // The guest must still notice if an author's first message to it is withheld. So the host names every envelope that
 // such a message could follow. The functions here run inside a change.
@@ -13,20 +14,23 @@ import { acknowledgedHead, hashOf } from "./sealed.js";
 /** A device lists at most this many envelopes from before its time. */
 const EARLIER_MAX = 2000;
 
-/** Notes an envelope from before this device joined. */
+/** Remembers an envelope from before this device joined. If there are too many, the whole list is given up. */
 export function noteEarlier({ state }: Channel, hash: string): void {
   const { earlier } = state;
   if (!earlier || earlier.includes(hash)) return;
   state.earlier = earlier.length < EARLIER_MAX ? Object.freeze([...earlier, hash]) : undefined;
 }
 
-/** Notes a later envelope of the room that is in no author's chain on this device. */
+/** Remembers an envelope of the room that was unreadable or refused, since its author's next payload may follow it. */
 export function notePassedOver({ isRoom, state }: Channel, hash: string): void {
   const { passedOver = [] } = state;
   if (isRoom) state.passedOver = Object.freeze([...passedOver.slice(1 - limits.passedOver), hash]);
 }
 
-/** Returns `undefined` if this device does not know where every member's chain stands. */
+/**
+ * Makes a guest's starting point: the last envelope that this device has read, and all that a member's next payload
+ * could follow. Returns `undefined` if those are unknown or too many, and the guest then reads the whole log.
+ */
 export async function writeStartingPoint(room: Channel): Promise<Value | undefined> {
   const { context, ledger, state } = room;
   const others = room.members.filter((member) => member !== context.self.key);
@@ -44,6 +48,7 @@ export async function writeStartingPoint(room: Channel): Promise<Value | undefin
   return hashes.length > EARLIER_MAX ? undefined : [last.seq, unhex(last.hash), hashes.map(unhex)];
 }
 
+/** Moves a guest's cursor to its starting point, and records the envelopes in that as being from before it joined. */
 export function takeStartingPoint({ ledger, state }: Channel, point: Value): void {
   const [seq, last, hashes] = asArray(point);
   const earlier = [last, ...asArray(hashes).slice(0, EARLIER_MAX)].map((hash) => hex(asBytes(hash, 32)));

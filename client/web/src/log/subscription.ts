@@ -12,11 +12,15 @@ import type { HandshakeReader, Item } from "./handshake-reader.js";
 import { openAhead, receiveEnvelope } from "./inbox.js";
 import type { Place } from "./ledger.js";
 
-/** Frames beyond this backlog are dropped and fetched again. It holds a page and a long log of handshakes. */
+/**
+ * How many bytes of frames may wait to be applied, which is enough for a page and a long log of handshakes. Further
+ * frames are dropped and fetched again.
+ */
 const BACKLOG_BYTES_MAX = 32 * 1024 * 1024;
+/** What a held frame is taken to cost in memory besides its content, so that tiny ones count against the limits too. */
 export const FRAME_OVERHEAD_BYTES = 256;
 
-/** A busy relay may answer with an empty page. After this many in a row, the rest is taken to be withheld. */
+/** After how many empty pages in a row the rest of the log counts as withheld. A busy relay may send one or two. */
 const EMPTY_PAGES_MAX = 3;
 
 /** Each attempt to find an envelope that the relay still has goes back this many times as far as the one before. */
@@ -37,11 +41,13 @@ export interface Feed {
   request(from: number, firstHandshake: number): Promise<void>;
   /** Applies what the channel depends on, and returns whether that is up to date. This runs inside a change. */
   prepare(): Promise<boolean>;
-  /** Has `applyAll` called soon. */
+  /** Schedules a change that calls `applyAll`. */
   drain(): void;
 }
 
-/** An envelope of the room that has arrived live also has the handshake message that came last before it. */
+/**
+ * A received envelope. If it has arrived live in the room, `follows` is the last handshake message queued before it.
+ */
 interface Arrived extends Push {
   follows?: Item | undefined;
 }
@@ -53,12 +59,17 @@ export class Subscription {
   clearedEpoch = 0;
 
   private pushes: Arrived[] = [];
+  /** The envelopes that have arrived before their keys. */
   private early: Envelope[] = [];
   private backlogBytes = 0;
+  /** Set if frames may have been missed since the last SUB, so that another is needed. */
   private hasSkipped = false;
   /** The relay's last number when the current page was asked for. */
   private head = 0;
-  /** A relay cannot go back in time without ending its connections, so it is checked once on each. */
+  /**
+   * Whether this connection has checked the relay for lost envelopes. Once is enough, since a restore ends all
+   * connections.
+   */
   private hasCheckedRelay = false;
   /** The numbers of own envelopes beyond the cursor. The relay does not push those to their author. */
   private readonly stored = new Set<number>();
@@ -105,8 +116,8 @@ export class Subscription {
         await this.apply(page, hasSkipped);
         return !handshakes.mustStartOver;
       });
-      const [goesOn] = await Promise.all([applied, prefetched]);
-      if (!goesOn) return;
+      const [shouldContinue] = await Promise.all([applied, prefetched]);
+      if (!shouldContinue) return;
       if (!prefetched || !handshakes.knowsPlace) await this.requestPage(from);
     }
 
@@ -125,7 +136,7 @@ export class Subscription {
     this.feed.drain();
   }
 
-  /** Has the channel catch up once more. */
+  /** Marks the channel as no longer up to date, which makes it catch up again. */
   fallBehind(): void {
     if (this.hasSkipped) return;
     this.hasSkipped = true;
@@ -133,7 +144,7 @@ export class Subscription {
     this.channel.context.turns.notify();
   }
 
-  /** Takes the head in a SUB_ACK. */
+  /** Starts a new page when its SUB_ACK arrives. `head` is the number of the relay's last envelope. */
   receiveHead(head: number): void {
     // No SUB asks from 0, so a head of 0 is the relay's notice that it has skipped envelopes.
     if (head === 0) return this.fallBehind();
@@ -142,6 +153,7 @@ export class Subscription {
     this.handshakes.begin();
   }
 
+  /** Queues a handshake message. In the room, one that arrives out of order starts a new catch-up. */
   receiveHandshake(seq: number, message: Bytes): void {
     // The first commit wins, so every member must apply the room's messages in the order of their numbers.
     if (this.channel.isRoom && this.handshakes.hasOvertaken(seq)) this.fallBehind();
@@ -149,6 +161,7 @@ export class Subscription {
     if (item) this.addToBacklog(item.hasOwnBound ? 0 : message.length + FRAME_OVERHEAD_BYTES);
   }
 
+  /** Queues an envelope, unless frames have been missed and it will be fetched again anyway. */
   receivePush(push: Push): void {
     const follows = this.isLive && this.channel.isRoom ? this.handshakes.latest : undefined;
     if (!this.hasSkipped) this.pushes.push(follows ? { ...push, follows } : push);
@@ -200,6 +213,10 @@ export class Subscription {
     }
   }
 
+  /**
+   * Fetches the page of envelopes from `from` on, with the handshake messages that are new. If the handshake log has
+   * changed since it was last read, this asks again for all of that.
+   */
   private async requestPage(from: number): Promise<void> {
     const { handshakes } = this;
     const firstHandshake = await handshakes.prepare();
@@ -212,7 +229,7 @@ export class Subscription {
     await this.requestPage(from);
   }
 
-  /** Takes the envelopes up to the number `last` out of `expected`, and marks those that the page lacks. */
+  /** Takes the envelopes up to the number `last` out of `expected`, and marks those that the page lacks as lost. */
   private noteLosses(expected: Place[], page: Push[], last: number): void {
     if (expected.length === 0) return;
     const shown = new Set(page.flatMap(({ envelope }) => (envelope ? hex(envelope.hash) : [])));
@@ -222,12 +239,14 @@ export class Subscription {
     }
   }
 
+  /** Counts a received frame against the backlog's limit, and has it applied soon if the channel is live. */
   private addToBacklog(bytes: number): void {
     this.backlogBytes += bytes;
     if (this.backlogBytes > BACKLOG_BYTES_MAX) this.fallBehind();
     if (this.isLive) this.feed.drain();
   }
 
+  /** Marks the channel as up to date unless it must be read again, and schedules what has arrived meanwhile. */
   private becomeLive(): void {
     if (this.handshakes.mustStartOver) return this.fallBehind();
     this.isLive = !this.hasSkipped;
@@ -235,8 +254,9 @@ export class Subscription {
   }
 
   /**
-   * A handshake message is applied only when an envelope needs it, or at the end. The relay sends all of them first, and
-   * the history should show each change of the members where it happened.
+   * Applies envelopes in order, and moves the cursor past them. A handshake message is applied only when an envelope
+   * needs it, or with `isEnd` after the last one. The relay sends all of them first, but the history should show each
+   * change of the members where it happened.
    */
   private async apply(pushes: Arrived[], isEnd: boolean): Promise<void> {
     const { channel, handshakes } = this;
@@ -261,14 +281,20 @@ export class Subscription {
     if (isEnd && !handshakes.mustStartOver) await this.receiveEarly();
   }
 
-  /** Moves on to a handshake message, once the envelopes that have arrived before it are read. */
+  /**
+   * Applies the handshake messages up to `item`, and records its epoch as a barrier. The envelopes that arrived before
+   * it must have been read.
+   */
   private async passBarrier(item: Item): Promise<void> {
     const { channel, handshakes } = this;
     if (item.epochAfter === undefined) await handshakes.apply(() => item.epochAfter === undefined);
     if (item.epochAfter !== undefined) channel.passBarrier(item.epochAfter);
   }
 
-  /** Begins to decrypt the envelopes from the index `first` on whose keys are there. Returns the index after them. */
+  /**
+   * Starts decrypting the envelopes from the index `first` up to `end`, and stops at one whose keys have not arrived.
+   * Returns the index of the first that it has not started.
+   */
   private async openAhead(pushes: Push[], first: number, end: number): Promise<number> {
     let at = first;
     for (; at < Math.min(end, pushes.length); at++) {
@@ -276,7 +302,8 @@ export class Subscription {
       if (envelope && !this.channel.hasReached(envelope)) break;
       if (envelope) openAhead(this.channel, envelope);
 
-      // Envelopes that begin together advance in step, and the threads that check signatures would wait for the last one.
+      // Yielding staggers the envelopes. Otherwise all would advance in step, and the threads that check signatures
+      // would be idle until the last is decrypted.
       await Promise.resolve();
     }
     return at;
@@ -289,12 +316,13 @@ export class Subscription {
     while (this.stored.delete(state.cursor + 1)) state.cursor++;
   }
 
-  /** What does not fit leaves a gap, which the next connection fills. */
+  /** Holds an envelope until its keys arrive. One that does not fit leaves a gap, which the next connection fills. */
   private holdEarly(envelope: Envelope): void {
     const heldBytes = this.early.reduce((sum, { ct }) => sum + ct.length + FRAME_OVERHEAD_BYTES, 0);
     if (heldBytes < EARLY_BYTES_MAX) this.early.push(envelope);
   }
 
+  /** Reads the held envelopes whose keys have arrived by now. */
   private async receiveEarly(): Promise<void> {
     const { channel } = this;
     const due = this.early.filter((envelope) => channel.hasReached(envelope));

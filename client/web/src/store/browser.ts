@@ -7,11 +7,12 @@ import { RoomError } from "../error.js";
 import { publicStore } from "./paged.js";
 import type { Store } from "./store.js";
 
-/** A page that is being reloaded gives up its lock after its successor has started, and a slow one much later. */
+/** How long to wait for the lock. A page that is being reloaded may release it long after its successor has started. */
 const LOCK_WAIT_MS = 20_000;
+/** How long to wait for the lock once its holder has answered that the store is in use. */
 const CLOSING_WAIT_MS = 1500;
 
-/** What a page asks whoever has the store open, and what that one answers unless it is about to go. */
+/** The messages by which a page asks whether the store is open elsewhere, and by which a page that has it answers. */
 const QUESTION = "in use?";
 const ANSWER = "in use";
 
@@ -21,11 +22,11 @@ const RECONNECT_PAUSES_MS = [0, 100, 500, 2000];
 /** The errors of a transaction whose connection has been cut before it began, or while it ran. */
 const CONNECTION_ERRORS = ["InvalidStateError", "UnknownError", "AbortError"];
 
-/** The object store of this name has the state under the same key, and what has extended it under ascending numbers. */
+/** The name of the state's object store, and the state's key in it. What `extend` adds is under ascending numbers. */
 const STATE = "state";
 const JOURNAL = "journal";
 
-/** The object store of this name has the stamp under the same key. Version 1 of the database lacks it. */
+/** The name of the stamp's object store, and the stamp's key in it. Version 1 of the database lacks it. */
 const STAMP = "stamp";
 const VERSION = 2;
 
@@ -48,6 +49,9 @@ export function browserStore(name: string, { takeOver = false }: { takeOver?: bo
   let firstKey: number | undefined;
   let isCleared = false;
 
+  /**
+   * Runs `work` in a transaction and leaves a new stamp. Throws without writing if somebody else has changed the stamp.
+   */
   async function write(work: (tables: Tables) => void): Promise<void> {
     const next = crypto.randomUUID();
     const found = await database.transact("readwrite", (tables) => {
@@ -69,6 +73,7 @@ export function browserStore(name: string, { takeOver = false }: { takeOver?: bo
     isCleared = false;
   }
 
+  /** The key of the journal's first record for `next`, and of its last for `prev`. */
   async function keyAt(direction: IDBCursorDirection): Promise<number | undefined> {
     const found = await database.transact("readonly", ({ journal }) => journal.openKeyCursor(null, direction));
     return found.result?.key as number | undefined;
@@ -155,7 +160,7 @@ class Database {
     this.frame = undefined;
   }
 
-  /** Another tab can hold the deletion up, which then happens later. */
+  /** Deletes the database. If another tab holds that up, this resolves anyway, and the deletion happens later. */
   delete(): Promise<unknown> {
     return new Promise((resolve) => {
       const request = this.factory.deleteDatabase(this.name);
@@ -186,6 +191,7 @@ class Database {
     }
   }
 
+  /** Connects if necessary, runs `work` in one transaction, and waits until that is durable. */
   private async attempt<T>(mode: IDBTransactionMode, work: (tables: Tables) => T): Promise<T> {
     if (!this.isOpen) throw new Error("the store is not open");
     this.connection ??= await connect(this.factory, this.name);
@@ -207,7 +213,10 @@ class Database {
     return this.frame?.contentWindow?.indexedDB ?? indexedDB;
   }
 
-  /** Once WebKit's process for storage has ended, no document from before can connect again. A new, empty one can. */
+  /**
+   * Makes further connections go through a new, hidden iframe. Once WebKit's process for storage has ended, only a
+   * document that was created afterwards can connect.
+   */
   private useNewFrame(): void {
     if (typeof document === "undefined" || !this.isOpen) return;
     this.frame?.remove();
@@ -258,6 +267,7 @@ async function lock(name: string, steal: boolean): Promise<() => void> {
   };
 }
 
+/** Opens the database, and creates the object stores that it lacks. */
 function connect(factory: IDBFactory, name: string): Promise<IDBDatabase> {
   return new Promise((resolve, reject) => {
     const request = factory.open(name, VERSION);

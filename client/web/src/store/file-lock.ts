@@ -7,7 +7,7 @@ import { open } from "node:fs/promises";
 import { createServer } from "node:net";
 import { RoomError } from "../error.js";
 
-/** A store's files hold keys and plaintext. */
+/** The mode of a store's files. Only their owner may read them, because they hold keys and plaintext. */
 export const OWNER_ONLY = 0o600;
 
 /** The flag of macOS and the BSDs that locks a file while opening it. */

@@ -11,7 +11,9 @@ import { lock, OWNER_ONLY } from "./file-lock.js";
 import { publicStore, type PagedStore } from "./paged.js";
 import type { Store } from "./store.js";
 
-/** Release 0.3.0 has the journal's length in this line. It refuses the heading, and so leaves the journal alone. */
+/**
+ * The first line of PATH. Release 0.3.0 expects a number there, so it refuses this format and leaves the journal alone.
+ */
 const HEADING = "drover store 2\n";
 
 /** The journal is read in blocks of whole records, which begin about this far apart. */
@@ -20,7 +22,7 @@ const BLOCK_BYTES = 128 * 1024;
 const LINE_BREAK = 0x0a;
 
 /** A place in the journal: how many records and bytes come before it. */
-type Mark = [records: number, bytes: number];
+type JournalOffset = [records: number, bytes: number];
 
 /** A store in the file at `path` and one beside it. After a restore of older ones, a host must readmit the device. */
 export function fileStore(path: string): Store {
@@ -31,16 +33,18 @@ class FileStore implements PagedStore {
   private journal: FileHandle | undefined;
   /** PATH, once this program has appended to it. */
   private file: FileHandle | undefined;
+  /** The length of the valid part of PATH. */
   private fileBytes = 0;
-  private end: Mark = [0, 0];
+  private end: JournalOffset = [0, 0];
   /** Where the journal's blocks begin. */
-  private blocks: Mark[] = [];
+  private blocks: JournalOffset[] = [];
   /** Set while PATH is missing, as it is halfway through a restore. A journal is then left alone until the first save. */
   private isUnsaved = false;
   private unlock: (() => Promise<unknown>) | undefined;
 
   constructor(private readonly path: string) {}
 
+  /** Locks the store, reads its state, and cuts off what a crash has left at the journal's end. */
   async open() {
     const { path } = this;
     await mkdir(dirname(path), { recursive: true });
@@ -62,14 +66,15 @@ class FileStore implements PagedStore {
     return { state, length: this.end[0] };
   }
 
+  /** Returns the journal's records from `first` up to, but without, `end`. It reads only the blocks that hold them. */
   async read(first: number, end: number): Promise<string[]> {
     const { journal } = this;
     if (!journal) throw new Error("the store is not open");
-    const marks = [...this.blocks, this.end];
+    const offsets = [...this.blocks, this.end];
     const found: string[] = [];
 
     for (let block = this.blocks.findLastIndex(([records]) => records <= first); first + found.length < end; block++) {
-      const [start, stop] = marks.slice(block, block + 2);
+      const [start, stop] = offsets.slice(block, block + 2);
       if (!start || !stop) break;
       const bytes = Buffer.allocUnsafe(stop[1] - start[1]);
       const { bytesRead } = await journal.read(bytes, 0, bytes.length, start[1]);
@@ -84,16 +89,18 @@ class FileStore implements PagedStore {
     return found;
   }
 
+  /** Appends to the journal, and then replaces PATH. Only that second step makes the new records valid. */
   async save(state: string, records: string[]): Promise<void> {
     if (this.isUnsaved) await this.journal?.truncate(0);
     this.isUnsaved = false;
     await this.append(records);
     const text = HEADING + lineOf([this.end, ...this.blocks], state);
     await this.closeFile();
-    await replace(this.path, text);
+    await replaceAtomically(this.path, text);
     this.fileBytes = Buffer.byteLength(text);
   }
 
+  /** Appends to the journal, and then adds a line to PATH, which extends the state and makes the new records valid. */
   async extend(suffix: string, records: string[]): Promise<void> {
     const knownBlocks = this.blocks.length;
     await this.append(records);
@@ -108,6 +115,7 @@ class FileStore implements PagedStore {
     this.fileBytes += line.length;
   }
 
+  /** Deletes both files. A journal without PATH is spared, because it may be half of a restored backup. */
   async clear(): Promise<void> {
     if (this.isUnsaved && (await this.journal?.stat())?.size) return;
     await this.closeFile();
@@ -128,6 +136,7 @@ class FileStore implements PagedStore {
     this.file = undefined;
   }
 
+  /** Adds records to the journal, and waits until they are on the disk. */
   private async append(records: string[]): Promise<void> {
     if (!this.journal) throw new Error("the store is not open");
     if (records.length === 0) return;
@@ -150,13 +159,13 @@ class FileStore implements PagedStore {
     this.fileBytes = HEADING.length;
 
     for (const [at, line] of lines.entries()) {
-      const [, checksum, content = "", marks = "", part = ""] = /^(\d+) ((\S+) (.*))\n$/s.exec(line) ?? [];
+      const [, checksum, content = "", offsets = "", part = ""] = /^(\d+) ((\S+) (.*))\n$/s.exec(line) ?? [];
       if (checksum !== String(crc32(content))) {
         if (at > 0 && at === lines.length - 1) break;
         throw new Error(`${this.path} is damaged`);
       }
 
-      const [end, ...blocks] = JSON.parse(marks) as [Mark, ...Mark[]];
+      const [end, ...blocks] = JSON.parse(offsets) as [JournalOffset, ...JournalOffset[]];
       this.end = end;
       this.blocks = this.blocks.concat(blocks);
       this.fileBytes += Buffer.byteLength(line);
@@ -173,6 +182,7 @@ class FileStore implements PagedStore {
     return state;
   }
 
+  /** Scans the journal to count its records and find its blocks, which release 0.3.0 did not save. */
   private async findBlocks(journal: FileHandle): Promise<void> {
     this.end = [0, 0];
     let offset = 0;
@@ -185,9 +195,9 @@ class FileStore implements PagedStore {
   }
 }
 
-/** A line of PATH. The first mark is the journal's end, and the others are where new blocks begin. */
-function lineOf(marks: Mark[], part: string): string {
-  const content = `${JSON.stringify(marks)} ${part}`;
+/** Formats a line of PATH. The first offset is the journal's end, and the others are where new blocks begin. */
+function lineOf(offsets: JournalOffset[], part: string): string {
+  const content = `${JSON.stringify(offsets)} ${part}`;
   return `${crc32(content)} ${content}\n`;
 }
 
@@ -200,7 +210,8 @@ async function readIfPresent(path: string): Promise<string | undefined> {
   }
 }
 
-async function replace(path: string, text: string): Promise<void> {
+/** Replaces a file durably, so that a crash leaves either the old or the new one. */
+async function replaceAtomically(path: string, text: string): Promise<void> {
   const file = await open(`${path}.new`, "w", OWNER_ONLY);
   try {
     await file.writeFile(text);

@@ -15,9 +15,10 @@ export interface PagedStore {
   close(): Promise<void>;
 }
 
+/** For each result of `publicStore`, the store behind it and the methods that it had at first. */
 const originals = new WeakMap<Store, { methods: Store; paged: PagedStore }>();
 
-/** The public form of one of the library's own stores. */
+/** Wraps one of the library's own stores as a `Store`. `pagedStore` unwraps it again. */
 export function publicStore(paged: PagedStore): Store {
   const store: Store = {
     async open() {
@@ -32,8 +33,11 @@ export function publicStore(paged: PagedStore): Store {
   return store;
 }
 
+/**
+ * Returns the paged store behind one of the library's own. Any other gets an adapter that holds its journal in memory.
+ */
 export function pagedStore(store: Store): PagedStore {
-  // A program may have replaced a method, perhaps to encrypt what is saved, and nothing must get past that.
+  // A program may have replaced a method, perhaps to encrypt what is saved. Unwrapping the store would bypass that.
   const original = originals.get(store);
   if (original?.methods.open === store.open && original.methods.save === store.save) return original.paged;
 

@@ -13,6 +13,7 @@ type Branch = Record<string, unknown>;
 /** Keys, hashes and signatures are saved in hex, as they appear everywhere else. Longer bytes take a third less in base64. */
 const HEX_BYTES_MAX = 64;
 
+/** Like `JSON.stringify`, but bytes become `{ hex }` or `{ base64url }`. */
 export function toJson(value: unknown): string {
   return JSON.stringify(value, (_, inner: unknown) => {
     if (!(inner instanceof Uint8Array)) return inner;
@@ -20,6 +21,7 @@ export function toJson(value: unknown): string {
   });
 }
 
+/** Parses the result of `toJson`, and restores the bytes in it. */
 export function fromJson(text: string): unknown {
   // A reviver makes parsing several times slower, and most records have no bytes.
   if (!text.includes('{"hex":') && !text.includes('{"base64url":')) return JSON.parse(text);
@@ -30,7 +32,7 @@ export function fromJson(text: string): unknown {
   });
 }
 
-/** A copy of a tree that later changes of the tree do not reach. */
+/** Makes a deep copy of a tree. Bytes and frozen branches are shared, because they never change. */
 export function copyOf(tree: unknown): unknown {
   if (!isBranch(tree) || Object.isFrozen(tree)) return tree;
   if (Array.isArray(tree)) return tree.map(copyOf);
@@ -50,6 +52,10 @@ export function applyPatch(tree: unknown, [path, value]: Patch): void {
   else parent[key] = value;
 }
 
+/**
+ * Adds the differences between `copy` and `tree`, which are both at `path`, to `patches`. Returns the updated copy. An
+ * array that has shrunk is replaced whole.
+ */
 function compareAt(path: string[], copy: unknown, tree: unknown, patches: Patch[]): unknown {
   const hasShrunk = Array.isArray(copy) && Array.isArray(tree) && tree.length < copy.length;
   if (!isBranch(copy) || !isBranch(tree) || Array.isArray(copy) !== Array.isArray(tree) || hasShrunk) {
@@ -90,10 +96,11 @@ function isShorterAsOne(branch: Branch, patches: Patch[], depth: number): boolea
   if (depth === 0 || 2 * patches.length < keys.length) return false;
 
   const replaced = new Set(patches.filter(([path]) => path.length === depth + 1).map(([path]) => path[depth]));
-  return keys.every((key) => replaced.has(key) || isSlight(branch[key]));
+  return keys.every((key) => replaced.has(key) || isSmall(branch[key]));
 }
 
-function isSlight(value: unknown): boolean {
+/** Whether a value is taken to be cheap to save again: a primitive, or an empty object or array. */
+function isSmall(value: unknown): boolean {
   return isBranch(value) ? Object.keys(value).length === 0 : !(value instanceof Uint8Array);
 }
 

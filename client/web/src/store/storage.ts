@@ -43,7 +43,7 @@ export class Storage {
     return this.savedRecords + this.unsaved.length;
   }
 
-  /** Whether the store's text may still hold what the state has lost since the last snapshot. */
+  /** Whether patches follow the snapshot. The store may then still hold keys that have been deleted from the state. */
   get hasPatches(): boolean {
     return this.patchesLength > 0;
   }
@@ -87,7 +87,7 @@ export class Storage {
     return records;
   }
 
-  /** Shows `visit` every record, oldest first. */
+  /** Calls `visit` with every record of the journal, oldest first. */
   async scan(visit: (record: string, position: number) => void): Promise<void> {
     for (let position = 0; position < this.length;) {
       const end = Math.min(this.length, position + READ_RECORDS_MAX);
@@ -115,7 +115,7 @@ export class Storage {
     this.unsaved.splice(0, records.length);
   }
 
-  /** Drops the deleted keys that patches still hold. */
+  /** Replaces the snapshot and its patches with a new snapshot, so that deleted keys leave the store. */
   async compact(): Promise<void> {
     if (!this.hasPatches || this.savedState === undefined) return;
     await this.guard(() => this.saveSnapshot([]));
@@ -128,6 +128,7 @@ export class Storage {
     return this.store.save(snapshot, records);
   }
 
+  /** Returns the records from `first` up to, but without, `end`, including those that are not saved yet. */
   private readRange(first: number, end: number): Promise<string[]> {
     const { savedRecords } = this;
     const unsaved = this.unsaved.slice(Math.max(0, first - savedRecords), Math.max(0, end - savedRecords));
@@ -138,6 +139,10 @@ export class Storage {
     });
   }
 
+  /**
+   * Runs an operation on the store. After one has failed, all later ones fail too, since memory may be ahead of the
+   * store.
+   */
   private async guard<T>(work: () => Promise<T>): Promise<T> {
     if (this.failure) throw this.failure;
     try {
@@ -161,6 +166,7 @@ function endOfRun(positions: number[], start: number): number {
   return last + 1;
 }
 
+/** Wraps a store's error as `store-failed`, unless it is a `RoomError` already. */
 export function storeFailure(cause: unknown): RoomError {
   if (cause instanceof RoomError) return cause;
   const reason = cause instanceof Error ? cause.message : String(cause);

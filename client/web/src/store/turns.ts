@@ -1,11 +1,13 @@
 // Runs the changes of a device one at a time. Each is saved before the next begins, and before anything that depends on
 // it is sent. That is what keeps a crash from forking an author chain.
+//
+// Where a comment says that a function "runs inside a change", it may be called only from the work of `Turns.change`.
 
 import type { Diagnose } from "../diagnostics.js";
 import { RoomError } from "../error.js";
 import type { Storage } from "./storage.js";
 
-/** The key of a message that has been read stays in the store's patches for at most this long. */
+/** How long after a change the store is compacted. Until then, it may still hold the key of a message that was read. */
 const COMPACTION_MS = 10 * 60 * 1000;
 
 export class Turns {
@@ -31,7 +33,7 @@ export class Turns {
 
   /** Runs `work` alone and saves what it has changed. If `work` throws, it must leave the state consistent. */
   change<T>(work: () => T | Promise<T>): Promise<T> {
-    return this.inTurn(async () => {
+    return this.enqueue(async () => {
       if (this.failure) throw this.failure;
       const value = await work();
       await this.save();
@@ -45,7 +47,7 @@ export class Turns {
 
   /** Runs `work` between two changes, so that it sees only what is saved. A removed device can still do that. */
   read<T>(work: () => Promise<T>): Promise<T> {
-    return this.inTurn(() => (this.isReleased ? Promise.reject(closed()) : work()));
+    return this.enqueue(() => (this.isReleased ? Promise.reject(closed()) : work()));
   }
 
   /** Waits for the changes that have been started so far. */
@@ -56,20 +58,23 @@ export class Turns {
   /** Stops the device, and returns when it no longer uses its store. */
   release(): Promise<void> {
     this.stop(closed());
-    return this.inTurn(() => {
+    return this.enqueue(() => {
       this.isReleased = true;
       clearTimeout(this.compaction);
       return this.compact();
     });
   }
 
-  /** Tells the listener and those who wait that something has changed, in the state or beside it. */
+  /**
+   * Wakes the callers of `until` and calls `onChange`, after a change of the state or of something unsaved like
+   * presence.
+   */
   notify(): void {
     this.recheck();
     this.onChange();
   }
 
-  /** Has those who wait look at their conditions again, some of which depend on the time. */
+  /** Evaluates the conditions of all callers of `until` again. Some of them depend on the time. */
   recheck(): void {
     for (const waiter of [...this.waiters]) waiter();
   }
@@ -93,29 +98,33 @@ export class Turns {
     });
   }
 
+  /** Stops the device for good, so that all waits and later changes fail. The first reason stays. */
   stop(failure: RoomError): void {
     this.failure ??= failure;
     this.notify();
   }
 
-  private inTurn<T>(work: () => Promise<T>): Promise<T> {
+  /** Runs `work` after all that was queued before it has ended. */
+  private enqueue<T>(work: () => Promise<T>): Promise<T> {
     const result = this.lastTurn.then(work);
     // The caller gets the failure. The next turn only needs to know that this one is over.
     this.lastTurn = Promise.allSettled([result]).then(() => undefined);
     return result;
   }
 
-  /** An idle room saves nothing, so no later save can be relied on to drop the patches. */
+  /**
+   * Schedules a compaction, unless one is scheduled. An idle room has no later save that would drop the deleted keys.
+   */
   private planCompaction(): void {
     if (this.compaction || !this.storage.hasPatches) return;
     this.compaction = setTimeout(() => {
       this.compaction = undefined;
-      void this.inTurn(async () => (this.isReleased ? undefined : this.compact()));
+      void this.enqueue(async () => (this.isReleased ? undefined : this.compact()));
     }, COMPACTION_MS);
     (this.compaction as { unref?: () => void }).unref?.();
   }
 
-  /** All is saved already, so a failure loses nothing. */
+  /** Compacts the store. A failure is not thrown, because everything is saved already. */
   private compact(): Promise<void> {
     return this.storage.compact().catch((error: unknown) => this.diagnose("the store was not compacted", error));
   }
