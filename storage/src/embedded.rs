@@ -25,6 +25,7 @@
 //! | `lost_commits` | rolling a repair's copy of the control store back to its last intact commit |
 //! | `replace` | replacing a stopped store with a new one |
 //! | `snapshot` | point-in-time copies of a store in use |
+//! | `frozen` | reading a store in use as it was at one moment |
 //! | `memory_snapshot` | writing in-memory data as such a copy |
 
 mod audit;
@@ -35,6 +36,7 @@ mod eraser;
 mod erasure_tests;
 mod fjall_control;
 mod format;
+mod frozen;
 mod groups;
 mod guard;
 pub(crate) mod internal;
@@ -65,6 +67,7 @@ pub use crate::compat::Held;
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
 use crate::folder::Anchor;
 use crate::internal::formats::{Formats, Version};
+use crate::log::internal::Outline;
 use crate::log::{IndexEntry, Record, Snapshot};
 use crate::prometheus::Page;
 pub use crate::report::{Damage, Findings, OpenError, Saved};
@@ -338,6 +341,7 @@ impl crate::Store for Embedded {
         let scan = move |from: Vec<u8>, bytes_max| {
             control.with_tables(|db| {
                 db.ok_or(StoreError::NotCommitted)?
+                    .now()
                     .scan(&manifest, &from, bytes_max)
             })
         };
@@ -347,7 +351,7 @@ impl crate::Store for Embedded {
     fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>) {
         self.inner
             .control
-            .ask(move |db| db.scan(&partition.name(), &from, bytes_max), done);
+            .ask(move |db| db.now().scan(&partition.name(), &from, bytes_max), done);
     }
 
     fn get(&self, partition: Partition, key: Vec<u8>, done: Done<Option<Bytes>>) {
@@ -366,7 +370,7 @@ impl crate::Store for Embedded {
     fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>) {
         self.inner
             .control
-            .ask(move |db| db.partitions(&prefix, after, max), done);
+            .ask(move |db| db.now().partitions(&prefix, after, max), done);
     }
 
     fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
@@ -376,9 +380,7 @@ impl crate::Store for Embedded {
     }
 
     fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>) {
-        self.inner
-            .control
-            .ask(|db| keys.into_iter().map(|key| db.lookup(key)).collect(), done);
+        self.inner.control.ask(|db| db.now().lookup(keys), done);
     }
 
     fn names(&self, names: Names, done: Done<Vec<DirectoryEntry>>) {
@@ -459,6 +461,16 @@ impl crate::Store for Embedded {
 impl StoreExt for Embedded {
     fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.inner.log.own_head(self.inner.renames.other(stream), done);
+    }
+
+    fn outline(&self, stream: Stream, last: u64, done: Done<Option<Outline>>) {
+        self.inner
+            .log
+            .outline(self.inner.renames.other(stream), last, done);
+    }
+
+    fn freeze(&self) -> Result<Box<dyn crate::Store>, StoreError> {
+        frozen::freeze(self)
     }
 
     fn version(&self) -> Option<Version> {

@@ -10,12 +10,12 @@ pub mod workspaces;
 pub use crate::archive::state::StateExt;
 pub use crate::cluster::internal::HostExt;
 pub use crate::embedded::internal::EmbeddedExt;
-pub use crate::log::internal::SnapshotExt;
+pub use crate::log::internal::{Outline, SnapshotExt};
 pub use crate::store::internal::StoreExt;
 
 /// Functions on an embedded store that need not be open.
 pub mod embedded {
-    pub use crate::embedded::internal::version_in;
+    pub use crate::embedded::internal::{is_held, version_in};
     pub use crate::embedded::repair::repair;
 }
 

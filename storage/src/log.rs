@@ -53,6 +53,16 @@ pub trait Snapshot: Send {
 pub(crate) mod internal {
     use super::*;
 
+    /// Which records a stream holds, in a few bytes however many they are.
+    pub struct Outline {
+        /// The numbers of the records, as ascending ranges that do not adjoin.
+        pub(crate) runs: Vec<std::ops::RangeInclusive<u64>>,
+        /// The entry of the last of those records.
+        pub(crate) newest: Option<IndexEntry>,
+        /// A value that changes when the stream's numbers may be given to other records, as by a restore.
+        pub(crate) origin: Hash,
+    }
+
     /// The methods of a [`Snapshot`] that are not promised.
     pub trait SnapshotExt {
         /// Like [`Snapshot::copy`], but may skip the verification, which takes memory for each stream of a segment. It

@@ -33,6 +33,8 @@
 //! | `erase` | removing every deleted record from the files |
 //! | `rewrite` | writing the segments of a compaction or import |
 //! | `snapshot` | point-in-time copies of a log in use |
+//! | `frozen` | reading a log in use as it was at one moment |
+//! | `outline` | the numbers that a stream holds, for increments of backups |
 //! | `verify` | checking every byte |
 //! | `salvage` | reading the intact records of a damaged log |
 //! | `renames` | the keys under which reset streams continue |
@@ -46,12 +48,14 @@ mod direct;
 pub(crate) mod disk;
 mod erase;
 mod format;
+pub(crate) mod frozen;
 pub(crate) mod import;
 mod index;
 mod listing;
 mod maintenance;
 mod manifest;
 mod manifest_store;
+mod outline;
 mod ranges;
 mod reader;
 mod recover;
@@ -202,6 +206,7 @@ struct Core {
     reader: Reader,
     health: Health,
     syncs: Durations,
+    kept_free: frozen::KeptFree,
     /// A write failed, and none has succeeded since.
     is_down: AtomicBool,
     /// See [`SegmentLog::begin_import`].
@@ -393,6 +398,7 @@ impl SegmentLog {
             jobs: WakeQueue::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
             health: Health::new(),
             syncs: Durations::default(),
+            kept_free: frozen::KeptFree::default(),
             is_down: AtomicBool::new(false),
             is_importing: AtomicBool::new(false),
             next_number: AtomicU64::new(recovered.next_number),

@@ -261,6 +261,7 @@ pub(crate) fn take_bytes<T>(
 /// `api/`.
 pub(crate) mod internal {
     use super::*;
+    use crate::log::internal::Outline;
 
     /// The methods of a [`Store`] that are not promised. A store of another program gets default answers.
     pub trait StoreExt {
@@ -268,6 +269,21 @@ pub(crate) mod internal {
         /// [floor](Kind::floor), which stands in for removed streams of the same kind. A store that cannot tell the two
         /// apart answers as [`Store::head`] does.
         fn own_head(&self, stream: Stream, done: Done<Option<u64>>);
+
+        /// The outline of the stream's records up to the number `last`. `None` if the store would have to read the
+        /// stream's whole index for it.
+        fn outline(&self, _stream: Stream, _last: u64, done: Done<Option<Outline>>) {
+            done(Ok(None));
+        }
+
+        /// The store as it is at this moment. The result refuses writes, and its reads block. Deleted data stays on the
+        /// disk until it is dropped.
+        ///
+        /// # Errors
+        /// [`StoreError::NotCommitted`] if the store cannot do that.
+        fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
+            Err(StoreError::NotCommitted)
+        }
 
         /// The store's format or schema version, if it has one. Answers without a request to the database.
         fn version(&self) -> Option<Version>;
@@ -285,6 +301,17 @@ pub(crate) mod internal {
                 Some(own) => own.own_head(stream, done),
                 None => self.head(stream, done),
             }
+        }
+
+        fn outline(&self, stream: Stream, last: u64, done: Done<Option<Outline>>) {
+            match self.as_internal() {
+                Some(own) => own.outline(stream, last, done),
+                None => done(Ok(None)),
+            }
+        }
+
+        fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
+            self.as_internal().ok_or(StoreError::NotCommitted)?.freeze()
         }
 
         fn version(&self) -> Option<Version> {

@@ -4,10 +4,11 @@
 //! A live store is read without a snapshot. Instead, a realm's control records are read into a scratch file until two
 //! consecutive readings agree. The dump fails if a realm keeps changing for [`ATTEMPTS_MAX`] readings.
 
+mod archived;
 mod live;
 
 use super::batch::wait_all;
-use super::increment::{ArchivedPrefix, FIRST_INDEX_PAGE, Tracker};
+use super::increment::{ArchivedPrefix, Tracker};
 use super::{Item, State, floors, wait_io};
 use crate::control::{DirectoryEntry, DirectoryKind};
 use crate::log::{IndexEntry, Record};
@@ -174,7 +175,7 @@ pub fn dump_with(
 
 /// Like [`dump_with`], but writes an incremental archive: only what is within `scope` and is missing from `previous`,
 /// the state after the last archive. Returns the encoding of the next [`State`]. For a stream that `previous` knows,
-/// only the index and the new records are read.
+/// only the new records are read and, except in a frozen embedded store, the index.
 ///
 /// # Errors
 /// Those of the store, of `scope` and of `sink`.
@@ -247,7 +248,7 @@ fn write(
             let archived_realms = is_live.then_some(&realms);
             write_all_but_control(store, archived_realms, out)?;
         }
-        Scope::Realm(realm, _) => write_selection(store, realm, selection.take(), out)?,
+        Scope::Realm(realm, _) => write_selection(store, is_live, realm, selection.take(), out)?,
     }
     out.flush_unless_empty()
 }
@@ -269,7 +270,7 @@ fn write_all_but_control(
         // Empty queues and inboxes are not archived one by one. Only the highest number that they have used, the
         // floor of their kind, is written after the loop.
         page.retain(|listed| !floors::absorb(&mut floors, listed));
-        write_streams(store, &page, out, |stream, bytes| {
+        write_streams(store, live.is_some(), &page, out, |stream, bytes| {
             if live.is_some() && bytes > 0 {
                 *usage_by_group.entry(stream.key).or_default() += bytes;
             }
@@ -316,6 +317,7 @@ fn write_all_but_control(
 /// Writes the streams, names and usage of one realm.
 fn write_selection(
     store: &dyn Store,
+    is_live: bool,
     realm: &RealmId,
     mut selection: Selection,
     out: &mut Chunks<'_, '_>,
@@ -331,7 +333,10 @@ fn write_selection(
         }
     }
     let mut usage = 0;
-    write_streams(store, &listed, out, |_, bytes| usage += bytes)?;
+    write_streams(store, is_live, &listed, out, |_, bytes| usage += bytes)?;
+    if !is_live && out.tracker.as_ref().is_some_and(Tracker::is_increment) {
+        usage = wait_io(store, |done| store.usage(realm.clone(), done))?;
+    }
 
     selection.names.sort_by(|a, b| a.key.cmp(&b.key));
     for entry in &selection.names {
@@ -350,30 +355,28 @@ fn name_item(entry: &DirectoryEntry) -> Item<'_> {
 }
 
 /// Writes the `listed` streams. Calls `counted` for each stream with the bytes that its records add to their realm's
-/// usage.
+/// usage. In an increment of a frozen store, that may lack the records of earlier archives.
 fn write_streams(
     store: &dyn Store,
+    is_live: bool,
     listed: &[Listed],
     out: &mut Chunks<'_, '_>,
     mut counted: impl FnMut(Stream, u64),
 ) -> io::Result<()> {
     for some in listed.chunks(STREAMS_AHEAD) {
-        // Read the start of each stream's index. `SHORT_RECORDS` entries are enough to tell whether a stream is short.
-        // If earlier archives hold the stream, all archived entries must be compared, so a larger page saves requests.
-        let previous_of = |listed: &Listed| out.tracker.as_ref()?.previous_state_of(listed.stream);
-        let previous_states: Vec<_> = some.iter().map(previous_of).collect();
-        let indexes = wait_all(
-            store,
-            some.iter().zip(&previous_states),
-            |(listed, previous), done| {
-                let max = if previous.is_some() {
-                    FIRST_INDEX_PAGE
-                } else {
-                    SHORT_RECORDS
-                };
-                store.index(listed.stream, 0, max, done);
-            },
-        )?;
+        let archived = match &mut out.tracker {
+            Some(tracker) => archived::find(store, is_live, some, tracker)?,
+            None => some.iter().map(|_| None).collect(),
+        };
+
+        // Read the start of each new stream's index. `SHORT_RECORDS` entries are enough to tell whether it is short.
+        let indexes = wait_all(store, 0..some.len(), |at, done| {
+            if archived[at].is_none() {
+                store.index(some[at].stream, 0, SHORT_RECORDS, done);
+            } else {
+                done(Ok(Vec::new()));
+            }
+        })?;
 
         // Read the short streams whole, unless earlier archives hold them. The remaining streams are read later, and
         // get an empty page here so that `pages` lines up with `some`.
@@ -382,18 +385,16 @@ fn write_streams(
             let bytes: usize = index.iter().map(|entry| entry.bytes as usize).sum();
             // An index page with `SHORT_RECORDS` entries is full, so the stream may have more.
             let is_short = (1..SHORT_RECORDS).contains(&index.len()) && bytes < SHORT_BYTES;
-            if previous_states[at].is_none() && is_short {
+            if is_short {
                 store.read(some[at].stream, 0, index.len(), SHORT_BYTES, done);
             } else {
                 done(Ok(Vec::new()));
             }
         })?;
 
-        for (((listed, previous), index), page) in some.iter().zip(previous_states).zip(indexes).zip(pages) {
-            let mut archived = ArchivedPrefix::default();
-            if let Some((previous, tracker)) = previous.zip(out.tracker.as_mut()) {
-                archived = tracker.resume(store, listed.stream, previous, index)?;
-            } else if index.iter().map(|it| it.seq).eq(page.iter().map(|it| it.seq)) {
+        for (((listed, archived), index), page) in some.iter().zip(archived).zip(indexes).zip(pages) {
+            let mut archived = archived.unwrap_or_default();
+            if index.iter().map(|it| it.seq).eq(page.iter().map(|it| it.seq)) {
                 // The page matches the index, so it is the whole of a short stream. If it was left empty, or the stream
                 // changed after its index was read, `write_rest_of_stream` reads the stream from the start instead.
                 for (entry, record) in index.iter().zip(&page) {

@@ -4,11 +4,12 @@
 //! restore. Nothing records a deletion. Instead, [`Merge`] reads a *chain* (a full archive and the increments that
 //! follow it), and takes only what the state after the last archive lists.
 
-use super::state::{Cutter, State, StreamState};
+use super::state::{Cutter, SeqRange, State, StreamState};
 use super::{Independent, Item, each_item, wait_io};
 use crate::Store;
 use crate::log::IndexEntry;
-use crate::stream::Stream;
+use crate::log::internal::Outline;
+use crate::stream::{Kind, Stream};
 use drover_wire::cbor::Writer;
 use std::collections::HashMap;
 use std::io;
@@ -41,7 +42,7 @@ pub struct Tracker<'a> {
 pub(super) struct ArchivedPrefix {
     /// The number of the last archived record.
     pub(super) last: Option<u64>,
-    /// The bytes that the archived records count in their realm's usage.
+    /// The bytes that the archived records count in their realm's usage. It is 0 if they were found by an outline.
     pub(super) budget_bytes: u64,
 }
 
@@ -118,6 +119,48 @@ impl<'a> Tracker<'a> {
             last,
             budget_bytes: usage_bytes,
         })
+    }
+
+    /// Does the work of [`Self::resume`] without the index. `outline` ends at the newest record of `before`. Returns
+    /// `None` unless it shows that the archived records can be reused.
+    pub(super) fn resume_by_outline(
+        &mut self,
+        stream: Stream,
+        before: &StreamState,
+        outline: &Outline,
+    ) -> Option<ArchivedPrefix> {
+        let newest = outline.newest.filter(|it| Some(it.seq) == before.last())?;
+        let runs = Vec::from_iter(outline.runs.iter().map(|run| SeqRange {
+            first: *run.start(),
+            last: *run.end(),
+        }));
+
+        let is_reusable = if stream.kind == Kind::HANDSHAKES {
+            // `check` covers all ids. It still holds if no record is gone and no number was given anew.
+            let origin = self.previous.key.origin(outline)?;
+            runs == before.runs && self.previous.streams.contains_key(&origin)
+        } else {
+            let mut only_newest = StreamState::default();
+            only_newest.push(stream.kind, newest.seq, &newest.id);
+            only_newest.check == before.check && runs.iter().all(|run| before.covers(*run))
+        };
+        if !is_reusable {
+            return None;
+        }
+
+        self.kept.insert(stream, StreamState { runs, ..*before });
+        Some(ArchivedPrefix {
+            last: before.last(),
+            budget_bytes: 0,
+        })
+    }
+
+    /// Adds the origin of a stream of handshakes to the next state, for [`Self::resume_by_outline`]. It is listed like a
+    /// stream without records, which earlier releases accept and ignore.
+    pub(super) fn note_origin(&mut self, outline: &Outline) {
+        if let Some(origin) = self.previous.key.origin(outline) {
+            StreamState::default().write(origin, &mut self.streams);
+        }
     }
 
     /// Adds a chunk's items to the next state. If the archive is an increment, also appends the items that earlier

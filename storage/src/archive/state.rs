@@ -5,6 +5,7 @@
 //! objects and pieces are identified by 64-bit hashes under a key that no client knows.
 
 use super::{Independent, Item};
+use crate::log::internal::Outline;
 use crate::stream::{Kind, Stream};
 use crate::{Partition, RealmId};
 use drover_wire::cbor::{Reader, Writer};
@@ -43,6 +44,12 @@ impl Key {
 
     pub(super) fn stream(&self, stream: Stream) -> u64 {
         self.hash(&[&[stream.kind.0], &stream.key])
+    }
+
+    /// Names a stream's origin together with its newest record. `None` if it has no record.
+    pub(super) fn origin(&self, outline: &Outline) -> Option<u64> {
+        let newest = outline.newest?;
+        Some(self.hash(&[&outline.origin.0, &newest.seq.to_le_bytes(), &newest.id.0]))
     }
 }
 
@@ -133,7 +140,7 @@ pub(super) struct StreamState {
 }
 
 /// Consecutive record numbers, including both ends.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct SeqRange {
     pub(super) first: u64,
     pub(super) last: u64,
@@ -158,8 +165,15 @@ impl StreamState {
     }
 
     pub(super) fn contains(&self, seq: u64) -> bool {
-        let run = self.runs.get(self.runs.partition_point(|run| run.last < seq));
-        run.is_some_and(|run| run.first <= seq)
+        self.covers(SeqRange {
+            first: seq,
+            last: seq,
+        })
+    }
+
+    pub(super) fn covers(&self, range: SeqRange) -> bool {
+        let at = self.runs.partition_point(|run| run.last < range.last);
+        self.runs.get(at).is_some_and(|run| run.first <= range.first)
     }
 
     pub(super) fn write(&self, name: u64, out: &mut Vec<u8>) {

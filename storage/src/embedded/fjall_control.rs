@@ -391,7 +391,7 @@ impl Drop for FjallControl {
 
 impl ManifestStore for FjallControl {
     fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
-        self.ask(move |tables| tables.scan(&realm, &[], usize::MAX), done);
+        self.ask(move |tables| tables.now().scan(&realm, &[], usize::MAX), done);
     }
 
     fn get(&self, realm: RealmId, key: Vec<u8>, done: Done<Option<Bytes>>) {
@@ -403,7 +403,7 @@ impl ManifestStore for FjallControl {
     }
 
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {
-        let read = |tables: Option<&Tables>| tables.ok_or(StoreError::NotCommitted)?.directory(kind);
+        let read = |tables: Option<&Tables>| tables.ok_or(StoreError::NotCommitted)?.now().directory(kind);
         self.shared.database.with(read)
     }
 }

@@ -152,6 +152,16 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
     }
 }
 
+/// Whether somebody holds the folder's [`lock`].
+pub(super) fn is_locked(folder: &Path) -> bool {
+    let Ok(file) = File::open(folder.join(LOCK)) else {
+        return false;
+    };
+    // With a shared lock, two processes that ask at once do not take each other for the holder.
+    let probe = file.try_lock_shared().map(|()| Lock(file));
+    matches!(probe, Err(TryLockError::WouldBlock))
+}
+
 /// Whether the folder, which need not exist, is inside a store's folder.
 pub(super) fn is_within_store(folder: &Path) -> std::io::Result<bool> {
     let folder = std::path::absolute(folder)?;

@@ -26,3 +26,8 @@ pub fn version_in(folder: &Path) -> Option<u32> {
     let format = format::read(&folder.join(format::FORMAT));
     format.ok().map(|format| format.version)
 }
+
+/// Whether a process has the store in `folder` open. Nothing in the folder is changed.
+pub fn is_held(folder: &Path) -> bool {
+    format::is_locked(folder)
+}

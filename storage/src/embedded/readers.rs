@@ -58,14 +58,43 @@ pub(super) fn run(
     }
 }
 
+/// The database as it was at one moment.
+pub(super) struct Moment<'a> {
+    control: &'a fjall::Keyspace,
+    snapshot: fjall::Snapshot,
+}
+
 impl Tables {
+    pub(super) fn now(&self) -> Moment<'_> {
+        self.at(self.db.snapshot())
+    }
+
+    /// The moment at which `snapshot` was taken of this database.
+    pub(super) fn at(&self, snapshot: fjall::Snapshot) -> Moment<'_> {
+        Moment {
+            control: &self.control,
+            snapshot,
+        }
+    }
+
+    /// Reads one key of the control keyspace.
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self
+            .control
+            .get(key)
+            .map_err(|e| read_failed(&e))?
+            .map(Bytes::from))
+    }
+}
+
+impl Moment<'_> {
     /// [`crate::Store::scan`].
     pub(super) fn scan(&self, name: &RealmId, from: &[u8], bytes_max: usize) -> Result<Records, StoreError> {
         let prefix = tables::realm_prefix(name).len();
         let range = tables::record_key(name, from)..tables::realm_end(name);
         let mut records = Vec::new();
         let mut bytes = 0;
-        for item in self.db.snapshot().range(&self.control, range) {
+        for item in self.snapshot.range(self.control, range) {
             let (key, value) = item.into_inner().map_err(|e| read_failed(&e))?;
             bytes += key.len() - prefix + value.len();
             records.push((key[prefix..].to_vec(), value.into()));
@@ -83,14 +112,14 @@ impl Tables {
         after: Option<Partition>,
         max: usize,
     ) -> Result<Vec<Partition>, StoreError> {
-        let snapshot = self.db.snapshot();
         let mut from = after.map_or(vec![tables::RECORD], |after| tables::realm_end(&after.name()));
         let own = [crate::segments::PARTITION, crate::segments::renames::PARTITION];
 
         let mut found = Vec::new();
         while found.len() < max
-            && let Some(item) = snapshot
-                .range(&self.control, from..vec![tables::RECORD + 1])
+            && let Some(item) = self
+                .snapshot
+                .range(self.control, from..vec![tables::RECORD + 1])
                 .next()
         {
             let key = Bytes::from(item.key().map_err(|e| read_failed(&e))?);
@@ -106,8 +135,12 @@ impl Tables {
         Ok(found)
     }
 
-    /// [`crate::Store::lookup`] of one name.
-    pub(super) fn lookup(&self, key: DirectoryKey) -> Result<Option<DirectoryEntry>, StoreError> {
+    /// [`crate::Store::lookup`].
+    pub(super) fn lookup(&self, keys: Vec<DirectoryKey>) -> Result<Vec<Option<DirectoryEntry>>, StoreError> {
+        keys.into_iter().map(|key| self.entry(key)).collect()
+    }
+
+    fn entry(&self, key: DirectoryKey) -> Result<Option<DirectoryEntry>, StoreError> {
         let Some(stored) = self.get(&tables::directory_key(&key))? else {
             return Ok(None);
         };
@@ -118,9 +151,8 @@ impl Tables {
     /// [`crate::Store::directory`].
     pub(super) fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {
         let prefix = tables::directory_prefix(kind);
-        let snapshot = self.db.snapshot();
-        snapshot
-            .prefix(&self.control, prefix)
+        self.snapshot
+            .prefix(self.control, prefix)
             .map(|item| {
                 let (key, value) = item.into_inner().map_err(|e| read_failed(&e))?;
                 let (realm, value) = tables::directory_entry(&value.into())?;
@@ -136,10 +168,7 @@ impl Tables {
 
     /// Reads one key of the control keyspace.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self
-            .control
-            .get(key)
-            .map_err(|e| read_failed(&e))?
-            .map(Bytes::from))
+        let value = self.snapshot.get(self.control, key);
+        Ok(value.map_err(|e| read_failed(&e))?.map(Bytes::from))
     }
 }

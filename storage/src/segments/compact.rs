@@ -66,7 +66,8 @@ pub(super) fn room(core: &Core) -> u64 {
     // If free space is unknown, attempt the write.
     let free = core.files.disk.free_bytes(&core.files.folder);
     free.map_or(u64::MAX, |free| {
-        free.saturating_sub(core.reserve_for(Purpose::Deletions)) / 2
+        let reserve = core.reserve_for(Purpose::Deletions);
+        free.saturating_sub(reserve.max(core.kept_free.bytes())) / 2
     })
 }
 

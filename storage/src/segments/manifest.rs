@@ -306,6 +306,19 @@ pub(super) fn usage(control: &dyn ManifestStore, realm: &RealmId, done: crate::D
     );
 }
 
+/// Reads a realm's usage from the manifest that `scan` reads; 0 if there is none.
+pub(super) fn scanned_usage(
+    scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
+    realm: &RealmId,
+) -> Result<u64, StoreError> {
+    let wanted = usage_key(realm);
+    let Some((_, value)) = scan(wanted.clone(), 1)?.pop().filter(|(key, _)| *key == wanted) else {
+        return Ok(0);
+    };
+    let (_lsn, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
+    Ok(bytes)
+}
+
 /// Lists the first `max` realms after `after` whose usage is not 0. `recent` holds the usages that are newer than the
 /// manifest's, and override them. It need only hold those that follow `after`, up to and including the `max`th one
 /// that is above 0.

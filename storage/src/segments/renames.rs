@@ -5,7 +5,7 @@
 use super::ManifestStore;
 use crate::control::{ControlBatch, Write};
 use crate::stream::{Delete, Kind, Part, Stream};
-use crate::{RealmId, StoreError, wait};
+use crate::{RealmId, Records, StoreError, wait};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
@@ -25,8 +25,13 @@ pub(crate) struct Renames {
 
 impl Renames {
     pub(crate) fn load(control: &dyn ManifestStore) -> Result<Self, StoreError> {
+        Self::decode(wait(|done| control.load(RealmId(PARTITION.into()), done))?)
+    }
+
+    /// Reads the records of [`PARTITION`].
+    pub(crate) fn decode(records: Records) -> Result<Self, StoreError> {
         let renames = Self::default();
-        for (name, new) in wait(|done| control.load(RealmId(PARTITION.into()), done))? {
+        for (name, new) in records {
             let (kind, key) = name.split_first().ok_or(StoreError::Damaged)?;
             let key = key.try_into().map_err(|_| StoreError::Damaged)?;
             let new = new[..].try_into().map_err(|_| StoreError::Damaged)?;

@@ -4,6 +4,7 @@ use super::ahead::Ahead;
 use super::reader::Reader;
 use super::writers::Request;
 use super::{Batch, Job, SegmentLog, manifest};
+use crate::log::internal::Outline;
 use crate::log::{IndexEntry, Record};
 use crate::stream::{Kind, Listed, Part, Stream};
 use crate::{Done, RealmId, StoreError};
@@ -32,6 +33,14 @@ impl SegmentLog {
     /// stands in for the numbers of removed streams of the same kind.
     pub(crate) fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.ask(move |reader| reader.own_head(stream), done);
+    }
+
+    pub(crate) fn outline(&self, stream: Stream, last: u64, done: Done<Option<Outline>>) {
+        let origin = self.origin();
+        self.ask(
+            move |reader| reader.outline(&origin, stream, last).map(Some),
+            done,
+        );
     }
 
     pub(crate) fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {

@@ -24,13 +24,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 const OPEN_FILES_MAX: usize = 128;
 
 /// A segment whose index is in memory: it is being written, or waits to be sealed.
+#[derive(Clone)]
 pub(super) struct Hot {
     pub(super) of: SegmentVersion,
     /// The writer's number.
     pub(super) writer: usize,
     pub(super) file: Arc<dyn DiskFile>,
-    /// The segment's in-memory index. The `Arc` is shared only while the index file is written, when nothing is added
-    /// any more.
+    /// The segment's in-memory index. The `Arc` is shared while the index file is written, and with a frozen log,
+    /// which makes the next commit copy it.
     pub(super) held: Arc<MemoryIndex>,
 }
 
@@ -241,7 +242,7 @@ impl Files {
 }
 
 /// The state of the log that readers see: its segments, and the realms' recent usages (their total stored bytes).
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct View {
     /// The segments that are not sealed yet, and so are indexed in memory. There are only a few.
     pub(super) hot: Vec<Hot>,
