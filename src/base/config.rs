@@ -591,8 +591,12 @@ impl Config {
     pub(crate) fn store_dir(&self) -> PathBuf {
         match self.value(Key::DatabaseUrl) {
             Value::Database(Database::Embedded(path)) => path.clone(),
-            _ => self.data_dir().join("store"),
+            _ => self.default_store_dir(),
         }
+    }
+
+    fn default_store_dir(&self) -> PathBuf {
+        self.data_dir().join("store")
     }
 
     /// Whether the store is the embedded one.

@@ -192,6 +192,26 @@ fn other_commands_open_the_former_store_only_if_it_is_named() {
 }
 
 #[test]
+fn the_served_store_is_no_former_one_after_a_move_to_the_default_place() {
+    let machine = Machine::moved_to_a_snapshot();
+    for (from, to) in [
+        ("data/store", "aside"),
+        ("moved", "data/store"),
+        ("aside", "moved"),
+    ] {
+        fs::rename(machine.path(from), machine.path(to)).unwrap();
+    }
+    for command in ["verify", "migrate", "export new.tar"] {
+        machine.run(command, &[], 0);
+    }
+    assert!(machine.run("workspace list", &[], 0).contains("later"));
+
+    let restored = [("DROVER_DATA_DIR", "restored")];
+    machine.run("import new.tar", &restored, 0);
+    assert!(machine.run("workspace list", &restored, 0).contains("later"));
+}
+
+#[test]
 fn a_link_to_the_default_store_is_no_other_store() {
     let machine = Machine::new();
     machine.run("migrate", &[], 0);

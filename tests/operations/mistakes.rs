@@ -335,6 +335,8 @@ fn a_copy_started_beside_its_relay_leaves_its_key_and_objects_alone() {
         78,
         "a second relay",
     );
+    drop(copy);
+    assert_ends(&mut live.prepare(&["export", "warned.tar"]), 0, "a second relay");
 }
 
 #[test]

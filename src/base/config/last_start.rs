@@ -8,6 +8,8 @@
 
 mod dropped;
 mod stores;
+#[cfg(test)]
+mod tests;
 
 use super::file::{self, FileSettings};
 use super::kind::Kind;
@@ -16,6 +18,7 @@ use super::stated::{Place, RawValue, SecretFiles};
 use super::table::keys;
 use super::{Config, ConfigError, Environment, Key, Source, Value, environment, typed};
 use crate::base::private_file::write_private;
+use drover_storage::internal::embedded::is_held;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
@@ -24,6 +27,8 @@ use std::{env, fs, io};
 const FILE: &str = "last-start.json";
 /// What precedes the folder in the [name](store_name) of an embedded store.
 const FOLDER: &str = "folder ";
+/// The [name](store_name) of the store in the default place.
+const DEFAULT_STORE: &str = "folder store";
 
 /// The settings of the relay that last ran on a data folder.
 #[derive(Serialize, Deserialize)]
@@ -34,6 +39,9 @@ struct LastStart {
     /// or the first one's successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     second_store: Option<String>,
+    /// Whether the default store has been [marked](stores) as the former one, if it was that.
+    #[serde(default)]
+    has_marked: bool,
     /// The folder at which the relay's relative paths begin.
     working_dir: PathBuf,
     /// The absolute path of the settings file, if the relay had one.
@@ -89,6 +97,7 @@ impl LastStart {
         Ok(Self {
             store: store_name(config),
             second_store: None,
+            has_marked: false,
             working_dir: env::current_dir()?,
             settings_file,
             settings,
@@ -225,18 +234,28 @@ impl LastStart {
 
 impl Config {
     /// Records these settings as those of the relay on their data folder. Blocks.
-    pub(crate) fn record_start(&self) -> io::Result<()> {
-        LastStart::of(self)?.write(self)
-    }
+    ///
+    /// `is_second` says that another relay was already running there. While that one has another store, its record stays
+    /// and only gets a note of this one.
+    pub(crate) fn record_start(&self, is_second: bool) -> io::Result<()> {
+        stores::unmark(self);
+        let mut start = LastStart::of(self)?;
+        match LastStart::read(self) {
+            // A reload must not make the record forget a second relay that still serves the default store.
+            Some(own) if own.has_served(self) && is_held(&self.default_store_dir()) => {
+                start.second_store = own.second_store.filter(|name| name == DEFAULT_STORE);
+            }
+            Some(mut first)
+                if is_second && !first.has_served(self) && stores::may_be_held(self, &first.store) =>
+            {
+                first.second_store = Some(start.store);
+                return first.write(self);
+            }
+            _ => {}
+        }
 
-    /// As [`Config::record_start`], if another relay was already running on the data folder. If that has another store,
-    /// its record stays and only gets a note of this one.
-    pub(crate) fn record_second_start(&self) -> io::Result<()> {
-        let Some(mut first) = LastStart::read(self).filter(|first| !first.has_served(self)) else {
-            return self.record_start();
-        };
-        first.second_store = Some(store_name(self));
-        first.write(self)
+        start.has_marked = stores::mark_default(self);
+        start.write(self)
     }
 
     /// The settings file and the store's folder of the last start on this data folder.
@@ -253,7 +272,6 @@ impl Config {
     ///
     /// Returns `None` if the data folder has no record of a relay on that store.
     pub(crate) fn of_relay(&self) -> Option<Self> {
-        let last = LastStart::read(self).filter(|last| last.has_served(self))?;
-        last.settings_for(self)
+        self.last_start_on_store()?.settings_for(self)
     }
 }

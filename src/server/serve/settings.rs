@@ -18,12 +18,7 @@ use std::sync::{Arc, Weak};
 
 /// Records the settings in effect, for the relay's backups. A failure, as on a full disk, does not stop the relay.
 pub(super) fn record(running: &Running, config: &Config) {
-    let recorded = if running.operator_key.is_shared {
-        config.record_second_start()
-    } else {
-        config.record_start()
-    };
-    if let Err(error) = recorded {
+    if let Err(error) = config.record_start(running.operator_key.is_shared) {
         tracing::warn!(%error, "the settings were not recorded in DROVER_DATA_DIR, so backups may hold earlier ones");
     }
 }

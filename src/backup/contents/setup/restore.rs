@@ -396,8 +396,9 @@ impl Restorer<'_> {
 
     /// Records the restored settings `file` in the data folder, so that a start in another folder does not miss it.
     fn record(&self, file: &Path) {
+        let is_second = false;
         let recorded = match Config::load_for_data(self.environment, Some(file)) {
-            Ok(restored) => restored.record_start(),
+            Ok(restored) => restored.record_start(is_second),
             // The import goes on to say why the relay will not start with these settings.
             Err(_) => return,
         };

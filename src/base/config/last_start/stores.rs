@@ -2,18 +2,88 @@
 //!
 //! An export follows the relay, so that a scheduled backup goes on. Every other command is refused: its data folder may
 //! be a copy that was made for a trial, whose record still leads to the original's stores.
+//!
+//! What is there now outranks the record. A path does not say which store lies at it, so a relay that starts on another
+//! store leaves the file `FORMER` in the default one. A store that is put in its place has no such file.
 
-use super::{LastStart, store_name};
+use super::{FOLDER, LastStart, store_name};
 use crate::base::config::table::keys;
 use crate::base::config::{Config, ConfigError, Database, Key, Source, Storage, Value};
-use drover_storage::embedded::{Embedded, OpenError};
-use std::path::Path;
+use drover_storage::embedded::Embedded;
+use drover_storage::internal::embedded::is_held;
+use std::fs::{self, File};
+
+/// The empty file that marks the folder of a store which the relay has left.
+const FORMER: &str = "FORMER";
+
+/// Marks the default store as the former one, unless the relay with `config` or another serves it. Returns `false` if
+/// the mark cannot be written, as on a failing disk.
+pub(super) fn mark_default(config: &Config) -> bool {
+    let folder = config.default_store_dir();
+    if config.has_default_store() || !Embedded::is_complete(&folder) || is_held(&folder) {
+        return true;
+    }
+    File::create(folder.join(FORMER)).is_ok() && drover_storage::folder::sync(&folder).is_ok()
+}
+
+/// Removes the mark from the store of `config`, on which a relay has started.
+pub(super) fn unmark(config: &Config) {
+    if config.is_embedded() {
+        // A mark that stays does no harm while the record names this store.
+        let _ = fs::remove_file(config.store_dir().join(FORMER));
+    }
+}
+
+/// Whether a relay holds the store with this [name](store_name). A database is not asked, and counts as held.
+pub(super) fn may_be_held(config: &Config, name: &str) -> bool {
+    let folder = name.strip_prefix(FOLDER);
+    folder.is_none_or(|folder| is_held(&config.data_dir().join(folder)))
+}
+
+impl LastStart {
+    /// Whether the record names no store but that of `config`. In this usual case no lock is tried, since that could
+    /// turn away a relay that is starting just then.
+    fn is_only_about(&self, config: &Config) -> bool {
+        self.second_store.is_none() && self.has_served(config)
+    }
+
+    /// Whether the store of `config` is the one that was served, or has since been put in the default place to succeed it.
+    fn leads_to(&self, config: &Config) -> bool {
+        if self.has_served(config) {
+            return true;
+        }
+
+        let folder = config.default_store_dir();
+        let is_new_there = if self.has_marked {
+            !folder.join(FORMER).exists()
+        } else {
+            // Without a mark, as after a start of release 0.5.0, the only sign of a move is that the store is gone.
+            !self
+                .store_dir(config)
+                .is_some_and(|served| Embedded::is_complete(&served))
+        };
+        config.has_default_store()
+            && Embedded::is_complete(&folder)
+            && is_new_there
+            && !may_be_held(config, &self.store)
+    }
+}
 
 impl Config {
-    /// The record of the last start, if these settings name no store and the relay last served another than the default.
+    fn has_default_store(&self) -> bool {
+        self.is_embedded() && self.store_dir() == self.default_store_dir()
+    }
+
+    /// The record of the last start, if it has the settings of the relay on the store of these settings.
+    pub(super) fn last_start_on_store(&self) -> Option<LastStart> {
+        LastStart::read(self)
+            .filter(|last| last.leads_to(self) && last.second_store != Some(store_name(self)))
+    }
+
+    /// The record of the last start, if these settings name no store and the default one is not the relay's.
     ///
     /// # Errors
-    /// If two relays have shared the data folder, and the first no longer has its store open.
+    /// If two relays have shared the data folder, and only the second may still be running.
     fn start_on_other_store(&self) -> Result<Option<LastStart>, ConfigError> {
         if self.is_stated(Key::DatabaseUrl) {
             return Ok(None);
@@ -21,13 +91,18 @@ impl Config {
         let Some(last) = LastStart::read(self) else {
             return Ok(None);
         };
+        if last.is_only_about(self) || is_held(&self.store_dir()) {
+            return Ok(None);
+        }
 
         if let Some(second) = &last.second_store
-            && !last.store_dir(self).is_some_and(|folder| is_in_use(&folder))
+            && last
+                .store_dir(self)
+                .is_none_or(|first| !is_held(&first) && may_be_held(self, second))
         {
             return Err(self.unnamed_store(&last, &format!(", and a second relay there served the {second}")));
         }
-        Ok((!last.has_served(self)).then_some(last))
+        Ok((!last.leads_to(self)).then_some(last))
     }
 
     /// The error for a command that names no store. `problem` continues the sentence about the relay's store.
@@ -61,7 +136,7 @@ impl Config {
     /// # Errors
     /// If they name no object store, and the relay on their store last used another than the default one.
     pub(crate) fn refuse_former_object_store(&self) -> Result<(), ConfigError> {
-        let last = LastStart::read(self).filter(|last| last.has_served(self));
+        let last = self.last_start_on_store();
         let Some(Value::Storage(used)) = last.and_then(|last| last.value(Key::StorageUrl)) else {
             return Ok(());
         };
@@ -109,18 +184,31 @@ impl Config {
         Ok(Some(self.with_values_of(&relay, &unstated)))
     }
 
-    /// A warning for an export, if these settings name a store that no relay on their data folder last served. A settings
+    /// A warning for an export, if no relay holds the store of these settings and the record names another. A settings
     /// file may still name the store from before a move that was made with a variable.
     pub(crate) fn former_store_warning(&self) -> Option<String> {
-        let last = LastStart::read(self).filter(|last| !last.has_served(self))?;
-        if last.second_store == Some(store_name(self)) {
+        let last = LastStart::read(self)?;
+        if last.is_only_about(self) || (self.is_embedded() && is_held(&self.store_dir())) {
             return None;
         }
+
+        let data_dir = self.data_dir();
+        if last.has_served(self) {
+            let second = last.second_store?;
+            return Some(format!(
+                "a second relay in {} has served the {second}, which is not exported",
+                data_dir.display()
+            ));
+        }
+        let subject = if self.is_stated(Key::DatabaseUrl) {
+            format!("{} names another store than", Key::DatabaseUrl.name)
+        } else {
+            format!("exporting {} in the place of", self.store_dir().display())
+        };
         Some(format!(
-            "{} names another store than {}, which the relay in {} last served",
-            Key::DatabaseUrl.name,
+            "{subject} {}, which the relay in {} last served",
             last.store_shown(self),
-            self.data_dir().display()
+            data_dir.display()
         ))
     }
 
@@ -134,11 +222,6 @@ impl Config {
         keys.retain(|key| !self.is_stated(*key));
         self.with_values_of(relay, &keys)
     }
-}
-
-/// Whether a process has the embedded store in this folder open.
-fn is_in_use(folder: &Path) -> bool {
-    Embedded::is_in(folder) && matches!(Embedded::open(folder), Err(OpenError::Locked(_)))
 }
 
 fn is_reachable(storage: &Storage) -> bool {
