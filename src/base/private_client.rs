@@ -1,8 +1,8 @@
-//! A minimal client of the private listener, for commands such as `healthcheck`, `status` and `workspace`: one HTTP/1.1
+//! A minimal client of the private listener, for commands such as `healthcheck`, `status` and `workspace`: one HTTP
 //! request per plain TCP connection.
 
 use crate::base::config::HostPort;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
@@ -45,12 +45,50 @@ pub(crate) fn ask(
     body: &(impl Payload + ?Sized),
     timeout: Duration,
 ) -> io::Result<Response> {
+    let mut stream = connect(listener, timeout)?;
+    send(&mut stream, &format!("{method} {path} HTTP/1.1"), bearer, body)?;
+    receive(stream)
+}
+
+/// Posts a request whose response may have any length, and returns a reader of its body. Returns `None` unless the
+/// response has status 200 and this `content_type`. The body ends with the connection, so it has to mark its own end.
+///
+/// # Errors
+/// If nothing listens there, or a step times out.
+pub(crate) fn download(
+    listener: &HostPort,
+    path: &str,
+    bearer: &str,
+    body: &str,
+    content_type: &str,
+    timeout: Duration,
+) -> io::Result<Option<BufReader<TcpStream>>> {
+    let mut stream = connect(listener, timeout)?;
+    // HTTP/1.0 has no chunked encoding.
+    send(&mut stream, &format!("POST {path} HTTP/1.0"), Some(bearer), body)?;
+
+    let mut response = BufReader::new(stream);
+    let mut head = String::new();
+    let mut limited = response.by_ref().take(ANSWER_BYTES_MAX);
+    while !head.ends_with("\r\n\r\n") {
+        if limited.read_line(&mut head)? == 0 {
+            return Ok(None);
+        }
+    }
+
+    let has_type = head
+        .lines()
+        .any(|line| line.eq_ignore_ascii_case(&format!("content-type: {content_type}")));
+    Ok((head.split(' ').nth(1) == Some("200") && has_type).then_some(response))
+}
+
+fn connect(listener: &HostPort, timeout: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (listener.host.trim_matches(['[', ']']), listener.port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&reachable(address), STEP) {
             Ok(stream) => {
                 stream.set_read_timeout(Some(timeout))?;
-                return exchange(stream, method, path, bearer, body);
+                return Ok(stream);
             }
             Err(error) => last = error,
         }
@@ -68,27 +106,28 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Sends one request on `stream`, and reads the response until the relay closes the connection.
-fn exchange<P: Payload + ?Sized>(
-    mut stream: TcpStream,
-    method: &str,
-    path: &str,
+fn send<P: Payload + ?Sized>(
+    stream: &mut TcpStream,
+    request_line: &str,
     bearer: Option<&str>,
     body: &P,
-) -> io::Result<Response> {
+) -> io::Result<()> {
     stream.set_write_timeout(Some(STEP))?;
 
     let authorization = bearer
         .map(|token| format!("Authorization: Bearer {token}\r\n"))
         .unwrap_or_default();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{authorization}\
+        "{request_line}\r\nHost: localhost\r\nConnection: close\r\n{authorization}\
          Content-Type: {}\r\nContent-Length: {}\r\n\r\n",
         P::TYPE,
         body.as_ref().len()
     );
-    stream.write_all(&[head.as_bytes(), body.as_ref()].concat())?;
+    stream.write_all(&[head.as_bytes(), body.as_ref()].concat())
+}
 
+/// Reads a response until the relay closes the connection.
+fn receive(stream: TcpStream) -> io::Result<Response> {
     let mut answer = String::new();
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
     if answer.len() as u64 == ANSWER_BYTES_MAX {
@@ -104,7 +143,7 @@ fn exchange<P: Payload + ?Sized>(
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "what answers there is not this relay"))
 }
 
-/// Parses a response. Our listener never uses chunked encoding, and closes the connection after the body.
+/// Parses a response. Our listener sends a text without chunked encoding, and closes the connection after the body.
 fn parse(answer: &str) -> Option<Response> {
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let status = head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;

@@ -161,17 +161,7 @@ pub(crate) fn request_with_retries(
     body: &(impl Payload + ?Sized),
     timeout: Duration,
 ) -> Result<private_client::Response, Failure> {
-    let key = operator_key::read(&config.data_dir());
-    let key = key.or_else(|error| {
-        // If the data folder has files of another user, that is the more helpful error.
-        check_owners(config)?;
-        Err(Failure::unavailable(format!(
-            "a relay has the store, and its key can't be read: {error}. Does it run on {} ({})?",
-            config.data_dir().display(),
-            Key::DataDir.name()
-        )))
-    })?;
-
+    let key = read_key(config)?;
     let answer = ask_with_timeout(config, method, path, Some(&key), body, timeout)?;
     if answer.status == 401 && !config.is_embedded() {
         return Err(Failure::unavailable(format!(
@@ -187,6 +177,19 @@ pub(crate) fn request_with_retries(
         refuse_beside_a_relay(config)?;
     }
     Ok(answer)
+}
+
+/// The operator key of the relay that has the store.
+pub(crate) fn read_key(config: &Config) -> Result<String, Failure> {
+    operator_key::read(&config.data_dir()).or_else(|error| {
+        // If the data folder has files of another user, that is the more helpful error.
+        check_owners(config)?;
+        Err(Failure::unavailable(format!(
+            "a relay has the store, and its key can't be read: {error}. Does it run on {} ({})?",
+            config.data_dir().display(),
+            Key::DataDir.name()
+        )))
+    })
 }
 
 pub(crate) fn unexpected(answer: &private_client::Response) -> Failure {
@@ -217,11 +220,14 @@ pub(crate) fn ask_with_timeout(
 ) -> Result<private_client::Response, Failure> {
     let listener = config.address(Key::ObservabilityListen);
     let answer = private_client::ask(listener, method, path, bearer, body, timeout);
-    answer.map_err(|error| {
-        Failure::unavailable(format!(
-            "no answer from the private listener at {listener}: {error}"
-        ))
-    })
+    answer.map_err(|error| no_answer(config, &error))
+}
+
+pub(crate) fn no_answer(config: &Config, error: &std::io::Error) -> Failure {
+    let listener = config.address(Key::ObservabilityListen);
+    Failure::unavailable(format!(
+        "no answer from the private listener at {listener}: {error}"
+    ))
 }
 
 /// The failure of a command that needs a store and finds none.

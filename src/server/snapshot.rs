@@ -1,6 +1,6 @@
 //! Copies of the embedded store, for `drover snapshot` and `drover export`.
 //!
-//! An export of a running relay reads a snapshot in the data folder. If the export is killed, the relay removes that
+//! The export command of releases up to 0.5.0 reads a snapshot in the data folder. If it is killed, the relay removes that
 //! snapshot once no export holds the folder's lock.
 
 use drover_storage::embedded::{Findings, OpenError};

@@ -1,4 +1,4 @@
-//! Tells whether the relay has clients that an import could delay.
+//! Tells whether the relay has clients that an import or an export could delay.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// A relay is idle once no message has come in or gone out for this long.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// The latest sample of the relay's message count. Samples are taken only when an import asks whether the relay is
+/// The latest sample of the relay's message count. Samples are taken only when somebody asks whether the relay is
 /// idle.
 #[derive(Default)]
 pub(super) struct Traffic(Mutex<Option<Look>>);

@@ -241,6 +241,36 @@ async fn a_workspace_leaves_the_end_of_the_disk_to_its_neighbours() {
     drop((relay, mounted));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
+async fn backups_to_another_disk_need_no_room_on_the_relays() {
+    let mounted = Mounted::tmpfs("400m");
+    let database = mounted.database();
+    let mut settings = OPEN_BUDGETS.to_vec();
+    settings.push(("WEALD_RELAY_DATABASE_URL", &database));
+    settings.push(("DROVER_DATA_DIR", mounted.place.path().to_str().unwrap()));
+    let mut relay = Relay::start(&settings);
+    let mut ledger = Ledger::open(&relay).await;
+    relay.command(&["export", "first.tar"]);
+    for _ in 0..20 {
+        assert_eq!(ledger.send(&relay, 250_000).await, Fate::Acknowledged);
+    }
+
+    // Less than the store's reserve is free now.
+    mounted.resize("250m");
+    relay.command(&["export", "increment.tar", "--since", "first.tar"]);
+    relay.command(&["export", "full.tar"]);
+
+    mounted.resize("600m");
+    for archives in [&["first.tar", "increment.tar"][..], &["full.tar"]] {
+        relay.kill();
+        relay.command(&[&["import", "--replace"], archives].concat());
+        relay.restart();
+        ledger.check(&relay).await;
+    }
+    drop((relay, mounted));
+}
+
 /// A real file system that is really full.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the right to mount"]

@@ -1,21 +1,23 @@
 //! Read access to the configured store, whether or not a relay is serving from it.
 //!
 //! A database is read live, and a stopped relay's embedded store directly. A running relay locks its embedded store, so
-//! an export has it write a snapshot, or only what is wanted, into the data folder, reads that, and removes it.
+//! an export has it [send](stream) the records.
 
+mod staged;
+
+use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
-use crate::base::config::Config;
-use crate::base::database::store_failure;
+use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
-use crate::protocols::weald::inspect::NO_SUCH;
+use crate::base::private_client;
 use crate::server::identity::Identity;
-use crate::server::remote::{StoreAccess, open_for_reading, request_with_retries, unexpected};
-use crate::server::snapshot::EXPORT_FOLDER;
-use crate::server::transfer::describe;
-use crate::server::transfer::export::{
-    CHUNKS_FILE, CLAIMS_PAGE, Claim, PREVIOUS_FILE, STATE_FILE, check_room, claims,
+use crate::server::remote::{
+    StoreAccess, no_answer, open_for_reading, read_key, request_with_retries, unexpected,
 };
+use crate::server::transfer::describe;
+use crate::server::transfer::export::{CLAIMS_PAGE, Claim, PREVIOUS_FILE, check_leaves_free, claims};
+use crate::server::transfer::stream::{self, Header, Incoming};
 use drover_engine::internal::Incarnations;
 use drover_storage::archive::Source;
 use drover_storage::embedded::Embedded;
@@ -26,15 +28,24 @@ use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::time::Duration;
+use tempfile::NamedTempFile;
 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The disk space that the previous archive's state must leave free. That file is small and soon removed, so it may use
+/// part of the store's reserve: backups have to go on when a full disk has stopped the clients' writes.
+const STATE_RESERVE_BYTES: u64 = Embedded::RESERVE_BYTES / 4;
 
 /// What an export reads.
 pub(crate) enum Records<'a> {
     Store(&'a dyn Store, Source),
-    /// Records that a running relay has read from its locked store on the export's behalf.
+    /// Records that a running relay is reading from its locked store on the export's behalf.
+    Streamed {
+        incoming: Incoming,
+        /// Whether the object store seems to lack objects that workspaces claim.
+        lacks_objects: bool,
+    },
+    /// Records that a relay of an earlier release has left in its data folder.
     Read {
         chunks: Frames,
         /// The encoded summary of the store's contents, against which the next increment is computed.
@@ -248,12 +259,12 @@ impl<'a> Origin<'a> {
     /// Calls `reader` with the store's records, and also returns the workspaces that `deleted_since` has to check for a
     /// deletion or an import afterwards.
     ///
-    /// If a running relay has locked the store, that relay supplies the records. `previous` is the encoded summary of
-    /// what is already archived, and the relay leaves that out. With `None`, the relay writes a whole snapshot.
+    /// If a running relay has locked the store, that relay supplies the records. It leaves out what the chain of
+    /// `previous` already holds.
     pub(crate) fn read_consistently<T, E: From<Failure>>(
         &self,
         workspace: Option<&RealmId>,
-        previous: Option<&[u8]>,
+        previous: &PreviousArchive,
         reader: impl FnOnce(Records<'_>) -> Result<T, E>,
     ) -> Result<(T, Recheck), E> {
         let config = self.config;
@@ -270,30 +281,27 @@ impl<'a> Origin<'a> {
                 Ok((read, recheck))
             }
             StoreAccess::Locked => {
-                // Locking the data folder lets only one export run at a time, so it is safe to remove the files that a
-                // killed export has left.
+                // Locking the data folder lets only one export at a time use the files there. Not every file system has
+                // locks, so an error is ignored.
                 let data_dir = File::open(config.data_dir()).map_err(failed)?;
-                // An error is ignored: on a file system without locks the snapshot fails below, with a message that
-                // says why.
                 let _ = data_dir.lock();
-                let folder = std::path::absolute(config.data_dir().join(EXPORT_FOLDER)).map_err(failed)?;
-                let _ = fs::remove_dir_all(&folder);
-                // The folder is still there if it holds another user's files. This check of the folder, its entries and
-                // their entries then names that user.
-                let depth = 2;
-                crate::server::preflight::check_owner(&folder, rustix::fs::Access::WRITE_OK, depth)?;
 
-                let read = match previous {
-                    Some(previous) => {
-                        let recheck = self.recheck_everything(workspace)?;
-                        let records = read_changes(config, workspace, previous, &folder).map_err(E::from);
-                        records.and_then(reader).map(|read| (read, recheck))
-                    }
-                    None => read_snapshot(config, &folder, reader),
+                let is_partial = previous.label.is_some() || workspace.is_some();
+                let recheck = if is_partial {
+                    self.recheck_everything(workspace)?
+                } else {
+                    Recheck::Nothing
+                };
+                let Some((header, incoming)) = request_stream(config, workspace, previous)? else {
+                    let since = is_partial.then_some(&previous.encoded[..]);
+                    return staged::read(config, workspace, since, recheck, reader);
                 };
 
-                let _ = fs::remove_dir_all(&folder);
-                read
+                let read = reader(Records::Streamed {
+                    incoming,
+                    lacks_objects: header.lacks_objects,
+                })?;
+                Ok((read, header.with_objects.map_or(recheck, Recheck::Objects)))
             }
         }
     }
@@ -305,63 +313,53 @@ impl<'a> Origin<'a> {
     }
 }
 
-/// Has the running relay write a snapshot into `folder`, and calls `reader` with its records.
-fn read_snapshot<T, E: From<Failure>>(
+/// Asks the running relay to send the records that `previous` lacks. Returns `None` if it answers anything else, as one
+/// of an earlier release does.
+fn request_stream(
     config: &Config,
-    folder: &Path,
-    reader: impl FnOnce(Records<'_>) -> Result<T, E>,
-) -> Result<(T, Recheck), E> {
-    let store = snapshot(config, folder)?;
-    let before = Incarnations::with_objects(&store).map_err(|error| unreadable(&store, error))?;
-    let read = reader(Records::Store(&store, Source::Frozen))?;
-    Ok((read, Recheck::Objects(before)))
+    workspace: Option<&RealmId>,
+    previous: &PreviousArchive,
+) -> Result<Option<(Header, Incoming)>, Failure> {
+    // The field `incarnations` makes a relay of an earlier release answer that query, instead of starting an export.
+    let mut body = json!({ "stream": true, "workspace": workspace.map(name_of), "incarnations": true });
+    let _file = if previous.label.is_some() {
+        Some(leave_previous(config, &previous.encoded)?)
+    } else {
+        body["chain_key"] = json!(previous.encoded);
+        None
+    };
+
+    let response = private_client::download(
+        config.address(Key::ObservabilityListen),
+        "/export",
+        &read_key(config)?,
+        &body.to_string(),
+        stream::CONTENT_TYPE,
+        SNAPSHOT_TIMEOUT,
+    );
+    let response = response.map_err(|error| no_answer(config, &error))?;
+    let opened = response.map(Incoming::open).transpose();
+    opened.map_err(|error| Failure::unavailable(format!("cannot read the relay's data: {error}")))
+}
+
+/// Writes the `state` that an export starts from into the data folder, for the relay. Dropping the result removes it.
+fn leave_previous(config: &Config, state: &[u8]) -> Result<NamedTempFile, Failure> {
+    let data_dir = config.data_dir();
+    // A killed export may have left this file, and it may belong to another user.
+    let _ = fs::remove_file(data_dir.join(PREVIOUS_FILE));
+    check_leaves_free(&data_dir, state.len(), STATE_RESERVE_BYTES).map_err(failed)?;
+
+    let file = tempfile::Builder::new()
+        .prefix(PREVIOUS_FILE)
+        .rand_bytes(0)
+        .tempfile_in(data_dir);
+    let file = file.map_err(failed)?;
+    fs::write(&file, state).map_err(failed)?;
+    // The relay must be able to read what root has written.
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).map_err(failed)?;
+    Ok(file)
 }
 
 fn failed(error: io::Error) -> Failure {
     Failure::unavailable(format!("no scratch space for the export: {error}")).writing(&error)
-}
-
-/// Asks the running relay for the records that have changed since `state`, the encoded summary of what is already
-/// archived. The relay always writes them to `EXPORT_FOLDER` in its data folder, so `folder` must be that path.
-fn read_changes<'a>(
-    config: &Config,
-    workspace: Option<&RealmId>,
-    state: &[u8],
-    folder: &Path,
-) -> Result<Records<'a>, Failure> {
-    let previous = config.data_dir().join(PREVIOUS_FILE);
-    // A killed export may have left this file, and it may belong to another user.
-    let _ = fs::remove_file(&previous);
-    check_room(&config.data_dir(), state.len()).map_err(failed)?;
-    fs::write(&previous, state).map_err(failed)?;
-    // The relay must be able to read what root has written.
-    fs::set_permissions(&previous, fs::Permissions::from_mode(0o644)).map_err(failed)?;
-
-    let body = json!({ "workspace": workspace.map(name_of) }).to_string();
-    let answer = request_with_retries(config, "POST", "/export", &body, SNAPSHOT_TIMEOUT);
-    let _ = fs::remove_file(previous);
-
-    let answer = answer?;
-    match (answer.status, serde_json::from_str::<Value>(&answer.body)) {
-        (201, Ok(report)) => Ok(Records::Read {
-            chunks: Frames::File(File::open(folder.join(CHUNKS_FILE)).map_err(failed)?),
-            state: fs::read(folder.join(STATE_FILE)).map_err(failed)?,
-            // The relay has not found objects that workspaces told it to keep. `Export::objects` then fails if the
-            // object store is empty, unless `--allow-missing` is given.
-            lacks_objects: report["lacks_objects"] == true,
-        }),
-        (404, _) if answer.body.trim() == NO_SUCH => Ok(Records::NoSuchWorkspace),
-        _ => Err(unexpected(&answer)),
-    }
-}
-
-fn snapshot(config: &Config, folder: &Path) -> Result<Embedded, Failure> {
-    let body = json!({ "folder": folder.to_string_lossy() }).to_string();
-    match request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)? {
-        answer if answer.status != 201 => Err(unexpected(&answer)),
-        _ if Embedded::is_in(folder) => Embedded::open(folder).map_err(store_failure),
-        _ => Err(Failure::unavailable(
-            "the relay sees its data directory under another path: run the export where it runs",
-        )),
-    }
 }

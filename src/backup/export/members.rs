@@ -60,11 +60,8 @@ impl Export<'_> {
             reporter.progress("exporting"),
         );
 
-        // A state summarises what a chain holds. Given one, a running relay reads only the wanted records instead of
-        // writing a snapshot. So the full archive of one workspace passes the empty state of `PreviousArchive::none()`.
-        let is_partial = self.previous.label.is_some() || workspace.is_some();
-        let since = is_partial.then_some(&self.previous.encoded[..]);
-        let ((objects, state), recheck) = self.origin.read_consistently(workspace, since, |records| {
+        let previous = &self.previous;
+        let ((objects, state), recheck) = self.origin.read_consistently(workspace, previous, |records| {
             // Opening the object store creates the default blob folder, so it waits until the records were found.
             let objects = if self.subject.database_only {
                 None
@@ -157,6 +154,7 @@ impl Export<'_> {
                 let workspace = self.subject.workspace.as_ref();
                 relay::read(store, source, workspace, &self.previous.state, &mut add)?
             }
+            Records::Streamed { incoming, .. } => incoming.read(&mut add)?,
             Records::Read { chunks, state, .. } => {
                 chunks.each(|chunk| add(&chunk))?;
                 Some(state)
@@ -221,7 +219,7 @@ impl Export<'_> {
         let lacks_claimed = match records {
             _ if self.allows_missing => false,
             Records::Store(store, _) => workspace.is_none() && blob::lacks_claimed(*store, &objects),
-            Records::Read { lacks_objects, .. } => *lacks_objects,
+            Records::Streamed { lacks_objects, .. } | Records::Read { lacks_objects, .. } => *lacks_objects,
             Records::NoSuchWorkspace => false,
         };
         if lacks_claimed && objects.list("").is_ok_and(|mut all| all.next().is_none()) {

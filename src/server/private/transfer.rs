@@ -1,5 +1,6 @@
 //! `POST /export` and `POST /import`, through which the commands of those names reach a running relay.
 
+use super::access::Role;
 use super::{Surface, peers};
 use crate::base::http::body::{Body, Refusal};
 use crate::base::priority::yield_to_shards;
@@ -9,12 +10,13 @@ use crate::server::identity::Identity;
 use crate::server::running::Running;
 use crate::server::transfer::receiver::{Receiver, remove_abandoned};
 use crate::server::transfer::steps::{self, Action, Ended, Step};
-use crate::server::transfer::{Tenant, export};
-use axum::Json;
+use crate::server::transfer::stream::{self as records, Wanted};
+use crate::server::transfer::{Tenant, export, staged};
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use drover_engine::core::Destination;
 use drover_engine::internal::Incarnations;
 use drover_engine::internal::adding::Problem;
@@ -24,6 +26,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -72,7 +75,13 @@ impl PendingImports {
 /// export. `"save_totals"` has every node save its usage totals. `"claims"` returns a page of the media objects that
 /// workspaces refer to. That page follows the object that `"after"` names, and has only each object's name and length
 /// unless `"detailed"` is set.
-pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> Result<Response, Refusal> {
+///
+/// `"stream"` outranks all of those, and makes the response itself carry the [`records`].
+pub(super) async fn export(
+    State(surface): State<Arc<Surface>>,
+    Extension(role): Extension<Role>,
+    body: Bytes,
+) -> Result<Response, Refusal> {
     let body = Body::parse(
         &body,
         &[
@@ -83,6 +92,8 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
             "detailed",
             "after",
             "save_totals",
+            "stream",
+            "chain_key",
         ],
     )?;
     let name: Option<String> = body.optional("workspace", "a string")?;
@@ -96,6 +107,14 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
     let wants_incarnations = is_on("incarnations")?;
     let is_detailed = is_on("detailed")?;
     let after: Option<String> = body.optional("after", "a string")?;
+
+    if is_on("stream")? {
+        let wanted = Wanted {
+            workspace: realm,
+            chain_key: body.optional("chain_key", "32 bytes")?,
+        };
+        return send_records(running, role, wanted).await;
+    }
 
     if is_on("save_totals")? {
         let is_saved = save_totals_everywhere(&running).await;
@@ -130,7 +149,7 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
         let _permit = permit;
         // From here on, shards may preempt this thread at once. The pool's thread keeps that setting afterwards.
         yield_to_shards();
-        export::read_running(&running, realm.as_ref())
+        staged::read_running(&running, realm.as_ref())
     });
 
     match read.await.unwrap_or_else(|error| Err(error.into())) {
@@ -142,6 +161,24 @@ pub(super) async fn export(State(surface): State<Arc<Surface>>, body: Bytes) -> 
         Ok(None) => Err((StatusCode::NOT_FOUND, format!("{NO_SUCH}\n"))),
         Err(error) => Err((StatusCode::CONFLICT, format!("{error}\n"))),
     }
+}
+
+async fn send_records(running: Arc<Running>, role: Role, wanted: Wanted) -> Result<Response, Refusal> {
+    // The store's contents go only to somebody who can read the data folder anyway.
+    if role != Role::Key {
+        return Err((
+            StatusCode::FORBIDDEN,
+            "only operator.key may read the store\n".into(),
+        ));
+    }
+
+    // The export goes on even if the totals cannot be saved, since a relay whose disk is full needs a copy most.
+    running.save_totals().await;
+    let mut parts =
+        records::start(running, wanted).map_err(|error| (StatusCode::CONFLICT, format!("{error}\n")))?;
+    let parts = stream::poll_fn(move |cx| parts.poll_recv(cx));
+    let body = axum::body::Body::from_stream(parts.map(Ok::<_, Infallible>));
+    Ok(([(header::CONTENT_TYPE, records::CONTENT_TYPE)], body).into_response())
 }
 
 /// A page of claims (media objects that workspaces refer to) as JSON. The export command of an earlier release does not

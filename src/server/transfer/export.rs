@@ -1,11 +1,7 @@
 //! Reads a store for an export, and remembers when the last one succeeded.
-//!
-//! A running relay has locked its embedded store. For one workspace or an increment, a snapshot would cost as much as a
-//! full export, so the relay reads the live store and leaves the result in the export's folder.
 
 use crate::protocols::weald::blob::lacks_claimed;
 use crate::server::running::Running;
-use crate::server::snapshot::EXPORT_FOLDER;
 use drover_engine::internal::ReferencesExt as _;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
@@ -14,10 +10,10 @@ use drover_storage::archive::{Scope, Source, State, dump_since};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
-use drover_storage::internal::{StateExt as _, frames};
+use drover_storage::internal::frames;
 use drover_storage::{RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -26,11 +22,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The file in the data folder through which the export command tells the relay what the previous backup holds (its
 /// `State`), so that only the changes are read.
 pub(crate) const PREVIOUS_FILE: &str = "export.since";
-/// The file in the export's folder that holds the exported data, as a series of archive chunks.
-pub(crate) const CHUNKS_FILE: &str = "chunks";
-/// The file in the export's folder that holds the new `State`, which describes what the backup holds once these chunks
-/// are added.
-pub(crate) const STATE_FILE: &str = "state";
 /// The file in the data folder that holds the Unix time of the last backup, in seconds.
 const LAST_BACKUP_FILE: &str = "last-backup";
 
@@ -80,43 +71,21 @@ pub(crate) fn read(
     .map(Some)
 }
 
-/// Exports the running relay's store, or one workspace, into the export's folder with [`read`]. Returns whether the
-/// object store lacks all of a sample of the media objects in use, or `None` if there is no such workspace. Blocks.
-pub(in crate::server) fn read_running(
-    running: &Running,
-    workspace: Option<&RealmId>,
-) -> io::Result<Option<bool>> {
-    let data_dir = running.config.data_dir();
-    // The export command writes this file anew for each request. For a full backup it describes no data, and holds only
-    // the key of the hashes by which later increments are compared.
-    let previous = previous_state(&fs::read(data_dir.join(PREVIOUS_FILE))?)?;
-    fs::remove_file(data_dir.join(PREVIOUS_FILE))?;
+/// Reads the state that the export command has left in [`PREVIOUS_FILE`], and removes that file.
+pub(super) fn take_previous(data_dir: &Path) -> io::Result<State> {
+    let path = data_dir.join(PREVIOUS_FILE);
+    let previous = previous_state(&fs::read(&path)?)?;
+    fs::remove_file(path)?;
+    Ok(previous)
+}
 
-    let folder = data_dir.join(EXPORT_FOLDER);
-    fs::create_dir(&folder)?;
-    let mut chunks = File::create(folder.join(CHUNKS_FILE))?;
-    let mut sink = |chunk: &[u8]| {
-        check_room(&folder, chunk.len())?;
-        frames::write(&mut chunks, chunk)
-    };
-
-    // The control records are buffered in a temporary file, so check first that the disk has room for as many as the
-    // previous backup had. For a full backup that size is 0.
-    check_room(&folder, previous.control_bytes())?;
-    let source = Source::Live(tempfile::tempfile_in(&folder)?);
-    let Some(state) = read(&*running.store, source, workspace, &previous, &mut sink)? else {
-        return Ok(None);
-    };
-
-    check_room(&folder, state.len())?;
-    fs::write(folder.join(STATE_FILE), state)?;
-
-    // The sample is drawn from the whole store, so it is not taken for the export of one workspace.
-    let lacks_objects = match running.media.get() {
+/// Whether the object store lacks all of a sample of the media objects in use. The sample is drawn from the whole store,
+/// so it is not taken for the export of one workspace. Blocks.
+pub(super) fn lacks_objects(running: &Running, workspace: Option<&RealmId>) -> bool {
+    match running.media.get() {
         Some(media) if workspace.is_none() => lacks_claimed(&*running.store, &media.objects),
         _ => false,
-    };
-    Ok(Some(lacks_objects))
+    }
 }
 
 /// The page size of `claims`, which lists the media objects that are in use. Only the last page may be shorter.
@@ -157,8 +126,13 @@ pub(crate) fn claims(
 
 /// Fails if writing `bytes` in the folder would leave less free disk space than the embedded store keeps in reserve.
 pub(crate) fn check_room(folder: &Path, bytes: usize) -> io::Result<()> {
+    check_leaves_free(folder, bytes, Embedded::RESERVE_BYTES)
+}
+
+/// Fails if writing `bytes` in the folder would leave less than `reserve_bytes` of its disk free.
+pub(crate) fn check_leaves_free(folder: &Path, bytes: usize, reserve_bytes: u64) -> io::Result<()> {
     match Space::of(folder).map(|space| space.free_bytes) {
-        Some(free) if free < Embedded::RESERVE_BYTES + bytes as u64 => Err(io::Error::other(
+        Some(free) if free < reserve_bytes + bytes as u64 => Err(io::Error::other(
             "too little free space in the relay's data folder",
         )),
         _ => Ok(()),

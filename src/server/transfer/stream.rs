@@ -1,0 +1,234 @@
+//! Sends the records of a running relay's embedded store to `drover export`, as the body of one response.
+//!
+//! The relay reads a frozen store, so the archive shows one moment, and nothing is staged on the relay's disk. It reads
+//! only as fast as the command takes the data. The body is a series of parts, each with a [`tag`], the length of
+//! its content (4 bytes, little-endian), and that content.
+
+use super::export;
+use crate::base::priority::yield_to_shards;
+use crate::server::running::Running;
+use bytes::Bytes;
+use drover_engine::internal::Incarnations;
+use drover_storage::archive::{Source, State};
+use drover_storage::internal::StoreExt as _;
+use drover_storage::internal::pace::Pace;
+use drover_storage::{RealmId, StoreError};
+use serde::{Deserialize, Serialize};
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc::{self, error::TrySendError};
+
+/// The content type of the response.
+pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
+/// The most parts that wait for the command. A chunk has about 2 MiB.
+const QUEUED_PARTS_MAX: usize = 2;
+/// How often a full queue is tried again. The sender polls so that it notices when the relay stops.
+const QUEUE_RETRY: Duration = Duration::from_millis(2);
+/// How long the command may take no data. A frozen store puts off erasure, so a hung command must not keep it for good.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3600);
+/// While clients are active, reading takes about a third of the time.
+const PACE: Pace = Pace::pausing(2).at_most_ms(50);
+
+/// The first byte of a part. A body has a header, any number of chunks, and one of the other parts as its end.
+mod tag {
+    /// A [`Header`](super::Header) as JSON.
+    pub(super) const HEADER: u8 = 0;
+    /// A chunk of the archive.
+    pub(super) const CHUNK: u8 = 1;
+    /// The encoded state after the archive.
+    pub(super) const STATE: u8 = 2;
+    pub(super) const NO_SUCH_WORKSPACE: u8 = 3;
+    /// The text of an error. It can also take the place of the header.
+    pub(super) const FAILURE: u8 = 4;
+}
+
+/// What the command has to know about the store before it takes the records.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Header {
+    /// Whether the object store seems to lack objects that workspaces claim.
+    pub(crate) lacks_objects: bool,
+    /// For the full archive of a whole relay, the workspaces that have media objects.
+    pub(crate) with_objects: Option<Incarnations>,
+}
+
+/// What the command has asked for.
+pub(in crate::server) struct Wanted {
+    pub(in crate::server) workspace: Option<RealmId>,
+    /// The key of the new chain's hashes, for a full archive. An increment starts from [`export::PREVIOUS_FILE`].
+    pub(in crate::server) chain_key: Option<[u8; 32]>,
+}
+
+/// Starts a thread that reads the store, and returns the parts of the body. Dropping them ends that thread.
+pub(in crate::server) fn start(running: Arc<Running>, wanted: Wanted) -> io::Result<mpsc::Receiver<Bytes>> {
+    let (queue, parts) = mpsc::channel(QUEUED_PARTS_MAX);
+    let sender = Sender { running, queue };
+    thread::Builder::new()
+        .name("drover-export".into())
+        .spawn(move || {
+            yield_to_shards();
+            if let Err(error) = sender.send_all(&wanted) {
+                // If this does not arrive either, the command still sees that the body has no end.
+                let _ = sender.send(tag::FAILURE, error.to_string().as_bytes());
+            }
+        })?;
+    Ok(parts)
+}
+
+struct Sender {
+    running: Arc<Running>,
+    queue: mpsc::Sender<Bytes>,
+}
+
+impl Sender {
+    fn send_all(&self, wanted: &Wanted) -> io::Result<()> {
+        let running = &*self.running;
+        let workspace = wanted.workspace.as_ref();
+        let previous = match wanted.chain_key {
+            Some(key) => State::empty(key),
+            None => export::take_previous(&running.config.data_dir())?,
+        };
+
+        let unreadable = |error: StoreError| io::Error::other(error.explain(&*running.store));
+        let store = running.store.freeze().map_err(unreadable)?;
+        let mut header = Header {
+            lacks_objects: export::lacks_objects(running, workspace),
+            with_objects: None,
+        };
+        if workspace.is_none() && wanted.chain_key.is_some() {
+            header.with_objects = Some(Incarnations::with_objects(&*store).map_err(unreadable)?);
+        }
+        self.send(tag::HEADER, &serde_json::to_vec(&header)?)?;
+
+        let mut step_began = Instant::now();
+        let mut sink = |chunk: &[u8]| {
+            if !running.is_idle() {
+                PACE.pause_after(step_began.elapsed());
+            }
+            self.send(tag::CHUNK, chunk)?;
+            step_began = Instant::now();
+            Ok(())
+        };
+        let state = export::read(&*store, Source::Frozen, workspace, &previous, &mut sink)?;
+        drop(store);
+
+        match state {
+            Some(state) => self.send(tag::STATE, &state),
+            None => self.send(tag::NO_SUCH_WORKSPACE, &[]),
+        }
+    }
+
+    fn send(&self, tag: u8, content: &[u8]) -> io::Result<()> {
+        let mut part = encode(tag, content)?;
+        let began = Instant::now();
+        while !self.running.is_stopping() && began.elapsed() < STALL_TIMEOUT {
+            match self.queue.try_send(part) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Closed(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
+                Err(TrySendError::Full(unsent)) => part = unsent,
+            }
+            thread::sleep(QUEUE_RETRY);
+        }
+        Err(io::Error::other("the export has taken no data for an hour"))
+    }
+}
+
+fn encode(tag: u8, content: &[u8]) -> io::Result<Bytes> {
+    let length = u32::try_from(content.len()).map_err(io::Error::other)?;
+    Ok([&[tag][..], &length.to_le_bytes(), content].concat().into())
+}
+
+/// The command's end of the stream.
+pub(crate) struct Incoming {
+    body: Box<dyn Read>,
+    /// The content of the part that was read last.
+    content: Vec<u8>,
+}
+
+impl Incoming {
+    /// Reads the header of a response's `body`.
+    pub(crate) fn open(body: impl Read + 'static) -> io::Result<(Header, Self)> {
+        let mut incoming = Self {
+            body: Box::new(body),
+            content: Vec::new(),
+        };
+        if incoming.read_part()? != tag::HEADER {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        Ok((serde_json::from_slice(&incoming.content)?, incoming))
+    }
+
+    /// Passes each chunk to `sink`, and returns what [`export::read`] has returned in the relay.
+    pub(crate) fn read(
+        mut self,
+        sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        loop {
+            match self.read_part()? {
+                tag::CHUNK => sink(&self.content)?,
+                tag::STATE => return Ok(Some(self.content)),
+                tag::NO_SUCH_WORKSPACE => return Ok(None),
+                _ => return Err(io::ErrorKind::InvalidData.into()),
+            }
+        }
+    }
+
+    /// Reads the next part into `content`, and returns its tag.
+    fn read_part(&mut self) -> io::Result<u8> {
+        self.read_bytes(1 + size_of::<u32>())?;
+        let tag = self.content[0];
+        let length = u32::from_le_bytes(std::array::from_fn(|at| self.content[1 + at]));
+
+        self.read_bytes(length as usize)?;
+        if tag == tag::FAILURE {
+            return Err(io::Error::other(String::from_utf8_lossy(&self.content)));
+        }
+        Ok(tag)
+    }
+
+    fn read_bytes(&mut self, count: usize) -> io::Result<()> {
+        self.content.clear();
+        if self
+            .body
+            .by_ref()
+            .take(count as u64)
+            .read_to_end(&mut self.content)?
+            < count
+        {
+            return Err(io::Error::other(
+                "the relay went away before it had sent everything. Export again",
+            ));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn body(end: u8) -> Vec<u8> {
+        let parts = [
+            (tag::HEADER, r#"{"lacks_objects":false}"#),
+            (tag::CHUNK, "chunk"),
+            (end, "end"),
+        ];
+        parts
+            .map(|(tag, text)| encode(tag, text.as_bytes()).unwrap())
+            .concat()
+    }
+
+    fn read(body: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let (_, incoming) = Incoming::open(io::Cursor::new(body.to_vec()))?;
+        incoming.read(&mut |_| Ok(()))
+    }
+
+    #[test]
+    fn only_a_body_with_its_whole_state_is_a_backup() {
+        let whole = body(tag::STATE);
+        assert_eq!(read(&whole).unwrap().unwrap(), b"end");
+        assert!((0..whole.len()).all(|end| read(&whole[..end]).is_err()));
+        assert_eq!(read(&body(tag::FAILURE)).unwrap_err().to_string(), "end");
+    }
+}
