@@ -170,6 +170,7 @@ impl<'a> Window<'a> {
             latencies,
             is_round_trip: false,
             extra: Vec::new(),
+            tenths: self.series.tenths(),
             series: self.series.finish(),
             // A search with `--until-p99` fills in its latency bound afterwards.
             bound_ms: 0.0,
@@ -267,6 +268,8 @@ pub(crate) struct MeasuredRun {
     pub(crate) extra: Vec<(&'static str, f64)>,
     /// The run's time series, with a sample for each second. It is empty unless the scenario takes samples.
     pub(crate) series: Vec<Sample>,
+    /// The figures of the run's [first and last tenth](Series::tenths).
+    pub(crate) tenths: Vec<(&'static str, f64)>,
     /// The bound of `--until-p99` if this run is a step of a search for the highest load, and otherwise 0. The
     /// generator may send late by an amount that is small compared with this bound without making the run invalid.
     pub(crate) bound_ms: f64,
@@ -319,6 +322,7 @@ impl MeasuredRun {
     /// Combines several runs into one. Values are summed, and the load average is the latest.
     pub(crate) fn merged(windows: impl IntoIterator<Item = MeasuredRun>) -> Option<MeasuredRun> {
         windows.into_iter().reduce(|mut sum, window| {
+            sum.tenths.clear();
             sum.ops += window.ops;
             sum.elapsed_ns += window.elapsed_ns;
             if let (Some(sum), Some(server)) = (&mut sum.server, window.server) {
@@ -396,6 +400,7 @@ impl MeasuredRun {
         }
 
         figures.extend(self.extra.iter().copied());
+        figures.extend(self.tenths.iter().copied());
         figures.extend(self.link.iter().flat_map(Recording::figures));
         figures
     }
@@ -501,6 +506,7 @@ mod tests {
             is_round_trip: false,
             extra: vec![("rounds", ops as f64)],
             series: Vec::new(),
+            tenths: Vec::new(),
             bound_ms: 0.0,
             cut_short: None,
             link: None,

@@ -11,6 +11,53 @@ const SHORT: Duration = Duration::from_secs(5);
 /// Returns to the start of a terminal's line and clears it.
 const CLEAR_LINE: &str = "\r\x1b[K";
 
+/// The shortest run whose first and last tenth are reported. A tenth consists of whole samples.
+pub(crate) const LONG: Duration = Duration::from_secs(10);
+
+/// The names of the figures of one tenth of a run.
+pub(crate) struct TenthNames {
+    pub(crate) rate: &'static str,
+    pub(crate) p99: &'static str,
+}
+
+pub(crate) const FIRST_TENTH: TenthNames = TenthNames {
+    rate: "first_tenth_rate_per_s",
+    p99: "first_tenth_p99_ms",
+};
+pub(crate) const LAST_TENTH: TenthNames = TenthNames {
+    rate: "last_tenth_rate_per_s",
+    p99: "last_tenth_p99_ms",
+};
+
+/// The sum of the samples in one tenth of a run.
+#[derive(Default)]
+struct Tenth {
+    length: Duration,
+    ops: u64,
+    latencies: Option<Latencies>,
+}
+
+impl Tenth {
+    fn add(&mut self, length: Duration, ops: u64, taken: &Latencies) {
+        self.length += length;
+        self.ops += ops;
+        if !taken.is_empty() {
+            *self.latencies.get_or_insert_with(latencies) += taken;
+        }
+    }
+
+    fn figures(&self, names: &TenthNames) -> Vec<(&'static str, f64)> {
+        let mut figures = Vec::new();
+        if !self.length.is_zero() {
+            figures.push((names.rate, self.ops as f64 / self.length.as_secs_f64()));
+        }
+        if let Some(taken) = &self.latencies {
+            figures.push((names.p99, taken.value_at_quantile(0.99) as f64 / 1e6));
+        }
+        figures
+    }
+}
+
 /// One second of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Sample {
@@ -30,6 +77,8 @@ pub(crate) struct Series {
     at: Duration,
     ops: u64,
     latencies: Option<Latencies>,
+    first_tenth: Tenth,
+    last_tenth: Tenth,
 }
 
 impl Series {
@@ -60,6 +109,18 @@ impl Series {
             max_ms: ms(1.0),
             server_cores,
         };
+
+        if length >= LONG {
+            // A sample counts if it reaches more than half a second into the tenth.
+            let reach = length / 10 - Duration::from_millis(500);
+            let interval = at.saturating_sub(self.at);
+            if self.at < reach {
+                self.first_tenth.add(interval, ops - self.ops, &new);
+            }
+            if at > length - reach {
+                self.last_tenth.add(interval, ops - self.ops, &new);
+            }
+        }
         self.at = at;
         self.ops = ops;
 
@@ -76,6 +137,15 @@ impl Series {
             let _ = write!(errors, "{CLEAR_LINE}{line}");
         }
         self.samples.push(sample);
+    }
+
+    /// The rate and the p99 of the first and the last tenth, if the run is [`LONG`].
+    pub(crate) fn tenths(&self) -> Vec<(&'static str, f64)> {
+        [
+            self.first_tenth.figures(&FIRST_TENTH),
+            self.last_tenth.figures(&LAST_TENTH),
+        ]
+        .concat()
     }
 
     /// The samples.

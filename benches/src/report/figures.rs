@@ -2,6 +2,7 @@
 //! their titles and units. The JSON report has many more figures.
 
 use super::document::RowDocument;
+use crate::series::{FIRST_TENTH, LAST_TENTH};
 
 /// How a figure, which is a named value of a run such as `p99_ms`, is shown in tables, plots and sentences.
 pub(super) struct Figure {
@@ -286,6 +287,14 @@ pub(super) static MIXED: [Figure; 6] = [
     key!("reconnect_p99_ms", "reconnect p99", "ms", 1),
     key!("catch_up_p99_ms", "catch-up p99", "ms", 1),
     MEMORY,
+];
+
+/// The figures that show whether a long run was steady.
+pub(super) static TENTHS: [Figure; 4] = [
+    key!(FIRST_TENTH.rate, "first rate", "1/s", 0),
+    key!(LAST_TENTH.rate, "last rate", "1/s", 0),
+    key!(FIRST_TENTH.p99, "first p99", "ms", 3),
+    key!(LAST_TENTH.p99, "last p99", "ms", 3),
 ];
 
 /// Returns the figures that are specific to this kind of row, with its main result first. `None` means that the general

@@ -9,6 +9,7 @@
 //! | [`csv`] | all values, for other programs |
 //! | [`labels`] | labels that distinguish rows, and sweeps |
 //! | [`answer`] | the result in a sentence |
+//! | [`drift`] | remarks on runs that were not steady |
 //! | [`html`] | the page of a measurement |
 //! | [`page`] | the frame and tables of any page |
 //! | [`chart`] | plots |
@@ -19,6 +20,7 @@ mod bounds;
 pub(crate) mod chart;
 mod csv;
 pub(crate) mod document;
+mod drift;
 mod figures;
 mod html;
 pub(crate) mod labels;
@@ -172,6 +174,9 @@ fn shard_loads(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
 /// Prints the tables to `out` and writes the requested files. The files are written even if `out` is closed.
 pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn Write) -> Result<(), Error> {
     document.answer = answer::sentence(&document);
+    for remark in drift::remarks(&document.rows) {
+        document.answer += &format!(" {remark}");
+    }
     if !document.failures.is_empty() {
         document.answer += &format!(" Ended early: {}.", document.failures.join("; "));
     }
@@ -259,6 +264,7 @@ pub(crate) mod tests {
             is_round_trip: false,
             extra: vec![("lost", 0.0)],
             series: Vec::new(),
+            tenths: Vec::new(),
             bound_ms: 0.0,
             cut_short: None,
             division: crate::process::Division::default(),

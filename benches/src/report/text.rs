@@ -183,6 +183,11 @@ pub(super) fn plain(document: &Document) -> String {
         &has("chat_p99_ms"),
         figures::MIXED.each_ref().map(Column::of).iter().collect(),
     );
+    table(
+        "first and last tenth",
+        &has(figures::TENTHS[0].name),
+        figures::TENTHS.each_ref().map(Column::of).iter().collect(),
+    );
     let (all, worst) = LISTENER.split_at(ALL_PARTICIPANTS_COLUMNS);
     table("what listeners feel", &has("jitter_ms"), all.iter().collect());
     table("the worst participant", &has("jitter_ms"), worst.iter().collect());

@@ -13,6 +13,7 @@ use crate::operator::limits::{Held, Needs};
 use crate::options::Options;
 use crate::peer::{OPENED_AT_ONCE, open_all};
 use crate::process::Process;
+use crate::series::LONG;
 use crate::workspace::Workspace;
 use drover_wire::id::GroupId;
 use std::time::{Duration, Instant};
@@ -114,9 +115,12 @@ fn run_in(args: &Options, bench: &Bench, workspaces: &[&Workspace], shape: Shape
         warm_up(&mut net, &mut load)?
     };
     let runs = super::repeat(args, |args| {
-        // Hash the envelopes ahead of the run. Any further ones are hashed as they are sent.
-        let expected_sends = warm_rate * (args.seconds + ramp().as_secs_f64());
-        load.prepare((expected_sends * SPARE) as usize);
+        // Hash the envelopes ahead of a short run. Any further ones are hashed as they are sent. The hashes of a long
+        // run would take gigabytes, and having only some of them ready would make its end slower than its beginning.
+        if args.seconds < LONG.as_secs_f64() {
+            let expected_sends = warm_rate * (args.seconds + ramp().as_secs_f64());
+            load.prepare((expected_sends * SPARE) as usize);
+        }
         let mut run = measure(args, bench.server.as_ref(), &mut net, &mut load)?;
         bench.add_relay_figures(&mut run);
         Ok(run)
