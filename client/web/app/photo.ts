@@ -9,18 +9,29 @@ type Bytes = Uint8Array<ArrayBuffer>;
 const FORMATS = [
   { start: /^\xff\xd8\xff/, clean: cleanJpeg },
   { start: /^\x89PNG/, clean: cleanPng },
+  { start: /^GIF8[79]a/, clean: cleanGif },
   { start: /^RIFF....WEBP/s, clean: cleanWebp },
   { start: /^....ftyp(hei[cx]|mif1|avif)/s, clean: cleanHeif },
 ];
 
-/** Other files that cameras write. Most raw formats begin like TIFF. */
-const CAMERA_TYPES = /^(video\/|image\/(?!gif|svg|bmp))/;
-const CAMERA_STARTS = /^(II\*\0|MM\0\*|....ftypcrx)/s;
+/** Other pictures and videos, which cannot be cleaned. Many have no media type, because the system does not know them. */
+const CAMERA_TYPES = /^(video\/|image\/(?!svg|bmp))/;
+const CAMERA_NAMES = /\.(3fr|arw|cr[23w]|dng|iiq|m2ts|mrw|nef|nrw|orf|pef|raf|raw|rw[2l]|srw|x3f)$/i;
+const CAMERA_STARTS = [
+  /^(II[*+]\0|MM\0[*+])/, // TIFF, on which most raw formats build
+  /^(IIR[OS]|MMOR|IIU\0|FUJIFILM|FOVb|\0MRM|II....HEAPCC)/s, // Olympus, Panasonic, Fujifilm, Sigma, Minolta and Canon
+  /^(\0...(JXL |jP {2})|8BPS)/s, // JPEG XL, JPEG 2000 and Photoshop
+  /^(\0...(ftyp|moov|mdat|wide)|RIFF....AVI |.E\xdf\xa3)/s, // MP4 with Canon's CR3, QuickTime, AVI and Matroska
+];
 
 const PNG_CHUNKS_KEPT = /^(IHDR|PLTE|IDAT|IEND|tRNS|gAMA|cHRM|sRGB|iCCP|cICP|mDCV|cLLI|sBIT|bKGD|pHYs|acTL|fcTL|fdAT)$/;
 const WEBP_CHUNKS_KEPT = /^(VP8[ LX]|ALPH|ANIM|ANMF|ICCP)$/;
 const WEBP_HAS_XMP = 0x04;
 const JPEG_EXTRAS_KEPT = /^(JFIF\0|ICC_PROFILE\0|Adobe)/;
+const GIF_APPLICATIONS_KEPT = /^(NETSCAPE2\.0|ANIMEXTS1\.0|ICCRGBG1012)$/;
+const GifBlock = { EXTENSION: 0x21, IMAGE: 0x2c, END: 0x3b };
+const GifExtension = { FRAME_CONTROL: 0xf9, APPLICATION: 0xff };
+const HEIF_BOXES_KEPT = /^(ftyp|meta|mdat)$/;
 const Marker = { RESTART_0: 0xd0, RESTART_7: 0xd7, END: 0xd9, APP_0: 0xe0, APP_1: 0xe1 };
 const EXIF_HEADER = "Exif\0\0";
 const EMPTY_XMP = '<x:xmpmeta xmlns:x="adobe:ns:meta/"></x:xmpmeta>';
@@ -30,7 +41,7 @@ const ORIENTATION_TAG = 0x0112;
 export async function withoutMetadata(file: File): Promise<File | undefined> {
   const start = textOf(new Uint8Array(await file.slice(0, 12).arrayBuffer()), 0, 12);
   const format = FORMATS.find((format) => format.start.test(start));
-  if (!format) return CAMERA_TYPES.test(file.type) || CAMERA_STARTS.test(start) ? undefined : file;
+  if (!format) return mayBeFromCamera(file, start) ? undefined : file;
 
   const bytes = new Uint8Array(await file.arrayBuffer());
   try {
@@ -38,6 +49,12 @@ export async function withoutMetadata(file: File): Promise<File | undefined> {
   } catch {
     return undefined;
   }
+}
+
+function mayBeFromCamera({ name, type }: File, start: string): boolean {
+  // Sound files share their containers with videos.
+  if (type.startsWith("audio/")) return false;
+  return CAMERA_TYPES.test(type) || CAMERA_NAMES.test(name) || CAMERA_STARTS.some((pattern) => pattern.test(start));
 }
 
 /** What follows the picture's end is left out: further pictures with notes of their own, or a short video. */
@@ -87,6 +104,31 @@ function cleanPng(bytes: Bytes): Bytes[] {
   return parts;
 }
 
+/** Keeps the frames, their timing, the number of loops and the colour profile. Comments and XMP are left out. */
+function cleanGif(bytes: Bytes): Bytes[] {
+  const view = viewOf(bytes);
+  const paletteBytes = (flags: number) => (flags & 0x80 ? 6 << (flags & 7) : 0);
+  let at = 13 + paletteBytes(view.getUint8(10));
+  const parts = [bytes.subarray(0, at)];
+
+  while (at < bytes.length && bytes[at] !== GifBlock.END) {
+    const isImage = bytes[at] === GifBlock.IMAGE;
+    if (!isImage && bytes[at] !== GifBlock.EXTENSION) throw new Error("a block is of an unknown kind");
+
+    // After its header, a block consists of pieces that each begin with their length. An empty one ends it.
+    let end = at + (isImage ? 11 + paletteBytes(view.getUint8(at + 9)) : 2);
+    while (view.getUint8(end) > 0) end += 1 + view.getUint8(end);
+    end++;
+
+    const label = bytes[at + 1];
+    const isKeptApplication =
+      label === GifExtension.APPLICATION && GIF_APPLICATIONS_KEPT.test(textOf(bytes, at + 3, 11));
+    if (isImage || label === GifExtension.FRAME_CONTROL || isKeptApplication) parts.push(bytes.subarray(at, end));
+    at = end;
+  }
+  return [...parts, bytesOf(GifBlock.END)];
+}
+
 function cleanWebp(bytes: Bytes): Bytes[] {
   const view = viewOf(bytes);
   const parts = [bytes.subarray(0, 12)];
@@ -106,12 +148,32 @@ function cleanWebp(bytes: Bytes): Bytes[] {
   return parts;
 }
 
-/** HEIC and AVIF find their parts by position, so the notes are overwritten where they are. The orientation is elsewhere. */
+/**
+ * Copies a HEIC or AVIF photo's description and items into an empty file, each to its old position, because that is how
+ * they are found. What follows them is left out, such as Samsung's notes and the video of a motion photo.
+ */
 function cleanHeif(bytes: Bytes): Bytes[] {
-  const top = boxesIn(bytes);
-  if (top.some(({ type }) => !/^(ftyp|meta|mdat|free)$/.test(type))) throw new Error("it may have a video");
+  // A second `ftyp` begins an appended video, whose boxes have the same names as the photo's.
+  const boxes = leadingBoxesIn(bytes);
+  const video = boxes.findIndex(({ type, start }) => type === "ftyp" && start > 0);
+  const top = video < 0 ? boxes : boxes.slice(0, video);
+  if (top.some(({ type }) => type === "moov")) throw new Error("it is a sequence of pictures");
   const meta = boxesIn(bodyOf(top, "meta").subarray(4));
+  blankHeifNotes(bytes, meta);
 
+  const last = top.findLastIndex(({ type }) => HEIF_BOXES_KEPT.test(type));
+  const cleaned = new Uint8Array(top[last]?.end ?? 0);
+  for (const { type, start, end, body } of top.slice(0, last + 1)) {
+    const isDescription = type === "ftyp" || type === "meta";
+    cleaned.set(bytes.subarray(start, isDescription ? end : end - body.length), start);
+    if (!HEIF_BOXES_KEPT.test(type)) cleaned.set(bytesOf("free"), start + 4);
+  }
+  for (const { extent } of extentsIn(bytes, meta)) cleaned.set(extent, extent.byteOffset - bytes.byteOffset);
+  return [cleaned];
+}
+
+/** Overwrites the Exif and XMP items with empty ones. HEIC and AVIF keep the orientation elsewhere. */
+function blankHeifNotes(bytes: Bytes, meta: Box[]): void {
   // The list of items says which of them are notes. XMP has the type `mime`.
   const list = bodyOf(meta, "iinf");
   const notes = new Map<number, string>();
@@ -126,7 +188,6 @@ function cleanHeif(bytes: Bytes): Bytes[] {
     const empty = notes.get(id) === "Exif" ? bytesOf(0, 0, 0, 0, ...exifWith(1)) : bytesOf(EMPTY_XMP);
     extent.fill(" ".charCodeAt(0)).set(empty.subarray(0, extent.length));
   }
-  return [bytes];
 }
 
 /** Reads the box `iloc` of ISO 14496-12, which says where the bytes of each item are. */
@@ -154,19 +215,29 @@ function* extentsIn(file: Bytes, meta: Box[]): Generator<{ id: number; extent: B
 
 interface Box {
   type: string;
+  start: number;
+  end: number;
   body: Bytes;
 }
 
+/** Splits bytes into boxes, and throws if anything is left over. */
 function boxesIn(bytes: Bytes): Box[] {
+  const boxes = leadingBoxesIn(bytes);
+  if ((boxes.at(-1)?.end ?? 0) !== bytes.length) throw new Error("a box is damaged");
+  return boxes;
+}
+
+/** Reads boxes up to the first bytes that are none. A phone may append data in a format of its own. */
+function leadingBoxesIn(bytes: Bytes): Box[] {
   const boxes = [];
-  for (let at = 0; at < bytes.length;) {
+  for (let start = 0; start + 8 <= bytes.length;) {
     // A length of 0 means the rest of the file, and 1 that a longer field follows the type.
-    const length = viewOf(bytes).getUint32(at) || bytes.length - at;
+    const length = viewOf(bytes).getUint32(start) || bytes.length - start;
     const header = length === 1 ? 16 : 8;
-    const end = at + (length === 1 ? Number(viewOf(bytes).getBigUint64(at + 8)) : length);
-    if (end < at + header) throw new Error("a box is too short");
-    boxes.push({ type: textOf(bytes, at + 4, 4), body: bytes.subarray(at + header, end) });
-    at = end;
+    const end = start + (length === 1 ? Number(viewOf(bytes).getBigUint64(start + 8)) : length);
+    if (end < start + header || end > bytes.length) break;
+    boxes.push({ type: textOf(bytes, start + 4, 4), start, end, body: bytes.subarray(start + header, end) });
+    start = end;
   }
   return boxes;
 }

@@ -1,4 +1,4 @@
-// Photos with a place in them, in each format that the app cleans. All are to be shown turned by a quarter.
+// Photos with a place in them, in each format that the app cleans. All but the GIF are to be shown turned by a quarter.
 
 import { crc32 } from "node:zlib";
 import type { Page } from "playwright-core";
@@ -47,6 +47,18 @@ function riffChunk(type: string, body: Buffer): Buffer {
   return bytes(type, bigEndian(body.length).reverse(), body, "\0".repeat(body.length % 2));
 }
 
+function box(type: string, body: Buffer): Buffer {
+  return bytes(bigEndian(8 + body.length), type, body);
+}
+
+/** An endless animation of a red and a blue pixel, with these blocks between its two frames. */
+export function gifWith(...blocks: Buffer[]): Buffer {
+  const header = "GIF89a\x01\0\x01\0\x80\0\0\xff\0\0\0\0\0";
+  const loop = "!\xff\x0bNETSCAPE2.0\x03\x01\0\0\0";
+  const frame = (palette: string) => `!\xf9\x04\0\x0a\0\0\0,\0\0\0\0\x01\0\x01\0${palette}\x02\x02\x44\x01\0`;
+  return bytes(header, loop, frame("\0"), ...blocks, frame("\x80\0\0\xff\0\0\0"), ";");
+}
+
 /** The page encodes a picture of 64 by 32 pixels of noise, which any second compression would change. */
 async function encode(page: Page, type: string): Promise<Buffer> {
   const encoded = await page.evaluate<number[]>(`(async () => {
@@ -76,10 +88,28 @@ export async function photosWithPlace(page: Page): Promise<{ name: string; mimeT
   plainWebp.writeUInt8(plainWebp.readUInt8(20) | 0x0c, 20);
   const webp = riffChunk("RIFF", bytes(plainWebp.subarray(8), riffChunk("EXIF", EXIF), riffChunk("XMP ", bytes(XMP))));
 
-  const buffers = { jpeg: bytes(oneJpeg, oneJpeg), png, webp, avif: Buffer.from(AVIF, "base64") };
-  return Object.entries(buffers).map(([format, buffer]) => ({
-    name: `photo.${format}`,
-    mimeType: `image/${format}`,
+  // XMP in a GIF is not cut into pieces. The falling numbers after it lead a reader to its end from anywhere.
+  const ramp = Buffer.from(Array.from({ length: 256 }, (_, at) => 255 - at));
+  const gif = gifWith(bytes("!\xff\x0bXMP DataXMP", XMP, "\x01", ramp, "\0"), bytes("!\xfe\x0b", PLACE, "\0"));
+
+  // Chromium cannot show HEIC, so what phones append to that is appended to an AVIF, which has the same container.
+  const avif = Buffer.from(AVIF, "base64");
+  const video = bytes(box("ftyp", bytes("mp42\0\0\0\0")), box("mdat", bytes(PLACE)), box("moov", bytes(PLACE)));
+  const samsungNotes = bytes(PLACE, "SEFH", "SEFT");
+
+  const buffers = {
+    "photo.jpeg": bytes(oneJpeg, oneJpeg),
+    "photo.png": png,
+    "photo.webp": webp,
+    "photo.gif": bytes(gif, PLACE),
+    "photo.avif": avif,
+    "samsung.avif": bytes(avif, box("mpvd", video), box("sefd", samsungNotes)),
+    "unboxed.avif": bytes(avif, video, samsungNotes),
+    "leftovers.avif": bytes(avif, box("uuid", bytes(XMP)), box("free", bytes(PLACE)), box("mdat", bytes(PLACE))),
+  };
+  return Object.entries(buffers).map(([name, buffer]) => ({
+    name,
+    mimeType: name.replace(/.*\./, "image/"),
     buffer,
   }));
 }
