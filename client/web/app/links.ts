@@ -2,10 +2,17 @@
 
 import { create } from "./dom.js";
 
-/** An address ends at a space, at a quotation mark, at East Asian punctuation, and at anything that is invisible. */
-const ADDRESS = /\b((?:https?:\/\/|www\.)[^\s<>"“”«»、。，！？（）「」\p{C}]+)/iu;
+/** An address ends at a space, a quotation mark, a bracket, East Asian punctuation, and anything that is invisible. */
+const CHARACTER = /[^\s<>"`“”‘«»‹›＜＞＂、。，．：；！？…\p{Ps}\p{Pe}\p{C}]/u.source;
 
-const SENTENCE_MARKS = ".,:;!?'’*";
+/** ASCII brackets are the exception: an address may open them, and close those that it has opened, two levels deep. */
+const OPENING = /[([{]/.source;
+const CLOSING = /[)\]}]/.source;
+const INNER_PAIR = `${OPENING}${CHARACTER}*${CLOSING}`;
+const PAIR = `${OPENING}(?:${CHARACTER}|${INNER_PAIR})*${CLOSING}`;
+const ADDRESS = new RegExp(String.raw`\b((?:https?://|www\.)(?:${CHARACTER}|${PAIR}|${OPENING})+)`, "iu");
+
+const SENTENCE_MARKS = ".,:;!?'’*([{";
 
 export function withLinks(text: string): (Node | string)[] {
   // Splitting at a pattern with a group puts the matches at the odd places.
@@ -16,11 +23,10 @@ export function withLinks(text: string): (Node | string)[] {
   });
 }
 
-/** Leaves out what belongs to the sentence around an address. A bracket that the address has opened belongs to it. */
+/** Leaves out the marks at the end of an address, which belong to the sentence around it. */
 function withoutPunctuation(address: string): string {
-  const marks = SENTENCE_MARKS + (address.includes("(") ? "" : ")") + (address.includes("[") ? "" : "]");
   let end = address.length;
-  while (marks.includes(address.charAt(end - 1))) end--;
+  while (SENTENCE_MARKS.includes(address.charAt(end - 1))) end--;
   return address.slice(0, end);
 }
 
