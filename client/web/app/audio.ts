@@ -13,35 +13,8 @@ const START_WAIT_MS = 20_000;
 /** Frames that have waited this long for the page's thread are too old to be worth sending. */
 const CAPTURE_AGE_S_MAX = 0.2;
 
-const RING_HZ = 660;
-const RING_BEEPS_S = [0, 0.3, 1.2, 1.5];
-const RING_BEEP_S = 0.2;
-const RING_MS = 2000;
-
-let isRinging = false;
-
 /** Only Safari has this. */
 const { audioSession } = navigator as { audioSession?: { type: "auto" | "playback" } };
-
-/** Plays a short ring. A browser keeps it silent on a page that has had no click or key press yet. */
-export function ring(): void {
-  if (isRinging) return;
-  const context = new AudioContext();
-  const volume = new GainNode(context, { gain: 0.15 });
-  volume.connect(context.destination);
-  for (const at of RING_BEEPS_S) {
-    const beep = new OscillatorNode(context, { frequency: RING_HZ });
-    beep.connect(volume);
-    beep.start(at);
-    beep.stop(at + RING_BEEP_S);
-  }
-
-  isRinging = true;
-  setTimeout(() => {
-    isRinging = false;
-    void context.close();
-  }, RING_MS);
-}
 
 /** Names what this browser lacks for a call. The list is empty if it can call. */
 export async function missingForCalls(): Promise<string[]> {

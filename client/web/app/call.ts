@@ -1,8 +1,9 @@
 // The call's controls and figures, and how the others learn that one has started.
 
-import type { Call, Entry, Room, Transport } from "../src/index.js";
-import { Audio, missingForCalls, ring } from "./audio.js";
+import type { Call, Entry, Member, Room, Transport } from "../src/index.js";
+import { Audio, missingForCalls } from "./audio.js";
 import { attempt, byId, setText } from "./dom.js";
+import { Ringer } from "./ringer.js";
 
 const TRANSPORT_NAMES = { websocket: "WebSocket", webtransport: "WebTransport" };
 const FIGURES_MS = 250;
@@ -19,6 +20,7 @@ export function showCall(room: Room): () => void {
   const toggle = byId("toggle-call", HTMLButtonElement);
   const mute = byId("mute");
   const transport = byId("choose-transport", HTMLSelectElement);
+  const ringer = new Ringer(render);
   let active: { call: Call; audio: Audio; timer: ReturnType<typeof setInterval> } | undefined;
   let wakeLock: Promise<WakeLockSentinel | undefined> | undefined;
   /** The device whose call has not rung here yet. */
@@ -28,6 +30,7 @@ export function showCall(room: Room): () => void {
 
   async function join(): Promise<void> {
     isJoining = true;
+    ringer.stop();
     let audio: Audio | undefined;
     try {
       audio = await Audio.open((error) => setText("error", `${error} Leave the call and join it again.`));
@@ -60,17 +63,30 @@ export function showCall(room: Room): () => void {
     wakeLock = isWanted ? navigator.wakeLock.request("screen").catch(() => undefined) : undefined;
   }
 
+  /** Rings while the starter of a call is alone in it, and says so if the browser blocks the sound. */
+  function updateRinger(callers: Member[]): void {
+    const waiting = callers.length === 1 && !active && !isJoining ? callers[0] : undefined;
+    if (!waiting) ringer.stop();
+
+    // The ringing begins once the starter is seen in the call, and so not for a call that has ended meanwhile.
+    if (callers.some(({ device }) => device === starter)) {
+      starter = undefined;
+      if (waiting) ringer.start();
+    }
+    byId("ringing").hidden = !ringer.isRinging;
+    setText("caller", waiting?.name ?? "");
+
+    // Audio does not start without speakers either. So after a click, the warning is shown only during a call's ring.
+    const isWorthSaying = ringer.isRinging || !navigator.userActivation.hasBeenActive;
+    byId("sound-blocked").hidden = !ringer.isBlocked || !isWorthSaying;
+  }
+
   function render(): void {
     const hasEnded = room.status === "removed" || room.status === "closed";
     if (active && hasEnded) return leave();
 
     const callers = room.members.filter((member) => member.isInCall);
-
-    // It rings once the starter is seen in the call, and so not for a call that has ended meanwhile.
-    if (callers.some(({ device }) => device === starter)) {
-      starter = undefined;
-      if (!active && !isJoining) ring();
-    }
+    updateRinger(hasEnded ? [] : callers);
 
     const joinLabel = callers.length > 0 ? "Join call" : "Start call";
     setText("callers", callers.length > 0 ? `${callers.length} in it` : "");
@@ -109,6 +125,11 @@ export function showCall(room: Room): () => void {
   document.addEventListener("visibilitychange", keepScreenAwake);
   toggle.onclick = () => {
     if (!isJoining) attempt(active ? leave : join);
+  };
+  byId("silence").onclick = () => {
+    ringer.stop();
+    render();
+    toggle.focus();
   };
   mute.onclick = () => active?.audio.toggleMute();
   transport.onchange = () => room.useTransport(transport.value === "" ? undefined : (transport.value as Transport));

@@ -3,6 +3,7 @@
 import type { Conversation } from "../src/index.js";
 import { attempt, byId, messageOf, nameOf } from "./dom.js";
 import { withoutMetadata } from "./photo.js";
+import { confirmFiles } from "./preview.js";
 import { asShown, excerptOf, sendReply, type Shown } from "./reply.js";
 import { loadDrafts, saveDraft } from "./saved.js";
 import { signalTyping } from "./typing.js";
@@ -47,16 +48,18 @@ export class Composer {
     const chooser = byId("picture", HTMLInputElement);
     byId("attach").onclick = () => chooser.click();
     chooser.onchange = () => {
-      this.sendFiles([...(chooser.files ?? [])]);
+      this.sendFiles(this.conversation, [...(chooser.files ?? [])]);
       chooser.value = "";
     };
 
-    // A clipboard may hold something else than its owner thinks, and a drop may be a slip.
     const offer = (event: Event, files: File[]) => {
       if (files.length === 0) return;
       event.preventDefault();
-      const names = files.map(({ name }) => name).join(", ");
-      if (!this.text.disabled && confirm(`Send ${names} to this conversation?`)) this.sendFiles(files);
+      if (this.text.disabled) return;
+      const { conversation } = this;
+      attempt(async () => {
+        if (await confirmFiles(files)) this.sendFiles(conversation, files);
+      });
     };
     this.text.onpaste = (event) => {
       // An office program copies text together with a picture of it.
@@ -100,9 +103,8 @@ export class Composer {
     this.text.rows = this.text.value.split("\n").length;
   }
 
-  /** Sends one file after the other, all to the conversation that is open now. */
-  private sendFiles(files: File[]): void {
-    const { conversation } = this;
+  /** Sends one file after the other, even if another conversation is opened meanwhile. */
+  private sendFiles(conversation: Conversation, files: File[]): void {
     this.onSend();
     attempt(async () => {
       const failures = [];

@@ -37,7 +37,7 @@ export function showDevice(): () => void {
 /** The browser may otherwise delete the keys when its disk runs low. Firefox asks the user, who may never answer. */
 async function askToKeepStorage(): Promise<void> {
   render();
-  isStorageKept = await navigator.storage.persist();
+  isStorageKept = "storage" in navigator && (await navigator.storage.persist());
   render();
 }
 

@@ -1,23 +1,14 @@
 // What one entry of the history looks like.
 
-import type { Attachment, Conversation, Entry, Gap, Notice, Room } from "../src/index.js";
+import type { Conversation, Entry, Gap, Notice, Room } from "../src/index.js";
+import { fileView } from "./attachment.js";
 import { isCallStart } from "./call.js";
-import { avatarOf, create, messageOf, nameOf, whenInSight } from "./dom.js";
+import { avatarOf, create, nameOf, whenInSight } from "./dom.js";
 import { withLinks } from "./links.js";
 import { asShown, excerptOf, hasId, pagesBefore, type Shown } from "./reply.js";
 
-/** Only these types are shown, because they cannot hold scripts. Larger files are fetched only on request. */
-const PICTURE_TYPES = ["image/png", "image/jpeg", "image/gif", "image/webp"];
-const PICTURE_BYTES_MAX = 10 * 1024 * 1024;
-
-/** This many fetched files stay in memory, so that scrolling back to a picture does not fetch it again. */
-const FILES_KEPT = 30;
-
 const TIME = new Intl.DateTimeFormat([], { timeStyle: "short" });
 const DATE_AND_TIME = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "short" });
-
-/** The `blob:` addresses of the fetched files, oldest first. */
-const fetched = new Map<string, string>();
 
 /** Where a row stands, and what its buttons do. */
 export interface Surroundings {
@@ -53,8 +44,8 @@ export function createRow(entry: Entry, around: Surroundings): HTMLElement {
 
 function timeOf({ at }: Entry): HTMLElement {
   const date = new Date(at);
-  const isToday = date.toDateString() === new Date().toDateString();
-  return create("time", "", Number.isNaN(date.getTime()) ? "" : (isToday ? TIME : DATE_AND_TIME).format(date));
+  if (Number.isNaN(date.getTime())) return create("time", "");
+  return Object.assign(create("time", "", TIME.format(date)), { title: DATE_AND_TIME.format(date) });
 }
 
 /** Shows what may have changed since the row was created. */
@@ -126,39 +117,4 @@ function describe(entry: Gap | Notice): string {
       if (entry.device) return " sent a message that cannot be shown.";
       return "The relay delivered something that cannot be decrypted. Compare your safety code with the others.";
   }
-}
-
-function fileView(room: Room, file: Attachment): HTMLElement {
-  const isPicture = PICTURE_TYPES.includes(file.type);
-  const button = create("button", "", `${file.name} (${Math.ceil(file.size / 1024)} KiB)`);
-  const view = create("div", "", button);
-
-  const load = async () => {
-    const url = await addressOf(room, file, isPicture ? file.type : "application/octet-stream");
-    if (isPicture) view.replaceChildren(Object.assign(create("img", ""), { src: url, alt: file.name }));
-    else Object.assign(create("a", ""), { href: url, download: file.name }).click();
-  };
-  const failure = create("p", "quiet");
-  const showFailure = (error: unknown) => {
-    failure.textContent = messageOf(error);
-    view.append(failure);
-  };
-  button.onclick = () => load().then(() => failure.remove(), showFailure);
-
-  // A relay allows 50 requests for files a minute, so a picture is fetched only when it comes into view.
-  if (isPicture && file.size <= PICTURE_BYTES_MAX) whenInSight(view, () => void load().catch(showFailure));
-  return view;
-}
-
-/** Fetches a file. Its address has this page's origin, so `type` must never be one that a browser would run. */
-async function addressOf(room: Room, file: Attachment, type: string): Promise<string> {
-  const id = `${file.hash} ${file.key} ${type}`;
-  const url = fetched.get(id) ?? URL.createObjectURL(new Blob([new Uint8Array(await room.download(file))], { type }));
-  fetched.set(id, url);
-
-  for (const [oldId, oldUrl] of [...fetched].slice(0, -FILES_KEPT)) {
-    URL.revokeObjectURL(oldUrl);
-    fetched.delete(oldId);
-  }
-  return url;
 }

@@ -3,12 +3,16 @@
 /** This prefix and a device's id lead to the name with which it has joined. */
 const NAME = "drover-device-";
 const UNREAD = "drover-unread-";
+const FIRST_UNREAD = "drover-first-unread-";
 const DRAFTS = "drover-drafts-";
 const LEAVING = "drover-leaving-";
 const LAST_USED = "drover-last-device";
 
-/** The numbers of unread messages, by the ids of their conversations. */
-type Counts = Record<string, number>;
+/** How many messages of a conversation are unread, and the id of the entry that arrived first, if that was saved. */
+export interface UnreadMessages {
+  count: number;
+  firstId: number | undefined;
+}
 
 export function savedDevices(): { id: string; name: string }[] {
   const keys = Object.keys(localStorage).filter((key) => key.startsWith(NAME));
@@ -27,12 +31,16 @@ export function noteUsed(id: string): void {
   localStorage.setItem(LAST_USED, id);
 }
 
-export function loadUnread(id: string): Counts {
-  return JSON.parse(localStorage.getItem(UNREAD + id) ?? "{}") as Counts;
+export function loadUnread(id: string, conversation: string): UnreadMessages {
+  const load = (prefix: string) => JSON.parse(localStorage.getItem(prefix + id) ?? "{}") as Record<string, number>;
+  return { count: load(UNREAD)[conversation] ?? 0, firstId: load(FIRST_UNREAD)[conversation] };
 }
 
-export function saveUnread(id: string, counts: Counts): void {
-  keep(UNREAD, id, JSON.stringify(counts));
+export function saveUnread(id: string, byConversation: Map<{ id: string }, UnreadMessages>): void {
+  const toJson = (field: keyof UnreadMessages) =>
+    JSON.stringify(Object.fromEntries([...byConversation].map(([{ id }, unread]) => [id, unread[field]])));
+  keep(UNREAD, id, toJson("count"));
+  keep(FIRST_UNREAD, id, toJson("firstId"));
 }
 
 /** The unsent texts, by the ids of their conversations. */
@@ -53,7 +61,7 @@ export function noteLeaving(id: string, isAsked: boolean): void {
 }
 
 export function forgetDevice(id: string): void {
-  for (const prefix of [NAME, UNREAD, DRAFTS, LEAVING]) localStorage.removeItem(prefix + id);
+  for (const prefix of [NAME, UNREAD, FIRST_UNREAD, DRAFTS, LEAVING]) localStorage.removeItem(prefix + id);
   if (lastUsedId() === id) localStorage.removeItem(LAST_USED);
 }
 

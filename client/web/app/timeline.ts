@@ -2,6 +2,7 @@
 // the reader scrolls.
 
 import type { Conversation, Entry, Room } from "../src/index.js";
+import { Dividers } from "./dividers.js";
 import { byId, messageOf, setText } from "./dom.js";
 import { hasId, type Shown } from "./reply.js";
 import { createRow, updateRow } from "./rows.js";
@@ -13,12 +14,16 @@ const EDGE_PIXELS = 600;
 /** A reader who is this close to the end is following the conversation. */
 const FOLLOW_PIXELS = 60;
 
+/** The line above the unread messages stops this far below the top, which leaves room for the day's line. */
+const UNREAD_LINE_PIXELS = 36;
+
 export class Timeline {
   /** Called when the reader may have reached the end, or left it. */
   onMove: () => void = () => undefined;
 
   private readonly scroller = byId("scroller");
   private readonly log = byId("log");
+  private readonly dividers = new Dividers();
   private conversation: Conversation;
   private entries: Entry[] = [];
   private rows = new Map<Entry["id"], HTMLElement>();
@@ -27,6 +32,11 @@ export class Timeline {
   /** The id of the message that the window is to move to with its next update. */
   private destination: string | undefined;
   private isFollowing = true;
+  /**
+   * Set if following the end must stop before the line above the unread messages leaves the view. It is `loading` until
+   * those messages are on the page, since only then is it known whether they fit.
+   */
+  private unreadStop: "loading" | "shown" | undefined;
   private lastScrollTop = 0;
   private lastRender = Promise.resolve();
   private isRenderDue = false;
@@ -41,7 +51,7 @@ export class Timeline {
     // Pictures grow after they have been added, and the view shrinks for a call or a keyboard. The end stays in sight.
     const resizes = new ResizeObserver(() => {
       this.noticeScrolling();
-      if (this.isFollowing) this.scrollTo(this.scroller.scrollHeight);
+      if (this.isFollowing) this.scrollTowardsEnd();
       this.onMove();
     });
     resizes.observe(this.log);
@@ -50,20 +60,49 @@ export class Timeline {
 
   /** Whether new messages appear before the reader's eyes. On a phone, the list of people can hide them. */
   get isEndInSight(): boolean {
-    return this.isFollowing && this.scroller.offsetParent !== null;
+    return this.isFollowing && this.unreadStop !== "loading" && this.scroller.offsetParent !== null;
   }
 
-  open(conversation: Conversation): void {
+  get isStoppingAtUnreadLine(): boolean {
+    return this.unreadStop !== undefined;
+  }
+
+  /** Shows a conversation from its first unread message on, or else its end. */
+  open(conversation: Conversation, firstUnreadId: Entry["id"] | undefined): void {
+    // A scroll that has not been reported yet was meant for the previous conversation.
+    this.lastScrollTop = this.scroller.scrollTop;
     this.conversation = conversation;
+    this.destination = undefined;
     this.isFollowing = true;
     this.show([]);
-    this.showEnd();
+
+    this.moveUnreadLine(firstUnreadId);
+    this.stopAtUnreadLine();
+    this.follow(true);
   }
 
   showEnd(): void {
     this.destination = undefined;
+    this.passUnreadLine();
     this.follow(true);
     this.render();
+  }
+
+  moveUnreadLine(firstUnreadId: Entry["id"] | undefined): void {
+    this.dividers.firstUnreadId = firstUnreadId;
+    this.dividers.unreadLine.remove();
+  }
+
+  /** Keeps new messages from pushing the line of unread ones out of sight. A reader who has scrolled up stays there. */
+  stopAtUnreadLine(): void {
+    const hasLine = this.dividers.firstUnreadId !== undefined;
+    this.unreadStop = this.isFollowing && hasLine ? "loading" : undefined;
+    this.render();
+  }
+
+  /** Lets new messages push the line of unread ones out of sight again. */
+  passUnreadLine(): void {
+    this.unreadStop = undefined;
   }
 
   /** Brings the window up to date. Reading a page takes time, so one such update runs after the other. */
@@ -76,9 +115,18 @@ export class Timeline {
         const { conversation, destination } = this;
         if (destination !== undefined) return this.moveTo(destination);
         const entries = await this.choose();
-        if (conversation === this.conversation) this.show(entries);
+        if (conversation !== this.conversation) return;
+        this.show(entries);
+        this.noteUnreadShown();
       })
       .catch((error: unknown) => setText("error", messageOf(error)));
+  }
+
+  /** Lets the unread messages count as read if they all fit the view, unless more are waiting to be shown. */
+  private noteUnreadShown(): void {
+    if (this.unreadStop !== "loading" || this.isRenderDue) return;
+    this.unreadStop = this.dividers.unreadLine.isConnected ? "shown" : undefined;
+    this.onMove();
   }
 
   private get pixelsBelow(): number {
@@ -92,9 +140,11 @@ export class Timeline {
   }
 
   private scrolled(): void {
-    // Only moving up ends the following, since a picture that grows also takes the end out of sight for a moment.
+    // A view that has stopped at the unread line may be near the end without the reader having moved there.
     const { scrollTop } = this.scroller;
-    const isAtEnd = this.pixelsBelow < FOLLOW_PIXELS;
+    const isAtEnd = this.pixelsBelow < (scrollTop === this.lastScrollTop ? 1 : FOLLOW_PIXELS);
+
+    // Only moving up ends the following, since a picture that grows also takes the end out of sight for a moment.
     if (isAtEnd && this.ends.length === 0) this.follow(true);
     else if (!isAtEnd && scrollTop < this.lastScrollTop) this.follow(false);
 
@@ -104,6 +154,7 @@ export class Timeline {
 
   private follow(isFollowing: boolean): void {
     this.isFollowing = isFollowing;
+    if (!isFollowing) this.passUnreadLine();
     byId("latest").hidden = isFollowing;
     // A screen reader announces new messages, but not the pages that scrolling adds.
     this.scroller.ariaLive = isFollowing ? "polite" : "off";
@@ -113,8 +164,11 @@ export class Timeline {
   /** Moves the window if the reader is near one of its edges, and returns the entries that it should hold. */
   private async choose(): Promise<Entry[]> {
     if (this.isFollowing) {
-      this.ends = [];
-      return this.readPage(undefined);
+      const { firstUnreadId } = this.dividers;
+      const isWanted = () => this.isStoppingAtUnreadLine && this.dividers.firstUnreadId === firstUnreadId;
+      const found = await this.findWindow(({ id }) => id === firstUnreadId, isWanted);
+      this.ends = found?.ends ?? [];
+      return found?.page ?? this.readPage(undefined);
     }
 
     // A hidden window has no height, and would seem to be at both of its edges.
@@ -131,19 +185,30 @@ export class Timeline {
     return page;
   }
 
-  /** Moves the window up from the end until it holds this message, and points the message out. */
-  private async moveTo(messageId: string): Promise<void> {
+  /** Searches upwards from the end for a window with a matching entry, for as long as that is still wanted. */
+  private async findWindow(matches: (entry: Entry) => boolean, isWanted: () => boolean) {
+    const { conversation } = this;
     const ends: Entry[] = [];
-    let page = await this.readPage(undefined);
-    const find = () => page.find((entry) => hasId(entry, messageId));
-    while (this.destination === messageId && !find() && moveUp(ends, page)) page = await this.readPage(ends.at(-1));
+    while (conversation === this.conversation && isWanted()) {
+      const page = await this.readPage(ends.at(-1));
+      const entry = page.find(matches);
+      if (entry) return { entry, page, ends };
+      if (!moveUp(ends, page)) break;
+    }
+    return undefined;
+  }
+
+  /** Moves the window to this message, and points the message out. */
+  private async moveTo(messageId: string): Promise<void> {
+    const isWanted = () => this.destination === messageId;
+    const found = await this.findWindow((entry) => hasId(entry, messageId), isWanted);
 
     // The reader may have asked for something else meanwhile.
-    if (this.destination !== messageId) return;
+    if (!isWanted()) return;
     this.destination = undefined;
-    const entry = find();
-    if (!entry) return this.render();
+    if (!found) return this.render();
 
+    const { entry, page, ends } = found;
     this.follow(false);
     this.ends = ends;
     this.show(page);
@@ -184,24 +249,46 @@ export class Timeline {
       updateRow(row, entry);
       rows.set(entry.id, row);
     }
-    for (const [id, row] of this.rows) if (!rows.has(id)) row.remove();
 
-    let next = this.log.firstChild;
-    for (const row of rows.values()) {
-      if (row === next) next = row.nextSibling;
-      else this.log.insertBefore(row, next);
-    }
+    const lines = this.dividers.place(entries);
+    const children = [...rows].flatMap(([id, row]) => [...(lines.get(id) ?? []), row]);
+    updateChildren(this.log, children);
     this.entries = entries;
     this.rows = rows;
 
-    if (this.isFollowing) return this.scrollTo(this.scroller.scrollHeight);
+    if (this.isFollowing) return this.scrollTowardsEnd();
     const shift = anchor?.row.isConnected ? anchor.row.getBoundingClientRect().top - anchor.top : 0;
     if (shift !== 0) this.scrollTo(this.scroller.scrollTop + shift);
+  }
+
+  /** Scrolls to the end. If the unread line has to stay in sight and would not, stops following at that line. */
+  private scrollTowardsEnd(): void {
+    const { scroller } = this;
+    const { unreadLine } = this.dividers;
+    this.scrollTo(scroller.scrollHeight);
+    if (!this.unreadStop || unreadLine.offsetParent === null) return;
+
+    const overshoot =
+      scroller.getBoundingClientRect().top + UNREAD_LINE_PIXELS - unreadLine.getBoundingClientRect().top;
+    if (overshoot > 0) this.scrollTo(scroller.scrollTop - overshoot);
+    if (this.pixelsBelow > 1 || this.ends.length > 0) this.follow(false);
   }
 
   private scrollTo(top: number): void {
     this.scroller.scrollTop = top;
     this.lastScrollTop = this.scroller.scrollTop;
+  }
+}
+
+/** Gives `parent` these children. Those that it has already stay in place, and so keep the focus and the selection. */
+function updateChildren(parent: HTMLElement, children: HTMLElement[]): void {
+  const wanted = new Set<Element>(children);
+  for (const child of [...parent.children]) if (!wanted.has(child)) child.remove();
+
+  let next = parent.firstChild;
+  for (const child of children) {
+    if (child === next) next = child.nextSibling;
+    else parent.insertBefore(child, next);
   }
 }
 

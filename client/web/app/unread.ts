@@ -3,7 +3,7 @@
 import type { Conversation, Room } from "../src/index.js";
 import { byId, setText } from "./dom.js";
 import { excerptOf, type Shown } from "./reply.js";
-import { loadUnread, saveUnread } from "./saved.js";
+import { loadUnread, saveUnread, type UnreadMessages } from "./saved.js";
 
 const TITLE = document.title;
 
@@ -11,7 +11,7 @@ const TITLE = document.title;
 const badge: Partial<Pick<Navigator, "setAppBadge">> = navigator;
 
 export class Unread {
-  private readonly counts = new Map<Conversation, number>();
+  private readonly byConversation = new Map<Conversation, UnreadMessages>();
   private shownCount: number | undefined;
   /** The latest message, until a notification has told of it. */
   private newest: Shown | undefined;
@@ -23,40 +23,46 @@ export class Unread {
     private readonly beingRead: () => Conversation | undefined,
     onReturn: () => void,
   ) {
-    const saved = loadUnread(savedId);
-    for (const conversation of [room, ...room.conversations])
-      this.counts.set(conversation, saved[conversation.id] ?? 0);
+    for (const conversation of [room, ...room.conversations]) {
+      const saved = loadUnread(savedId, conversation.id);
+      if (saved.count > 0) this.byConversation.set(conversation, saved);
+    }
 
     addEventListener("focus", onReturn);
     document.addEventListener("visibilitychange", onReturn);
   }
 
   countIn(conversation: Conversation): number {
-    return this.counts.get(conversation) ?? 0;
+    return this.byConversation.get(conversation)?.count ?? 0;
+  }
+
+  /** The id of the unread message that arrived first. */
+  firstIn(conversation: Conversation): number | undefined {
+    return this.byConversation.get(conversation)?.firstId;
   }
 
   forget(conversation: Conversation): void {
-    this.counts.delete(conversation);
+    this.byConversation.delete(conversation);
   }
 
   add(conversation: Conversation, message: Shown): void {
-    this.counts.set(conversation, this.countIn(conversation) + 1);
+    const firstId = this.firstIn(conversation) ?? message.id;
+    this.byConversation.set(conversation, { count: this.countIn(conversation) + 1, firstId });
     this.newest = message;
   }
 
   /** Messages that arrive together cause one update, and so one notification. */
   render(current: Conversation): void {
-    const isLooking = document.visibilityState === "visible" && document.hasFocus();
     const beingRead = this.beingRead();
-    if (isLooking && beingRead) this.counts.delete(beingRead);
-    saveUnread(this.savedId, Object.fromEntries([...this.counts].map(([{ id }, count]) => [id, count])));
+    if (isLooking() && beingRead) this.forget(beingRead);
+    saveUnread(this.savedId, this.byConversation);
 
     const countHere = this.countIn(current);
     setText("latest", countHere > 0 ? `${countHere} new ↓` : "Latest ↓");
     byId("latest").classList.toggle("primary", countHere > 0);
 
     const { newest } = this;
-    const count = [...this.counts.values()].reduce((sum, one) => sum + one, 0);
+    const count = [...this.byConversation.values()].reduce((sum, one) => sum + one.count, 0);
     this.newest = undefined;
     if (count === this.shownCount) return;
     this.shownCount = count;
@@ -64,8 +70,13 @@ export class Unread {
     document.title = count > 0 ? `(${count}) ${TITLE}` : TITLE;
     if (count === 0) return void withdrawAlerts();
     badge.setAppBadge?.(count).catch(() => undefined);
-    if (newest && !isLooking) void notify(newest, count);
+    if (newest && !isLooking()) void notify(newest, count);
   }
+}
+
+/** Whether the page is in front of the reader: visible, and in the window that has the focus. */
+export function isLooking(): boolean {
+  return document.visibilityState === "visible" && document.hasFocus();
 }
 
 /** Phones show only the notifications of a service worker. */

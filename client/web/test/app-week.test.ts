@@ -1,11 +1,12 @@
 // What a team needs of the app from day to day, in Chromium: missing nothing, leaving nothing behind, and the usual comforts.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { test, type TestContext } from "node:test";
 import type { BrowserContextOptions } from "playwright-core";
 import type { Attachment, Room } from "../src/index.js";
 import { App, launchFor, microphoneWithTone, serve, TONE_HZ } from "./browser.js";
-import { photosWithPlace, pixelsOf, PLACE } from "./photos.js";
+import { gifWith, photosWithPlace, pixelsOf, PLACE } from "./photos.js";
 import { SLOW, texts, until, World } from "./support.js";
 
 /** Ana is the host, and runs in Node. `enter` lets somebody in with a browser, whose microphone plays a tone. */
@@ -23,28 +24,24 @@ function filesOf(room: Room): Attachment[] {
   return room.history.flatMap((entry) => (entry.type === "message" && entry.file) || []);
 }
 
-test("a call rings, notifies and stays in the history, and needs no microphone to be heard", SLOW, async (t) => {
+test("a call notifies and stays in the history, and needs no microphone to be heard", SLOW, async (t) => {
   const { enter } = await startTeam(t);
   const ben = await enter("Ben");
   const cleo = await enter("Cleo", { permissions: ["notifications"] });
   await cleo.page.evaluate(`
     document.hasFocus = () => false;
     navigator.mediaDevices.getUserMedia = () => Promise.reject(new DOMException("", "NotFoundError"));
-    const { start } = OscillatorNode.prototype;
-    OscillatorNode.prototype.start = function (at) {
-      this.onended = () => (window.hasRung = true);
-      start.call(this, at);
-    }; undefined`);
+    undefined`);
 
   await ben.call();
-  await until("it has rung for Cleo", () => cleo.page.evaluate("window.hasRung"));
+  await cleo.shows("#ringing", "Ben is calling");
   const notifications = `navigator.serviceWorker.ready.then((worker) => worker.getNotifications())
     .then((shown) => shown.map(({ title, body }) => title + ": " + body).join())`;
   await until("Cleo is notified", async () => (await cleo.page.evaluate(notifications)) === "Ben: Started a call");
 
   await cleo.call();
   await cleo.shows("#listening", "only listening, because no microphone can be used");
-  assert.ok(await cleo.page.locator("#mute").isHidden());
+  for (const id of ["#mute", "#ringing"]) assert.ok(await cleo.page.locator(id).isHidden());
   await until("Cleo hears Ben", async () => Math.abs((await cleo.heard()) - TONE_HZ) < 25);
   await ben.shows("#callers", "2 in it");
 
@@ -172,13 +169,19 @@ test("a photo goes out without its place, and with the same pixels the same way 
     const pixels = await pixelsOf(ben.page, received);
     assert.ok(pixels === (await pixelsOf(ben.page, buffer)), `${name} has changed`);
     if (name === "photo.jpeg") assert.match(pixels, /^32x64 /);
+    if (name === "photo.gif") assert.deepEqual(received, gifWith());
   }
   assert.equal(ben.asked.length, 0);
 
   // What cannot be cleaned goes out only if its sender agrees.
   const unclean = [
     { name: "film.mp4", mimeType: "video/mp4", buffer: Buffer.from(PLACE) },
-    { name: "raw.dng", mimeType: "application/octet-stream", buffer: Buffer.from(`II*\0${PLACE}`) },
+    { name: "raw.IIQ", mimeType: "application/octet-stream", buffer: Buffer.from(PLACE) },
+    ...["II*\0", "IIRO", "IIU\0", "FUJIFILMCCD-RAW", "\0\0\0\x18ftypqt  "].map((start) => ({
+      name: "untyped",
+      mimeType: "application/octet-stream",
+      buffer: Buffer.from(start + PLACE),
+    })),
     { name: "damaged.jpg", mimeType: "image/jpeg", buffer: photos[0]?.buffer.subarray(0, 20) ?? assert.fail() },
   ];
   ben.agrees = false;
@@ -194,6 +197,38 @@ test("a photo goes out without its place, and with the same pixels the same way 
     ["film.mp4"],
   );
   assert.match(ben.asked[0] ?? "", /film.mp4 may hold the location/);
+});
+
+test("a pasted picture is shown before it is sent, and one in the history is enlarged and saved", SLOW, async (t) => {
+  const { ana, enter } = await startTeam(t);
+  const { page, errors } = await enter("Ben");
+  const widthOf = (selector: string) =>
+    page.locator(selector).evaluate((picture: HTMLImageElement) => picture.decode().then(() => picture.width));
+  const pasteAndPress = async (name: string, key: string) => {
+    await page.evaluate(`new OffscreenCanvas(1600, 900).getContext("2d").canvas.convertToBlob().then((blob) => {
+      const clipboardData = new DataTransfer();
+      clipboardData.items.add(new File([blob], "${name}", blob));
+      document.querySelector("#text").dispatchEvent(new ClipboardEvent("paste", { clipboardData }));
+    })`);
+    assert.ok((await widthOf("#preview img")) > 400);
+    await page.keyboard.press(key);
+    await page.locator("#preview img").waitFor({ state: "detached" });
+  };
+  await pasteAndPress("private.png", "Escape");
+  await pasteAndPress("screen.png", "Enter");
+
+  await page.locator(".picture").press("Enter");
+  const fitted = await widthOf("#viewer img");
+  assert.ok(fitted > 1000 && fitted < 1280, `it is ${fitted} pixels wide`);
+  await page.getByRole("button", { name: "Full size" }).click();
+  assert.equal(await widthOf("#viewer img"), 1600);
+
+  const [download] = await Promise.all([page.waitForEvent("download"), page.locator("#save").click()]);
+  await until("Ana has a file", () => filesOf(ana).length > 0);
+  const [file = assert.fail(), ...others] = filesOf(ana);
+  assert.deepEqual([file.name, download.suggestedFilename(), others], ["screen.png", "screen.png", []]);
+  assert.deepEqual(await readFile(await download.path()), Buffer.from(await ana.download(file)));
+  assert.deepEqual(errors, []);
 });
 
 test("files are pasted and dropped, addresses are links, and Enter suits the keyboard", SLOW, async (t) => {
@@ -218,6 +253,8 @@ test("files are pasted and dropped, addresses are links, and Enter suits the key
     ].map((event) => !document.querySelector("#text").dispatchEvent(event));
   }`);
   assert.deepEqual(wasTaken, [false, true, true, true]);
+  await ben.shows("#preview", /pasted.pdf.*dropped.zip/);
+  await page.locator("#send-files").click();
   await until("Ana has both files", () => filesOf(ana).length === 2);
   assert.deepEqual(
     filesOf(ana)
@@ -239,6 +276,14 @@ test("files are pasted and dropped, addresses are links, and Enter suits the key
       (address) => `${address} _blank noopener noreferrer`,
     ),
   );
+
+  const addresses = ["https://e.example/", "https://e.example/A_(b)", "https://e.example/?a[]=(b(c))&d={e}"];
+  const marks = ["()", "[]", "{}", "``", "''", "‘’", "（）", "【】", "『』", "《》", "［］", "＜＞"];
+  const enclosed = marks.flatMap((pair) => addresses.map((address) => pair.charAt(0) + address + pair.charAt(1)));
+  await ana.send(`Enclosed: ${enclosed.join(". ")} [www.f.example](www.g.example)`);
+  await ben.shows(".message", "Enclosed");
+  const linked = await page.locator(".message:last-child a").allTextContents();
+  assert.deepEqual(linked, [...marks.flatMap(() => addresses), "www.f.example", "www.g.example"]);
 
   // This is how Safari reports the Enter that confirms a word.
   await page.locator("#text").fill("日本");

@@ -80,7 +80,8 @@ test(
       }
     }
 
-    // A picture crosses too, and its bytes are searched for below.
+    // A picture crosses too, and its bytes are searched for below. Bob's page may have stopped at what he had missed.
+    await bob.page.locator("#latest").dispatchEvent("click");
     const picture = await alice.page.locator("header img").screenshot();
     await alice.page.locator("#picture").setInputFiles({ name: "secret.png", mimeType: "image/png", buffer: picture });
     await bob.page.waitForFunction(() => document.querySelector<HTMLImageElement>(".message img")?.naturalWidth === 24);

@@ -23,6 +23,7 @@ const SAVE_DEVICE = `async ({ state, journal, firstId, author, count }) => {
   };
   await new Promise((resolve) => (request.onsuccess = resolve));
   request.result.close();
+  localStorage.setItem("drover-device-long", "Ben");
 }`;
 
 /** Runs in the page, and notes when a message was last sent, and when the rows last changed. */
@@ -50,7 +51,8 @@ function look(app: App, scrollTop?: number): Promise<View> {
       const texts = [...scroller.querySelectorAll(".message .text")];
       const numbers = texts.map((text) => Number(text.textContent.split(" ")[1]));
       const tops = texts.map((text) => text.getBoundingClientRect().top);
-      const place = tops.findIndex((top) => top > 100);
+      const belowDayLine = scroller.getBoundingClientRect().top + 40;
+      const place = tops.findIndex((top) => top > belowDayLine);
       return { numbers, inSight: numbers[place], top: tops[place] ?? NaN };
     },
     scrollTop,
@@ -115,6 +117,16 @@ test("the page holds a window of a long history, which follows the reader withou
   await ben.shows("#latest", `${total - MESSAGES} new`);
   assertUnmoved(reading, await look(ben));
   while (((await look(ben)).numbers.at(-1) ?? total) < MESSAGES) await move(1e6);
+
+  // The app opens at the first unread message, although that is more than a window away from the end.
+  await page.reload();
+  await ben.shows(".unread + .message", `message ${MESSAGES} `);
+  await ben.shows("#latest", `${total - MESSAGES} new`);
+
+  // The old messages are from another day than the new ones.
+  await ben.shows(".day:first-child", /202[34]/);
+  assert.equal(await page.locator(".message + .day + .unread").count(), 1);
+  assert.ok((await page.locator(".day").count()) <= 4, "only a change of the day gets a line");
 
   await page.locator("#latest").click();
   await ben.shows(".message", `message ${total - 1} `);
