@@ -4,19 +4,28 @@ import assert from "node:assert/strict";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import { buildSite } from "../tools/site.js";
-import { serve, startServing } from "./browser.js";
+import { buildSite, serveSite, type Site } from "../tools/site.js";
+import { startServing } from "./browser.js";
 import { SLOW, texts, until, warnings, World } from "./support.js";
-import { openUndriven, WebKit, whyNoWebKit } from "./webkit.js";
+import { AVOID_UNUSABLE_KEYS, openUndriven, WebKit, whyNoWebKit } from "./webkit.js";
 
 const OPTIONS = { ...SLOW, skip: whyNoWebKit() };
+
+/** Builds the app with a script that runs before it. */
+async function siteWith(script: string): Promise<Site> {
+  const site = await buildSite();
+  return site.set("main.js", Buffer.concat([Buffer.from(`{${script}}`), site.get("main.js") as Uint8Array]));
+}
 
 test("WebKit warns on the form, joins, chats, exchanges files, and keeps it all over a reload", OPTIONS, async (t) => {
   const world = await World.start(t);
   const ana = await world.found("Ana");
   const { link, code } = await ana.invite();
+  const site = await siteWith(AVOID_UNUSABLE_KEYS);
+  const { url, server } = await serveSite(site, {}, 0);
+  world.atEnd(() => server.close().closeAllConnections());
   const ben = await WebKit.start(world);
-  await ben.open(`${await serve(world)}#${link}`);
+  await ben.open(`${url}#${link}`);
   await ben.until("!$('#entrance').hidden");
   assert.match(String(await ben.run("$('#entrance').innerText")), /seven days.*Home Screen.*storage/s);
 
@@ -33,7 +42,7 @@ test("WebKit warns on the form, joins, chats, exchanges files, and keeps it all 
   await until("Ana has the file", sent);
   assert.equal(Buffer.from(await ana.download(sent() ?? assert.fail())).toString(), "some notes");
 
-  const icon = (await buildSite()).get("icon-192.png") as Uint8Array<ArrayBuffer>;
+  const icon = site.get("icon-192.png") as Uint8Array<ArrayBuffer>;
   await ana.sendFile(new File([icon], "icon.png", { type: "image/png" }));
   await ben.until("$('.message img')?.naturalWidth === 192");
 
@@ -71,8 +80,7 @@ const MEMBER = `
   }, 50);`;
 
 test("the room goes on, without a reload, when WebKit's storage process is killed", OPTIONS, async (t) => {
-  const site = await buildSite();
-  site.set("main.js", Buffer.concat([Buffer.from(`{${MEMBER}}`), site.get("main.js") as Uint8Array]));
+  const site = await siteWith(AVOID_UNUSABLE_KEYS + MEMBER);
 
   // The relay serves the page, so that the way back to the storage is tried under the relay's policy against frames.
   const { world } = await startServing(t, site);

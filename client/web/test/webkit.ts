@@ -12,6 +12,34 @@ import { until, type World } from "./support.js";
 const driverProgram = () => findProgram("WEBKIT_DRIVER", "WebKitWebDriver");
 const displayProgram = () => findProgram("XVFB", "Xvfb");
 
+/**
+ * Runs in the page, and steers around a fault of WebKitGTK that would fail tests at random. It cannot import an Ed25519
+ * or X25519 private key that begins with a zero byte, and fails to generate about one key in a hundred.
+ */
+export const AVOID_UNUSABLE_KEYS = `{
+  const { subtle } = crypto;
+  const generateKey = subtle.generateKey.bind(subtle);
+  const generate = (given, tries) => generateKey(...given).catch((error) => tries > 1 ? generate(given, tries - 1) : Promise.reject(error));
+  SubtleCrypto.prototype.generateKey = (...given) => generate(given, 5);
+
+  // X25519 ignores the lowest bits of a key's first byte, so setting one gives the same key.
+  const importKey = subtle.importKey.bind(subtle);
+  SubtleCrypto.prototype.importKey = (format, data, algorithm, ...rest) => {
+    if (format === "pkcs8" && algorithm.name === "X25519") {
+      data = new Uint8Array(data).slice();
+      data[data.length - 32] ||= 1;
+    }
+    return importKey(format, data, algorithm, ...rest);
+  };
+
+  // The seeds of Ed25519 keys come from here.
+  const getRandomValues = crypto.getRandomValues.bind(crypto);
+  Crypto.prototype.getRandomValues = (bytes) => {
+    getRandomValues(bytes)[0] ||= 1;
+    return bytes;
+  };
+}`;
+
 /** The reason for skipping a test in WebKit, or `false` if it can run. */
 export function whyNoWebKit(): string | false {
   try {
