@@ -1,4 +1,5 @@
-// Keeps a device connected, and runs its duties on each connection until that is lost.
+// Keeps a device connected, and runs its duties on each connection until that is lost. A *duty* is a background task
+// with a condition that says when it is due.
 
 import type { Bytes } from "../bytes.js";
 import { Identity } from "../crypto.js";
@@ -21,10 +22,14 @@ import { Subscriptions } from "./subscriptions.js";
 const RETRY_MS_MIN = 200;
 const RETRY_MS_MAX = 5000;
 
-/** A refusal that is not about timing, such as a full quota, lasts until an operator acts. */
+/**
+ * How long to wait after a refusal that is not about timing, such as a full quota, which lasts until an operator acts.
+ */
 const RETRY_REFUSED_MS = 30_000;
 
-/** A device that the relay shuts out asks again at most this rarely, in case the relay had only been restored. */
+/**
+ * The longest pause of a device that the relay shuts out. It keeps trying, in case the relay had only been restored.
+ */
 const RETRY_EXCLUDED_MS_MAX = 60_000;
 
 /**
@@ -33,14 +38,16 @@ const RETRY_EXCLUDED_MS_MAX = 60_000;
  */
 const STALL_MS = 1000;
 
-/** How often a device looks at what depends on the time. Waking up for that is nearly all that a quiet one costs. */
+/**
+ * How often a busy and a quiet device check their timed work. Waking up for that is nearly all that a quiet one costs.
+ */
 const TICK_MS = 200;
 const QUIET_TICK_MS = 1000;
 
-/** A device is not quiet for this long after a change, which may have started one of the short waits of its duties. */
+/** How long a device counts as busy after a change, which may have started one of the short waits of its duties. */
 const QUIET_AFTER_MS = 5000;
 
-/** More signals and frames than this are not decrypted at once. The rest is dropped, as the relay may do too. */
+/** How many signals and frames of a call may wait for decryption. Further ones are dropped, as the relay may do too. */
 const SIGNALS_IN_PROGRESS_MAX = 256;
 
 const SIGNAL_UNSENT = "a signal was not sent";
@@ -150,6 +157,7 @@ export class Session {
     return failure;
   }
 
+  /** Waits before the next attempt to connect. `endPause` cuts the wait short. */
   private async pause(pauseMs: number): Promise<void> {
     if (this.device.turns.failure) return;
     let timer: ReturnType<typeof setTimeout> | undefined;
@@ -162,7 +170,7 @@ export class Session {
     clearTimeout(timer);
   }
 
-  /** Serves one connection, and returns why it has ended. */
+  /** Runs one connection, under the first of this device's keys that the relay admits. Returns why it has ended. */
   private async serve(): Promise<RoomError> {
     const { device } = this;
     const { rejoining } = device.membership.rejoin;
@@ -176,6 +184,7 @@ export class Session {
     return failure;
   }
 
+  /** Connects, logs in with this key, and runs the duties until the connection ends. Returns why it has ended. */
   private async serveAs(identity: Identity): Promise<RoomError> {
     const { device } = this;
 
@@ -212,7 +221,7 @@ export class Session {
     return asRoomError(connection.failure);
   }
 
-  /** The duty to take up the duties of each conversation. */
+  /** Makes the duty that gives each new conversation a subscription, and starts that conversation's own duties. */
   private following(shift: Shift): Duty {
     const { connection, subscriptions } = shift;
     const work = () => {
@@ -253,18 +262,21 @@ export class Session {
     }
   }
 
+  /** Sets or clears the current problem of the connection or of a duty, and tells the application. */
   private report(name: string, failure: RoomError | undefined): void {
     if (failure) this.problems.set(name, failure);
     else if (!this.problems.delete(name)) return;
     this.device.turns.notify();
   }
 
+  /** Whether the slow tick is enough: nothing is awaited, nothing has just changed, and there is no call. */
   private isQuiet(connection: Connection): boolean {
     const isWaiting = !this.live || connection.overdueMs > 0 || this.appSignals.isWaiting;
     const hasJustChanged = performance.now() - this.device.turns.changedAt < QUIET_AFTER_MS;
     return !isWaiting && !hasJustChanged && !this.calls.isRunning;
   }
 
+  /** Does the timed work: checks the clock and the connection, wakes the duties that are due, and sends signals. */
   private tick(connection: Connection): void {
     const { device } = this;
     if (!connection.identity) return;
@@ -284,7 +296,9 @@ export class Session {
     this.device.turns.notify();
   }
 
-  /** The relay tells its time only at the start of a connection, so this takes a second one for a moment. */
+  /**
+   * Measures the clock's skew again. The relay tells its time only at a connection's start, so this opens a second one.
+   */
   private async compareClocks(connection: Connection): Promise<void> {
     const { relay, group } = this.device.state;
     this.isComparingClocks = true;
@@ -307,6 +321,10 @@ export class Session {
     await turns.until(() => turns.failure !== undefined || condition(), timeoutMs);
   }
 
+  /**
+   * Updates `isStalled`, and opens a second connection if the relay's answer is overdue. That one takes over, unless
+   * the answer comes first.
+   */
   private watchForStall(connection: Connection): void {
     const isOverdue = () => connection.overdueMs >= this.stallMs && !connection.failure;
     if (connection.overdueMs === 0 && this.live && !this.outboxOf(this.device.room).hasWork) this.stallMs = STALL_MS;
@@ -333,6 +351,7 @@ export class Session {
       .finally(() => (this.isReplacing = false));
   }
 
+  /** Hands a frame that answers no request to the subscriptions, the call, presence or the app's signals. */
   private receive(frame: Frame, subscriptions: Subscriptions): void {
     const { tag, fields } = frame;
     if (tag !== Tag.LIVE && tag !== Tag.CALL && tag !== Tag.MEDIA) return subscriptions.receive(frame);

@@ -166,7 +166,7 @@ export class Commits {
     return rejoin.isOutOfStep && !readmissions.hasConsents ? roster.certainlyUnwanted : roster.unwanted;
   }
 
-  /** Whether this device should renew its keys now: on request, because they may be unsafe, or by the schedule. */
+  /** Whether this device should renew its keys now. A scheduled renewal waits for the end of a call. */
   private get isRenewalDue(): boolean {
     const { room } = this.parts;
     const { renewAt } = room.state;

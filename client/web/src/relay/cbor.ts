@@ -14,10 +14,10 @@ const Simple = { FALSE: 20, TRUE: 21, NULL: 22 } as const;
 const FIRST_LONG_ARGUMENT = 24;
 const WIDTHS = [1, 2, 4, 8];
 
-/** No frame is nested this deeply, and the limit protects the stack. */
+/** The deepest nesting that is decoded, which protects the stack. No valid frame reaches it. */
 const DEPTH_MAX = 16;
 
-/** An encoding is put together here. A larger one makes this grow for good. */
+/** The buffer that all encodings share. It grows as needed, and never shrinks. */
 let buffer = new Uint8Array(4096);
 let written = 0;
 
@@ -25,7 +25,10 @@ export function encode(value: Value): Bytes {
   return withEncoding(value, (encoded) => encoded.slice());
 }
 
-/** Lends an encoding to `use`, which must neither keep it nor encode anything. That saves a copy, which is slow to make. */
+/**
+ * Encodes a value and calls `use` with the shared buffer, which saves a slow copy. `use` must neither keep the bytes
+ * nor encode anything.
+ */
 export function withEncoding<T>(value: Value, use: (encoded: Bytes) => T): T {
   written = 0;
   write(value);
@@ -67,6 +70,7 @@ function writeString(major: number, bytes: Bytes): void {
   buffer.set(bytes, at);
 }
 
+/** Writes the start of an item: its major type, and its value or length in the shortest form. */
 function writeHead(major: number, argument: number | bigint): void {
   const width = widthOf(argument);
   const start = reserve(1 + width);
@@ -154,6 +158,10 @@ class Reader {
     return map;
   }
 
+  /**
+   * Reads an item's value or length, given the low five bits of its first byte. Throws unless it is in its shortest
+   * form.
+   */
   private argument(short: number): number | bigint {
     if (short < FIRST_LONG_ARGUMENT) return short;
 

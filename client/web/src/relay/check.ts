@@ -34,7 +34,7 @@ export type Mark = "before-pause" | "after-pause" | "after-burst";
 /** What the checks have found out about a delay. */
 export type Finding = "own-queue" | "longer-path";
 
-/** Follows the shortest delay of the pings in each span of time. */
+/** Tracks the *floor* of the delay, which is that of the fastest ping in each span of time. Jitter hardly raises it. */
 class Floors {
   private span = 0;
   private currentMs = 0;
@@ -42,6 +42,7 @@ class Floors {
   /** How many spans in a row have had a higher floor than the one before. */
   private rises = 0;
 
+  /** Records a ping's delay. The first ping of a new span ends the previous span. */
   add(pingedAt: number, takenMs: number): void {
     const span = Math.floor(pingedAt / SPAN_MS);
     if (span === this.span) {
@@ -71,6 +72,7 @@ export class Checks {
   private answeredAt = 0;
   /** How many answers in a row have each taken longer than the one before. A check's second ping is left out. */
   private rises = 0;
+  /** How many answers in a row have come several times further apart than their pings. */
   private steepRises = 0;
   private readonly floors = new Floors();
   private beforePauseMs = 0;
@@ -145,7 +147,10 @@ export class Checks {
     }
   }
 
-  /** Records how long the answer to any ping took. */
+  /**
+   * Records how long a ping's answer took. Returns a finding if it decides a check, or if the delay is growing too fast
+   * or too far to wait for one.
+   */
   answered(mark: Mark | undefined, takenMs: number, roundTripMs: number, now: number): Finding | undefined {
     if (mark !== "after-pause") this.countRise(takenMs, now);
     this.delayMs = takenMs;
@@ -166,7 +171,7 @@ export class Checks {
     return (this.rises >= RISES_MIN && this.delayMs > delayMs) || this.floors.creepBeyond(delayMs);
   }
 
-  /** Compares an answer with the one before. */
+  /** Updates the counts of rises and of steep rises, by comparing an answer with the one before. */
   private countRise(takenMs: number, now: number): void {
     const answerGapMs = now - this.answeredAt;
     const pingGapMs = answerGapMs + this.delayMs - takenMs;
@@ -174,7 +179,11 @@ export class Checks {
     this.steepRises = answerGapMs * 100 > pingGapMs * STEEP_PERCENT ? this.steepRises + 1 : 0;
   }
 
-  /** Judges a check whose last answer has just come. */
+  /**
+   * Judges a check whose last answer has come. A delay that fell with the pause and rose with the burst points to the
+   * sender's own queue, but needs a second such check or a growing delay to be believed. Several checks without that
+   * pattern mean a longer path.
+   */
   private conclude(roundTripMs: number, now: number): Finding | undefined {
     const fallMs = this.beforePauseMs - this.afterPauseMs;
     const riseMs = this.delayMs - this.afterPauseMs;

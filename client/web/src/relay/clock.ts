@@ -23,13 +23,14 @@ export class RelayClock {
     return Math.abs(wallOffsetMs() - this.wallOffsetMs) >= JUMP_MS_MIN;
   }
 
-  /** Takes the time that the relay has just told. */
+  /** Measures the skew against the time that the relay has just sent. */
   compare(relayTime: number): void {
     this.skewMs = relayTime - Date.now();
     this.wallOffsetMs = wallOffsetMs();
   }
 }
 
+/** The wall clock's lead on the monotonic clock. It changes when the clock is set, or when the computer sleeps. */
 function wallOffsetMs(): number {
   return Date.now() - performance.now();
 }

@@ -14,13 +14,16 @@ import { Uplink } from "./uplink.js";
 const PROTOCOL_VERSION = 4;
 const CHALLENGE_BYTES = 32;
 
-/** The protocol has no ping, but a WAKE query is always answered and counts against no limit. */
+/**
+ * The frame that serves as a ping. The protocol has none, but a WAKE query is always answered and counts against no
+ * limit.
+ */
 const PING: Frame = { tag: Tag.WAKE, fields: [5, []] };
 
 /** A connection that is silent for one interval is pinged, and is given up after a second one. */
 const SILENCE_MS = 10_000;
 
-/** No path is taken to be slower than this, which is 64 kbit/s. */
+/** The slowest uplink that `overdueMs` allows for, which is 64 kbit/s. */
 const BYTES_PER_MS_MIN = 8;
 
 /** The frames that a relay sends without having been asked. */
@@ -75,7 +78,7 @@ export class Connection {
     return connection;
   }
 
-  /** Runs `work` on a connection of its own. */
+  /** Opens a connection, runs `work` on it, and closes it again. */
   static async during<T>(relay: string, options: ConnectOptions, work: (connection: Connection) => Promise<T>) {
     const connection = await Connection.open(relay, options);
     try {
@@ -95,14 +98,16 @@ export class Connection {
     return performance.now() - this.quietSince - 2 * this.roundTripMs - this.unansweredBytes / BYTES_PER_MS_MIN;
   }
 
-  /** Says hello, which has the relay tell its time, and returns the challenge for a login. */
+  /** Sends CONNECT, which the relay answers with its time, and returns the challenge for a login. */
   async greet(groups: Bytes[]): Promise<Value | undefined> {
     const hello = { tag: Tag.CONNECT, fields: [PROTOCOL_VERSION, groups, Date.now()] };
     const [challenge] = await this.request(hello, Tag.AUTH_CHALLENGE);
     return challenge;
   }
 
-  /** Logs in to the workspace of the first group. Those of the others that nobody owns become that workspace's. */
+  /**
+   * Logs in to the workspace of the first group. That also claims for it those of the other groups that nobody owns.
+   */
   async authenticate(device: Identity, ...groups: Bytes[]): Promise<void> {
     const challenge = await this.greet(groups);
 
@@ -149,6 +154,7 @@ export class Connection {
     if (this.requests.length === 0) this.ping().catch(() => undefined);
   }
 
+  /** Ends the connection, and makes all open requests fail with `failure`. */
   close(failure = unreachable(this.relay)): void {
     if (this.failure) return;
     this.failure = failure;
@@ -164,6 +170,7 @@ export class Connection {
     this.channel.send(bytes);
   }
 
+  /** Pings the relay, and updates the smoothed round trip with the answer. */
   private async ping(): Promise<void> {
     const sentAt = performance.now();
     await this.request(PING);
@@ -188,12 +195,16 @@ export class Connection {
     return this.ping();
   }
 
+  /**
+   * Closes the connection if the relay owes an answer and has been silent for a whole interval. An idle one is pinged.
+   */
   private checkSilence(): void {
     if (!this.hasHeard && this.requests.length > 0) this.close();
     this.check();
     this.hasHeard = false;
   }
 
+  /** Decodes and dispatches a frame from the relay. Any error in that closes the connection. */
   private receive(bytes: Bytes): void {
     if (this.failure) return;
     this.hasHeard = true;
@@ -207,6 +218,7 @@ export class Connection {
     }
   }
 
+  /** Passes an event on, or settles the oldest open request with its answer or error. Throws on any other frame. */
   private dispatch(frame: Frame): void {
     const [request] = this.requests;
     if (EVENT_TAGS.includes(frame.tag)) {

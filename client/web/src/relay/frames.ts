@@ -38,7 +38,7 @@ export const NOT_ADMITTED = "denied/writer_not_in_access_set";
 export const GROUP_UNKNOWN = "denied/group_unknown";
 export const JOIN_REFUSED = "quota/seats_exhausted";
 
-/** A hostile relay could otherwise ask for a wait that overflows a timer. */
+/** The longest wait that a relay can ask for. A hostile one could otherwise overflow a timer. */
 const RETRY_AFTER_S_MAX = 300;
 
 export interface Frame {
@@ -66,6 +66,7 @@ export interface Envelope {
   ct: Bytes;
 }
 
+/** The hash that identifies an envelope. It leaves out the number and the time, which the relay assigns. */
 export function contentHash(version: Value, enc: Value, group: Bytes, epoch: Value, ct: Bytes): Bytes {
   // The hash covers the fields without the array around them, whose head is one byte.
   return withEncoding([version, enc, group, epoch, ct], (encoded) => hash(encoded.subarray(1)));
@@ -86,6 +87,7 @@ export interface Push {
   envelope?: Envelope;
 }
 
+/** Decodes a stored envelope. If its version, encryption, epoch or hash is invalid, only its place is returned. */
 export function decodeEnvelope(bytes: Bytes): Push {
   const [version, enc, group, epoch, number, , claimedHash, ct] = asArray(decode(bytes), 8);
   const place = { group: asBytes(group, 32), seq: asUint(number) };

@@ -1,4 +1,4 @@
-// A browser's signs that its connections may have died without a word.
+// Listens for the browser's events after which a connection may be dead without having reported an error.
 
 /**
  * Calls `listener` when the device changes its network, and when the page is shown again, as after a sleep. Returns the

@@ -13,6 +13,7 @@ export async function signed(signer: Identity, fields: Value[]): Promise<Value[]
   return [...fields, await signer.sign(encode(fields))];
 }
 
+/** The list of the keys that a relay admits to a workspace. The `authorizers` may sign the next one. */
 export interface AccessSet {
   workspace: Bytes;
   salt: Bytes;
@@ -25,6 +26,7 @@ export interface AccessSet {
   recovery: Bytes;
 }
 
+/** Encodes and signs the access set that follows `set.previous`. The admitted keys appear only as salted hashes. */
 export async function encodeAccessSet(set: AccessSet, signer: Identity): Promise<Bytes> {
   const { previous } = set;
   const fields = [
@@ -76,8 +78,8 @@ export async function encodeInvite(invite: InviteRecord, issuer: Identity): Prom
 }
 
 /**
- * What a joiner or a host needs of an invite. A relay's first invite has no bundle. The signature is not checked, because the
- * joiner does not know whose it should be: it is the proof inside the bundle that vouches for the group.
+ * Decodes the fields of an invite that a guest or a host needs. A relay's first invite has no bundle. The signature is
+ * not checked, because a guest does not know whose it should be. It checks the proof inside the bundle instead.
  */
 export function decodeInvite(bytes: Bytes) {
   const [, group, issuer, , expiresAt, , codeHash, , , , bundles] = asArray(decode(bytes), 12);
@@ -105,10 +107,12 @@ export function parseCode(text: string): string | undefined {
   return new RegExp(`^[${CODE_ALPHABET}]{${CODE_SYMBOLS}}$`).test(symbols) ? symbols : undefined;
 }
 
+/** Puts a dash after every four symbols, for people to read. */
 export function formatCode(symbols: string): string {
   return symbols.replace(/(.{4})(?=.)/g, "$1-");
 }
 
+/** Hashes an invite's code as the relay does, with the token as the salt. Argon2id makes guessing it slow. */
 export function hashCode(symbols: string, token: Bytes): Promise<Bytes> {
   return argon2idAsync(symbols, token, { m: 19 * 1024, t: 2, p: 1, dkLen: 32 });
 }

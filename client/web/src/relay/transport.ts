@@ -13,6 +13,7 @@ export interface ConnectOptions {
   webTransport?: { url: string; certificateHash?: string } | undefined;
 }
 
+/** An open WebSocket or WebTransport session, which carries encoded frames. */
 export interface Channel {
   readonly transport: Transport;
   /** Sends reliably and in order. */
@@ -89,6 +90,7 @@ async function openWebSocket(url: string, receiver: Receiver): Promise<Channel> 
   return { transport: "websocket", send, sendMedia: send, close };
 }
 
+/** Opens a WebTransport session, with one stream for all frames but those of a call's audio, which go in datagrams. */
 async function openWebTransport(
   { url, certificateHash }: NonNullable<ConnectOptions["webTransport"]>,
   timeoutMs: number,
@@ -123,7 +125,9 @@ async function openWebTransport(
   };
 }
 
-/** Safari has only the standard's `createWritable`, and Chromium only the earlier `writable`. */
+/**
+ * Returns the stream for sending datagrams. Safari has only `createWritable`, and Chromium only the earlier `writable`.
+ */
 function writableOf(datagrams: { writable: WritableStream; createWritable?(): WritableStream }): WritableStream<Bytes> {
   return (datagrams.createWritable?.() ?? datagrams.writable) as WritableStream<Bytes>;
 }
@@ -149,6 +153,7 @@ class StreamReader {
     this.reader = stream.getReader();
   }
 
+  /** Reads exactly `length` bytes, and throws if the stream ends first. */
   async take(length: number): Promise<Bytes> {
     const taken = new Uint8Array(length);
     for (let filled = 0; filled < length;) {

@@ -19,6 +19,15 @@ const QUIET_MS = 2000;
 const SILENCE_MS = 4000;
 const ANSWER_TIMEOUT_MS = 8000;
 
+/**
+ * How frames are limited.
+ *
+ * - `free`: not at all.
+ * - `silent`: all are held back, because the relay has stopped answering.
+ * - `draining`: all are held back until the path's queue is empty.
+ * - `probing`: a ping has just been sent on the empty path, to measure its round trip.
+ * - `windowed`: only a window of bytes may be unconfirmed.
+ */
 type State =
   | { name: "free" | "silent" | "draining" }
   | { name: "probing"; at: number }
@@ -73,6 +82,7 @@ export class Unconfirmed {
     return this.state.name !== "free" && this.state.name !== "silent";
   }
 
+  /** How many of the sent bytes the relay has not confirmed. */
   private get bytes(): number {
     return this.sentBytes - this.confirmed.bytes;
   }
@@ -127,6 +137,7 @@ export class Unconfirmed {
     }
   }
 
+  /** Records that a ping is being sent, whose answer will confirm all bytes sent so far. */
   pinged(now: number): void {
     if (this.bytes === 0) {
       // The path is empty, and idle time says nothing about its rate.
@@ -153,6 +164,7 @@ export class Unconfirmed {
     if (finding === "longer-path") this.roundTripMs = takenMs;
   }
 
+  /** Returns the state for this moment, from how overdue the oldest ping is and whether the window has expired. */
   private nextState(roundTripMs: number, now: number): State {
     const { state } = this;
     const [oldest] = this.pings;

@@ -4,10 +4,10 @@ import type { Bytes } from "../bytes.js";
 import type { Transport } from "./transport.js";
 import { Unconfirmed } from "./unconfirmed.js";
 
-/** A pause normally ends with one of the call's next frames. If the speaker stops, its frames leave after this time. */
+/** How long the pause of a check (check.ts) holds frames back if the speaker stops. Normally a later frame ends it. */
 const HELD_MS_MAX = 160;
 
-/** No call produces more frames than this during a pause. */
+/** How many frames a pause holds back. No call produces more in that time. */
 const HELD_FRAMES_MAX = 64;
 
 /** The longest that a frame waits for others to share a packet with. */
@@ -73,6 +73,7 @@ export class Uplink {
     this.sendGathered();
   }
 
+  /** Counts the held frames as sent, and moves them to those that wait to share a packet. */
   private gatherHeld(): void {
     for (const frame of this.held.splice(0)) {
       this.unconfirmed.sent(frame.length);
