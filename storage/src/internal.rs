@@ -2,6 +2,7 @@
 
 pub mod formats;
 pub mod frames;
+pub mod ids;
 pub mod pace;
 pub mod priority;
 pub mod shares;

@@ -1,0 +1,209 @@
+//! What a stream's id files cover, and the few reads that tell whether the store still holds just that.
+
+use super::run::Run;
+use super::{Entry, prefix};
+use crate::log::IndexEntry;
+use crate::stream::Stream;
+use bytes::{Buf as _, BufMut as _};
+use std::ops::Range;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The length of an encoded summary. It has room for 64 runs, and each run is twice as long as the next.
+pub(super) const SUMMARY_BYTES: usize = 2048;
+/// The name and version of the format. Files of another format are rebuilt.
+const MAGIC: &[u8] = b"drover-ids-1";
+/// The newest records whose ids are compared with the store.
+const NEWEST_MAX: usize = 16;
+/// The spans that are compared with the store: the first, and the newest ones.
+const SPANS_MAX: usize = 4;
+/// The records at the front of a span that are compared with the store. History is deleted from the front, but a few
+/// checkpoints stay there.
+const SPAN_RECORDS_MAX: u64 = 64;
+
+/// Consecutive numbers of records, and the gap before them.
+#[derive(Clone, Debug)]
+struct Span {
+    gap_from: u64,
+    seqs: Range<u64>,
+}
+
+/// The state of a stream's files, which list all its records below [`Summary::end`]. Each run's file ends with the
+/// summary that held when it was written.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    pub(super) stream: Stream,
+    epoch: u64,
+    /// The key of the runs' fingerprints.
+    pub(super) key: u64,
+    /// The runs, oldest first.
+    pub(super) runs: Vec<Run>,
+    spans: Vec<Span>,
+    newest: Vec<Entry>,
+}
+
+/// A read of the store's index whose result a [`Summary`] predicts.
+pub struct Probe<'a> {
+    /// The number to read from.
+    pub from: u64,
+    /// The number of entries to read.
+    pub max: usize,
+    expected: Expected<'a>,
+}
+
+enum Expected<'a> {
+    Seqs(Range<u64>),
+    Entries(&'a [Entry]),
+}
+
+impl Probe<'_> {
+    /// Whether the store's answer is the predicted one.
+    pub fn accepts(&self, stored: &[IndexEntry]) -> bool {
+        let stored = stored.iter().map(|entry| Entry {
+            seq: entry.seq,
+            prefix: prefix(&entry.id),
+        });
+        match &self.expected {
+            Expected::Seqs(seqs) => stored.map(|entry| entry.seq).eq(seqs.clone()),
+            Expected::Entries(entries) => stored.eq(entries.iter().copied()),
+        }
+    }
+}
+
+impl Summary {
+    pub(super) fn empty(stream: Stream, epoch: u64, key: u64) -> Self {
+        Self {
+            stream,
+            epoch,
+            key,
+            runs: Vec::new(),
+            spans: Vec::new(),
+            newest: Vec::new(),
+        }
+    }
+
+    /// The [`Addition::epoch`](super::Addition::epoch) with which the files were begun.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// One more than the highest number in the files.
+    pub fn end(&self) -> u64 {
+        self.newest.last().map_or(0, |last| last.seq + 1)
+    }
+
+    /// The number of records in the files.
+    pub fn records(&self) -> usize {
+        self.runs.iter().map(|run| run.pairs as usize).sum()
+    }
+
+    /// A number that tells this summary from all others.
+    pub fn version(&self) -> u64 {
+        self.runs.last().map_or(0, |run| run.name)
+    }
+
+    /// The memory that the summary takes.
+    pub fn bytes(&self) -> usize {
+        let lists = size_of_val(&*self.runs) + size_of_val(&*self.spans) + size_of_val(&*self.newest);
+        size_of::<Self>() + lists
+    }
+
+    /// The reads that must all give the predicted result before the files are used. The first ones notice history that
+    /// has been deleted or has come back. The last one reads the newest records in the files, and notices a stream that
+    /// has been rolled back or replaced.
+    pub fn probes(&self) -> impl Iterator<Item = Probe<'_>> {
+        let spans = self.spans.iter().map(|Span { gap_from, seqs }| {
+            let count = (seqs.end - seqs.start).min(SPAN_RECORDS_MAX);
+            Probe {
+                from: *gap_from,
+                max: count as usize,
+                expected: Expected::Seqs(seqs.start..seqs.start + count),
+            }
+        });
+        spans.chain(self.newest.first().map(|first| Probe {
+            from: first.seq,
+            max: self.newest.len(),
+            expected: Expected::Entries(&self.newest),
+        }))
+    }
+
+    /// Notes the stream's next records, which ascend.
+    pub(super) fn cover(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            match self.spans.last_mut() {
+                Some(last) if last.seqs.end == entry.seq => last.seqs.end += 1,
+                last => {
+                    let gap_from = last.map_or(0, |last| last.seqs.end);
+                    if self.spans.len() == SPANS_MAX {
+                        self.spans.remove(1);
+                    }
+                    let seqs = entry.seq..entry.seq + 1;
+                    self.spans.push(Span { gap_from, seqs });
+                }
+            }
+        }
+
+        let newest = self.newest.iter().chain(entries).rev().take(NEWEST_MAX);
+        self.newest = newest.copied().collect();
+        self.newest.reverse();
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut words = vec![self.epoch, self.key];
+        words.push(self.runs.len() as u64);
+        for run in &self.runs {
+            words.extend([run.name, run.pairs, run.blocks]);
+        }
+        words.push(self.spans.len() as u64);
+        for span in &self.spans {
+            words.extend([span.gap_from, span.seqs.start, span.seqs.end]);
+        }
+        words.push(self.newest.len() as u64);
+        for entry in &self.newest {
+            words.extend([entry.seq, entry.prefix]);
+        }
+
+        let mut bytes = heading(self.stream);
+        for word in words {
+            bytes.put_u64_le(word);
+        }
+        bytes.resize(SUMMARY_BYTES - 8, 0);
+        bytes.put_u64_le(xxh3_64(&bytes));
+        bytes
+    }
+
+    /// Returns `None` unless the bytes are an intact summary of this stream.
+    pub(super) fn decode(stream: Stream, bytes: &[u8]) -> Option<Self> {
+        let (body, checksum) = bytes.split_last_chunk()?;
+        if xxh3_64(body) != u64::from_le_bytes(*checksum) {
+            return None;
+        }
+        let mut rest = body.strip_prefix(&heading(stream)[..])?;
+        let mut word = || rest.try_get_u64_le().ok();
+
+        let mut summary = Self::empty(stream, word()?, word()?);
+        for _ in 0..word()? {
+            summary.runs.push(Run {
+                name: word()?,
+                pairs: word()?,
+                blocks: word()?,
+            });
+        }
+        for _ in 0..word()? {
+            summary.spans.push(Span {
+                gap_from: word()?,
+                seqs: word()?..word()?,
+            });
+        }
+        for _ in 0..word()? {
+            summary.newest.push(Entry {
+                seq: word()?,
+                prefix: word()?,
+            });
+        }
+        Some(summary)
+    }
+}
+
+fn heading(stream: Stream) -> Vec<u8> {
+    [MAGIC, &[stream.kind.0], &stream.key].concat()
+}
