@@ -19,6 +19,7 @@ mod cases {
     mod dropping;
     mod failover;
     mod history;
+    mod id_files;
     mod invites;
     mod joining;
     mod keys;

@@ -32,6 +32,7 @@ use crate::server::tenants::Upkeep;
 use crate::server::{node, operator_key, preflight, private, services, snapshot, systemd, tls};
 use drover_engine::Directory;
 use drover_engine::internal::DirectoryExt as _;
+use drover_storage::internal::ids::IdFiles;
 use drover_storage::{Health, Store, StoreError};
 use drover_transport::{Bound, Io, PublicListener, PublicPages, Relay, RelayOptions};
 use first_invite::{first_workspace, invite_once_possible};
@@ -194,6 +195,9 @@ impl Server {
         // no outcome in it.
         directory.set_bare_refresh(config.on(Key::BareRefresh));
         directory.set_defaults(workspace_defaults(&config));
+        if alone.is_none() {
+            directory.set_id_files(start_id_files(&config, &store)?);
+        }
         if config.on(Key::Lab) {
             directory.calls().lift_caps();
             tracing::warn!(
@@ -466,6 +470,16 @@ fn open_directory(store: &dyn Store, is_shared: bool) -> Result<Arc<Directory>, 
     let read = directory.read_workspaces(store);
     read.map_err(|error| Failure::unavailable(explain(error)))?;
     Ok(Arc::new(directory))
+}
+
+/// Starts the threads of the id files, in which the shards look for duplicates of old records.
+fn start_id_files(config: &Config, store: &Arc<dyn Store>) -> Result<IdFiles, Failure> {
+    let failure = |error| Failure::unavailable(format!("cannot start the threads of the id files: {error}"));
+    let files = IdFiles::start(config.data_dir().join("ids"), config.shards()).map_err(failure)?;
+    files
+        .erase_periodically(store, config.duration(Key::EraseInterval))
+        .map_err(failure)?;
+    Ok(files)
 }
 
 /// Prepares the blob folder. One that is configured explicitly must exist: otherwise a missing mount would go unnoticed,

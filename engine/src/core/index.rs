@@ -1,17 +1,23 @@
 //! The in-memory index of a stream: its sequence numbers, and the record id of each.
 //!
-//! The numbers ([`seqs`]) and a filter of the ids ([`ids`]) are always in memory. The full ids, 40 bytes per record, are
-//! in pages. A page, or its leading records, can be evicted and read again. The filter nearly always recognises a new
-//! id without a page; confirming a duplicate needs one.
+//! The numbers ([`seqs`]) and the prefixes of the recent ids ([`ids`]) are always in memory. Older ids are in files
+//! ([`filed`]). The full ids, 40 bytes per record, are in pages. A page, or its leading records, can be evicted and read
+//! again. A new id is recognised without a page; confirming a duplicate of a recent record needs one.
 
+mod filed;
 mod ids;
 mod seqs;
 mod table;
 
+pub(crate) use filed::Condition;
+
+use drover_storage::internal::ids::{Entry, prefix};
 use drover_storage::log::IndexEntry;
 use drover_wire::id::Hash;
-use hashbrown::HashMap;
+use filed::Filed;
+use hashbrown::{HashMap, HashSet};
 use ids::Ids;
+use prefetch_index::prefetch_index;
 use seqs::Seqs;
 use std::ops::Range;
 
@@ -24,9 +30,6 @@ const PAGES_KEPT: usize = 4;
 /// The number of newest records that stay cached when all pages are evicted, because a client that retries sends a
 /// recent record again.
 const ITEMS_KEPT: usize = 16;
-/// While the index has at most about this many pages, its id filter uses a single hash table, in which a lookup misses
-/// the CPU cache less often. Beyond that, the filter is spread over many tables.
-const PAGES_IN_ONE_TABLE: usize = 8;
 /// The initial capacity of a stream's first page, which is small so that a short stream takes little memory.
 const FIRST_PAGE_CAPACITY: usize = 4;
 /// The most digests of record ranges that are cached per stream. The cache is cleared when it is full.
@@ -76,7 +79,11 @@ impl Page {
 #[derive(Debug)]
 pub(crate) struct Index {
     seqs: Seqs,
+    /// The records that are not filed. Deleted ones may linger here.
     ids: Ids,
+    filed: Filed,
+    /// Set while `seqs` and `pages` lack the older records, because the index was begun from id files.
+    lacks_older: bool,
     pages: Vec<Page>,
     /// Cached digests of record ranges, keyed by a range's first sequence number, last sequence number and record
     /// count. An entry cannot go stale: records are never added within a range, and after a deletion the range has
@@ -88,27 +95,57 @@ pub(crate) struct Index {
     durable: usize,
     /// The lowest number that a new record may get.
     first_seq: u64,
+    /// The epoch of new id files.
+    epoch: u64,
 }
 
 impl Index {
     /// An empty index whose new numbers are at least `first_seq`.
-    pub(crate) fn new(first_seq: u64, page_items: usize, secret: u64) -> Self {
+    pub(crate) fn new(first_seq: u64, epoch: u64, page_items: usize, secret: u64) -> Self {
         Self {
             seqs: Seqs::default(),
             ids: Ids::new(secret),
+            filed: Filed::default(),
+            lacks_older: false,
             pages: Vec::new(),
             digests: HashMap::new(),
             page_items,
             durable: 0,
             first_seq,
+            epoch,
         }
+    }
+
+    /// Whether the index lists the older records too. Positions and ranks are the stream's only if it does.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.lacks_older
+    }
+
+    /// An empty index into which the older records can be loaded, for [`Self::prepend`].
+    pub(crate) fn for_older(&self) -> Self {
+        let mut older = Self::new(0, self.epoch, self.page_items, 0);
+        older.filed.end = self.filed.end;
+        older
+    }
+
+    /// Completes the index with all the records that precede its own.
+    pub(crate) fn prepend(&mut self, mut older: Self) {
+        for range in self.seqs.ranges() {
+            older.seqs.push(range);
+        }
+        older.pages.append(&mut self.pages);
+
+        self.seqs = older.seqs;
+        self.pages = older.pages;
+        self.durable += older.durable;
+        self.lacks_older = false;
     }
 
     /// Adds the next stored entries. Only the newest pages stay cached, unless `keeps_pages` is set.
     pub(crate) fn load(&mut self, entries: &[IndexEntry], keeps_pages: bool) {
         let pages_before = self.pages.len();
         for entry in entries {
-            self.add(entry.seq, &entry.id, Ids::load);
+            self.push(entry.seq, &entry.id);
         }
         self.committed(entries.len());
 
@@ -122,20 +159,56 @@ impl Index {
     /// Prefetches the memory that finding and adding this id will touch.
     #[inline]
     pub(crate) fn prefetch(&self, id: &Hash) {
-        self.ids.prefetch(&id.0);
+        self.ids.prefetch(prefix(id));
+        if let Some(filter) = &self.filed.filter {
+            let (memory, at) = filter.touched_by(prefix(id));
+            prefetch_index(memory, at);
+        }
     }
 
-    /// The number of the record with this id, and whether it is durable. Fails if an evicted page may hold the id.
+    /// The number of the record with this id, and whether it is durable. Filed records are not found: see
+    /// [`Self::files_to_search`]. Fails if an evicted page may hold the id.
     pub(crate) fn find(&self, id: &Hash) -> Result<Option<(u64, bool)>, Evicted> {
-        for page in self.ids.candidates(&id.0, self.pages.len()) {
-            let page = &self.pages[page];
-            match page.items.iter().rfind(|item| item[8..] == id.0).map(item_seq) {
-                Some(seq) => return Ok(Some((seq, self.seqs.rank(seq) < self.durable))),
-                None if page.is_whole() => {}
-                None => return Err(Evicted(page.from)),
+        for seq in self.ids.candidates(prefix(id)) {
+            let position = self.seqs.rank(seq);
+            if self.seqs.contains(seq) && self.run(position)?[0] == item(seq, id) {
+                return Ok(Some((seq, position < self.durable)));
             }
         }
         Ok(None)
+    }
+
+    /// The numbers of the durable records that have one of these ids, filed or not. The index must be complete, with
+    /// all its pages in memory.
+    pub(crate) fn find_all(&self, ids: &HashSet<Hash>) -> HashMap<Hash, u64> {
+        let mut found = HashMap::new();
+        for id in ids {
+            if let Ok(Some((seq, true))) = self.find(id) {
+                found.insert(*id, seq);
+            }
+        }
+
+        // The filed pages are scanned from both ends, because new checkpoints are near one and old ones at the other.
+        let filed = self.pages.partition_point(|page| page.from < self.filed.end);
+        for step in 0..filed {
+            if found.len() == ids.len() {
+                break;
+            }
+            let number = if step % 2 == 0 {
+                filed - 1 - step / 2
+            } else {
+                step / 2
+            };
+            for item in &self.pages[number].items {
+                if let Some(id) = Hash::from_slice(&item[8..])
+                    && ids.contains(&id)
+                    && item_seq(item) < self.filed.end
+                {
+                    found.insert(id, item_seq(item));
+                }
+            }
+        }
+        found
     }
 
     /// The number the next record gets.
@@ -144,14 +217,8 @@ impl Index {
     }
 
     /// Adds a record that is about to be committed.
+    #[inline]
     pub(crate) fn push(&mut self, seq: u64, id: &Hash) {
-        self.add(seq, id, Ids::insert);
-    }
-
-    /// Appends a record. `insert` adds its id to the filter `ids`: it is `Ids::load` for stored records, and
-    /// `Ids::insert` for a new one.
-    #[inline(always)]
-    fn add(&mut self, seq: u64, id: &Hash, insert: impl Fn(&mut Ids, &[u8], usize)) {
         debug_assert!(self.seqs.end() <= seq, "numbers ascend");
 
         // The last page may have had its leading records evicted. They still count towards its size.
@@ -172,16 +239,12 @@ impl Index {
         }
 
         self.seqs.push(seq..seq + 1);
-        insert(&mut self.ids, &id.0, self.pages.len() - 1);
-
-        // The id filter is split into many hash tables once the index has more than `PAGES_IN_ONE_TABLE` pages. In the
-        // last two pages below that threshold, one id in 2048 causes the split early. A split rehashes every id, and
-        // this jitter keeps streams that grow at the same rate from all doing so in the same turn.
-        let is_due = |pages| {
-            pages > PAGES_IN_ONE_TABLE || (pages > PAGES_IN_ONE_TABLE - 2 && id.0[31] == 0 && id.0[30] < 32)
-        };
-        if !self.ids.is_spread() && is_due(self.pages.len()) {
-            self.ids.spread();
+        if seq >= self.filed.end {
+            let prefix = prefix(id);
+            self.ids.push(Entry { seq, prefix });
+            if let Some(filter) = &mut self.filed.filter {
+                filter.insert(prefix);
+            }
         }
     }
 
@@ -196,7 +259,7 @@ impl Index {
         while !self.is_settled()
             && let Some(item) = self.pages.last_mut().and_then(|page| page.items.pop())
         {
-            self.ids.remove(&item[8..], self.pages.len() - 1);
+            self.ids.pop();
             self.seqs.pop();
             self.pages.pop_if(|page| page.from == item_seq(&item));
         }
@@ -216,10 +279,8 @@ impl Index {
                 continue;
             }
 
-            let page_number = self.page_of(entry.seq);
-            self.ids.remove(&entry.id.0, page_number);
-
             // A page's evicted records all precede its cached ones.
+            let page_number = self.page_of(entry.seq);
             let page = &mut self.pages[page_number];
             let is_evicted = page.items.first().is_none_or(|first| entry.seq < item_seq(first));
             if is_evicted {
@@ -234,6 +295,13 @@ impl Index {
             let items = &mut self.pages[page].items;
             items.retain(|item| self.seqs.contains(item_seq(item)));
             items.shrink_to_fit();
+        }
+
+        if self.ids.len() > 2 * self.seqs.len() {
+            self.ids.retain(|seq| self.seqs.contains(seq));
+        }
+        if first.seq < self.filed.end {
+            self.filed.condition = self.filed.condition.max(Condition::Outdated);
         }
     }
 
@@ -370,7 +438,8 @@ impl Index {
     /// Memory used, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let items: usize = self.pages.iter().map(|page| page.items.capacity()).sum();
-        let tables = self.ids.bytes() + self.seqs.bytes() + self.digests.allocation_size();
+        let tables =
+            self.ids.bytes() + self.filed.bytes() + self.seqs.bytes() + self.digests.allocation_size();
         items * size_of::<Item>() + self.pages.capacity() * size_of::<Page>() + tables
     }
 
@@ -396,7 +465,7 @@ mod tests {
     }
 
     fn loaded(stored: &[IndexEntry], page_items: usize) -> Index {
-        let mut index = Index::new(1, page_items, 7);
+        let mut index = Index::new(1, 1, page_items, 7);
         stored.chunks(page_items).for_each(|page| index.load(page, false));
         index
     }
@@ -460,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_the_filter_cannot_tell_apart_are_not_duplicates() {
+    fn ids_with_the_same_prefix_are_not_duplicates() {
         let stored: Vec<_> = (1..100).map(entry).collect();
         let mut index = loaded(&stored, 4);
         let mut twin = stored[0].id;
@@ -474,14 +543,10 @@ mod tests {
     }
 
     #[test]
-    fn a_long_stream_loads_into_9_bytes_a_record_and_keeps_them_while_it_grows() {
+    fn a_long_stream_without_files_keeps_every_id_in_24_bytes() {
         let stored: Vec<_> = (1..=100_000).map(entry).collect();
-        let mut index = loaded(&stored, 256);
-        assert!(index.bytes() < 9 * stored.len());
-        // Enough to merge about half of the lists.
-        (100_001..106_000)
-            .map(entry)
-            .for_each(|new| index.push(new.seq, &new.id));
+        let index = loaded(&stored, 256);
+        assert!(index.bytes() < 24 * stored.len());
         assert!(stored.iter().all(|old| index.find(&old.id) != Ok(None)));
     }
 
@@ -499,7 +564,7 @@ mod tests {
     #[test]
     fn numbers_continue_from_the_stores_floor() {
         for (first_seq, next) in [(100, 100), (9, 10)] {
-            let mut index = Index::new(first_seq, 4, 7);
+            let mut index = Index::new(first_seq, 1, 4, 7);
             index.load(&[entry(9)], false);
             assert_eq!(index.next_seq(), next);
         }

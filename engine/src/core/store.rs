@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, Names, Outcome};
+use drover_storage::internal::ids;
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Kind, Listed, Part, Stream};
 use drover_storage::{Done, Generation, Partition, RealmId, Records, Store, StoreError};
@@ -52,6 +53,9 @@ pub enum Request {
     Claim(Partition, Vec<DirectoryKey>),
     Lookup(Vec<DirectoryKey>),
     Names(Names),
+    /// Not promised. A job for the id files beside the store, which only Drover's own hosts have.
+    #[doc(hidden)]
+    Ids(Box<ids::Task>),
 }
 
 /// The answer to the [`Request`] of the same name. `Take` is answered by `Head`, `ReadSeqs` by `Read`, and
@@ -73,6 +77,9 @@ pub enum Answer {
     Claim(Result<Vec<RealmId>, StoreError>),
     Lookup(Result<Vec<Option<DirectoryEntry>>, StoreError>),
     Names(Result<Vec<DirectoryEntry>, StoreError>),
+    /// Not promised.
+    #[doc(hidden)]
+    Ids(ids::Output),
 }
 
 impl Request {
@@ -132,6 +139,7 @@ impl Request {
             Self::Claim(owner, keys) => store.claim(owner, keys, via(Answer::Claim, done)),
             Self::Lookup(keys) => store.lookup(keys, via(Answer::Lookup, done)),
             Self::Names(names) => store.names(names, via(Answer::Names, done)),
+            Self::Ids(task) => task.submit(Box::new(|output| done(Answer::Ids(output)))),
         }
     }
 }

@@ -7,6 +7,10 @@
 //! The *map form* is a second encoding of frames (docs/reference/map-form.md). A *grant* admits a device that holds an invite's seat
 //! and is not in the access set yet.
 
+mod searches;
+
+pub(crate) use searches::{Finding, Search, SearchStage, Searches, Sought, sent_envelope};
+
 use crate::core::budget::Window;
 use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::event::{Flow, Peer};
@@ -554,7 +558,7 @@ pub(crate) struct FetchedPackages {
 }
 
 /// The input that was [read ahead](crate::weald::session::read_ahead) on a connection while its BLOB request waits for
-/// the object store.
+/// the object store, or its SEND for the id files.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
     /// The object store's copy job that the connection's unanswered BLOB request waits for, if any. If another frame
@@ -566,14 +570,22 @@ pub(crate) struct ReadAhead {
     pub(crate) held_bytes: usize,
     /// The peer has stopped sending.
     pub(crate) has_ended: bool,
+    /// Set once a frame has needed a search of the id files.
+    pub(crate) searches: Option<Searches>,
 }
 
 impl ReadAhead {
     /// Whether a further frame may be read. If the connection is in no voice call, reading stops at the first frame
     /// that has to wait. During a call, reading goes on up to the limits on held frames and bytes, because a later
-    /// MEDIA frame can be forwarded at once. Nothing is read after the peer has stopped sending.
+    /// MEDIA frame can be forwarded at once. So it does during searches, which later SENDs can join. Nothing is read
+    /// after the peer has stopped sending.
     fn has_room(&self, has_call: bool) -> bool {
-        let frames_max = if has_call { limits::HELD_FRAMES_MAX } else { 1 };
+        let frames_max = match &self.searches {
+            _ if has_call => limits::HELD_FRAMES_MAX,
+            Some(searches) if searches.wants_more(&self.held) => limits::HELD_FRAMES_MAX,
+            Some(_) if self.copy.is_none() => 0,
+            _ => 1,
+        };
         !self.has_ended && self.held.len() < frames_max && self.held_bytes < limits::HELD_BYTES_MAX
     }
 }

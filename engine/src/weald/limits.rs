@@ -107,10 +107,10 @@ pub(crate) const SWEPT_BYTES_PER_COMMIT: usize = 4 << 20;
 /// The most replies that may wait for a commit or for outbox room before the connection is paused. This bounds the
 /// memory that a pipelining client can claim. The protocol has no such limit.
 pub(crate) const ANSWERS_WAITING_MAX: usize = 1024;
-/// The most frames that are buffered behind an unanswered BLOB request, for a connection that is in a call. At this
-/// number the connection is no longer read.
+/// The most frames that are buffered behind an unanswered BLOB request, for a connection that is in a call, or behind
+/// a search of the id files. At this number the connection is no longer read.
 pub(crate) const HELD_FRAMES_MAX: usize = 64;
-/// The most bytes of frames that are buffered behind an unanswered BLOB request. At this size the connection is no
+/// The most bytes of frames that are buffered behind a BLOB request or a search. At this size the connection is no
 /// longer read.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
 /// The size at which an open batch (the records not yet submitted to the store) is full. A workspace then gets

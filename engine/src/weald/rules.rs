@@ -199,7 +199,11 @@ impl Rules for Weald {
     }
 
     fn preview(&mut self, conn: ConnId, messages: &[&[u8]]) {
-        if self.sessions.get(conn).is_some_and(|session| !session.refused) {
+        if self
+            .sessions
+            .get(conn)
+            .is_some_and(|session| !session.refused && session.read_ahead.is_none())
+        {
             self.log.preview_sends(messages);
         }
     }
@@ -218,6 +222,7 @@ impl Rules for Weald {
         }
 
         self.tenants.count_refusals(self.env.refused.get_mut());
+        self.log.submit_searches(&mut self.sessions.table, &self.env, fx);
         self.log
             .submit_batches(&mut self.realms, &self.loads, &self.env, fx);
         self.realtime.hand_over_wakes(fx);

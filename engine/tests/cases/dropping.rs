@@ -873,3 +873,19 @@ fn a_running_drop_pins_the_index() {
     assert_eq!(s.w.stored(s.c, group(1), &[0; 10]), 15);
     assert!(s.w.store.calls(Kind::Index) > read, "else it goes");
 }
+
+#[test]
+fn a_drop_finds_its_anchors_among_filed_records_and_has_the_files_rebuilt() {
+    let folder = tempfile::tempdir().unwrap();
+    let w = World::with(config(|c| c.recon_piece_items = 4));
+    w.keep_ids_in(folder.path());
+    let mut s = Scene::with(w, true);
+    s.fill();
+    s.w.advance(11_000);
+
+    assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+    assert_eq!(s.w.store.calls(Kind::IdWrite), 1);
+    assert_eq!(s.w.stored(s.c, group(1), &[0; 10]), 15, "fresh");
+    assert_eq!(s.w.stored(s.c, group(1), b"snapshot"), 6);
+    assert_eq!(s.w.store.calls(Kind::IdWrite), 2, "erased");
+}

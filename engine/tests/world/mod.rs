@@ -26,12 +26,14 @@ use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, Room};
 use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
 use drover_engine::core::{Caller, Destination, Mail, Migration};
+use drover_engine::internal::DirectoryExt as _;
 use drover_engine::internal::{Cause, Effects, Shard};
 use drover_engine::weald::Challenges;
 use drover_engine::weald::directory::Directory;
 use drover_engine::weald::metrics::Metrics;
 use drover_engine::weald::wake::Wake;
 use drover_engine::{Config, ConnId, Event, Flow, Now, Peer};
+use drover_storage::internal::ids::{Folder, IdFiles};
 use drover_storage::{Generation, Partition, RealmId};
 use drover_wire::weald::envelope_hashes::LANES;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -196,6 +198,13 @@ impl World {
                 shard
             })
             .collect();
+    }
+
+    /// Gives the relay id files, until it restarts.
+    pub fn keep_ids_in(&self, folder: &std::path::Path) -> IdFiles {
+        let files = IdFiles::without_threads(Arc::new(Folder(folder.into())), 1);
+        self.directory.set_id_files(files.clone());
+        files
     }
 
     /// The process dies and starts again on the same store: connections and requests not yet run are lost.

@@ -3,7 +3,7 @@
 use drover_engine::core::{Answer, Request};
 use drover_storage::control::Names;
 use drover_storage::embedded::Embedded;
-
+use drover_storage::internal::ids::Job;
 use drover_storage::stream::Part;
 use drover_storage::{RealmId, StoreError};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -29,6 +29,10 @@ pub enum Kind {
     Workspaces,
     /// The list of one workspace's groups.
     Groups,
+    /// A read of the id files.
+    IdSearch,
+    /// A change to the id files.
+    IdWrite,
     /// Hashing a one-time code. It is not a store request, but can be delayed like one.
     Code,
 }
@@ -168,6 +172,8 @@ impl Kind {
             Request::Lookup(_) => Self::Lookup,
             Request::Names(Names::Realms) => Self::Workspaces,
             Request::Names(_) => Self::Groups,
+            Request::Ids(task) if matches!(task.job(), Job::Open(_) | Job::Find(_)) => Self::IdSearch,
+            Request::Ids(_) => Self::IdWrite,
             other => panic!("Weald does not ask for {other:?}"),
         }
     }
@@ -219,7 +225,7 @@ impl Store {
             Kind::Claim => Answer::Claim(Err(error)),
             Kind::Lookup => Answer::Lookup(Err(error)),
             Kind::Workspaces | Kind::Groups => Answer::Names(Err(error)),
-            Kind::Append | Kind::Code => unreachable!(),
+            Kind::Append | Kind::Code | Kind::IdSearch | Kind::IdWrite => unreachable!(),
         }
     }
 

@@ -8,12 +8,14 @@ use super::process;
 use super::ready::Readiness;
 use crate::base::config::Key;
 use crate::server::running::{Counters, Running, closed};
+use drover_engine::internal::DirectoryExt as _;
 use drover_engine::internal::{Cause, FRAME_NAMES};
 use drover_engine::weald::metrics::{Counter, Limit, Metrics as EngineMetrics};
 use drover_storage::prometheus::Page;
 use drover_transport::internal::RelayExt as _;
 use drover_transport::{CLOSE_REASON_LABELS, Relay};
 use drover_wire::weald::error::Code;
+use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
 /// Renders the `/metrics` page.
@@ -62,11 +64,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         up,
     );
 
-    page.gauge(
-        "drover_index_bytes",
-        "Bytes of memory used by the group indexes of all shards.",
-        running.directory.index_bytes() as f64,
-    );
+    indexes(&mut page, running);
     page.counter(
         "drover_invariant_violations_total",
         "Internal invariant violations. Each unloaded a realm and indicates a bug.",
@@ -113,6 +111,46 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
     }
     process::add(&mut page);
     page.0
+}
+
+/// The memory of the groups' indexes, and the work that their limit causes.
+fn indexes(page: &mut Page, running: &Running) {
+    page.gauge(
+        "drover_index_bytes",
+        "Bytes of memory used by the group indexes of all shards.",
+        running.directory.index_bytes() as f64,
+    );
+
+    let counts = running.directory.index_counts();
+    for (name, help, count) in [
+        (
+            "drover_index_loads_total",
+            "Group indexes loaded, at their first use or again after an eviction.",
+            &counts.loads,
+        ),
+        (
+            "drover_index_entries_read_total",
+            "Entries read from the store into group indexes.",
+            &counts.entries_read,
+        ),
+        (
+            "drover_index_file_searches_total",
+            "Messages whose check for a duplicate needed the id files.",
+            &counts.searches,
+        ),
+        (
+            "drover_index_file_rebuilds_total",
+            "Times that a group's id files were stale, damaged or lost, and were discarded.",
+            &counts.rebuilds,
+        ),
+        (
+            "drover_index_file_write_failures_total",
+            "Failed writes of id files. The ids stay in memory meanwhile.",
+            &counts.failed_writes,
+        ),
+    ] {
+        page.counter(name, help, count.load(Ordering::Relaxed) as f64);
+    }
 }
 
 /// How busy the shards are, and how long they wait for the store.

@@ -33,6 +33,11 @@ impl Seqs {
         self.len += (seqs.end - seqs.start) as usize;
     }
 
+    /// The ranges of consecutive numbers, ascending.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        self.runs.iter().map(|(run, _)| run.clone())
+    }
+
     /// Removes the highest number.
     pub(super) fn pop(&mut self) {
         let Some((last, _)) = self.runs.last_mut() else {

@@ -1,4 +1,4 @@
-//! A multimap from tags, which are 32 bits of a record id's hash, to the numbers of index pages. A bucket is one cache
+//! A multimap from tags, which are 32 bits of a record id's hash, to positions in a list. A bucket is one cache
 //! line, so one prefetch covers a lookup and the insert that follows it.
 
 use prefetch_index::prefetch_index;
@@ -11,7 +11,7 @@ const LOAD_MAX: usize = 8;
 #[repr(align(64))]
 struct Bucket {
     tags: [u32; BUCKET_ENTRIES],
-    pages: [u16; BUCKET_ENTRIES],
+    positions: [u16; BUCKET_ENTRIES],
     len: u16,
     /// The number of entries that found this bucket full and are stored in a later one.
     overflows: u16,
@@ -19,12 +19,12 @@ struct Bucket {
 
 impl Bucket {
     fn entries(&self) -> impl Iterator<Item = (u32, u16)> {
-        (0..usize::from(self.len)).map(|at| (self.tags[at], self.pages[at]))
+        (0..usize::from(self.len)).map(|at| (self.tags[at], self.positions[at]))
     }
 }
 
 /// Whether `tags` contains `tag`. Branch-free, so that it is vectorised.
-pub(super) fn contains(tags: &[u32], tag: u32) -> bool {
+fn contains(tags: &[u32], tag: u32) -> bool {
     tags.iter().fold(false, |found, other| found | (*other == tag))
 }
 
@@ -44,15 +44,11 @@ impl Table {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.len
-    }
-
     pub(super) fn bytes(&self) -> usize {
         size_of_val(&*self.buckets)
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (u32, u16)> {
+    fn entries(&self) -> impl Iterator<Item = (u32, u16)> {
         self.buckets.iter().flat_map(Bucket::entries)
     }
 
@@ -79,19 +75,19 @@ impl Table {
         }
     }
 
-    /// The page numbers that are stored under this tag.
-    pub(super) fn pages(&self, tag: u32) -> impl Iterator<Item = u16> {
+    /// The positions that are stored under this tag.
+    pub(super) fn positions(&self, tag: u32) -> impl Iterator<Item = u16> {
         let buckets = self
             .chain(tag)
             .map(|at| &self.buckets[at])
             .filter(move |bucket| contains(&bucket.tags, tag));
         buckets
             .flat_map(Bucket::entries)
-            .filter_map(move |(other, page)| (other == tag).then_some(page))
+            .filter_map(move |(other, position)| (other == tag).then_some(position))
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, tag: u32, page: u16) {
+    pub(super) fn insert(&mut self, tag: u32, position: u16) {
         if self.len == self.buckets.len() * LOAD_MAX {
             self.resize(2 * self.len);
         }
@@ -102,7 +98,7 @@ impl Table {
             let free = usize::from(bucket.len);
             if free < BUCKET_ENTRIES {
                 bucket.tags[free] = tag;
-                bucket.pages[free] = page;
+                bucket.positions[free] = position;
                 bucket.len += 1;
                 return;
             }
@@ -110,11 +106,11 @@ impl Table {
         }
     }
 
-    pub(super) fn remove(&mut self, tag: u32, page: u16) {
+    pub(super) fn remove(&mut self, tag: u32, position: u16) {
         let find_in_bucket = |at: usize| {
             let position = self.buckets[at]
                 .entries()
-                .position(|entry| entry == (tag, page))?;
+                .position(|entry| entry == (tag, position))?;
             Some((at, position))
         };
         let Some((at, gone)) = self.chain(tag).find_map(find_in_bucket) else {
@@ -130,7 +126,7 @@ impl Table {
         let bucket = &mut self.buckets[at];
         bucket.len -= 1;
         bucket.tags.swap(gone, bucket.len.into());
-        bucket.pages.swap(gone, bucket.len.into());
+        bucket.positions.swap(gone, bucket.len.into());
         self.len -= 1;
 
         // With less than one entry per bucket, the table shrinks to the size that has room for twice its entries.
@@ -141,10 +137,10 @@ impl Table {
 
     /// Rebuilds the table with room for this many entries.
     #[inline(never)]
-    pub(super) fn resize(&mut self, entries: usize) {
+    fn resize(&mut self, entries: usize) {
         let old = std::mem::replace(self, Self::with_capacity(entries));
-        for (tag, page) in old.entries() {
-            self.insert(tag, page);
+        for (tag, position) in old.entries() {
+            self.insert(tag, position);
         }
     }
 }
@@ -156,15 +152,16 @@ mod tests {
     #[test]
     fn entries_that_overflow_are_found_until_they_are_removed() {
         // Seven tags, which all start at the last bucket.
-        let tag = |page: u16| u32::from(page % 7) << 16 | 0xffff;
+        let tag = |position: u16| u32::from(position % 7) << 16 | 0xffff;
         let mut table = Table::default();
-        (0..200).for_each(|page| table.insert(tag(page), page));
+        (0..200).for_each(|position| table.insert(tag(position), position));
         for gone in 0..200 {
             table.remove(tag(gone), gone);
             table.remove(tag(gone), gone);
-            let held = (0..200).filter(|page| table.pages(tag(*page)).any(|hit| hit == *page));
+            let held =
+                (0..200).filter(|position| table.positions(tag(*position)).any(|hit| hit == *position));
             assert!(held.eq(gone + 1..200));
         }
-        assert_eq!((table.len(), table.bytes()), (0, 64));
+        assert_eq!((table.len, table.bytes()), (0, 64));
     }
 }

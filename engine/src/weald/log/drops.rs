@@ -390,17 +390,13 @@ impl Log {
             self.end_run(group, run, Err(Refusal::STORE_UNAVAILABLE));
             return;
         };
-        let Ok(held) = anchors
-            .iter()
-            .map(|hash| index.find(hash))
-            .collect::<Result<Vec<_>, _>>()
-        else {
+        if index.first_evicted().is_some() {
             let refusal = self.broken_group(group, "a running DROP lost a page of its index");
             self.end_run(group, run, Err(refusal));
             return;
-        };
+        }
         // An anchor that the index does not list has no envelope to keep.
-        let mut anchor_seqs: Vec<u64> = held.into_iter().flatten().map(|(seq, _)| seq).collect();
+        let mut anchor_seqs: Vec<u64> = index.find_all(&anchors).into_values().collect();
         anchor_seqs.sort_unstable();
 
         let barrier = run.progress.barrier;

@@ -15,14 +15,14 @@ pub(crate) mod commit;
 
 pub(crate) use batch::{Batch, Ingest, NewHandshake};
 
+use super::duplicates::Original;
 use super::{Log, Pending};
 use crate::core::event::ConnId;
-use crate::core::index::Index;
 use crate::core::internal::Effects;
 use crate::core::outbox::cost;
 use crate::core::{Cause, Request, Track};
 use crate::weald::config::Config;
-use crate::weald::connection::{Member, Queued, Waiting};
+use crate::weald::connection::{Member, Queued, Sought, Waiting};
 use crate::weald::context::charges::over_bytes;
 use crate::weald::context::env::Env;
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
@@ -204,20 +204,24 @@ impl Log {
 
         // A frame that has to wait for the index is later handled again from the start. So that it counts only once,
         // the limits on incoming bytes are charged after the index has answered. They are charged for a duplicate too.
-        let find = |index: &Index| index.find(&envelope.hash);
-        let Some(original) = self.with_index(member, (group_idx, Kind::ENVELOPES), message, env, fx, find)
-        else {
-            return Ok(Acknowledge::Later);
+        let sought = Sought {
+            group: group_idx,
+            kind: Kind::ENVELOPES,
+            id: envelope.hash,
         };
+        let original = self.original(member, sought, message, env, fx)?;
+        if matches!(original, Original::Unknown) {
+            return Ok(Acknowledge::Later);
+        }
         self.charge_ingress(member.realm, group_idx, device, ct_bytes, env)?;
 
         let track = Track::of(member.realm.index, &env.placement);
         let open = self.ingest.open_number(track);
-        if let Some((seq, durable)) = original {
+        if let Original::At { seq, is_durable } = original {
             env.metrics.envelopes_duplicate.add(1);
             // A duplicate of an uncommitted envelope is acknowledged with the open batch. If the original's commit fails,
             // the open batch fails with it.
-            let batch = if durable { ALREADY_DURABLE } else { open };
+            let batch = if is_durable { ALREADY_DURABLE } else { open };
             if is_map_session {
                 return Ok(self.ack_duplicate(member, group_idx, seq, (track, batch), message, fx));
             }
@@ -408,12 +412,15 @@ impl Log {
         let id = Hash::of(&[&group.0, body]);
         let track = Track::of(member.realm.index, &env.placement);
         let open_batch = self.ingest.open_number(track);
-        let find = |index: &Index| index.find(&id);
-        let Some(original) = self.with_index(member, (group_idx, Kind::HANDSHAKES), message, env, fx, find)
-        else {
-            // The frame is parked, and is handled again once the index has been read.
-            return Ok(Acknowledge::Later);
+        let sought = Sought {
+            group: group_idx,
+            kind: Kind::HANDSHAKES,
+            id,
         };
+        let original = self.original(member, sought, message, env, fx)?;
+        if matches!(original, Original::Unknown) {
+            return Ok(Acknowledge::Later);
+        }
 
         let delivery = |seq| {
             message::frame(&Frame::Handshake {
@@ -422,10 +429,10 @@ impl Log {
                 message: body,
             })
         };
-        if let Some((seq, durable)) = original {
+        if let Original::At { seq, is_durable } = original {
             // An uncommitted original is in the open batch or in the one in flight, and the open batch ends after both.
             // If it has no records, `skip_duplicates` ends it.
-            let batch = if durable { ALREADY_DURABLE } else { open_batch };
+            let batch = if is_durable { ALREADY_DURABLE } else { open_batch };
             return Ok(self.reply_after(member, track, batch, Queued::Ready(delivery(seq))));
         }
 

@@ -1,6 +1,7 @@
 //! The groups' logs: SEND and HANDSHAKE, commits, fan-out, replay, RECON, indexes and DROP.
 
 pub(crate) mod drops;
+pub(crate) mod duplicates;
 pub(crate) mod fanout;
 pub(crate) mod history;
 pub(crate) mod indexes;
@@ -12,6 +13,7 @@ pub(crate) mod replay;
 
 use crate::core::budget::LogThrottle;
 use crate::core::{Cause, ConnId, Tickets, Track, invariant};
+use crate::weald::connection::Search;
 use crate::weald::context::store_queue::StoreQueue;
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
 use crate::weald::realm::tables::GroupTable;
@@ -21,7 +23,7 @@ use drover_storage::internal::shares::Shares;
 use drover_wire::weald::envelope_hashes::EnvelopeHashes;
 use drover_wire::weald::error::Code;
 use history::{Charge, PageRequest};
-use indexes::IndexMemory;
+use indexes::memory::IndexMemory;
 use ingest::Ingest;
 
 /// A shard's groups, with the batches, index reads, RECON answers and DROPs that are in progress on them.
@@ -44,6 +46,12 @@ pub(crate) struct Log {
     /// Content hashes that `preview_sends` has computed ahead, for SENDs that are about to be handled.
     hashes: EnvelopeHashes,
     index_memory: IndexMemory,
+    /// Connections that need a search of the id files at the end of this turn.
+    searching: Vec<ConnId>,
+    /// Connections whose parked frame needs id files rebuilt, which cannot begin before a further answer of the store.
+    pub(crate) awaiting_rebuild: Vec<ConnId>,
+    /// The monotonic time until which no id files are written, because a write has failed.
+    filing_paused_until_ms: u64,
     /// Throttles the log line about a failed batch.
     failures: LogThrottle,
 }
@@ -54,6 +62,12 @@ pub(crate) enum Pending {
     Batch(Track<RealmIdx>),
     /// A read of a group's index, or of its highest sequence number.
     Index { group: GroupIdx },
+    /// A change to a group's id files.
+    Files { group: GroupIdx },
+    /// A search of the id files for a connection's frames.
+    Search { conn: ConnId, searches: Vec<Search> },
+    /// A read of the whole id of a record that such a search has found.
+    Candidate { conn: ConnId },
     /// A page of a connection's replay.
     Replay { conn: ConnId, charge: Charge },
     /// A read of one page of the envelopes that the answer to a connection's RECON pushes.
@@ -79,13 +93,20 @@ impl Log {
             broken: Vec::new(),
             hashes: EnvelopeHashes::default(),
             index_memory: IndexMemory::default(),
+            searching: Vec::new(),
+            awaiting_rebuild: Vec::new(),
+            filing_paused_until_ms: 0,
             failures: LogThrottle::default(),
         }
     }
 
-    /// Whether nothing waits for the store, or to be handed to it.
+    /// Whether nothing waits for the store, or to be handed to it. The id files are only a cache, and do not count.
     pub(crate) fn is_idle(&self) -> bool {
-        self.ingest.ready().next().is_none() && self.drops.is_idle() && self.tickets.is_empty()
+        let is_answered = self
+            .tickets
+            .values()
+            .all(|pending| matches!(pending, Pending::Files { .. }));
+        self.ingest.ready().next().is_none() && self.drops.is_idle() && is_answered
     }
 
     /// Reports a broken invariant in this group's realm, which is dropped after the current event. Returns the error to

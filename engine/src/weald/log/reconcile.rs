@@ -128,8 +128,9 @@ impl Log {
         }
         // The whole index may have been discarded since the last step, as by `distrust_index`. The computation cannot
         // go on with another index, so the client has to retry.
-        let Loaded::Warm(index) = &mut group.envelopes else {
-            return Reconciled::Failed;
+        let index = match &mut group.envelopes {
+            Loaded::Warm(index) if index.is_complete() => index,
+            _ => return Reconciled::Failed,
         };
 
         let mut items = Paged { index, evicted: None };

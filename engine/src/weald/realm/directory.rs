@@ -14,6 +14,7 @@
 use super::bootstrap::{FIRST_WORKSPACE, realm_key};
 use super::disk::DiskRoom;
 use super::figures::Cached;
+use super::group::IndexCounts;
 use super::names::{is_placeholder, placeholder};
 use super::object_store::Blobs;
 use super::records;
@@ -24,13 +25,14 @@ use crate::core::shard_of;
 use drover_media::CallTable;
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_storage::control::{DirectoryEntry, DirectoryKind, Names};
+use drover_storage::internal::ids::IdFiles;
 use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Salt, Token};
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 /// A workspace that has no access set yet, and who is founding it.
 #[derive(Clone, Debug)]
@@ -110,6 +112,9 @@ pub struct Directory {
     calls: Arc<CallTable>,
     /// The bytes of memory that the stream indexes of all shards use.
     index_bytes: AtomicUsize,
+    pub(crate) index_counts: IndexCounts,
+    /// Where the ids of long streams are kept. Without id files, they all stay in memory.
+    pub(crate) id_files: OnceLock<IdFiles>,
     /// How much the store and the blob folder can still write.
     pub(crate) disk_room: DiskRoom,
     /// See [`Self::set_bare_refresh`].
@@ -624,6 +629,12 @@ pub(crate) mod internal {
 
         /// Sets the limits of the workspaces that have none of their own. It may be called while the shards run.
         fn set_defaults(&self, defaults: WorkspaceDefaults);
+
+        /// Gives the shards id files. Only the first call has an effect.
+        fn set_id_files(&self, files: IdFiles);
+
+        /// What the shards have counted about their indexes.
+        fn index_counts(&self) -> &IndexCounts;
     }
 
     impl DirectoryExt for Directory {
@@ -637,6 +648,14 @@ pub(crate) mod internal {
 
         fn set_defaults(&self, defaults: WorkspaceDefaults) {
             self.write(|maps| maps.defaults = defaults);
+        }
+
+        fn set_id_files(&self, files: IdFiles) {
+            self.id_files.get_or_init(|| files);
+        }
+
+        fn index_counts(&self) -> &IndexCounts {
+            &self.index_counts
         }
     }
 }

@@ -9,11 +9,14 @@ use crate::core::outbox::Outbound;
 use crate::weald::ids::{DeviceIdx, GroupIdx, RealmIdx};
 use crate::weald::limits::{BACKLOG_ENTRIES_MAX, BACKLOG_MINUTES, PUSH_HEADS_BYTES_MAX};
 use bytes::Bytes;
-use drover_storage::stream::Kind;
+use drover_storage::internal::ids::Summary;
+use drover_storage::stream::{Kind, Stream};
 use drover_wire::id::{GroupId, Hash};
 use hashbrown::HashMap;
 use prefetch_index::prefetch_index;
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The most envelopes for which an [`EnvelopeRun`] allocates room in advance.
 const RESERVED_ENVELOPES_MAX: usize = 128;
@@ -312,6 +315,8 @@ pub(crate) struct Group {
     pub(crate) pinned_until_ms: u64,
     /// The reads of the group's indexes that are in flight.
     pub(crate) reads: Vec<IndexRead>,
+    /// Set from the loss of the group's id files until the new ones have been searched with success.
+    pub(crate) has_lost_files: bool,
 }
 
 impl Group {
@@ -329,6 +334,7 @@ impl Group {
             cached_until_ms: 0,
             pinned_until_ms: 0,
             reads: Vec::new(),
+            has_lost_files: false,
         }
     }
 
@@ -337,6 +343,18 @@ impl Group {
             Kind::ENVELOPES => &mut self.envelopes,
             _ => &mut self.handshakes,
         }
+    }
+
+    /// The name in the store of the group's envelopes or handshakes.
+    pub(crate) fn stream_name(&self, kind: Kind) -> Stream {
+        Stream { kind, key: self.id.0 }
+    }
+
+    /// The read in flight that meets this need.
+    pub(crate) fn read(&mut self, kind: Kind, need: Need) -> Option<&mut IndexRead> {
+        self.reads
+            .iter_mut()
+            .find(|read| read.kind == kind && read.need == need)
     }
 
     /// Prefetches into the CPU cache the part of the duplicate filter that covers `id`, so that it loads while the
@@ -364,12 +382,19 @@ impl Group {
     }
 }
 
-/// How much of a stream's index a frame needs in memory: the highest number, the index, or one evicted page of it.
+/// What a frame can wait for in a stream's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
+    /// The highest number.
     Head,
+    /// Enough of the index to find duplicates and to number new records.
     Index,
+    /// The numbers of the older records, which a load from id files has left out.
+    Older,
+    /// One evicted page.
     Page(Evicted),
+    /// The end of a write to the id files.
+    Filing,
 }
 
 /// An index read in flight, shared by all connections that need it.
@@ -384,6 +409,41 @@ pub(crate) struct IndexRead {
     /// Set if a waiting connection will go through every page of the index. The pages then stay cached, as far as the
     /// memory budget allows.
     pub(crate) is_for_scan: bool,
+    /// The id files that a load is comparing with the store, and the number of the probe in flight.
+    pub(crate) probe: Option<(Arc<Summary>, usize)>,
+    /// Whether a load may write id files.
+    pub(crate) may_file: bool,
+}
+
+impl IndexRead {
+    /// A read that has made its first request, and has no waiter yet.
+    pub(crate) fn new(kind: Kind, need: Need, ticket: Ticket) -> Self {
+        Self {
+            kind,
+            need,
+            ticket,
+            waiters: Vec::new(),
+            partial: None,
+            is_for_scan: false,
+            probe: None,
+            may_file: true,
+        }
+    }
+}
+
+/// What all shards together count about the groups' indexes.
+#[derive(Debug, Default)]
+pub struct IndexCounts {
+    /// Indexes that were loaded.
+    pub loads: AtomicU64,
+    /// Entries that were read from the store into indexes.
+    pub entries_read: AtomicU64,
+    /// Ids that were searched for in the id files.
+    pub searches: AtomicU64,
+    /// Streams whose id files were discarded, to be built again.
+    pub rebuilds: AtomicU64,
+    /// Writes of id files that have failed.
+    pub failed_writes: AtomicU64,
 }
 
 #[cfg(test)]

@@ -7,8 +7,10 @@ use super::loading::LoadHalf;
 use crate::core::event::Ticket;
 use crate::core::internal::Effects;
 use crate::core::{Answer, Request, Tickets, invariant};
+use crate::weald::log::duplicates;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::{Pending, Then, Waiter, Weald};
+use drover_storage::internal::ids::Output;
 
 impl Tickets<Pending> {
     /// Sends a request that commits nothing to the store, and calls `then` with the answer.
@@ -46,6 +48,8 @@ impl Weald {
     /// Hands a store's answer to the code that asked.
     pub(crate) fn on_stored(&mut self, ticket: Ticket, answer: Answer, fx: &mut dyn Effects) {
         self.log.store_queue.answered(ticket, fx);
+        // These frames are dispatched after this answer has been handled, which may be the one that they wait for.
+        self.sessions.retry.append(&mut self.log.awaiting_rebuild);
 
         // There are two tables of tickets: `self.pending` is the first, and `self.log.tickets` is the second.
         if ticket.is_of_second() {
@@ -71,7 +75,9 @@ impl Weald {
         use crate::weald::log::Pending;
         match (self.log.tickets.redeem(ticket), answer) {
             (Some(Pending::Batch(track)), Answer::Append(result)) => self.batch_done(track, &result, fx),
-            (Some(Pending::Index { group }), answer) => self.index_read(ticket, group, answer, fx),
+            (Some(Pending::Index { group } | Pending::Files { group }), answer) => {
+                self.index_read(ticket, group, answer, fx)
+            }
             (Some(Pending::Replay { conn, charge }), Answer::Read(result)) => {
                 self.log.page_read(charge);
                 self.replay_read(conn, result, fx)
@@ -82,6 +88,13 @@ impl Weald {
             }
             (Some(Pending::Duplicate { conn }), Answer::Read(result)) => {
                 self.duplicate_read(conn, result, fx)
+            }
+            (Some(Pending::Search { conn, searches }), Answer::Ids(Output::Find(found))) => {
+                self.files_searched(conn, ticket, searches.into_iter().zip(found), fx)
+            }
+            (Some(Pending::Candidate { conn }), Answer::Index(result)) => {
+                duplicates::candidate_read(&mut self.sessions.table, conn, ticket, result);
+                self.sessions.retry.push(conn);
             }
             (Some(Pending::Drop { group }), answer) => self.drop_stored(ticket, group, Ok(answer), fx),
             (Some(_), _) => invariant::violated("an answer of another shape than its request"),

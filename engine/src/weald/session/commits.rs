@@ -95,7 +95,9 @@ impl Weald {
             self.env.metrics.envelopes_accepted.add(envelopes);
         }
         // This evicts index pages if the new records have taken the indexes over their memory budget.
-        self.log.indexes_grew(records, &self.sessions.table, &self.env);
+        self.log
+            .indexes_grew(records, &self.sessions.table, &self.env, fx);
+        self.log.file_grown(&batch, &self.env, fx);
 
         // A realm that has left memory during the commit is loaded again, so that its absent devices can be woken.
         for (realm, category) in self.log.wakes_after(&batch, &self.env) {

@@ -58,7 +58,7 @@ impl Weald {
 
         // The sweep of the indexes may take several turns. `next_sweep_ms` moves only after its last step, so it stays
         // due until then.
-        if now >= self.next_sweep_ms && self.log.sweep_indexes(&self.sessions.table, &self.env) {
+        if now >= self.next_sweep_ms && self.log.sweep_indexes(&self.sessions.table, &self.env, fx) {
             self.next_sweep_ms = now + SWEEP_MS;
             self.control.sweep_registered(now);
             self.env.limit_metrics.media_bytes.set(self.realms.media_bytes());

@@ -6,7 +6,7 @@ use crate::core::internal::Effects;
 use crate::core::outbox::Outbound;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Answer, Cause, ConnId, Request, Ticket};
-use crate::weald::connection::{Computation, Waiting};
+use crate::weald::connection::{Computation, Search, Waiting};
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::{GROUPS_PER_CONNECTION, STALL_MS, SUB_PER_MINUTE};
 use crate::weald::log::drops::{AnchorCommit, Ended};
@@ -23,6 +23,7 @@ use crate::weald::{Weald, message};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::control::ControlBatch;
+use drover_storage::internal::ids::Fault;
 use drover_storage::log::Record;
 use drover_storage::stream::Kind;
 use drover_wire::id::GroupId;
@@ -316,7 +317,7 @@ impl Weald {
         // This raises the estimate of the indexes' memory, and evicts pages if it is over budget.
         if let Answer::Index(Ok(entries)) = &answer {
             self.log
-                .indexes_grew(entries.len(), &self.sessions.table, &self.env);
+                .indexes_grew(entries.len(), &self.sessions.table, &self.env, fx);
         }
 
         let realm_idx = self.log.groups[group].realm;
@@ -343,6 +344,21 @@ impl Weald {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Resumes the frame that has waited for a search of the id files.
+    pub(crate) fn files_searched(
+        &mut self,
+        conn: ConnId,
+        ticket: Ticket,
+        results: impl Iterator<Item = (Search, Result<Vec<u64>, Fault>)>,
+        fx: &mut dyn Effects,
+    ) {
+        if let Some((mut member, log, env)) = self.member(conn)
+            && log.files_searched(&mut member, ticket, results, env, fx)
+        {
+            self.sessions.retry.push(conn);
         }
     }
 

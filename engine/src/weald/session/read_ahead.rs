@@ -1,18 +1,21 @@
-//! Reads a connection while its BLOB request waits for the object store, which can take seconds.
+//! Reads a connection while its BLOB request waits for the object store, which can take seconds, or while its SEND
+//! waits for the id files.
 //!
-//! Answers come in request order, so a connection is normally not read until its request is answered. There are two
+//! Answers come in request order, so a connection is normally not read until its request is answered. There are three
 //! exceptions:
 //!
 //! - A connection that has a call is read, and that call's MEDIA is forwarded at once, because it has no answer.
 //! - A request that waits for a slow copy is refused with `retry/backpressure` if another request arrives, so that it
 //!   does not hold up a SEND. A client that only waits gets its answer.
+//! - A connection is read during a search for a [duplicate](crate::weald::log::duplicates), so that its next SENDs
+//!   share the search.
 //!
 //! Any other frame is *held*, and served in order once the request is answered.
 
 use super::Sessions;
 use crate::core::internal::Effects;
 use crate::core::{ConnId, Inbound, Ticket};
-use crate::weald::connection::{Session, State};
+use crate::weald::connection::{Session, State, Waiting};
 use crate::weald::objects::blob::task::BUSY;
 use crate::weald::{MEDIA_TAG, Weald};
 use bytes::Bytes;
@@ -40,6 +43,15 @@ impl Sessions {
 }
 
 impl Session {
+    /// Whether a frame is parked while the connection is read ahead for a search of the id files.
+    fn is_parked_in_search(&self) -> bool {
+        let is_searching = self
+            .read_ahead
+            .as_ref()
+            .is_some_and(|read| read.searches.is_some());
+        is_searching && matches!(self.waiting, Waiting::Parked(_))
+    }
+
     /// Removes the oldest frame that was buffered behind a BLOB request, and prepares the session to dispatch it as a
     /// new frame.
     fn take_held_frame(&mut self) -> Option<Bytes> {
@@ -128,7 +140,11 @@ impl Weald {
     /// Serves the frames that were buffered behind the BLOB request of a connection that is gone, since a frame such as
     /// a SEND still has an effect. Nobody reads the answers, so no frame waits for an earlier one to be answered.
     pub(crate) fn serve_last_held_frames(&mut self, conn: ConnId, fx: &mut dyn Effects) {
-        while let Some(frame) = self.sessions.get_mut(conn).and_then(Session::take_held_frame) {
+        // A parked SEND is lost with its connection, and later ones must not be stored without it.
+        while let Some(session) = self.sessions.get_mut(conn)
+            && !session.is_parked_in_search()
+            && let Some(frame) = session.take_held_frame()
+        {
             self.dispatch(conn, frame, fx);
         }
     }

@@ -44,11 +44,12 @@ pub(super) fn validate(realm: &Realm, index: &Index, request: &Request, now_s: u
         return Err(Verdict::AuthorizationNotDue);
     }
 
-    // The checkpoint and its snapshots must all be durable. `find` fails only for an evicted page, and there is none.
-    let held = |hash: &Hash| index.find(hash).ok().flatten().filter(|(_, durable)| *durable);
-    let missing = named(request).iter().filter(|hash| held(hash).is_none()).count();
-    match held(&request.checkpoint) {
-        Some((barrier, _)) if missing == 0 => Ok(barrier),
+    // The checkpoint and its snapshots must all be durable.
+    let named = named(request);
+    let held = index.find_all(&named);
+    let missing = named.len() - held.len();
+    match held.get(&request.checkpoint) {
+        Some(&barrier) if missing == 0 => Ok(barrier),
         _ => Err(Verdict::IncompleteManifest(missing as u64)),
     }
 }

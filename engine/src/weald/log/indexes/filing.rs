@@ -1,0 +1,144 @@
+//! Decides when a stream's ids move from memory to the id files (docs/internals/duplicates.md).
+
+use super::page_items;
+use crate::core::index::{Condition, Index};
+use crate::core::internal::Effects;
+use crate::core::{Request, Ticket};
+use crate::weald::context::env::Env;
+use crate::weald::ids::GroupIdx;
+use crate::weald::log::ingest::Batch;
+use crate::weald::log::{Log, Pending};
+use crate::weald::realm::group::{Group, IndexRead, Loaded, Need};
+use drover_storage::internal::ids::{Added, Fault, IdFiles, Job};
+use drover_storage::stream::Kind;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// How long a shard writes no id files after its disk has failed.
+const PAUSE_MS: u64 = 60_000;
+
+/// The occasion on which ids are filed, which determines how many are worth a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The stream has grown. Large steps keep the cost of merges low.
+    Growth,
+    /// The periodic sweep, which bounds what has to be read from the store after a restart.
+    Sweep,
+    /// The indexes exceed their budget.
+    Shortage,
+    /// The files have been searched, and may deserve a filter now.
+    Search,
+}
+
+impl Occasion {
+    /// The fewest ids that are filed. By default that is 12 288 to 24 576 after growth, 1024 in a sweep, and 64 in a
+    /// shortage.
+    pub(super) fn records_min(self, group: &Group, env: &Env) -> usize {
+        let page = page_items(env);
+        match self {
+            // Groups that grow at the same rate must not all merge their files at the same time.
+            Self::Growth | Self::Search => 3 * page + 3 * page * usize::from(group.id.0[0]) / 256,
+            Self::Sweep => page / 4,
+            Self::Shortage => page.div_ceil(64),
+        }
+    }
+}
+
+impl Log {
+    /// The id files, unless the relay has none or is not writing any now.
+    pub(super) fn writable_files<'a>(&self, env: &'a Env) -> Option<&'a IdFiles> {
+        if env.draining || env.now.mono_ms < self.filing_paused_until_ms {
+            return None;
+        }
+        env.directory.id_files.get()
+    }
+
+    /// Keeps all ids in memory for a while.
+    pub(super) fn pause_filing(&mut self, reason: &std::io::ErrorKind, env: &Env) {
+        env.directory.index_counts.failed_writes.fetch_add(1, Relaxed);
+        if env.now.mono_ms >= self.filing_paused_until_ms {
+            self.filing_paused_until_ms = env.now.mono_ms + PAUSE_MS;
+            tracing::warn!(%reason, "the folder ids in DROVER_DATA_DIR takes no files, so SENDs to long groups may be slow");
+        }
+    }
+
+    /// Files the ids of those streams of a committed batch that have gathered enough.
+    pub(crate) fn file_grown(&mut self, batch: &Batch, env: &Env, fx: &mut dyn Effects) {
+        for run in &batch.runs {
+            self.file_if_due(run.group, Kind::ENVELOPES, Occasion::Growth, env, fx);
+        }
+        for handshake in &batch.handshakes {
+            self.file_if_due(handshake.group, Kind::HANDSHAKES, Occasion::Growth, env, fx);
+        }
+    }
+
+    /// Starts to file a stream's ids, if there are enough for the occasion.
+    pub(crate) fn file_if_due(
+        &mut self,
+        group_idx: GroupIdx,
+        kind: Kind,
+        occasion: Occasion,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        let Some(files) = self.writable_files(env) else {
+            return;
+        };
+        let group = &mut self.groups[group_idx];
+        if group.read(kind, Need::Filing).is_some() {
+            return;
+        }
+        let records_min = occasion.records_min(group, env);
+        let stream = group.stream_name(kind);
+        let Loaded::Warm(index) = group.stream(kind) else {
+            return;
+        };
+
+        let filter_bytes = || index.filter_to_build(self.index_memory.filter_room(env));
+        let is_due =
+            index.unfiled() >= records_min || (occasion == Occasion::Search && filter_bytes().is_some());
+        if !is_due || index.condition() != Condition::Sound {
+            return;
+        }
+
+        let filter_bytes = filter_bytes();
+        if let Some(bytes) = filter_bytes {
+            self.index_memory.reserve_for_filter(bytes - index.filter_bytes());
+        }
+        let job = Job::Add(index.begin_filing(stream, filter_bytes));
+        let ticket = self.write_files(group_idx, files, job, fx);
+        self.groups[group_idx]
+            .reads
+            .push(IndexRead::new(kind, Need::Filing, ticket));
+    }
+
+    /// Submits a job that changes a group's files. It can take long, so it takes no place in the queue of reads.
+    pub(super) fn write_files(
+        &mut self,
+        group: GroupIdx,
+        files: &IdFiles,
+        job: Job,
+        fx: &mut dyn Effects,
+    ) -> Ticket {
+        let ticket = self.tickets.issue(Pending::Files { group });
+        fx.request(ticket, Request::Ids(files.task(job)));
+        ticket
+    }
+
+    /// Takes the result of the job that [`Self::file_if_due`] has started.
+    pub(super) fn filed(&mut self, group_idx: GroupIdx, kind: Kind, result: Result<Added, Fault>, env: &Env) {
+        if let Err(Fault::Unwritable(error)) = &result {
+            self.pause_filing(error, env);
+        }
+
+        let group = &mut self.groups[group_idx];
+        let before = group.stream(kind).index().map_or(0, Index::bytes);
+        if let Loaded::Warm(index) = group.stream(kind) {
+            index.end_filing(result);
+        }
+        if !self.drops.is_running(group_idx) {
+            group.evict_unused_pages(env.now.mono_ms);
+        }
+        let after = group.stream(kind).index().map_or(0, Index::bytes);
+        self.index_memory.resized(before, after, env);
+    }
+}

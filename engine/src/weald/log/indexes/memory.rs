@@ -1,0 +1,326 @@
+//! Keeps a shard's indexes within their budget, and frees what has not been needed lately.
+
+use super::filing::Occasion;
+use super::{CACHED_MS, PINNED_MS};
+use crate::core::Connections;
+use crate::core::index::Index;
+use crate::core::internal::Effects;
+use crate::weald::connection::{Session, Waiting};
+use crate::weald::context::env::Env;
+use crate::weald::ids::{GroupIdx, RealmIdx};
+use crate::weald::log::Log;
+use crate::weald::realm::group::{Group, Loaded, Need};
+use crate::weald::realm::tables::GroupTable;
+use drover_storage::stream::Kind;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The two streams of a group.
+const KINDS: [Kind; 2] = [Kind::ENVELOPES, Kind::HANDSHAKES];
+/// An estimated upper bound of the bytes that a record adds to an index: its entry in a page, and its entry in the
+/// table of recent ids.
+const RECORD_BYTES: usize = 64;
+/// The least number of bytes by which the indexes must grow between two eviction passes. This leaves time to use a page
+/// that was just read before it is evicted again.
+const SLACK_BYTES_MIN: usize = 1 << 20;
+/// Groups that the periodic sweep visits in one turn. Each takes a few cache misses.
+const SWEEP_GROUPS: usize = 1024;
+
+/// Memory used by a shard's indexes, in bytes.
+#[derive(Default)]
+pub(crate) struct IndexMemory {
+    /// The indexes' total size when it was last added up.
+    counted: usize,
+    /// An estimate of how much the indexes have grown since `counted` was computed.
+    grown: usize,
+    /// The size of the filters, including those that are being built.
+    filters: usize,
+    sweep: Sweep,
+}
+
+/// The progress of the periodic pass over all groups that evicts unused index pages. It may take several turns.
+#[derive(Default)]
+struct Sweep {
+    /// The number of groups visited so far.
+    groups: usize,
+    /// The total size of the indexes of the groups that this sweep has visited so far.
+    bytes: usize,
+    /// The same for their filters alone.
+    filters: usize,
+}
+
+/// What one pass of [`Log::evict_indexes`] evicts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Eviction {
+    /// All pages but an index's newest.
+    Pages,
+    /// The indexes of groups that nobody has used lately.
+    UnusedIndexes,
+    NewestPages,
+    /// The recent ids, which move to the id files.
+    Ids,
+    Filters,
+    WholeIndexes,
+}
+
+impl Eviction {
+    /// The passes, beginning with the one whose loss costs a SEND least.
+    const IN_ORDER: [Self; 6] = [
+        Self::Pages,
+        Self::UnusedIndexes,
+        Self::NewestPages,
+        Self::Ids,
+        Self::Filters,
+        Self::WholeIndexes,
+    ];
+}
+
+impl IndexMemory {
+    /// Records the indexes' freshly computed total size, here and in the process-wide sum.
+    fn set(&mut self, bytes: usize, env: &Env) {
+        env.directory.count_index_bytes(self.counted, bytes);
+        self.counted = bytes;
+        self.grown = 0;
+    }
+
+    /// Corrects the estimate for an index whose size has changed.
+    pub(super) fn resized(&mut self, before: usize, after: usize, env: &Env) {
+        let estimate = (self.counted + self.grown + after).saturating_sub(before);
+        match estimate.checked_sub(self.counted) {
+            Some(grown) => self.grown = grown,
+            None => self.set(estimate, env),
+        }
+    }
+
+    /// Whether a quarter of the budget is free.
+    pub(super) fn is_ample(&self, env: &Env) -> bool {
+        self.counted + self.grown < env.config.index_bytes_max / 4 * 3
+    }
+
+    /// By how much the filters may grow. They leave a quarter of the budget to recent ids and pages.
+    pub(super) fn filter_room(&self, env: &Env) -> usize {
+        (env.config.index_bytes_max / 4 * 3).saturating_sub(self.filters)
+    }
+
+    pub(super) fn reserve_for_filter(&mut self, bytes: usize) {
+        self.filters += bytes;
+    }
+}
+
+/// The total size of the indexes at which eviction stops. It is a sixteenth below their budget, so that they can grow
+/// before the next eviction.
+fn target_bytes(env: &Env) -> usize {
+    let budget = env.config.index_bytes_max;
+    budget - budget / 16
+}
+
+impl Group {
+    fn index_bytes(&self) -> usize {
+        let partial = self.reads.iter().filter_map(|read| read.partial.as_deref());
+        let loaded = [&self.envelopes, &self.handshakes]
+            .into_iter()
+            .filter_map(Loaded::index);
+        loaded.chain(partial).map(Index::bytes).sum()
+    }
+
+    fn filter_bytes(&self) -> usize {
+        let loaded = [&self.envelopes, &self.handshakes]
+            .into_iter()
+            .filter_map(Loaded::index);
+        loaded.map(Index::filter_bytes).sum()
+    }
+
+    /// Evicts the filters of a group that nobody has used lately, to leave their room to busy groups.
+    fn evict_unused_filters(&mut self, now_ms: u64) {
+        if now_ms < self.used_ms + CACHED_MS {
+            return;
+        }
+        for kind in KINDS {
+            if let Loaded::Warm(index) = self.stream(kind) {
+                index.evict_filter();
+            }
+        }
+    }
+
+    /// Evicts the index pages that nobody has needed lately. New envelopes are accepted without them.
+    pub(super) fn evict_unused_pages(&mut self, now_ms: u64) {
+        if self.cached_until_ms > now_ms || !self.reads.is_empty() {
+            return;
+        }
+        for loaded in [&mut self.envelopes, &mut self.handshakes] {
+            if let Loaded::Warm(index) = loaded {
+                index.evict_all();
+            }
+        }
+    }
+}
+
+impl GroupTable {
+    /// Puts `by_age`, which is sorted by last use, into the order of eviction. Groups that nobody has used lately are
+    /// evicted first. The rest are ordered by how much index memory their workspace has, the most first, so that one
+    /// workspace's scans do not evict the indexes of another.
+    fn sort_by_share(&self, by_age: &mut [(u64, GroupIdx)], now_ms: u64) {
+        let unused = by_age.partition_point(|(used_ms, _)| used_ms + CACHED_MS <= now_ms);
+        let in_use = &mut by_age[unused..];
+
+        let mut held: BTreeMap<RealmIdx, usize> = BTreeMap::new();
+        for (_, group_idx) in &*in_use {
+            let group = &self[*group_idx];
+            *held.entry(group.realm).or_default() += group.index_bytes();
+        }
+        in_use.sort_by_cached_key(|(_, group_idx)| Reverse(held[&self[*group_idx].realm]));
+    }
+}
+
+impl Log {
+    /// Adds `records` new or newly read records to the estimate of the indexes' size. Evicts pages or indexes if the
+    /// estimate exceeds `index_bytes_max` and has grown enough since the size was last added up.
+    pub(crate) fn indexes_grew(
+        &mut self,
+        records: usize,
+        sessions: &Connections<Session>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) {
+        self.index_memory.grown += records * RECORD_BYTES;
+
+        let IndexMemory { counted, grown, .. } = &self.index_memory;
+        let budget = env.config.index_bytes_max;
+        if counted + grown > budget && *grown > SLACK_BYTES_MIN.max(budget / 32) {
+            self.evict_indexes(sessions, env, fx);
+        }
+    }
+
+    /// Takes one step of the periodic sweep, which evicts what is unused, files ids, and counts the memory that remains.
+    /// Returns whether the sweep has ended.
+    pub(crate) fn sweep_indexes(
+        &mut self,
+        sessions: &Connections<Session>,
+        env: &Env,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        let unvisited = self.groups.iter_mut_from(self.index_memory.sweep.groups);
+        let step: Vec<GroupIdx> = unvisited
+            .map(|(group_idx, _)| group_idx)
+            .take(SWEEP_GROUPS)
+            .collect();
+        for &group_idx in &step {
+            let group = &mut self.groups[group_idx];
+            if !self.drops.is_running(group_idx) {
+                group.evict_unused_pages(env.now.mono_ms);
+            }
+            group.evict_unused_filters(env.now.mono_ms);
+            for kind in KINDS {
+                self.file_if_due(group_idx, kind, Occasion::Sweep, env, fx);
+            }
+
+            let sweep = &mut self.index_memory.sweep;
+            sweep.groups += 1;
+            sweep.bytes += self.groups[group_idx].index_bytes();
+            sweep.filters += self.groups[group_idx].filter_bytes();
+        }
+        if step.len() == SWEEP_GROUPS {
+            return false;
+        }
+
+        let Sweep { bytes, filters, .. } = std::mem::take(&mut self.index_memory.sweep);
+        self.index_memory.filters = filters;
+        if bytes > target_bytes(env) {
+            self.evict_indexes(sessions, env, fx);
+        } else {
+            self.index_memory.set(bytes, env);
+        }
+        true
+    }
+
+    /// Makes the passes of [`Eviction`]. Groups that are long unused go first, then those of the workspaces with
+    /// the most index memory ([`GroupTable::sort_by_share`]). Each stream's highest sequence number stays in memory,
+    /// and a subscription needs no more than that.
+    ///
+    /// An index that a request uses may lose its pages, but is not evicted whole. The same holds for the most recently
+    /// used index, for `PINNED_MS`. Otherwise a group that alone exceeds the budget would be read again for every SEND.
+    /// Only an index that a DROP has pinned or is using keeps its pages too.
+    fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env, fx: &mut dyn Effects) {
+        let now_ms = env.now.mono_ms;
+        let target = target_bytes(env);
+        let mut total: usize = self.groups.iter().map(|(_, group)| group.index_bytes()).sum();
+
+        let mut by_age: Vec<(u64, GroupIdx)> = Vec::new();
+        if total > target {
+            let groups = self.groups.iter();
+            // A DROP needs all pages of its group's index. It pins them while they are read, and uses them as it runs.
+            let unpinned = groups.filter(|(group_idx, group)| {
+                group.pinned_until_ms <= now_ms && !self.drops.is_running(*group_idx)
+            });
+            by_age.extend(unpinned.map(|(group_idx, group)| (group.used_ms, group_idx)));
+            by_age.sort_unstable();
+        }
+        let last_used_ms = by_age.last().map_or(0, |(used_ms, _)| *used_ms);
+        // The order by age remains among unused groups, and among the groups of one workspace.
+        let mut eviction_order = by_age;
+        self.groups.sort_by_share(&mut eviction_order, now_ms);
+
+        // The groups whose index a RECON answer is being computed from.
+        let answering = self
+            .answering
+            .iter()
+            .filter_map(|conn| match &sessions.get(*conn)?.waiting {
+                Waiting::ReconJob(answer) => Some(answer.group),
+                _ => None,
+            });
+        let answering: BTreeSet<GroupIdx> = answering.collect();
+
+        // The part of `total` that is freed when the writes to the id files end.
+        let mut leaving = 0;
+        for eviction in Eviction::IN_ORDER {
+            for &(used_ms, group_idx) in &eviction_order {
+                let is_protected_as_last_used = used_ms >= last_used_ms && now_ms < used_ms + PINNED_MS;
+                let is_unused = used_ms + CACHED_MS <= now_ms;
+
+                for kind in KINDS {
+                    let staying = total.saturating_sub(leaving);
+                    if staying <= target {
+                        break;
+                    }
+                    if eviction == Eviction::Ids {
+                        self.file_if_due(group_idx, kind, Occasion::Shortage, env, fx);
+                    }
+
+                    let group = &mut self.groups[group_idx];
+                    let is_filing = group.read(kind, Need::Filing).is_some();
+                    let is_read = group.reads.iter().any(|read| read.need != Need::Filing)
+                        || answering.contains(&group_idx);
+                    let loaded = group.stream(kind);
+                    let Loaded::Warm(index) = &mut *loaded else {
+                        continue;
+                    };
+
+                    // A settled index has only committed records, so all of it can be read from the store again.
+                    let may_go = index.is_settled() && !is_protected_as_last_used && !is_read && !is_filing;
+                    // An index with files is tiny by the last pass, and takes several requests to load. So it stays
+                    // even under a smaller budget than the slack.
+                    let is_spared = index.files().is_some() && staying <= SLACK_BYTES_MIN;
+
+                    let before = index.bytes();
+                    match eviction {
+                        Eviction::Pages => index.evict_bytes(staying - target),
+                        Eviction::UnusedIndexes if may_go && is_unused => {
+                            *loaded = Loaded::Head(index.head())
+                        }
+                        Eviction::NewestPages if !is_read => index.evict_all(),
+                        Eviction::Ids if is_filing => leaving += index.unfiled_bytes(),
+                        Eviction::Filters => index.evict_filter(),
+                        Eviction::WholeIndexes if may_go && !is_spared => {
+                            *loaded = Loaded::Head(index.head())
+                        }
+                        _ => {}
+                    }
+                    total -= before - loaded.index().map_or(0, Index::bytes);
+                }
+            }
+        }
+
+        // Evicted filters stay in `filters` until the next sweep, so that they are not built again at once.
+        self.index_memory.set(total, env);
+    }
+}
