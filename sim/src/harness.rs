@@ -10,6 +10,7 @@ mod clock;
 mod disk;
 mod effects;
 mod host;
+mod id_disk;
 mod net;
 pub mod report;
 mod turn;

@@ -231,6 +231,8 @@ pub struct Plan {
     /// The limit on the memory for the groups' log indexes, in bytes. Some runs set it to 0, which forces the engine to
     /// reload indexes from the store.
     pub index_bytes: usize,
+    /// Whether a Weald relay has id files. Without them it behaves as it does while its groups are short.
+    pub has_id_files: bool,
     /// The limit on open calls.
     pub calls_max: usize,
     /// The largest MEDIA payload.
@@ -301,6 +303,8 @@ impl Plan {
             burst,
             ct_bytes,
             index_bytes,
+            // The model of calls expects each frame to be handled as it is read, which a search of the files prevents.
+            has_id_files: seed.seed.is_multiple_of(3) && !features.contains(&Feature::Calls),
             calls_max,
             audio_bytes,
             features,

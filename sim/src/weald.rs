@@ -35,6 +35,7 @@ use drover_engine::core::effects::CodeCheck;
 use drover_engine::core::outbox::Outbound;
 use drover_engine::core::wake::Wake;
 use drover_engine::core::{Answer, CloseHow, Request};
+use drover_engine::internal::DirectoryExt as _;
 use drover_engine::internal::Rules;
 use drover_engine::weald::config::{Config, Push};
 use drover_engine::weald::directory::Directory;
@@ -78,8 +79,8 @@ impl Weald {
         let config = Arc::new(Config {
             shards: plan.shards,
             index_bytes_max: plan.index_bytes,
-            // Far below the default, so that even a short log takes several steps to reconcile.
-            recon_piece_items: 16,
+            // Far below the default, so that even a short log takes several steps to reconcile, or has id files.
+            recon_piece_items: if plan.has_id_files { 4 } else { 16 },
             // High enough that the clients do not reach it.
             live_frames_per_minute: 100_000,
             max_concurrent_calls: Some(plan.calls_max),
@@ -155,6 +156,9 @@ impl Scenario for Weald {
         }
 
         let directory = Arc::new(Directory::load(&host.store.caller(0)).expect("the directory is readable"));
+        if host.plan.has_id_files {
+            directory.set_id_files(host.id_files());
+        }
         let challenges = Arc::new(Challenges::with_secret(host.rng.bytes()));
         self.state.directory = Some(directory.clone());
 

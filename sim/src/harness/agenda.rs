@@ -2,6 +2,7 @@
 
 use drover_engine::core::Ticket;
 use drover_storage::StoreError;
+use drover_storage::internal::ids::{Output, Task};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::BinaryHeap;
@@ -18,6 +19,20 @@ pub(super) enum Scheduled {
     Writes { shard: usize, process: u64 },
     /// The store completes a read, or fails it.
     ReadDone { read: u64, failure: Option<StoreError> },
+    /// A job on the id files runs.
+    IdJob {
+        shard: usize,
+        ticket: Ticket,
+        task: Box<Task>,
+        process: u64,
+    },
+    /// The result of such a job reaches its shard.
+    IdJobDone {
+        shard: usize,
+        ticket: Ticket,
+        output: Output,
+        process: u64,
+    },
     /// An invite code has been hashed.
     Hashed {
         shard: usize,

@@ -1,4 +1,4 @@
-//! The latency and outcome of store requests.
+//! The latency and outcome of store requests, and of jobs on the id files.
 
 use super::agenda::Scheduled;
 use super::host::{Host, Queued};
@@ -6,10 +6,33 @@ use crate::plan::Fault;
 use crate::store::Verdict;
 use drover_engine::core::{Request, Ticket};
 use drover_storage::StoreError;
+use drover_storage::internal::ids::{IdFiles, Job, Output, Task};
+use std::sync::Arc;
+
+/// More operations than a job on a simulated group's id files takes, so that a fault can strike at each.
+const ID_OPERATIONS_MAX: usize = 16;
 
 impl Host {
     /// Submits a shard's request. Without a ticket, the store's answer is dropped.
     pub(super) fn ask_store(&mut self, shard: usize, ticket: Option<Ticket>, request: Request) {
+        let request = match (request, ticket) {
+            (Request::Ids(task), Some(ticket)) => {
+                let process = self.process;
+                self.after(
+                    20,
+                    20_000,
+                    Scheduled::IdJob {
+                        shard,
+                        ticket,
+                        task,
+                        process,
+                    },
+                );
+                return;
+            }
+            (request, _) => request,
+        };
+
         let mailbox = self.mailboxes[shard].sender.clone();
         self.note("store request of shard", shard, &[]);
         request.submit(&self.store.caller(shard), move |answer| {
@@ -24,6 +47,51 @@ impl Host {
         }
 
         self.schedule_writes(shard);
+    }
+
+    /// The id files for a process that is starting.
+    pub(crate) fn id_files(&mut self) -> IdFiles {
+        IdFiles::without_threads(
+            Arc::new(self.id_disk.clone()),
+            u64::from_le_bytes(self.faults.bytes()),
+        )
+    }
+
+    /// Runs a job on the id files, during which their disk may fail. The shard learns of the result later, so that
+    /// other jobs can find the files changed before it does.
+    pub(super) fn run_id_job(&mut self, shard: usize, ticket: Ticket, task: Task) {
+        let (fault, operations_max) = match task.job() {
+            Job::Add(_) => (Fault::FailedWrite, ID_OPERATIONS_MAX),
+            Job::Erase(_) => (Fault::FailedWrite, 1),
+            Job::Open(_) | Job::Find(_) => (Fault::FailedRead, 2),
+        };
+        let operations = self.strikes(fault).then(|| self.faults.below(operations_max));
+        self.id_disk.fail_after(operations);
+
+        let output = task.run();
+        let what = match &output {
+            Output::Open(None) => "id files not found",
+            Output::Open(Some(_)) => "id files opened",
+            Output::Add(Ok(_)) => "id files written",
+            Output::Add(Err(_)) => "id files not written",
+            Output::Find(found) if found.iter().all(Result::is_ok) => "id files searched",
+            Output::Find(_) => "id files unreadable",
+            Output::Erase => "id files discarded",
+        };
+        self.coverage.add(what, 1);
+        self.note(&format!("{what}: shard"), shard, &[]);
+
+        let process = self.process;
+        self.after(
+            20,
+            20_000,
+            Scheduled::IdJobDone {
+                shard,
+                ticket,
+                output,
+                process,
+            },
+        );
     }
 
     /// Schedules the event that completes some of the shard's waiting writes, as an `fsync` would. Does nothing if no

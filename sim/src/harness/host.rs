@@ -2,6 +2,7 @@
 
 use super::agenda::{EventQueue, Scheduled};
 use super::clock::Clock;
+use super::id_disk::IdDisk;
 use super::net::{Input, Net};
 use super::{Line, Violation};
 use crate::coverage::Coverage;
@@ -50,6 +51,8 @@ pub struct Host {
     pub coverage: Coverage,
     /// The store, which outlives crashes.
     pub store: Arc<SimStore>,
+    /// The disk of the id files, which outlives crashes in part.
+    pub(super) id_disk: IdDisk,
     /// Puts a message into words for the trace. The default shows its first bytes.
     pub describe: fn(&[u8]) -> String,
     /// The number of events so far.
@@ -91,6 +94,7 @@ impl Host {
             plan,
             coverage: Coverage::default(),
             store: Arc::default(),
+            id_disk: IdDisk::default(),
             describe: |message| hex(message, TRACED_BYTES),
             events: 0,
             agenda: EventQueue::default(),

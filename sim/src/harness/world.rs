@@ -6,6 +6,7 @@ use super::net::{Input, Output, Phase};
 use super::{Line, Scenario, Summary};
 use crate::plan::Fault;
 use drover_engine::Protocol;
+use drover_engine::core::Answer;
 use drover_engine::internal::Shard;
 use std::collections::BTreeMap;
 use std::mem;
@@ -173,6 +174,7 @@ impl World {
         host.syncing.clear();
 
         host.store.crash(|waiting| host.faults.below(waiting + 1));
+        host.id_disk.crash(&mut host.faults);
         for line in host.held_by_clients() {
             host.sever(line);
         }
@@ -222,6 +224,18 @@ impl World {
             } if process == host.process => {
                 host.queue(shard, Queued::Offloaded(ticket, matches));
             }
+            Scheduled::IdJob {
+                shard,
+                ticket,
+                task,
+                process,
+            } if process == host.process => host.run_id_job(shard, ticket, *task),
+            Scheduled::IdJobDone {
+                shard,
+                ticket,
+                output,
+                process,
+            } if process == host.process => host.queue(shard, Queued::Stored(ticket, Answer::Ids(output))),
             Scheduled::ReadDone { read, failure } => {
                 host.store.read(read, failure);
                 for shard in 0..self.shards.len() {
