@@ -438,6 +438,13 @@ impl crate::Store for Embedded {
             self.inner.log.direct_bytes() as f64,
         );
 
+        self.inner.log.metrics(&mut page);
+        page.gauge(
+            "drover_store_erasure_age_seconds",
+            "Time since the embedded store's last complete erasure pass began, or else since the start. Erasure is behind if this is far above DROVER_ERASE_INTERVAL.",
+            self.inner.eraser.age().as_secs() as f64,
+        );
+
         out.push_str(&page.0);
     }
 

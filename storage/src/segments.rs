@@ -19,16 +19,22 @@
 //! | `scan` | read-only inspection of a closed log, which detects lost commits |
 //! | `recover` | recovery at open |
 //! | `view` | the segments that readers see |
+//! | `catalog` | where each stream lies in the sealed segments |
 //! | `requests` | queueing the store's requests for the writers and the readers |
 //! | `writers` | the writers' queues, and the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
 //! | `spacing` | the wait before a commit while many realms each write a little |
-//! | `reader` | finding and reading records |
+//! | `reader` | reading records |
+//! | `locate` | choosing the segments that a read needs |
 //! | `cursor` | merging one stream's index entries, and fetching their records |
 //! | `ahead` | reading ahead of a replay |
 //! | `listing` | heads and listings of streams |
-//! | `maintenance` | the background thread: preallocation, sealing, scheduling of compactions |
-//! | `compact` | reclaiming the space of deleted records |
+//! | `maintenance` | the thread that preallocates and seals segments |
+//! | `compactor` | the thread that rewrites segments |
+//! | `dead` | counting each segment's deleted bytes |
+//! | `candidates` | choosing the segments to rewrite |
+//! | `placement` | sorting records by realm and stream |
+//! | `compact` | replacing segments with copies of their live records |
 //! | `release` | freeing the files of replaced segments |
 //! | `erase` | removing every deleted record from the files |
 //! | `rewrite` | writing the segments of a compaction or import |
@@ -41,9 +47,13 @@
 //! | `import` | filling a log from another store |
 
 mod ahead;
+mod candidates;
+mod catalog;
 mod committer;
 mod compact;
+mod compactor;
 mod cursor;
+mod dead;
 mod direct;
 pub(crate) mod disk;
 mod erase;
@@ -52,10 +62,12 @@ pub(crate) mod frozen;
 pub(crate) mod import;
 mod index;
 mod listing;
+mod locate;
 mod maintenance;
 mod manifest;
 mod manifest_store;
 mod outline;
+mod placement;
 mod ranges;
 mod reader;
 mod recover;
@@ -75,6 +87,7 @@ mod view;
 mod writers;
 
 use self::committer::{Committer, Open};
+use self::compactor::{Compactor, Waiters};
 use self::direct::Bypass;
 use self::disk::{Disk, DiskFile};
 pub(crate) use self::erase::LogEraser;
@@ -85,12 +98,12 @@ pub(crate) use self::manifest::{PARTITION, mark_copied};
 pub(crate) use self::manifest_store::ManifestStore;
 use self::reader::Reader;
 use self::synced::Synced;
-use self::view::Files;
+use self::view::{Files, Sealed};
 use self::writers::{Assignments, Writer};
 use crate::RealmId;
 use crate::answer::guarded;
 use crate::health::Health;
-use crate::prometheus::Durations;
+use crate::prometheus::{Durations, Page};
 use crate::report::OpenError;
 use crate::stream::{Append, Delete, Part};
 use crate::wake_queue::{Parked, WakeQueue};
@@ -131,6 +144,8 @@ pub(crate) struct Options {
     /// While more than this many bytes are queued for a writer thread, new batches go to the next writer instead.
     pub(crate) spill_bytes: usize,
     pub(crate) direct: direct::Limits,
+    /// Whether sealing and compaction have a low priority and pause. Tests on a simulated disk turn that off.
+    pub(crate) is_paced: bool,
 }
 
 impl Options {
@@ -145,6 +160,7 @@ impl Options {
             // first writer and shares its syncs.
             spill_bytes: 2 << 20,
             direct: direct::Limits::default(),
+            is_paced: true,
         }
     }
 }
@@ -202,6 +218,7 @@ struct Core {
     has_spilled: AtomicBool,
     bypass: Arc<Bypass>,
     maintenance: Maintenance,
+    compactor: Compactor,
     jobs: WakeQueue<Job, Parked>,
     reader: Reader,
     health: Health,
@@ -217,7 +234,7 @@ struct Core {
     first_seq: u64,
     /// Tells the writer threads to end.
     closed: AtomicBool,
-    /// Tells the maintenance thread to end.
+    /// Tells the maintenance thread and the compactor to end.
     tasks_closed: AtomicBool,
     /// Tells the reader threads to end.
     jobs_closed: AtomicBool,
@@ -348,7 +365,8 @@ impl Core {
 pub(crate) struct SegmentLog {
     core: Arc<Core>,
     committers: Vec<JoinHandle<()>>,
-    maintenance: Option<JoinHandle<()>>,
+    /// The maintenance thread and the compactor.
+    background: Vec<JoinHandle<()>>,
     readers: Vec<JoinHandle<()>>,
 }
 
@@ -387,7 +405,7 @@ impl SegmentLog {
             store,
             files,
             control,
-            reader: Reader::new(view.clone()),
+            reader: Reader::new(view.clone(), recovered.catalog),
             view,
             synced: recovered.synced,
             writers: (0..options.writers).map(|_| Writer::new()).collect(),
@@ -395,6 +413,7 @@ impl SegmentLog {
             has_spilled: AtomicBool::new(has_spilled),
             bypass: Arc::new(Bypass::new(options.direct)),
             maintenance: Maintenance::new(options.writers),
+            compactor: Compactor::default(),
             jobs: WakeQueue::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
             health: Health::new(),
             syncs: Durations::default(),
@@ -440,7 +459,7 @@ impl SegmentLog {
         let mut log = Self {
             core: core.clone(),
             committers: Vec::new(),
-            maintenance: None,
+            background: Vec::new(),
             readers: Vec::new(),
         };
 
@@ -450,10 +469,15 @@ impl SegmentLog {
                 .push(spawn("drover-read", Box::new(move || read(&core, reader)))?);
         }
 
-        let maintenance = core.clone();
-        log.maintenance = Some(spawn(
+        let shared = core.clone();
+        log.background.push(spawn(
             "drover-maintain",
-            Box::new(move || maintenance::run(&maintenance)),
+            Box::new(move || maintenance::run(&shared)),
+        )?);
+        let shared = core.clone();
+        log.background.push(spawn(
+            "drover-compact",
+            Box::new(move || compactor::run(&shared)),
         )?);
 
         for (writer, open) in resumed.into_iter().enumerate() {
@@ -484,6 +508,22 @@ impl SegmentLog {
     /// The bytes that were written with direct I/O.
     pub(crate) fn direct_bytes(&self) -> u64 {
         self.core.bypass.direct_bytes()
+    }
+
+    /// Adds the sizes of the sealed segments to a page of metrics.
+    pub(crate) fn metrics(&self, page: &mut Page) {
+        let sealed = self.core.view.read().sealed.clone();
+        let sum = |of: fn(&Sealed) -> u64| sealed.iter().map(|segment| of(segment)).sum::<u64>() as f64;
+        page.gauge(
+            "drover_store_unerased_bytes",
+            "Bytes of deleted records that are still in the sealed segments of the embedded store's log.",
+            sum(|segment| segment.dead_bytes.load(Ordering::Relaxed)),
+        );
+        page.gauge(
+            "drover_store_catalog_rows",
+            "Pieces in which the embedded store's log holds its streams. Each takes about 50 bytes of memory, and sorting merges them.",
+            sum(|segment| segment.summary.rows.into()),
+        );
     }
 
     /// Describes the log's current fault for an operator, if it has one.
@@ -587,8 +627,9 @@ impl Drop for SegmentLog {
         // Maintenance ends after the writers, which may wait for it to seal segments.
         core.tasks_closed.store(true, Ordering::Release);
         core.maintenance.tasks.wake_all();
-        if let Some(maintenance) = self.maintenance.take() {
-            join(maintenance);
+        core.compactor.wake(Waiters::default());
+        for thread in self.background.drain(..) {
+            join(thread);
         }
 
         // The readers end last, so that they still answer reads that the other threads' callbacks have queued.

@@ -2,7 +2,7 @@
 //! organise the source tree are removed from it.
 
 /// Prefixes of module paths, and what a log line shows instead. The first match applies.
-const RENAMED: [(&str, &str); 18] = [
+const RENAMED: [(&str, &str); 19] = [
     ("drover::base::http::", "drover::private::"),
     ("drover::base::push_client", "drover::gateway"),
     ("drover::base::", "drover::"),
@@ -32,6 +32,10 @@ const RENAMED: [(&str, &str); 18] = [
         "drover_backends::scylla::",
     ),
     ("drover_backends::scylla::store", "drover_backends::scylla"),
+    (
+        "drover_storage::segments::compactor",
+        "drover_storage::segments::maintenance",
+    ),
     (
         "drover_storage::segments::cursor",
         "drover_storage::segments::reader",

@@ -23,6 +23,8 @@ const PACE: Pace = Pace::pausing(4);
 /// log ends an erasure pass in progress.
 pub(super) struct Eraser {
     parts: Arc<Mutex<Parts>>,
+    /// When the last complete pass began, or else when the store was opened. It can be read during a pass.
+    erased_through: Arc<Mutex<Instant>>,
     /// The channel carries new intervals. Dropping the sender ends the thread.
     thread: Option<(mpsc::Sender<Duration>, JoinHandle<()>)>,
 }
@@ -34,27 +36,43 @@ struct Parts {
     /// The number of the control store's last commit group when it was last rewritten. While that is still its last
     /// group, there is nothing new to erase, and the rewrite is skipped.
     rewritten_at: Option<u64>,
+    /// See [`Eraser::erased_through`].
+    erased_through: Arc<Mutex<Instant>>,
 }
 
 impl Eraser {
     pub(super) fn start(log: LogEraser, control: Arc<FjallControl>) -> io::Result<Self> {
+        let erased_through = Arc::new(Mutex::new(Instant::now()));
         let parts = Arc::new(Mutex::new(Parts {
             log,
             control,
             rewritten_at: None,
+            erased_through: erased_through.clone(),
         }));
 
         let (sender, intervals) = mpsc::channel();
         let shared = parts.clone();
         let builder = thread::Builder::new().name("drover-erase".into());
         let thread = Some((sender, builder.spawn(move || run(&shared, &intervals))?));
-        Ok(Self { parts, thread })
+        Ok(Self {
+            parts,
+            erased_through,
+            thread,
+        })
     }
 
     pub(super) fn set_interval(&self, interval: Duration) {
         if let Some((sender, _)) = &self.thread {
             let _ = sender.send(interval);
         }
+    }
+
+    /// The time since the last complete pass began, or else since the store was opened.
+    pub(super) fn age(&self) -> Duration {
+        self.erased_through
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .elapsed()
     }
 
     /// [`crate::Store::erase`].
@@ -134,6 +152,7 @@ fn reclaim(parts: &Mutex<Parts>, has_failed: &mut bool) {
 /// Erases deleted data from the log and from the control store.
 fn pass(parts: &Mutex<Parts>) -> Result<(), StoreError> {
     let parts = &mut *parts.lock().unwrap_or_else(PoisonError::into_inner);
+    let began = Instant::now();
 
     // The log goes first. Erasing its deleted records changes its manifest in the control store, and the rewrite below
     // then erases the outdated manifest entries too.
@@ -150,5 +169,11 @@ fn pass(parts: &Mutex<Parts>) -> Result<(), StoreError> {
         StoreError::NotCommitted
     })?;
     parts.rewritten_at = Some(group);
-    log
+    log?;
+
+    *parts
+        .erased_through
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner) = began;
+    Ok(())
 }

@@ -402,6 +402,15 @@ impl ManifestStore for FjallControl {
         self.submit(Request::Commit(realm, batch, Responder::new(done)));
     }
 
+    fn group_owner(&self, group: &[u8; 32]) -> Result<Option<RealmId>, StoreError> {
+        let key = DirectoryKey {
+            kind: DirectoryKind::Group,
+            name: group.to_vec(),
+        };
+        let mut entries = crate::wait(|done| self.ask(move |tables| tables.now().lookup(vec![key]), done))?;
+        Ok(entries.pop().flatten().map(|entry| entry.realm))
+    }
+
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {
         let read = |tables: Option<&Tables>| tables.ok_or(StoreError::NotCommitted)?.now().directory(kind);
         self.shared.database.with(read)

@@ -250,8 +250,8 @@ impl Committer {
         }
 
         if !contents.deletes.is_empty() {
-            core.maintenance
-                .was_deleted(std::mem::take(&mut contents.deletes));
+            core.compactor.was_deleted(std::mem::take(&mut contents.deletes));
+            core.maintenance.retry_sealing();
         }
         // One large batch can far exceed `COMMIT_BYTES_MAX`. The memory that it needed is not kept.
         if self.encoder.capacity() > 2 * COMMIT_BYTES_MAX {
@@ -307,7 +307,7 @@ impl Committer {
             return false;
         };
 
-        let is_large = held.record_bytes * super::compact::SMALL_DIVISOR >= self.core.options.segment_bytes;
+        let is_large = held.record_bytes * super::placement::SMALL_DIVISOR >= self.core.options.segment_bytes;
         held.order.len() >= IMPORTED_STREAMS_MAX || (is_large && held.entries >= IMPORTED_ENTRIES_MAX)
     }
 

@@ -1,52 +1,38 @@
-//! Compaction frees the space of deleted records: it rewrites sealed segments that are at least half deleted (an eighth
-//! on a full disk), with their live records sorted by stream and number. Small segments are merged too, if that makes
-//! at least four inputs. A deletion is itself an entry in the log. It is carried over into the new segments while
-//! another segment still holds the deleted records, or while it is the only evidence of the highest number that its
-//! stream has used. For a queue or inbox, that number is recorded in the kind's floor (`Kind::floor`) instead. This
-//! file also counts each segment's deleted (*dead*) bytes, by which the inputs are chosen.
+//! A compaction replaces sealed segments with new ones that hold their live records, sorted by realm, stream and number.
+//!
+//! A deletion is itself an entry in the log. It is carried over into the new segments while another segment still holds
+//! the deleted records, or while it is the only evidence of the highest number that its stream has used. For a queue or
+//! inbox, that number is recorded in the kind's floor (`Kind::floor`) instead.
 //!
 //! Compaction writes files that no reader sees yet, in small steps with pauses, and blocks nobody. One commit of the
 //! manifest switches to the new segments. Reads in progress keep the old files open.
 
-use super::cursor::{Cursor, Source};
-use super::index::{Position, Row};
-use super::maintenance;
+use super::compactor::Steps;
+use super::cursor::Cursor;
 use super::manifest::{Change, State};
+use super::placement::{self, Output, Paths, Piece};
 use super::ranges::Ranges;
-use super::reader::{Reader, Route};
 use super::rewrite::{Finished, Rewriter};
 use super::view::Sealed;
-use super::{Core, Purpose};
+use super::{Core, Purpose, candidates};
 use crate::StoreError;
-use crate::internal::pace::Pace;
 use crate::stream::{Append, Stream};
-use std::collections::BTreeMap;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
-/// Bytes of records that are read and written in one step.
+/// The most bytes and records that are read in one step. In a segment that is not sorted yet, each record can take a read.
 const STEP_BYTES: usize = 256 * 1024;
-/// A compaction pauses three times as long as each step took, up to 50 ms, so that it works about a quarter of the
-/// time.
-const PACE: Pace = Pace::pausing(3).at_most_ms(50);
-/// A segment is rewritten once 1/`DEAD_DIVISOR` of its record bytes are dead (deleted), or 1/`DEAD_DIVISOR_DISK_FULL`
-/// on a full disk.
-const DEAD_DIVISOR: u64 = 2;
-const DEAD_DIVISOR_DISK_FULL: u64 = 8;
-/// A segment is *small* if its live records take less than 1/`SMALL_DIVISOR` of the target segment size. Small segments
-/// are merged only in a compaction that has `SMALL_COUNT` or more inputs.
-pub(super) const SMALL_DIVISOR: u64 = 4;
-const SMALL_COUNT: usize = 4;
-/// The most segments that one compaction rewrites.
-const INPUTS_MAX: usize = 16;
-/// One compaction copies at most this many segments' worth of live records. That bounds the disk space that it takes
-/// before its inputs are freed.
-const COPIED_SEGMENTS_MAX: u64 = 2;
+const STEP_RECORDS: usize = 256;
 
-/// A stream's index rows in the input segments.
-type StreamRows = Vec<(Arc<Sealed>, Row)>;
+/// Errors that may clear up: no space, or a folder that was moved.
+const TRANSIENT: [ErrorKind; 4] = [
+    ErrorKind::StaleNetworkFileHandle,
+    ErrorKind::StorageFull,
+    ErrorKind::QuotaExceeded,
+    ErrorKind::FileTooLarge,
+];
 
 /// Why a compaction ended early. Readers then still see the old segments.
 #[derive(Debug, thiserror::Error)]
@@ -57,350 +43,260 @@ pub(super) enum Stopped {
     Store(#[from] StoreError),
     #[error("{0}")]
     Io(#[from] io::Error),
+    /// The manifest may list either the old segments or the new.
+    #[error("the outcome of a switch of segments is unknown: they are not rewritten again before a restart")]
+    Undecided,
 }
 
-/// The most bytes of live records that one compaction may copy. The usable space is the disk's free space minus the
-/// reserve that no write may use, not even a deletion. The result is half of that, because the new indexes need space
-/// too.
-pub(super) fn room(core: &Core) -> u64 {
-    // If free space is unknown, attempt the write.
-    let free = core.files.disk.free_bytes(&core.files.folder);
-    free.map_or(u64::MAX, |free| {
-        let reserve = core.reserve_for(Purpose::Deletions);
-        free.saturating_sub(reserve.max(core.kept_free.bytes())) / 2
-    })
-}
-
-/// Chooses the inputs of the next compaction. Empty if no segment is worth rewriting.
-pub(super) fn candidates(core: &Core) -> Vec<Arc<Sealed>> {
-    // An import runs without compactions to save memory.
-    if core.is_importing.load(Ordering::Relaxed) {
-        return Vec::new();
-    }
-
-    let sealed = core.view.read().sealed.clone();
-    let segment_bytes = core.options.segment_bytes;
-    let mut room = room(core).min(COPIED_SEGMENTS_MAX * segment_bytes);
-    let live = Sealed::live_bytes;
-
-    // On a full disk, fewer dead bytes justify a rewrite.
-    let dead_divisor = if core.has_room(Purpose::Records) {
-        DEAD_DIVISOR
-    } else {
-        DEAD_DIVISOR_DISK_FULL
-    };
-    let is_dead = |segment: &Sealed| {
-        let all_bytes = segment.summary.record_bytes;
-        let live_bytes = live(segment);
-        live_bytes < all_bytes && (all_bytes - live_bytes) * dead_divisor >= all_bytes
-    };
-    let is_small = |segment: &Sealed| live(segment) * SMALL_DIVISOR < segment_bytes;
-    let (mut dead, small): (Vec<_>, Vec<_>) = sealed
-        .iter()
-        .filter(|segment| !segment.compaction_failed.load(Ordering::Relaxed))
-        .filter(|segment| is_dead(segment) || is_small(segment))
-        .cloned()
-        .partition(|segment| is_dead(segment));
-    // The sort keys are cached, because concurrent deletions must not change the order during the sort.
-    dead.sort_by_cached_key(|segment| live(segment));
-
-    let mut take = |segments: Vec<Arc<Sealed>>| {
-        let mut taken = Vec::new();
-        for segment in segments {
-            if taken.len() < INPUTS_MAX && live(&segment) <= room {
-                room -= live(&segment);
-                taken.push(segment);
-            }
-        }
-        taken
-    };
-    let mut chosen = take(dead);
-    let small = take(small);
-
-    // Small segments are included only if the compaction then has enough inputs to be worth it.
-    if chosen.len() + small.len() >= SMALL_COUNT {
-        chosen.extend(small);
-        chosen.truncate(INPUTS_MAX);
-    }
-    chosen
-}
-
-/// Adds the deleted records to the `dead_bytes` of the sealed segments that hold them.
-pub(super) fn count(reader: &Reader, stream: Stream, ranges: &Ranges) -> Result<(), StoreError> {
-    // Each row locates the stream's entries in the index of one sealed segment.
-    let route = reader.current_route(stream)?;
-    for (sealed, row) in &route.rows {
-        // This also marks the ranges as counted.
-        let dead = sealed.newly_dead(stream, ranges, row.first, row.last);
-        let Some((first, _)) = dead.first() else { continue };
-
-        let mut cursor = Cursor {
-            sources: vec![Source::cold(sealed, *row)],
-            deleted: Ranges::default(),
-        };
-        cursor.seek(*first)?;
-        let mut next = cursor.next()?;
-        let mut bytes = 0;
-        for (from, to) in dead {
-            while let Some(location) = next
-                && location.entry.seq <= to
-            {
-                if from <= location.entry.seq {
-                    // An empty record counts as one byte, because `Store::erase` skips segments without dead bytes.
-                    bytes += u64::from(location.entry.bytes.max(1));
-                }
-                // This skips the live records before the range. Within the range, the seek does nothing.
-                cursor.seek(from)?;
-                next = cursor.next()?;
-            }
-        }
-        sealed.dead_bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-    Ok(())
-}
-
-/// Brings each sealed segment's `dead_bytes` up to date with all deletions in the log. These counts decide which
-/// segments are compacted. They are in memory only, so each start needs this.
-pub(super) fn count_all(core: &Arc<Core>) -> Result<(), Stopped> {
-    let (sealed, unsealed) = {
-        let view = core.view.read();
-        let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);
-        let deletes = deletes.map(|(stream, ranges)| (*stream, ranges.clone()));
-        (view.sealed.clone(), deletes.collect::<Vec<_>>())
-    };
-    for (stream, ranges) in unsealed {
-        count(&core.reader, stream, &ranges)?;
-    }
-
-    for segment in sealed.iter().filter(|segment| segment.summary.deletions > 0) {
-        for page in 0..segment.summary.pages() {
-            let began = Instant::now();
-            let rows = segment.read_index(|index| segment.summary.page(index, page))?;
-            for row in rows.iter().filter(|row| row.is_deletion()) {
-                let ranges = segment.read_index(|index| row.ranges(index))?;
-                count(&core.reader, row.stream(), &ranges)?;
-            }
-            pause(core, began)?;
+impl Stopped {
+    /// Whether the same compaction may succeed later.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Io(error) => TRANSIENT.contains(&error.kind()),
+            Self::Store(error) => *error == StoreError::NotCommitted,
+            Self::Closed => true,
+            Self::Undecided => false,
         }
     }
-    Ok(())
 }
 
 /// Replaces `inputs` with new segments that hold their live records and the deletions that are still needed.
-pub(super) fn compact(core: &Arc<Core>, inputs: &[Arc<Sealed>]) -> Result<(), Stopped> {
+pub(super) fn compact(core: &Core, steps: &Steps<'_>, inputs: &[Arc<Sealed>]) -> Result<(), Stopped> {
+    if inputs
+        .iter()
+        .any(|input| input.is_undecided.load(Ordering::Relaxed))
+    {
+        return Err(Stopped::Undecided);
+    }
     let numbers: Vec<u64> = inputs.iter().map(|segment| segment.of.number).collect();
-    let streams = rows_by_stream(inputs)?;
+    let streams = streams_of(core, steps, inputs)?;
 
     let next_number = || core.next_number.fetch_add(1, Ordering::Relaxed);
     let next_lsn = || core.next_lsn();
-    let rest_after = |began| throttle(core, began);
-    let mut rewriter = Rewriter::new(
-        &core.files,
-        core.store,
-        core.options.segment_bytes,
-        &next_number,
-        &next_lsn,
-        Some(&rest_after),
-    );
-    let mut outputs = Vec::new();
-    let written = write_outputs(core, &streams, &numbers, &mut rewriter, &mut outputs);
-    let give_up = |outputs: &[Finished]| {
-        for output in outputs {
-            core.files.remove(output.sealed.of.number);
-        }
+    let pause = |_| steps.pause();
+    let mut compaction = Compaction {
+        core,
+        steps,
+        inputs: &numbers,
+        rewriter: Rewriter::new(
+            &core.files,
+            core.store,
+            core.options.segment_bytes,
+            &next_number,
+            &next_lsn,
+            Some(&pause),
+        ),
+        finished: Vec::new(),
     };
-    if let Err(stopped) = written {
-        rewriter.abandon();
-        give_up(&outputs);
-        return Err(stopped);
-    }
-
-    let mut change = Change::default();
-    for number in &numbers {
-        change.set(*number, State::Removed);
-    }
-    for output in &outputs {
-        change.set(output.sealed.of.number, output.state);
-    }
-    // If the commit's outcome is unknown, both the old and the new files stay. The next start keeps those that the
-    // manifest lists.
-    if let Err(error) = change.commit(&*core.control) {
-        if error == StoreError::NotCommitted {
-            give_up(&outputs);
+    match compaction.write(&streams).and_then(|()| compaction.commit()) {
+        Ok(()) => {}
+        // Both the old and the new files stay, and the next start keeps those that the manifest lists. Rewriting the old
+        // ones again before that could list their records twice.
+        Err(Stopped::Undecided) => {
+            for input in inputs {
+                input.is_undecided.store(true, Ordering::Relaxed);
+            }
+            return Err(Stopped::Undecided);
         }
-        return Err(error.into());
+        Err(stopped) => {
+            compaction.abandon();
+            return Err(stopped);
+        }
     }
 
-    let outputs = outputs.into_iter().map(|output| Arc::new(output.sealed));
-    core.view.write().switch(&numbers, outputs);
-    // Clear the reader's cached routes, which would keep the replaced segments alive.
-    core.reader.forget();
+    let finished = compaction.finished;
+    let new: Vec<_> = finished.iter().map(|new| (&new.sealed, &new.table)).collect();
+    core.reader
+        .catalog
+        .replace(&numbers, &streams, &new, &|| steps.pause());
+    core.view
+        .write()
+        .switch(&numbers, finished.iter().map(|new| new.sealed.clone()));
     for segment in inputs {
         segment.remove();
     }
     Ok(())
 }
 
-/// Reads all index rows of `inputs`, grouped by stream.
-fn rows_by_stream(inputs: &[Arc<Sealed>]) -> Result<BTreeMap<Position, StreamRows>, StoreError> {
-    let mut streams: BTreeMap<Position, StreamRows> = BTreeMap::new();
-    for segment in inputs {
-        for page in 0..segment.summary.pages() {
-            for row in segment.read_index(|index| segment.summary.page(index, page))? {
-                let rows = streams.entry(row.position()).or_default();
-                rows.push((segment.clone(), row));
+/// The streams that have records or deletions in these segments.
+fn streams_of(core: &Core, steps: &Steps<'_>, segments: &[Arc<Sealed>]) -> Result<Vec<Stream>, Stopped> {
+    let mut streams = BTreeSet::new();
+    for segment in segments {
+        let table = core.reader.ask(|_| segment.table())?;
+        let deleting = table.deletions.iter().map(|(stream, _)| stream);
+        for stream in table.records.iter().map(|(stream, _)| stream).chain(deleting) {
+            steps.tick()?;
+            streams.insert(*stream);
+        }
+    }
+    Ok(Vec::from_iter(streams))
+}
+
+/// A compaction that is writing its segments.
+struct Compaction<'a> {
+    core: &'a Core,
+    steps: &'a Steps<'a>,
+    /// The numbers of the segments to replace.
+    inputs: &'a [u64],
+    rewriter: Rewriter<'a>,
+    finished: Vec<Finished>,
+}
+
+impl Compaction<'_> {
+    /// Writes and syncs the new segments.
+    fn write(&mut self, streams: &[Stream]) -> Result<(), Stopped> {
+        for output in self.plan(streams)? {
+            let first = self.finished.len();
+            for stream in &output.streams {
+                self.copy_records(*stream)?;
+            }
+            self.copy_deletions(&output.streams)?;
+            self.finished.extend(self.rewriter.finish()?);
+
+            for finished in &self.finished[first..] {
+                finished.sealed.placement.get_or_init(|| output.placement);
             }
         }
+        Ok(self.core.files.disk.sync_folder(&self.core.files.folder)?)
     }
-    Ok(streams)
-}
 
-/// Writes and syncs the segments that replace those numbered `inputs`. Each finished one is added to `outputs`, so that
-/// the caller can remove it after a failure.
-fn write_outputs(
-    core: &Arc<Core>,
-    streams: &BTreeMap<Position, StreamRows>,
-    inputs: &[u64],
-    rewriter: &mut Rewriter<'_>,
-    outputs: &mut Vec<Finished>,
-) -> Result<(), Stopped> {
-    let mut floors = BTreeMap::<Stream, u64>::new();
-    for (&(key, kind), rows) in streams {
-        let stream = Stream { kind, key };
-        let (deletions, entries): (Vec<_>, Vec<_>) = rows.iter().partition(|(_, row)| row.is_deletion());
-        let route = core.reader.current_route(stream)?;
-        copy(core, stream, &route, &entries, rewriter, outputs)?;
-
-        // Look up the stream's segments again. While the copying paused, another writer's segment may have been sealed,
-        // with records that these deletions must go on hiding.
-        let route = core.reader.current_route(stream)?;
-        let highest_dropped = keep_deletions(core, stream, &route, &deletions, inputs, rewriter)?;
-        if let (Some(floor), Some(dropped)) = (kind.floor(), highest_dropped) {
-            let highest = floors.entry(floor).or_default();
-            *highest = dropped.max(*highest);
+    /// Decides which streams share the new segments.
+    fn plan(&self, streams: &[Stream]) -> Result<Vec<Output>, Stopped> {
+        let mut paths = Paths::new(self.core);
+        let mut pieces = Vec::new();
+        let mut unowned = Vec::new();
+        let mut emptied = Vec::new();
+        for &stream in streams {
+            self.steps.tick()?;
+            let bytes = self.core.reader.ask(|_| self.live_bytes(stream))?;
+            match paths.leaf(stream)? {
+                None => unowned.push(stream),
+                Some(_) if bytes == 0 => emptied.push(stream),
+                Some(leaf) => pieces.push(Piece { stream, leaf, bytes }),
+            }
         }
+
+        let capacity = candidates::node_capacity(self.core);
+        let mut outputs = placement::divide(pieces, capacity, self.core.options.segment_bytes);
+        outputs.push(Output::unowned(unowned));
+        // Only deletions are left of these streams, and they may lie in any segment.
+        outputs[0].streams.extend(emptied);
+        Ok(outputs)
     }
 
-    // A dropped deletion may have been the only evidence of the highest number that a queue or inbox has used. All
-    // streams of such a kind share one floor, a lower bound on their heads. Raise it to that number, so that the number
-    // is not used again. A floor is stored as a deletion in a stream of its own, whose `own_head` is its value.
-    for (floor, highest) in floors {
-        if Some(highest) > core.reader.own_head(floor)? {
-            let mut ranges = Ranges::default();
-            ranges.add(0, highest);
-            rewriter.delete(floor, ranges);
-        }
+    /// A cursor on a stream's live records in the inputs.
+    fn records(&self, stream: Stream) -> Cursor {
+        self.core
+            .reader
+            .with_stream(stream, |found| found.cursor_inside(self.inputs))
     }
 
-    outputs.extend(rewriter.finish()?);
-    core.files.disk.sync_folder(&core.files.folder)?;
-    Ok(())
-}
-
-/// Copies a stream's live records to the rewriter. `rows` locate its entries in the indexes of the input segments.
-/// `route` covers all sealed segments, and supplies their deletions.
-fn copy(
-    core: &Arc<Core>,
-    stream: Stream,
-    route: &Route,
-    rows: &[&(Arc<Sealed>, Row)],
-    rewriter: &mut Rewriter<'_>,
-    outputs: &mut Vec<Finished>,
-) -> Result<(), Stopped> {
-    let mut sources = Vec::with_capacity(rows.len());
-    for (sealed, row) in rows {
-        sources.push(Source::cold(sealed, *row));
-    }
-    let mut records = Cursor {
-        sources,
-        deleted: core.reader.deleted(stream, route),
-    };
-
-    loop {
-        let began = Instant::now();
-        let mut found = Vec::new();
+    fn live_bytes(&self, stream: Stream) -> Result<u64, StoreError> {
+        let mut records = self.records(stream);
         let mut bytes = 0;
-        while bytes < STEP_BYTES
-            && let Some(location) = records.next()?
-        {
-            bytes += location.entry.bytes as usize;
-            found.push(location);
+        while let Some(location) = records.next()? {
+            bytes += u64::from(location.entry.bytes);
         }
-        if found.is_empty() {
-            return Ok(());
-        }
-
-        // A compaction frees space in the end, so it may use as much of the disk's reserve as a deletion.
-        if !core.has_room(Purpose::Deletions) {
-            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
-        }
-        for (record, location) in records.fetch(&found)?.into_iter().zip(&found) {
-            let append = Append {
-                stream,
-                seq: record.seq,
-                id: location.entry.id,
-                bytes: record.bytes,
-                budget_bytes: location.entry.budget_bytes,
-            };
-            outputs.extend(rewriter.add(append)?);
-        }
-
-        if bytes >= STEP_BYTES {
-            pause(core, began)?;
-        }
+        Ok(bytes)
     }
-}
 
-/// Copies the stream's deletions that are still needed to the compaction's output, and drops the others. Returns the
-/// highest sequence number among the dropped ones.
-///
-/// A deletion is needed if a segment outside `inputs` holds records that it deletes. It is also needed if it covers the
-/// highest number that the stream has used, so that this number is remembered. That second rule does not apply to
-/// queues and inboxes: for those, the caller raises the floor, a lower bound on the heads of all streams of the kind.
-fn keep_deletions(
-    core: &Core,
-    stream: Stream,
-    route: &Route,
-    rows: &[&(Arc<Sealed>, Row)],
-    inputs: &[u64],
-    rewriter: &mut Rewriter<'_>,
-) -> Result<Option<u64>, Stopped> {
-    // This is the highest number among the stream's records and deletions, regardless of any floor.
-    let head = core.reader.own_head(stream)?;
-    let head_to_keep = if stream.kind.floor().is_none() { head } else { None };
+    /// Copies a stream's live records to the rewriter.
+    fn copy_records(&mut self, stream: Stream) -> Result<(), Stopped> {
+        let mut records = self.records(stream);
+        loop {
+            self.steps.tick()?;
+            let found = records.next_page(STEP_RECORDS, STEP_BYTES)?;
+            if found.is_empty() {
+                return Ok(());
+            }
 
-    let mut needed = Ranges::default();
-    let mut dropped = None;
-    for (sealed, row) in rows {
-        for (from, to) in sealed.read_index(|index| row.ranges(index))?.as_slice() {
-            if Some(*to) == head_to_keep || core.reader.has_elsewhere(stream, route, (*from, *to), inputs)? {
-                needed.add(*from, *to);
-            } else {
-                dropped = dropped.max(Some(*to));
+            // A compaction frees its inputs in the end, so it may use as much of the disk's reserve as a deletion.
+            if !self.core.has_room(Purpose::Deletions) {
+                return Err(io::Error::from(ErrorKind::StorageFull).into());
+            }
+            for (record, location) in records.fetch(&found)?.into_iter().zip(&found) {
+                let append = Append {
+                    stream,
+                    seq: record.seq,
+                    id: location.entry.id,
+                    // The record shares its buffer with all that lay between it and its neighbours, which must not stay
+                    // in memory until the rewriter's next commit.
+                    bytes: record.bytes.to_vec().into(),
+                    budget_bytes: location.entry.budget_bytes,
+                };
+                self.finished.extend(self.rewriter.add(append)?);
             }
         }
     }
 
-    if !needed.is_empty() {
-        rewriter.delete(stream, needed);
-    }
-    Ok(dropped)
-}
+    /// Copies these streams' deletions that are still needed, and drops the others.
+    ///
+    /// A deletion is needed if a segment outside the inputs holds records that it deletes. It is also needed if it covers
+    /// the highest number that the stream has used, so that this number is remembered. Queues and inboxes are exempt from
+    /// the second rule. All streams of such a kind share one floor, a lower bound on their heads, which is raised instead.
+    fn copy_deletions(&mut self, streams: &[Stream]) -> Result<(), Stopped> {
+        let reader = &self.core.reader;
+        let mut floors = BTreeMap::<Stream, u64>::new();
+        for &stream in streams {
+            let (head, deleted) = reader.with_stream(stream, |found| {
+                (found.head(), found.route.deleted_by(self.inputs))
+            });
+            let floor = stream.kind.floor();
 
-/// Pauses after a step and runs the maintenance tasks that writers wait for. Fails if the log is closing.
-fn pause(core: &Arc<Core>, began: Instant) -> Result<(), Stopped> {
-    throttle(core, began);
-    if core.tasks_closed() {
-        return Err(Stopped::Closed);
-    }
-    Ok(())
-}
+            let mut needed = Ranges::default();
+            for &(from, to) in deleted.as_slice() {
+                self.steps.tick()?;
+                let holds_head = floor.is_none() && Some(to) == head;
+                if holds_head || reader.ask(|_| self.has_records_outside(stream, from, to))? {
+                    needed.add(from, to);
+                } else if let Some(floor) = floor {
+                    let highest = floors.entry(floor).or_default();
+                    *highest = to.max(*highest);
+                }
+            }
+            if !needed.is_empty() {
+                self.rewriter.delete(stream, needed);
+            }
+        }
 
-/// Runs the maintenance tasks that writers wait for, then pauses in proportion to the step that started at `began`.
-pub(super) fn throttle(core: &Arc<Core>, began: Instant) {
-    let step = began.elapsed();
-    maintenance::run_urgent_tasks(core);
-    if !core.tasks_closed() {
-        PACE.pause_after(step);
+        // A floor is stored as a deletion in a stream of its own, whose head is its value.
+        for (floor, highest) in floors {
+            if Some(highest) > reader.own_head(floor) {
+                let mut ranges = Ranges::default();
+                ranges.add(0, highest);
+                self.rewriter.delete(floor, ranges);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a segment that is not an input holds records of the stream in `from..=to`, deleted or not.
+    fn has_records_outside(&self, stream: Stream, from: u64, to: u64) -> Result<bool, StoreError> {
+        let reader = &self.core.reader;
+        let mut records = reader.with_stream(stream, |found| found.cursor_outside(self.inputs, (from, to)));
+        Ok(records.next_through(to)?.is_some())
+    }
+
+    /// Switches the manifest from the inputs to the new segments.
+    fn commit(&self) -> Result<(), Stopped> {
+        let mut change = Change::default();
+        for number in self.inputs {
+            change.set(*number, State::Removed);
+        }
+        for finished in &self.finished {
+            change.set(finished.sealed.of.number, finished.state);
+        }
+        change.commit(&*self.core.control).map_err(|error| match error {
+            StoreError::NotCommitted => error.into(),
+            _ => Stopped::Undecided,
+        })
+    }
+
+    /// Removes the new segments.
+    fn abandon(self) {
+        self.rewriter.abandon();
+        for finished in &self.finished {
+            self.core.files.remove(finished.sealed.of.number);
+        }
     }
 }

@@ -5,14 +5,17 @@
 //! verified, and a damaged record is never returned.
 
 use super::ahead::{self, Ahead};
+use super::catalog::Extent;
 use super::disk::DiskFile;
 use super::format::Entry;
 use super::index::{Row, read_failed};
 use super::ranges::Ranges;
-use super::view::Sealed;
+use super::view::{Hot, Sealed};
 use crate::StoreError;
 use crate::log::Record;
 use bytes::Bytes;
+use std::cmp::Reverse;
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Records at most this far apart are fetched together, since reading the gap costs less than another read.
@@ -47,40 +50,37 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// A source for the entries that one row of a sealed segment's index points to.
-    pub(super) fn cold(sealed: &Arc<Sealed>, row: Row) -> Self {
+    /// A source for these entries of a hot segment.
+    pub(super) fn hot(segment: &Hot, entries: Vec<Entry>) -> Self {
+        Self::Hot {
+            number: segment.of.number,
+            file: segment.file.clone(),
+            entries,
+            at: 0,
+        }
+    }
+
+    /// A source for a stream's entries in a sealed segment.
+    pub(super) fn cold(extent: &Extent) -> Self {
         Self::Cold {
-            sealed: sealed.clone(),
-            row,
+            sealed: extent.segment.clone(),
+            row: extent.row,
             entries: Vec::new(),
             at: 0,
             next_block: 0,
         }
     }
 
-    /// A lower bound on the next sequence number, without I/O. `None` if the source is exhausted.
-    fn next_seq(&self) -> Option<u64> {
+    /// The number of the source's first record.
+    fn first_seq(&self) -> Option<u64> {
         match self {
-            Self::Hot { entries, at, .. } => entries.get(*at).map(|e| e.seq),
-            Self::Cold {
-                entries,
-                at,
-                next_block,
-                row,
-                ..
-            } => match entries.get(*at) {
-                Some(entry) => Some(entry.seq),
-                None if *next_block == 0 => Some(row.first),
-                // The next block is not loaded yet, so return a lower bound: one above the last loaded number. The
-                // caller loads the block once no other source has a lower number.
-                None if *next_block < row.blocks() => entries.last().map(|e| e.seq.saturating_add(1)),
-                None => None,
-            },
+            Self::Hot { entries, .. } => entries.first().map(|entry| entry.seq),
+            Self::Cold { row, .. } => Some(row.first),
         }
     }
 
     /// Advances to the first record numbered `seq` or higher. It never moves back.
-    pub(super) fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
+    fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
         match self {
             Self::Hot { entries, at, .. } => {
                 *at += entries[*at..].partition_point(|e: &Entry| e.seq < seq);
@@ -103,7 +103,7 @@ impl Source {
                     return Ok(());
                 }
 
-                if seq > row.last {
+                if seq > row.last() {
                     // The row ends before `seq`, so the source is exhausted.
                     *at = 0;
                     *next_block = row.blocks();
@@ -141,7 +141,7 @@ impl Source {
     }
 
     /// Loads the next entry into memory, if there is one.
-    pub(super) fn fill(&mut self) -> Result<(), StoreError> {
+    fn fill(&mut self) -> Result<(), StoreError> {
         if let Self::Cold {
             sealed,
             row,
@@ -160,15 +160,16 @@ impl Source {
         Ok(())
     }
 
-    pub(super) fn peek(&self) -> Option<Entry> {
+    /// The entries that are in memory and have not been passed yet.
+    fn loaded(&self) -> &[Entry] {
         match self {
-            Self::Hot { entries, at, .. } | Self::Cold { entries, at, .. } => entries.get(*at).copied(),
+            Self::Hot { entries, at, .. } | Self::Cold { entries, at, .. } => &entries[*at..],
         }
     }
 
-    fn advance(&mut self) {
+    fn advance(&mut self, count: usize) {
         match self {
-            Self::Hot { at, .. } | Self::Cold { at, .. } => *at += 1,
+            Self::Hot { at, .. } | Self::Cold { at, .. } => *at += count,
         }
     }
 
@@ -226,41 +227,102 @@ impl Span {
 
 /// A merging iterator over a point-in-time view of a stream.
 pub(super) struct Cursor {
-    pub(super) sources: Vec<Source>,
-    pub(super) deleted: Ranges,
+    sources: Vec<Source>,
+    /// A min-heap of the sources that have entries left: a lower bound on each one's next number, and its position in
+    /// `sources`. A source is not read before it reaches the top.
+    queue: BinaryHeap<Reverse<(u64, usize)>>,
+    deleted: Ranges,
+    /// Records with lower numbers are skipped.
+    from: u64,
 }
 
 impl Cursor {
-    /// Advances every source to its first record numbered `seq` or higher.
-    pub(super) fn seek(&mut self, seq: u64) -> Result<(), StoreError> {
-        self.sources.iter_mut().try_for_each(|source| source.seek(seq))
+    /// A cursor on the records of `sources` whose numbers are not in `deleted`.
+    pub(super) fn new(sources: Vec<Source>, deleted: Ranges) -> Self {
+        let numbered = sources.iter().enumerate();
+        Self {
+            queue: numbered
+                .filter_map(|(n, source)| Some(Reverse((source.first_seq()?, n))))
+                .collect(),
+            sources,
+            deleted,
+            from: 0,
+        }
     }
 
-    /// Returns the location of the next record that is not deleted.
+    /// Skips the records with numbers below `seq`.
+    pub(super) fn seek(&mut self, seq: u64) {
+        self.from = self.from.max(seq);
+    }
+
+    /// Returns the location of the next record.
     pub(super) fn next(&mut self) -> Result<Option<Location>, StoreError> {
-        loop {
-            let nearest = self
-                .sources
-                .iter()
-                .enumerate()
-                .filter_map(|(n, source)| Some((source.next_seq()?, n)))
-                .min();
-            let Some((_, n)) = nearest else { return Ok(None) };
+        self.next_through(u64::MAX)
+    }
+
+    /// Returns the location of the next record, unless its number is above `last`. The cursor then stays before it.
+    pub(super) fn next_through(&mut self, last: u64) -> Result<Option<Location>, StoreError> {
+        while let Some(mut nearest) = self.queue.peek_mut() {
+            let Reverse((bound, n)) = *nearest;
+            if bound.max(self.from) > last {
+                break;
+            }
 
             let source = &mut self.sources[n];
-            let Some(entry) = source.peek() else {
-                // The source has no entry loaded, so its `next_seq` may have been only a lower bound. Load one, and
-                // compare the sources again.
-                source.fill()?;
+            if bound < self.from {
+                source.seek(self.from)?;
+            }
+            source.fill()?;
+            let Some(&entry) = source.loaded().first() else {
+                PeekMut::pop(nearest);
                 continue;
             };
+            if entry.seq > bound {
+                // Another source may have a record in between.
+                *nearest = Reverse((entry.seq, n));
+                continue;
+            }
 
-            source.advance();
+            source.advance(1);
+            *nearest = Reverse((entry.seq.saturating_add(1), n));
             match self.deleted.end_of(entry.seq) {
                 None => return Ok(Some(Location { source: n, entry })),
-                Some(last) => source.seek(last.saturating_add(1))?,
+                Some(end) => self.from = self.from.max(end.saturating_add(1)),
             }
         }
+        Ok(None)
+    }
+
+    /// Returns the locations of at most `records_max` records, and of no further one once they have `bytes_max` bytes.
+    pub(super) fn next_page(
+        &mut self,
+        records_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Location>, StoreError> {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let is_full = |count, bytes| count >= records_max || (count > 0 && bytes >= bytes_max);
+        while !is_full(page.len(), bytes)
+            && let Some(first) = self.next()?
+        {
+            bytes += first.entry.bytes as usize;
+            page.push(first);
+
+            // No other segment can hold a record between two consecutive numbers, so a run of consecutive entries is
+            // taken from this segment without merging.
+            let source = &mut self.sources[first.source];
+            let before = page.len();
+            for (&entry, step) in source.loaded().iter().zip(1..) {
+                let continues = entry.seq - first.entry.seq == step && !self.deleted.contains(entry.seq);
+                if !continues || is_full(page.len(), bytes) {
+                    break;
+                }
+                bytes += entry.bytes as usize;
+                page.push(Location { entry, ..first });
+            }
+            source.advance(page.len() - before);
+        }
+        Ok(page)
     }
 
     /// Reads the records of the entries in `found`, in the order given.

@@ -1,25 +1,34 @@
 //! Erasure removes every deleted record from the log's files, however little space that frees. The caller first makes
 //! the writers end their open segments, if those may hold deleted records, and then waits for a *pass* on the
-//! maintenance thread. The pass seals the ended segments and compacts, one at a time, each segment that holds a deleted
-//! record or the deletions of a queue or inbox. That also removes emptied queues and inboxes. The pass fails if a
-//! segment's live records exceed [`compact::room`].
+//! compactor's thread. The pass compacts each segment that holds a deleted record or the deletions of a queue or inbox.
+//! That also removes emptied queues and inboxes. The pass fails if a segment's live records exceed
+//! [`candidates::room`].
 
-use super::compact::{self, Stopped};
-use super::maintenance::{self, Task};
+use super::compact::Stopped;
+use super::compactor::{self, Steps};
+use super::maintenance::{self, Task, lock};
 use super::view::{Hot, Sealed};
 use super::writers::{Request, refuse};
-use super::{Batch, Core, SegmentLog};
+use super::{Batch, Core, SegmentLog, candidates, dead};
 use crate::StoreError;
+use std::collections::HashSet;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// How often a waiting caller checks whether the log has been closed.
 const RECHECK: Duration = Duration::from_millis(20);
 
-/// The channel on which a caller receives the result of an erasure pass.
-pub(super) type Waiter = mpsc::Sender<Result<(), StoreError>>;
+/// The channel on which a caller receives a result.
+type Answer = mpsc::Sender<Result<(), StoreError>>;
+
+/// A caller that waits for an erasure pass.
+pub(super) struct Waiter {
+    /// The numbers of the hot segments that it has had ended.
+    ended: Vec<u64>,
+    answer: Answer,
+}
 
 /// A handle that requests erasure without keeping the log open.
 pub(crate) struct LogEraser(Arc<Core>);
@@ -69,20 +78,13 @@ impl LogEraser {
             })?;
         }
 
-        self.wait(|waiter| {
-            let waiters = core.maintenance.erase_waiters.lock();
-            waiters.unwrap_or_else(PoisonError::into_inner).push(waiter);
+        self.wait(|answer| {
+            let ended = ending.iter().map(|(number, _)| *number).collect();
+            lock(&core.maintenance.waiters)
+                .erasure
+                .push(Waiter { ended, answer });
             core.maintenance.request(Task::Compact);
-        })?;
-
-        // An erasure pass covers only sealed segments, so the erasure has failed if a segment in `ending` could not be
-        // sealed.
-        let view = core.view.read();
-        let is_unsealed = |(number, _): &(u64, usize)| view.hot.iter().any(|hot| hot.of.number == *number);
-        if ending.iter().any(is_unsealed) {
-            return Err(StoreError::NotCommitted);
-        }
-        Ok(())
+        })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -91,7 +93,7 @@ impl LogEraser {
 
     /// Sends a request and waits for its result. Checks regularly whether the log has been closed, because its threads
     /// answer nothing once they have ended.
-    fn wait(&self, ask: impl FnOnce(Waiter)) -> Result<(), StoreError> {
+    fn wait(&self, ask: impl FnOnce(Answer)) -> Result<(), StoreError> {
         let (waiter, answer) = mpsc::channel();
         ask(waiter);
         loop {
@@ -104,104 +106,76 @@ impl LogEraser {
     }
 }
 
-/// Runs an erasure pass if a caller is waiting for one. Called on the maintenance thread.
-pub(super) fn serve(core: &Arc<Core>) {
-    let waiters = core.maintenance.erase_waiters.lock();
-    let waiters = std::mem::take(&mut *waiters.unwrap_or_else(PoisonError::into_inner));
-    if waiters.is_empty() {
-        return;
-    }
-
-    let mended = core.reader.rebuild_indexes();
-    let mut result = pass(core);
-    if result.is_err() && core.reader.rebuild_indexes() > mended {
-        // The pass met a damaged index, which has now been rebuilt.
-        result = pass(core);
-    }
-
-    let result = result.map_err(|stopped| {
+/// Runs an erasure pass, and answers these callers.
+pub(super) fn serve(core: &Core, steps: &Steps<'_>, waiters: Vec<Waiter>) {
+    let unsealed: Vec<u64> = core.view.read().hot.iter().map(|hot| hot.of.number).collect();
+    let result = pass(core, steps).map_err(|stopped| {
         maintenance::report(&stopped, "deleted records could not be erased from the log");
         match stopped {
             Stopped::Store(error) => error,
+            Stopped::Undecided => StoreError::Unknown,
             Stopped::Closed | Stopped::Io(_) => StoreError::NotCommitted,
         }
     });
+
     for waiter in waiters {
-        let _ = waiter.send(result);
+        // A pass covers only the segments that were sealed when it began.
+        let is_covered = !waiter.ended.iter().any(|number| unsealed.contains(number));
+        let answer = if is_covered {
+            result
+        } else {
+            Err(StoreError::NotCommitted)
+        };
+        let _ = waiter.answer.send(answer);
     }
 }
 
-fn pass(core: &Arc<Core>) -> Result<(), Stopped> {
-    maintenance::seal_complete(core)?;
-    let counted = compact::count_all(core);
+fn pass(core: &Core, steps: &Steps<'_>) -> Result<(), Stopped> {
+    let counted = dead::count_all(core, steps);
     // Deleted records are removed first, because a deletion (a tombstone) cannot be dropped while another segment still
     // holds the records that it deletes.
-    let records = rewrite_each(core, |segment| Ok(segment.dead_bytes.load(Ordering::Relaxed) > 0));
-    let streams = rewrite_each(core, has_transient_deletions);
+    let records = rewrite_each(core, steps, |segment| {
+        segment.dead_bytes.load(Ordering::Relaxed) > 0
+    });
+    let streams = rewrite_each(core, steps, |segment| segment.has_transient_deletions);
     core.files.disk.sync_folder(&core.files.folder)?;
     counted.and(records).and(streams)
 }
 
-/// Compacts, one at a time, each sealed segment for which `matches` is true at the time of the call. A failure of one
-/// does not stop the others.
-fn rewrite_each(core: &Arc<Core>, matches: fn(&Sealed) -> Result<bool, StoreError>) -> Result<(), Stopped> {
-    let mut pending = Vec::new();
-    let mut result = Ok(());
+/// Compacts each sealed segment for which `matches` is true at the time of the call. A failure of one does not stop the
+/// others.
+fn rewrite_each(core: &Core, steps: &Steps<'_>, matches: fn(&Sealed) -> bool) -> Result<(), Stopped> {
     let sealed = core.view.read().sealed.clone();
-    for segment in sealed.iter() {
-        match matches(segment) {
-            Ok(true) => pending.push(segment.of.number),
-            Ok(false) => {}
-            Err(error) => result = Err(error.into()),
-        }
-    }
-    // A clone of the list would keep the files of compacted segments from being freed, here and in the loop below.
+    let matching = sealed.iter().filter(|segment| matches(segment));
+    let mut pending: HashSet<u64> = matching.map(|segment| segment.of.number).collect();
+    // A clone of the list would keep the files of compacted segments from being freed.
     drop(sealed);
 
-    for number in pending {
+    let mut result = Ok(());
+    loop {
         // Erasure can take long, and a busy log must not fill the disk meanwhile, so ordinary compaction runs in
-        // between. That also merges the small segments that erasure leaves.
-        maintenance::run_compaction(core);
-        if core.tasks_closed() {
-            return Err(Stopped::Closed);
+        // between. That removes deleted records too, and merges the small segments that erasure leaves.
+        compactor::free_space(core, steps);
+        steps.tick()?;
+
+        let inputs = candidates::to_erase(core, steps, &pending)?;
+        if inputs.is_empty() {
+            return result;
         }
-
-        let sealed = core.view.read().sealed.clone();
-        // A segment that is gone was rewritten by an ordinary compaction, which removes deleted records too.
-        let Some(segment) = sealed.iter().find(|it| it.of.number == number).cloned() else {
-            continue;
-        };
-        drop(sealed);
-
-        let rewritten = if segment.live_bytes() <= compact::room(core) {
-            compact::compact(core, std::slice::from_ref(&segment))
+        let numbers: Vec<u64> = inputs.iter().map(|segment| segment.of.number).collect();
+        let rewritten = if candidates::live_bytes(&inputs) <= candidates::room(core) {
+            compactor::rewrite(core, steps, inputs)
         } else {
             Err(io::Error::from(io::ErrorKind::StorageFull).into())
         };
-        result = result.and(rewritten);
-        // This frees the files of the replaced segment. After a failure the view still holds it, so it is left alone.
-        super::release::release(core, vec![segment]);
-    }
 
-    maintenance::run_compaction(core);
-    result
-}
-
-/// Whether the segment holds deletions of a queue or an inbox, the kinds of stream that have a floor.
-fn has_transient_deletions(segment: &Sealed) -> Result<bool, StoreError> {
-    let summary = &segment.summary;
-    if summary.deletions == 0 {
-        return Ok(false);
-    }
-
-    for page in 0..summary.pages() {
-        let rows = segment.read_index(|index| summary.page(index, page))?;
-        if rows
-            .iter()
-            .any(|row| row.is_deletion() && row.stream().kind.floor().is_some())
-        {
-            return Ok(true);
+        // If one of several inputs is damaged, all stay pending, and are then chosen one at a time.
+        if numbers.len() > 1 && rewritten.as_ref().is_err_and(|stopped| !stopped.is_transient()) {
+            continue;
         }
+        for number in &numbers {
+            pending.remove(number);
+        }
+        result = result.and(rewritten);
     }
-    Ok(false)
 }

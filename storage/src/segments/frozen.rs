@@ -1,8 +1,9 @@
 //! Reads a log that is in use as it was at one moment, without copying it.
 //!
-//! Written bytes never change, so a second reader on a clone of the view is enough. The files that a compaction replaces
+//! Written bytes never change, so a second reader on clones of the view and the catalog is enough. The files that a compaction replaces
 //! meanwhile stay on the disk until that reader is dropped.
 
+use super::catalog::Catalog;
 use super::reader::Reader;
 use super::view::Shared;
 use super::{Core, SegmentLog, manifest};
@@ -49,9 +50,11 @@ impl SegmentLog {
     /// so it must be quick.
     pub(crate) fn freeze<T>(&self, also: impl FnOnce() -> T) -> (FrozenLog, T) {
         let kept_free = keep_free(&self.core);
+        let routes = self.core.reader.catalog.read();
+        let catalog = Catalog::new(routes.clone());
         let view = self.core.view.read();
         let frozen = FrozenLog {
-            reader: Reader::new(Arc::new(Shared::new(view.clone()))),
+            reader: Reader::new(Arc::new(Shared::new(view.clone())), catalog),
             origin: self.origin(),
             _kept_free: kept_free,
         };
@@ -61,11 +64,11 @@ impl SegmentLog {
 
 impl FrozenLog {
     pub(crate) fn head(&self, stream: Stream) -> Result<Option<u64>, StoreError> {
-        self.reader.ask(|reader| reader.head(stream))
+        Ok(self.reader.head(stream))
     }
 
     pub(crate) fn own_head(&self, stream: Stream) -> Result<Option<u64>, StoreError> {
-        self.reader.ask(|reader| reader.own_head(stream))
+        Ok(self.reader.own_head(stream))
     }
 
     pub(crate) fn outline(&self, stream: Stream, last: u64) -> Result<Outline, StoreError> {

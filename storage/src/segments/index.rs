@@ -1,9 +1,10 @@
 //! Segment indexes: each stream's records and deletions, sorted by key, kind and sequence number. A hot segment's index
 //! is in memory. A sealed segment's is a file beside it, which can be rebuilt from the segment.
 //!
-//! An index file has a *row* for each stream's records and another for its deletions, in pages of 63 rows. Only the
-//! first eight bytes of each page's first key (its *fence*) stay in memory. A lookup reads a page of rows, then the
-//! blocks of entries that it needs. Each page and block has its own checksum, since each is read alone.
+//! An index file has a *row* for each stream's records and another for its deletions, in pages of 63 rows. The rows
+//! and the deleted ranges are read together, as a [`Table`], for the [catalog](super::catalog). A read then needs only
+//! blocks of entries. Each page and block has its own checksum. The file ends with the first eight bytes of each page's
+//! first key (its *fence*), by which earlier releases search the pages.
 
 use super::disk::{self, Disk, DiskFile};
 use super::format::{Contents, Entry, FieldReader, VERSION};
@@ -36,9 +37,6 @@ const PAGE: usize = 4096;
 const ROW_BYTES: usize = 64;
 const PAGE_ROWS: usize = 63;
 
-/// The key by which streams are sorted in an index and in a listing: the stream's key, then its kind.
-pub(super) type Position = ([u8; 32], Kind);
-
 /// The in-memory index of a segment that is not sealed yet, or whose index file is being rebuilt or verified.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryIndex {
@@ -46,7 +44,7 @@ pub(super) struct MemoryIndex {
     pub(super) streams: HashMap<Stream, Vec<Entry>>,
     pub(super) deletes: HashMap<Stream, Ranges>,
     /// The streams that have records or deletions in this segment, in the order in which listings return them.
-    pub(super) order: BTreeSet<Position>,
+    pub(super) order: BTreeSet<Stream>,
     /// Number of records in all streams.
     pub(super) entries: usize,
     /// Total length of the records.
@@ -64,7 +62,7 @@ impl MemoryIndex {
             entries = rest;
             let held = self.streams.entry(*stream).or_default();
             if held.is_empty() {
-                self.order.insert((stream.key, stream.kind));
+                self.order.insert(*stream);
                 // Reserve exactly what is needed. Many streams have only one record, and a `Vec` would start with room
                 // for four.
                 held.reserve_exact(run.len());
@@ -77,7 +75,7 @@ impl MemoryIndex {
         for (stream, ranges) in &contents.deletes {
             let held = self.deletes.entry(*stream).or_default();
             if held.is_empty() {
-                self.order.insert((stream.key, stream.kind));
+                self.order.insert(*stream);
             }
             held.add_all(ranges);
         }
@@ -117,16 +115,15 @@ pub(super) struct SegmentVersion {
     pub(super) length: u64,
 }
 
-/// A row of a sealed segment's index file. It locates either one stream's record entries or its deleted ranges within
-/// that file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Row {
+/// A row as an index file stores it. It locates either one stream's record entries or its deleted ranges within that
+/// file.
+struct StoredRow {
     stream: Stream,
     is_deletion: bool,
     /// Number of entries, or of deleted ranges.
-    pub(super) count: u32,
-    pub(super) first: u64,
-    pub(super) last: u64,
+    count: u32,
+    first: u64,
+    last: u64,
     /// Offset of the row's first block in the index file.
     offset: u64,
 }
@@ -134,7 +131,7 @@ pub(super) struct Row {
 /// Sort key of rows: stream key, kind, then entries before deletions.
 type RowKey = ([u8; 32], Kind, bool);
 
-impl Row {
+impl StoredRow {
     fn key(&self) -> RowKey {
         (self.stream.key, self.stream.kind, self.is_deletion)
     }
@@ -168,19 +165,6 @@ impl Row {
             last: rest.u64()?,
             offset: rest.u64()?,
         })
-    }
-
-    /// The block of entries that holds record `seq`, computed without reading. Returns `None` if the row's numbers have
-    /// gaps or do not include `seq`.
-    pub(super) fn block_of(&self, seq: u64) -> Option<usize> {
-        let is_dense = self.last - self.first < self.count.into();
-        (is_dense && (self.first..=self.last).contains(&seq))
-            .then(|| (seq - self.first) as usize / BLOCK_ENTRIES)
-    }
-
-    /// Number of blocks of entries.
-    pub(super) fn blocks(&self) -> usize {
-        (self.count as usize).div_ceil(BLOCK_ENTRIES)
     }
 }
 
@@ -239,7 +223,12 @@ fn append_crc(out: &mut Vec<u8>, begin: usize) {
 
 /// Appends the blocks of every stream's entries, and adds the rows that point to them. `throttle` gets the start of
 /// each step and may pause, so that this thread does not keep a core from others for long.
-fn encode_entries(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>, throttle: &dyn Fn(Instant)) {
+fn encode_entries(
+    out: &mut Vec<u8>,
+    held: &MemoryIndex,
+    rows: &mut Vec<StoredRow>,
+    throttle: &dyn Fn(Instant),
+) {
     let mut rested_at = 0;
     let mut began = Instant::now();
     for (stream, entries) in sorted(&held.streams) {
@@ -255,7 +244,7 @@ fn encode_entries(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>, th
             let near = rest.partition_point(|e| e.seq - first.seq <= u64::from(u32::MAX));
             let (part, later) = rest.split_at(near);
             rest = later;
-            rows.push(Row {
+            rows.push(StoredRow {
                 stream: *stream,
                 is_deletion: false,
                 count: part.len() as u32,
@@ -280,13 +269,13 @@ fn encode_entries(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>, th
 }
 
 /// Appends the blocks of every stream's deleted ranges, and adds the rows that point to them.
-fn encode_deletions(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>) {
+fn encode_deletions(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<StoredRow>) {
     for (stream, ranges) in sorted(&held.deletes) {
         let ranges = ranges.as_slice();
         let (Some(&(first, _)), Some(&(_, last))) = (ranges.first(), ranges.last()) else {
             continue;
         };
-        rows.push(Row {
+        rows.push(StoredRow {
             stream: *stream,
             is_deletion: true,
             count: ranges.len() as u32,
@@ -307,7 +296,7 @@ fn encode_deletions(out: &mut Vec<u8>, held: &MemoryIndex, rows: &mut Vec<Row>) 
 }
 
 /// Appends the sorted rows in pages. Returns the encoded *fences*: the first eight bytes of each page's first key.
-fn encode_pages(out: &mut Vec<u8>, rows: &[Row]) -> Vec<u8> {
+fn encode_pages(out: &mut Vec<u8>, rows: &[StoredRow]) -> Vec<u8> {
     let mut fences = Vec::with_capacity(rows.len().div_ceil(PAGE_ROWS) * 8);
     for page in rows.chunks(PAGE_ROWS) {
         fences.extend_from_slice(&fence(&page[0].stream.key).to_le_bytes());
@@ -329,7 +318,7 @@ fn encode_pages(out: &mut Vec<u8>, rows: &[Row]) -> Vec<u8> {
 fn encode_head(
     memory_index: &MemoryIndex,
     version: &SegmentVersion,
-    rows: &[Row],
+    rows: &[StoredRow],
     rows_at: u64,
     file_length: u64,
     fences: &[u8],
@@ -368,17 +357,13 @@ pub(super) struct Summary {
     pub(super) last_lsn: u64,
     /// Total length of the records.
     pub(super) record_bytes: u64,
-    /// Number of deletion rows.
-    pub(super) deletions: u32,
     rows_at: u64,
-    rows: u32,
-    /// The first eight bytes of each page's first key.
-    fences: Box<[u64]>,
+    /// The number of rows, both of records and of deletions.
+    pub(super) rows: u32,
 }
 
 impl Summary {
-    /// Reads an index file's header and its fences (the start of each page's first key). Returns `None` if the file is
-    /// damaged or does not match `of`.
+    /// Reads an index file's header, and checks its fences. Returns `None` if they are damaged or do not match `of`.
     pub(super) fn read(file: &dyn DiskFile, of: &SegmentVersion) -> io::Result<Option<Self>> {
         let length = file.length()?;
         let mut head = [0; HEAD];
@@ -386,7 +371,7 @@ impl Summary {
             return Ok(None);
         }
         file.read_at(&mut head, 0)?;
-        let Some((mut summary, fences_crc)) = Self::decode(&head, of, length) else {
+        let Some((summary, fences_crc)) = Self::decode(&head, of, length) else {
             return Ok(None);
         };
 
@@ -396,15 +381,11 @@ impl Summary {
         if crc32c::crc32c(&fences) != fences_crc {
             return Ok(None);
         }
-        summary.fences = fences
-            .chunks_exact(8)
-            .map(|f| u64::from_le_bytes(f.try_into().unwrap_or_default()))
-            .collect();
         Ok(Some(summary))
     }
 
-    /// Decodes the header of an index file of `length` bytes. Returns the summary, whose `fences` (the start of each
-    /// page's first key) are still empty, and the checksum that the fences in the file must have.
+    /// Decodes the header of an index file of `length` bytes. Returns the summary, and the checksum that the file's
+    /// fences must have.
     fn decode(head: &[u8; HEAD], of: &SegmentVersion, length: u64) -> Option<(Self, u32)> {
         let crc = crc32c::crc32c(&head[..HEAD - CRC_BYTES]).to_le_bytes();
         if head[HEAD - CRC_BYTES..] != crc {
@@ -427,7 +408,7 @@ impl Summary {
         let record_bytes = rest.u64()?;
         let rows_at = rest.u64()?;
         let file_length = rest.u64()?;
-        let deletions = rest.u32()?;
+        let _deletions = rest.u32()?;
         let fences_crc = rest.u32()?;
 
         // The file must end with the pages of rows, followed by eight bytes of the first key of each page.
@@ -438,78 +419,101 @@ impl Summary {
         let summary = Self {
             last_lsn,
             record_bytes,
-            deletions,
             rows_at,
             rows,
-            fences: Box::default(),
         };
         Some((summary, fences_crc))
     }
 
-    /// Number of pages of rows.
-    pub(super) fn pages(&self) -> usize {
-        self.fences.len()
-    }
+    /// Reads all rows and deleted ranges, with at most two reads.
+    pub(super) fn table(&self, file: &dyn DiskFile) -> Result<Table, StoreError> {
+        let mut pages = vec![0; (self.rows as usize).div_ceil(PAGE_ROWS) * PAGE];
+        file.read_at(&mut pages, self.rows_at).map_err(read_failed)?;
 
-    /// The first page that may hold a row with this key. It is the last page whose first key sorts before `key`, judged
-    /// by their first eight bytes, or page 0 if there is no such page.
-    pub(super) fn first_page(&self, key: &[u8; 32]) -> usize {
-        self.fences.partition_point(|f| *f < fence(key)).saturating_sub(1)
-    }
-
-    /// Reads the rows of a page.
-    pub(super) fn page(&self, file: &dyn DiskFile, page: usize) -> Result<Vec<Row>, StoreError> {
-        let mut bytes = [0; PAGE];
-        file.read_at(&mut bytes, self.rows_at + (page * PAGE) as u64)
-            .map_err(read_failed)?;
-
-        let (checked, crc) = bytes.split_at(PAGE - CRC_BYTES);
-        let count = u32::from_le_bytes(checked[PAGE - 8..].try_into().unwrap_or_default()) as usize;
-        if crc32c::crc32c(checked).to_le_bytes() != crc || count > PAGE_ROWS {
-            return Err(StoreError::Damaged);
-        }
-
-        let rows = checked.chunks_exact(ROW_BYTES).take(count);
-        rows.map(|row| Row::decode(row).ok_or(StoreError::Damaged))
-            .collect()
-    }
-
-    /// Reads a stream's index rows. The rows that locate its records come first, in ascending order. If the stream has
-    /// deletions, one last row locates them all.
-    pub(super) fn lookup(&self, file: &dyn DiskFile, stream: Stream) -> Result<Vec<Row>, StoreError> {
-        let mark = fence(&stream.key);
-        let mut page = self.first_page(&stream.key);
-        let mut found = Vec::new();
-        let wanted = (stream.key, stream.kind);
-        while page < self.fences.len() && self.fences[page] <= mark {
-            let rows = self.page(file, page)?;
-            let begin = rows.partition_point(|r| (r.stream.key, r.stream.kind) < wanted);
-            let of_stream = rows[begin..].iter().take_while(|r| r.stream == stream);
-            let before = found.len();
-            found.extend(of_stream.copied());
-
-            // Only rows that reach the end of this page can continue on the next.
-            let end = begin + (found.len() - before);
-            if end < rows.len() {
-                break;
+        let mut table = Table::default();
+        let mut deletions = Vec::new();
+        let mut left = self.rows as usize;
+        for page in pages.chunks(PAGE) {
+            for bytes in checked(page)?.chunks_exact(ROW_BYTES).take(left) {
+                left -= 1;
+                let row = StoredRow::decode(bytes).ok_or(StoreError::Damaged)?;
+                if row.is_deletion {
+                    deletions.push(row);
+                } else {
+                    table
+                        .records
+                        .push((row.stream, Row::of(&row).ok_or(StoreError::Damaged)?));
+                }
             }
-            page += 1;
         }
-        Ok(found)
+
+        // The blocks of deleted ranges lie just before the pages, in the order of their rows.
+        let Some(begin) = deletions.first().map(|row| row.offset) else {
+            return Ok(table);
+        };
+        let mut blocks = vec![0; self.rows_at.saturating_sub(begin) as usize];
+        file.read_at(&mut blocks, begin).map_err(read_failed)?;
+        let mut rest = &blocks[..];
+        for row in deletions {
+            let count = row.count as usize;
+            let length = count * RANGE_BYTES + count.div_ceil(BLOCK_RANGES) * CRC_BYTES;
+            let blocks = rest.split_off(..length).ok_or(StoreError::Damaged)?;
+            table.deletions.push((row.stream, decode_ranges(blocks)?));
+        }
+        Ok(table)
     }
 }
 
+/// What an index file says about its streams, apart from the entries of single records.
+#[derive(Default)]
+pub(super) struct Table {
+    pub(super) records: Vec<(Stream, Row)>,
+    pub(super) deletions: Vec<(Stream, Ranges)>,
+}
+
+/// Locates the entries of one stream's records in an index file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Row {
+    /// The number of the first record.
+    pub(super) first: u64,
+    /// The number of the last record, minus `first`.
+    span: u32,
+    /// Number of entries.
+    pub(super) count: u32,
+    /// Offset of the row's first block in the index file.
+    offset: u64,
+}
+
 impl Row {
-    pub(super) fn stream(&self) -> Stream {
-        self.stream
+    fn of(stored: &StoredRow) -> Option<Self> {
+        Some(Self {
+            first: stored.first,
+            span: stored.last.checked_sub(stored.first)?.try_into().ok()?,
+            count: stored.count,
+            offset: stored.offset,
+        })
     }
 
-    pub(super) fn position(&self) -> Position {
-        (self.stream.key, self.stream.kind)
+    /// The number of the last record.
+    pub(super) fn last(&self) -> u64 {
+        self.first + u64::from(self.span)
     }
 
-    pub(super) fn is_deletion(&self) -> bool {
-        self.is_deletion
+    /// How many numbers between the first and the last have no record in this row.
+    pub(super) fn unused_numbers(&self) -> u64 {
+        (u64::from(self.span) + 1).saturating_sub(self.count.into())
+    }
+
+    /// The block of entries that holds record `seq`, computed without reading. Returns `None` if the row's numbers have
+    /// gaps or do not include `seq`.
+    pub(super) fn block_of(&self, seq: u64) -> Option<usize> {
+        (self.unused_numbers() == 0 && (self.first..=self.last()).contains(&seq))
+            .then(|| (seq - self.first) as usize / BLOCK_ENTRIES)
+    }
+
+    /// Number of blocks of entries.
+    pub(super) fn blocks(&self) -> usize {
+        (self.count as usize).div_ceil(BLOCK_ENTRIES)
     }
 
     /// Reads the entries in blocks `from..to` of this row.
@@ -548,24 +552,20 @@ impl Row {
             crc: rest.u32()?,
         })
     }
+}
 
-    /// Reads the ranges of a deletion row.
-    pub(super) fn ranges(&self, file: &dyn DiskFile) -> Result<Ranges, StoreError> {
-        let count = self.count as usize;
-        let mut bytes = vec![0; count * RANGE_BYTES + count.div_ceil(BLOCK_RANGES) * CRC_BYTES];
-        file.read_at(&mut bytes, self.offset).map_err(read_failed)?;
-
-        let mut ranges = Ranges::default();
-        for block in bytes.chunks(BLOCK_RANGES * RANGE_BYTES + CRC_BYTES) {
-            for range in checked(block)?.chunks_exact(RANGE_BYTES) {
-                let mut rest = FieldReader(range);
-                if let (Some(from), Some(to)) = (rest.u64(), rest.u64()) {
-                    ranges.add(from, to);
-                }
+/// Decodes the blocks of one stream's deleted ranges.
+fn decode_ranges(blocks: &[u8]) -> Result<Ranges, StoreError> {
+    let mut ranges = Ranges::default();
+    for block in blocks.chunks(BLOCK_RANGES * RANGE_BYTES + CRC_BYTES) {
+        for range in checked(block)?.chunks_exact(RANGE_BYTES) {
+            let mut rest = FieldReader(range);
+            if let (Some(from), Some(to)) = (rest.u64(), rest.u64()) {
+                ranges.add(from, to);
             }
         }
-        Ok(ranges)
     }
+    Ok(ranges)
 }
 
 /// Verifies a block's checksum and strips it.
@@ -616,7 +616,12 @@ pub(super) fn write_with(
     fill: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
 ) -> io::Result<()> {
     let new = path.with_extension("idx.new");
-    fill(&*disk.create(&new)?)?;
+    if let Err(error) = fill(&*disk.create(&new)?) {
+        // The part that was written takes space, and names records that may have to be erased. If its removal fails too,
+        // the next start removes it.
+        let _ = disk.remove(&new);
+        return Err(error);
+    }
     disk.rename(&new, path)?;
     match path.parent() {
         Some(folder) => disk.sync_folder(folder),

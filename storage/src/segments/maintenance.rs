@@ -1,38 +1,28 @@
-//! The log's background thread, which does the slow work so that writers need not. It preallocates a writer's next
-//! segment, seals full ones (writes the index file and lists the segment in the manifest), and runs compactions and
-//! erasure passes. It has a low priority and pauses between steps. Writers wait when too many segments are unsealed, so
-//! sealing and preallocation also run in the pauses of a compaction.
+//! The thread that does the writers' slow work for them. It preallocates a writer's next segment, and seals full ones: it
+//! writes the index file, and lists the segment in the manifest and the catalog. It has a low priority and pauses between
+//! steps. Writers wait when too many segments are unsealed, so compactions have [their own thread](super::compactor).
 
 use super::committer::Open;
+use super::compactor::Waiters;
 use super::index::{self, MemoryIndex, SegmentVersion, Summary};
 use super::manifest::{Change, State};
-use super::ranges::Ranges;
-use super::reader::within;
 use super::view::{Hot, Sealed};
 use super::{Core, Purpose};
-use super::{compact, direct, erase, release};
+use super::{compact, dead, direct};
 use crate::StoreError;
 use crate::internal::pace::Pace;
-use crate::stream::Stream;
 use crate::wake_queue::{Parked, WakeQueue};
+use std::cell::Cell;
 use std::collections::HashMap;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The thread's `nice` value. At 10, a busy thread of normal priority gets nine times as much CPU.
+/// The `nice` value of the log's background threads. At 10, a busy thread of normal priority gets nine times as much CPU.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
 
-/// Errors that may clear up: no space, or a folder that was moved.
-const TRANSIENT: [ErrorKind; 4] = [
-    ErrorKind::StaleNetworkFileHandle,
-    ErrorKind::StorageFull,
-    ErrorKind::QuotaExceeded,
-    ErrorKind::FileTooLarge,
-];
 /// Minimum preallocation of a spare segment. After a failed write, the log creates a spare segment to test whether
 /// writes work again, and that test must fail on a disk that is still full.
 const PROBE_BYTES: u64 = 1 << 20;
@@ -54,8 +44,8 @@ pub(super) enum Task {
     /// Create a spare segment, to be used next, for the writer with this number. It is requested when the writer's open
     /// segment is half full, and after a failed write, to test whether writes work again.
     NextSegment(usize),
-    /// Add newly deleted records to their segments' `dead_bytes`, and compact the segments that are worth it. Then run
-    /// an erasure pass if a caller of `LogEraser::erase` is waiting for one.
+    /// Seal what is still unsealed, and then wake the compactor for the [`Maintenance::waiters`]. They take this way so
+    /// that the segments that ended before their call are sealed first.
     Compact,
 }
 
@@ -67,18 +57,14 @@ pub(super) struct Maintenance {
     /// Per writer: whether a spare segment has been requested.
     next_segment_wanted: Vec<AtomicBool>,
     compaction_wanted: AtomicBool,
-    /// Callers that wait for a round of compaction. Dropping their senders at its end wakes them.
-    compaction_waiters: Mutex<Vec<std::sync::mpsc::Sender<()>>>,
-    /// Callers waiting for the next erasure pass.
-    pub(super) erase_waiters: Mutex<Vec<erase::Waiter>>,
+    /// Callers that have not been passed on to the compactor yet.
+    pub(super) waiters: Mutex<Waiters>,
     /// A sealing attempt failed since this was last cleared.
     pub(super) seal_failed: AtomicBool,
     /// Wakes waiting writers after each attempt to seal a segment.
     seal_attempted: Condvar,
     /// The mutex for waiting on `seal_attempted`. It guards no data.
     seal_wait: Mutex<()>,
-    /// Recent deletions that have not yet been added to the `dead_bytes` of the segments that hold their records.
-    deleted: Mutex<Vec<(Stream, Ranges)>>,
     /// Emptied in-memory indexes of sealed segments, for reuse by new ones.
     held: Mutex<Vec<MemoryIndex>>,
     /// The buffer in which index files are encoded.
@@ -87,19 +73,8 @@ pub(super) struct Maintenance {
 }
 
 /// Locks a mutex, even if it is poisoned.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl super::SegmentLog {
-    /// [`crate::Store::reclaim`].
-    pub(crate) fn reclaim(&self) {
-        let maintenance = &self.core.maintenance;
-        let (waiter, ended) = std::sync::mpsc::channel();
-        lock(&maintenance.compaction_waiters).push(waiter);
-        maintenance.request(Task::Compact);
-        let _ = ended.recv();
-    }
 }
 
 impl Maintenance {
@@ -111,12 +86,10 @@ impl Maintenance {
             next_segments: Mutex::default(),
             next_segment_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
             compaction_wanted: AtomicBool::new(false),
-            compaction_waiters: Mutex::default(),
-            erase_waiters: Mutex::default(),
+            waiters: Mutex::default(),
             seal_failed: AtomicBool::new(false),
             seal_attempted: Condvar::new(),
             seal_wait: Mutex::default(),
-            deleted: Mutex::default(),
             held: Mutex::default(),
             index: Mutex::default(),
             last_sealed: Mutex::new(Instant::now()),
@@ -151,10 +124,11 @@ impl Maintenance {
         drop(self.seal_attempted.wait_timeout(guard, Duration::from_millis(20)));
     }
 
-    /// Records committed deletions and requests a round of compaction.
-    pub(super) fn was_deleted(&self, deletes: Vec<(Stream, Ranges)>) {
-        lock(&self.deleted).extend(deletes);
-        self.request(Task::Compact);
+    /// Has a failed sealing tried again. The disk may have room by now, and only sealed segments can be compacted.
+    pub(super) fn retry_sealing(&self) {
+        if self.seal_failed.load(Ordering::Relaxed) {
+            self.request(Task::Compact);
+        }
     }
 
     /// Lets each writer request a spare segment again. Called after a failed write, because creating a spare segment
@@ -204,18 +178,12 @@ impl Maintenance {
 pub(super) fn run(core: &Arc<Core>) {
     let tasks = &core.maintenance.tasks;
     tasks.waker(0).register();
-    lower_priority();
-
-    if let Err(stopped) = compact::count_all(core) {
-        report(&stopped, "deleted records could not be counted");
-    }
-    run_compaction(core);
+    lower_priority(core);
 
     while let Some(task) = tasks.pop_wait(0, || core.tasks_closed()) {
         // Tasks skipped at shutdown are redone by the next start.
-        if !core.tasks_closed() && perform(core, task) {
-            run_compaction(core);
-            erase::serve(core);
+        if !core.tasks_closed() {
+            perform(core, task);
         }
     }
 
@@ -228,57 +196,38 @@ pub(super) fn run(core: &Arc<Core>) {
 
 /// Lowers this thread's priority. Under load it uses much of a core, which would delay a shard on the same core. If the
 /// priority cannot be lowered, only latency suffers, so the error is ignored.
-fn lower_priority() {
+pub(super) fn lower_priority(core: &Core) {
     #[cfg(target_os = "linux")]
-    if crate::internal::priority::may_set_priority() {
+    if core.options.is_paced && crate::internal::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
     }
 }
 
-/// Runs queued tasks in the middle of a long compaction, because writers wait for sealing and spare segments.
-pub(super) fn run_urgent_tasks(core: &Arc<Core>) {
-    let mut is_untidy = false;
-    while !core.tasks_closed()
-        && let Some(task) = core.maintenance.tasks.pop()
-    {
-        is_untidy |= perform(core, task);
-    }
-    if is_untidy {
-        core.maintenance.request(Task::Compact);
+fn perform(core: &Arc<Core>, task: Task) {
+    let maintenance = &core.maintenance;
+    match task {
+        // Also seal the other full segments, whose requests may have been dropped by a full queue.
+        Task::Seal(number) => note_sealing(core, seal_up_to(core, number).and_then(|()| seal_complete(core))),
+        Task::NextSegment(writer) => create_spare_segment(core, writer),
+        Task::Compact => {
+            maintenance.compaction_wanted.store(false, Ordering::Relaxed);
+            let waiters = std::mem::take(&mut *lock(&maintenance.waiters));
+
+            maintenance.seal_failed.store(false, Ordering::Relaxed);
+            note_sealing(core, seal_complete(core));
+            core.compactor.wake(waiters);
+        }
     }
 }
 
-/// Runs one task. Returns whether there may now be something to compact.
-fn perform(core: &Arc<Core>, task: Task) -> bool {
-    match task {
-        Task::Seal(number) => {
-            // Also seal the other full segments, whose requests may have been dropped by a full queue.
-            let sealed = seal_up_to(core, number).and_then(|()| seal_complete(core));
-            if sealed.is_err() {
-                core.maintenance.seal_failed.store(true, Ordering::Relaxed);
-            }
-            core.maintenance.seal_attempted.notify_all();
-            if let Err(error) = sealed {
-                // A later `Seal` or `Compact` task may try again before the next start.
-                tracing::error!(%error, "a segment could not be sealed; it is tried again at the next start");
-            }
-            sealed.is_ok()
-        }
-        Task::NextSegment(writer) => {
-            create_spare_segment(core, writer);
-            false
-        }
-        Task::Compact => {
-            core.maintenance.compaction_wanted.store(false, Ordering::Relaxed);
-            // Sealing that failed for lack of space may work now, and lets compaction free more.
-            if core.maintenance.seal_failed.swap(false, Ordering::Relaxed) {
-                for number in complete(core) {
-                    core.maintenance.request(Task::Seal(number));
-                }
-            }
-            true
-        }
+/// Tells the waiting writers how an attempt to seal has ended, and logs a failure.
+fn note_sealing(core: &Core, result: Result<(), StoreError>) {
+    if let Err(error) = result {
+        core.maintenance.seal_failed.store(true, Ordering::Relaxed);
+        // A later `Seal` or `Compact` task may try again before the next start.
+        tracing::error!(%error, "a segment could not be sealed; it is tried again at the next start");
     }
+    core.maintenance.seal_attempted.notify_all();
 }
 
 /// Creates the segment that a writer will use next.
@@ -318,57 +267,10 @@ pub(super) fn complete(core: &Core) -> Vec<u64> {
         .collect()
 }
 
-pub(super) fn seal_complete(core: &Arc<Core>) -> Result<(), StoreError> {
+fn seal_complete(core: &Arc<Core>) -> Result<(), StoreError> {
     complete(core)
         .into_iter()
         .try_for_each(|number| seal_up_to(core, number))
-}
-
-/// Counts recent deletions, then compacts until no segment is worth rewriting or a compaction fails.
-pub(super) fn run_compaction(core: &Arc<Core>) {
-    // The waiting callers wake when this function returns and drops their senders.
-    let _waiters = std::mem::take(&mut *lock(&core.maintenance.compaction_waiters));
-
-    let deleted = std::mem::take(&mut *lock(&core.maintenance.deleted));
-    for (stream, ranges) in deleted {
-        if let Err(error) = compact::count(&core.reader, stream, &ranges) {
-            tracing::error!(%error, "deleted records could not be counted");
-        }
-    }
-
-    // This rebuilds only the indexes that reads have found damaged, and returns a running total.
-    let mut rebuilt_total = core.reader.rebuild_indexes();
-    loop {
-        let inputs = compact::candidates(core);
-        if inputs.is_empty() || core.tasks_closed() {
-            return;
-        }
-
-        let compacted = compact::compact(core, &inputs);
-        let total_before = std::mem::replace(&mut rebuilt_total, core.reader.rebuild_indexes());
-        match compacted {
-            Ok(()) => tracing::debug!(segments = inputs.len(), "rewrote segments"),
-            // The compaction met a damaged index, which has now been rebuilt.
-            Err(compact::Stopped::Store(StoreError::Damaged)) if rebuilt_total > total_before => {}
-            Err(stopped) => {
-                report(&stopped, "segments could not be rewritten");
-                // After a transient error, a later compaction tries these segments again. After any other error, they
-                // are not chosen again until the log is reopened.
-                let is_transient = match &stopped {
-                    compact::Stopped::Io(error) => TRANSIENT.contains(&error.kind()),
-                    compact::Stopped::Store(error) => *error == StoreError::NotCommitted,
-                    compact::Stopped::Closed => true,
-                };
-                if !is_transient {
-                    for input in &inputs {
-                        input.compaction_failed.store(true, Ordering::Relaxed);
-                    }
-                }
-                return;
-            }
-        }
-        release::release(core, inputs);
-    }
 }
 
 /// Logs why a compaction stopped, unless the reason is that the log is closing.
@@ -424,6 +326,7 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     let summary = Summary::read(&*index, &version)
         .map_err(io)?
         .ok_or(StoreError::Damaged)?;
+    let table = summary.table(&*index)?;
 
     // Recovery does not read sealed segments, so the usages that this segment's commits have set must be saved in the
     // manifest. All unsaved usages are saved with them.
@@ -453,13 +356,16 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
     }
     change.commit(&*core.control)?;
 
-    let mut sealed = Sealed::new(version, summary, core.files.clone());
+    let mut sealed = Sealed::new(version, summary, &table, core.files.clone());
     // Reads and snapshots may still hold this handle, and `release` must not shrink the file while they do.
     sealed.hot_file = Some(Arc::downgrade(&file));
     let sealed = Arc::new(sealed);
-    sealed
-        .dead_bytes
-        .store(dead_bytes(core, &sealed, &memory_index), Ordering::Relaxed);
+    let began = Cell::new(Instant::now());
+    core.reader.catalog.add(&sealed, &table, &|| {
+        throttle(core, began.get());
+        began.set(Instant::now());
+    });
+    dead::count_at_sealing(&core.reader, &sealed, &memory_index);
 
     let mut view = core.view.write();
     view.switch(&[number], [sealed]);
@@ -474,6 +380,7 @@ fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
             view.usage.remove(&realm);
         }
     }
+    core.compactor.was_sealed(table.records.len());
     drop(view);
 
     // Recycling keeps each stream's allocation for the next segment. That is of no use in an import, which writes
@@ -512,31 +419,11 @@ fn write_index(core: &Core, path: &Path, held: &MemoryIndex, of: &SegmentVersion
 /// log is closing. When all cores are busy, a thread that never sleeps keeps its core for milliseconds and delays the
 /// others.
 fn throttle(core: &Core, began: Instant) {
+    if !core.options.is_paced {
+        return;
+    }
     let is_behind = complete(core).len() > THROTTLED_BACKLOG_MAX;
     if !is_behind && !core.closed() && !core.is_importing.load(Ordering::Relaxed) {
         PACE.pause_after(began.elapsed());
     }
-}
-
-/// The bytes of the segment's records that were deleted before it was sealed. Only deletions that are stored in
-/// unsealed segments are counted here. If a deletion is in another writer's segment that is already sealed, it is
-/// counted later, at the next start or erasure pass.
-fn dead_bytes(core: &Core, sealed: &Sealed, held: &MemoryIndex) -> u64 {
-    let view = core.view.read();
-    let deletes = view.hot.iter().flat_map(|hot| &hot.held.deletes);
-
-    let mut bytes = 0;
-    for (stream, ranges) in deletes {
-        if let Some(entries) = held.streams.get(stream)
-            && let Some(first) = entries.first()
-            && let Some(last) = entries.last()
-        {
-            for range in sealed.newly_dead(*stream, ranges, first.seq, last.seq) {
-                // An empty record counts as one byte.
-                let sizes = within(entries, range).iter().map(|e| u64::from(e.bytes.max(1)));
-                bytes += sizes.sum::<u64>();
-            }
-        }
-    }
-    bytes
 }

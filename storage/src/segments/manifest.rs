@@ -83,7 +83,6 @@ pub(super) enum State {
 
 impl State {
     /// Whether an import or a compaction produced the segment.
-    #[cfg(test)]
     pub(super) fn is_rewritten(&self) -> bool {
         matches!(
             self,

@@ -12,6 +12,9 @@ pub(crate) trait ManifestStore: Send + Sync {
 
     fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>);
 
+    /// The realm that owns a group, by which a compaction sorts. This call blocks.
+    fn group_owner(&self, group: &[u8; 32]) -> Result<Option<RealmId>, StoreError>;
+
     /// Every directory entry of a kind. A repair needs the owner of each group to recompute the realms' usage.
     fn directory(&self, kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>;
 }

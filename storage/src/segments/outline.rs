@@ -2,6 +2,7 @@
 //! as the stream's history grows.
 
 use super::SegmentLog;
+use super::cursor::{Cursor, Location, Source};
 use super::ranges::Ranges;
 use super::reader::Reader;
 use crate::StoreError;
@@ -39,28 +40,31 @@ impl Reader {
     /// The numbers of the stream's records that are not deleted.
     fn runs(&self, stream: Stream) -> Result<Ranges, StoreError> {
         let mut written = Ranges::default();
-        let mut deleted = Ranges::default();
-        let rows = self.with_route(stream, |route, view| {
-            deleted.add_all(&route.deleted);
-            for hot in &view.hot {
-                for entry in hot.held.streams.get(&stream).into_iter().flatten() {
-                    written.add(entry.seq, entry.seq);
-                }
-                if let Some(ranges) = hot.held.deletes.get(&stream) {
-                    deleted.add_all(ranges);
+        let (extents, deleted) = self.with_stream(stream, |found| {
+            for (_, entries) in found.hot() {
+                for run in entries.chunk_by(|a, b| a.seq + 1 == b.seq) {
+                    written.add(run[0].seq, run[run.len() - 1].seq);
                 }
             }
-            route.rows.clone()
-        })?;
+            (
+                Vec::from_iter(found.extents_from(0).cloned()),
+                found.deleted_from(0),
+            )
+        });
 
-        for (segment, row) in rows {
-            let has_gaps = row.last - row.first >= u64::from(row.count);
-            if has_gaps {
-                for entry in segment.read_index(|index| row.entries(index, 0, row.blocks()))? {
-                    written.add(entry.seq, entry.seq);
-                }
-            } else {
-                written.add(row.first, row.last);
+        // Overlapping extents usually fill each other's gaps, and their counts show that without a read.
+        for overlapping in extents.chunk_by(|earlier, next| next.row.first <= earlier.reach) {
+            let first = overlapping[0].row.first;
+            let last = overlapping[overlapping.len() - 1].reach;
+            let count: u64 = overlapping.iter().map(|extent| u64::from(extent.row.count)).sum();
+            if count > last - first {
+                written.add(first, last);
+                continue;
+            }
+
+            let mut cursor = Cursor::new(overlapping.iter().map(Source::cold).collect(), Ranges::default());
+            while let Some(Location { entry, .. }) = cursor.next()? {
+                written.add(entry.seq, entry.seq);
             }
         }
 

@@ -13,6 +13,10 @@ impl Ranges {
         self.0.is_empty()
     }
 
+    pub(super) fn first(&self) -> Option<u64> {
+        self.0.first().map(|(from, _)| *from)
+    }
+
     pub(super) fn last(&self) -> Option<u64> {
         self.0.last().map(|(_, to)| *to)
     }
@@ -28,10 +32,19 @@ impl Ranges {
         (n <= to).then_some(to)
     }
 
+    /// The ranges that end at `n` or later.
+    pub(super) fn ending_from(&self, n: u64) -> &[(u64, u64)] {
+        &self.0[self.0.partition_point(|(_, end)| *end < n)..]
+    }
+
+    /// How many numbers of `from..=to` are not in the set. The range must not be that of all numbers.
+    pub(super) fn count_outside(&self, from: u64, to: u64) -> u64 {
+        self.gaps(from, to).map(|(from, to)| to - from + 1).sum()
+    }
+
     /// The pieces of `from..=to` that are not in the set.
     pub(super) fn gaps(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
-        let first_relevant = self.0.partition_point(|(_, end)| *end < from);
-        let mut ranges = self.0[first_relevant..].iter();
+        let mut ranges = self.ending_from(from).iter();
         let mut next = Some(from);
         std::iter::from_fn(move || {
             loop {

@@ -3,11 +3,12 @@
 //! first opening of a copy it also picks the number at which new records begin. The parser of whole segments is here too,
 //! shared with the scan and `drover verify`.
 
+use super::catalog::Catalog;
 use super::disk::DiskFile;
 use super::format::{Commit, Contents, SEGMENT_HEAD, SegmentHead};
-use super::index::{self, MemoryIndex, SegmentVersion, Summary};
+use super::index::{self, MemoryIndex, SegmentVersion, Summary, Table};
 use super::manifest;
-use super::scan::{Scanned, Unacknowledged, scan_log};
+use super::scan::{ListedSegment, Scanned, Unacknowledged, scan_log};
 use super::synced::{Synced, WRITERS_MAX};
 use super::view::{Files, Sealed, View};
 use crate::RealmId;
@@ -27,6 +28,7 @@ const ADVICE: &str = "Nothing was changed. `drover verify` lists all damage; res
 /// A recovered log, ready for new commits.
 pub(super) struct Recovered {
     pub(super) view: View,
+    pub(super) catalog: Catalog,
     pub(super) synced: Synced,
     /// The number the next segment gets.
     pub(super) next_number: u64,
@@ -188,12 +190,11 @@ impl Scanned {
         let folder = &*files.folder;
 
         let mut sealed = Vec::with_capacity(self.sealed.len());
-        for (version, summary) in std::mem::take(&mut self.sealed) {
-            let summary = match summary {
-                Some(summary) => summary,
-                None => reindex(&files, &version)?,
-            };
-            sealed.push(Arc::new(Sealed::new(version, summary, files.clone())));
+        let catalog = Catalog::default();
+        for listed in std::mem::take(&mut self.sealed) {
+            let (segment, table) = open_sealed(&files, listed)?;
+            catalog.add(&segment, &table, &|| {});
+            sealed.push(segment);
         }
         let none_replaced = &[];
         self.view.switch(none_replaced, sealed);
@@ -245,6 +246,7 @@ impl Scanned {
 
         Ok(Recovered {
             view: self.view,
+            catalog,
             synced: self.synced,
             found: self.found,
             next_number: self.next_number,
@@ -253,6 +255,25 @@ impl Scanned {
             open: self.open,
         })
     }
+}
+
+/// Reads the rows of a sealed segment's index. It rebuilds the index if that is missing, or the rows are damaged.
+fn open_sealed(files: &Arc<Files>, listed: ListedSegment) -> Result<(Arc<Sealed>, Table), OpenError> {
+    let path = files.index_path(listed.of.number);
+    let with_table = |summary: Summary| {
+        let table = summary
+            .table(&*files.disk.open(&path)?)
+            .map_err(io::Error::other)?;
+        Ok((summary, table))
+    };
+    let (summary, table) = match listed.summary.map(with_table) {
+        Some(Ok(found)) => found,
+        _ => with_table(reindex(files, &listed.of)?).map_err(|e| io_error(&path, e))?,
+    };
+
+    let mut segment = Sealed::new(listed.of, summary, &table, files.clone());
+    segment.is_rewritten = listed.is_rewritten;
+    Ok((Arc::new(segment), table))
 }
 
 /// Rebuilds a sealed segment's index, replacing any existing file.

@@ -1,18 +1,18 @@
 //! Frees the files of replaced segments in small steps. A file system that discards freed blocks makes every sync wait
 //! while it does so, which takes tens of milliseconds for a whole segment.
 
+use super::compactor::Steps;
 use super::view::Sealed;
-use super::{Core, Purpose, compact};
+use super::{Core, Purpose};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 /// Bytes freed in one step.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Drops the inputs of a compaction, and shrinks their files step by step. A segment that somebody still reads is left
 /// alone, and is freed all at once when its last reader lets go.
-pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
+pub(super) fn release(core: &Core, steps: &Steps<'_>, inputs: Vec<Arc<Sealed>>) {
     let first_number = core.next_number.load(Relaxed);
     let first_lsn = core.next_lsn.load(Relaxed);
     for (earlier_inputs, segment) in (0_u64..).zip(inputs.into_iter().filter_map(Arc::into_inner)) {
@@ -44,7 +44,6 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
         for file in files.into_iter().flatten().filter(|file| file.is_unlinked()) {
             let mut length = file.length().unwrap_or(0);
             while length > 0 && !is_urgent() {
-                let began = Instant::now();
                 length = length.saturating_sub(STEP_BYTES);
                 if file.set_length(length).is_err() {
                     break;
@@ -52,7 +51,7 @@ pub(super) fn release(core: &Arc<Core>, inputs: Vec<Arc<Sealed>>) {
                 // A pause between steps leaves the disk to the writers' syncs, so it is needed only if they have made
                 // commits since this call began.
                 if core.next_lsn.load(Relaxed) > first_lsn {
-                    compact::throttle(core, began);
+                    steps.pause();
                 }
             }
         }

@@ -26,13 +26,13 @@ impl SegmentLog {
     }
 
     pub(crate) fn head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.ask(move |reader| reader.head(stream), done);
+        self.ask(move |reader| Ok(reader.head(stream)), done);
     }
 
     /// The highest number that the stream itself has used. Unlike `head`, this ignores the [floor](Kind::floor), which
     /// stands in for the numbers of removed streams of the same kind.
     pub(crate) fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
-        self.ask(move |reader| reader.own_head(stream), done);
+        self.ask(move |reader| Ok(reader.own_head(stream)), done);
     }
 
     pub(crate) fn outline(&self, stream: Stream, last: u64, done: Done<Option<Outline>>) {

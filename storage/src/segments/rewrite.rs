@@ -3,7 +3,7 @@
 
 use super::disk::{DiskFile, write_paced};
 use super::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};
-use super::index::{self, MemoryIndex, SegmentVersion, Summary};
+use super::index::{self, MemoryIndex, SegmentVersion, Summary, Table};
 use super::manifest::{REWRITTEN, State};
 use super::ranges::Ranges;
 use super::view::{Files, Sealed};
@@ -48,7 +48,8 @@ struct OpenSegment {
 
 /// A complete, durable segment with its index.
 pub(super) struct Finished {
-    pub(super) sealed: Sealed,
+    pub(super) sealed: Arc<Sealed>,
+    pub(super) table: Table,
     pub(super) state: State,
 }
 
@@ -80,7 +81,7 @@ impl<'a> Rewriter<'a> {
     pub(super) fn add(&mut self, append: Append) -> io::Result<Option<Finished>> {
         self.pending_bytes += append.bytes.len() + 64;
         self.pending.appends.push(append);
-        if self.pending_bytes < COMMIT_BYTES {
+        if self.pending_bytes < COMMIT_BYTES.min(self.segment_bytes as usize) {
             return Ok(None);
         }
         self.flush()?;
@@ -98,7 +99,8 @@ impl<'a> Rewriter<'a> {
     /// Ends the segment, if anything was added since the last one ended.
     pub(super) fn finish(&mut self) -> io::Result<Option<Finished>> {
         self.flush()?;
-        let Some(segment) = self.open.take() else {
+        // The segment stays open until it is complete, so that `abandon` removes it after a failure.
+        let Some(segment) = &self.open else {
             return Ok(None);
         };
         segment.file.set_length(segment.version.length)?;
@@ -111,7 +113,7 @@ impl<'a> Rewriter<'a> {
             None => index::write(&*self.files.disk, &path, &bytes)?,
         }
 
-        // The index is read back from its file, for the summary that readers keep in memory.
+        // The index is read back from its file, for the parts that readers keep in memory.
         let index = self.files.disk.open(&path)?;
         let summary = Summary::read(&*index, &segment.version)?.ok_or_else(|| {
             io::Error::new(
@@ -125,8 +127,14 @@ impl<'a> Rewriter<'a> {
             length: segment.version.length,
             last_lsn: summary.last_lsn,
         };
+        let table = summary.table(&*index).map_err(io::Error::other)?;
+        let mut sealed = Sealed::new(segment.version, summary, &table, self.files.clone());
+        sealed.is_rewritten = true;
+
+        self.open = None;
         Ok(Some(Finished {
-            sealed: Sealed::new(segment.version, summary, self.files.clone()),
+            sealed: Arc::new(sealed),
+            table,
             state,
         }))
     }
@@ -193,9 +201,10 @@ fn create(files: &Files, store: [u8; 16], number: u64) -> io::Result<OpenSegment
 
     let file = files.disk.create(&files.segment_path(number))?;
     // As in every segment, the header is synced first, so that recovery can identify what a crash leaves.
-    file.write_at(&head.encode(), 0)?;
-    file.sync()?;
-    files.disk.sync_folder(&files.folder)?;
+    file.write_at(&head.encode(), 0)
+        .and_then(|()| file.sync())
+        .and_then(|()| files.disk.sync_folder(&files.folder))
+        .inspect_err(|_| files.remove(number))?;
     Ok(OpenSegment {
         version: SegmentVersion {
             store,

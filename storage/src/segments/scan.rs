@@ -29,8 +29,7 @@ pub(super) struct Scanned {
     pub(super) synced: Synced,
     /// The unsealed segments and the usages that they record.
     pub(super) view: View,
-    /// The sealed segments, each with its summary unless its index must be rebuilt.
-    pub(super) sealed: Vec<(SegmentVersion, Option<Summary>)>,
+    pub(super) sealed: Vec<ListedSegment>,
     pub(super) change: Change,
     pub(super) next_number: u64,
     pub(super) last_lsn: u64,
@@ -51,6 +50,14 @@ pub(super) struct Scanned {
     pub(super) unacknowledged: Vec<Unacknowledged>,
     /// Torn tails to truncate: path, file and offset.
     pub(super) torn_tails: Vec<(PathBuf, Arc<dyn DiskFile>, u64)>,
+}
+
+/// A segment that the manifest lists as sealed.
+pub(super) struct ListedSegment {
+    pub(super) of: SegmentVersion,
+    pub(super) is_rewritten: bool,
+    /// `None` if its index must be rebuilt.
+    pub(super) summary: Option<Summary>,
 }
 
 /// Intact commits that were not acknowledged. They may exist only in the page cache: their sync never ran, or it failed,
@@ -166,7 +173,11 @@ pub(super) fn scan_log(
                 let path =
                     path.ok_or_else(|| damaged(files.segment_path(number), "this segment is missing"))?;
                 let summary = scanned.summary(&of, &path)?;
-                scanned.sealed.push((of, summary));
+                scanned.sealed.push(ListedSegment {
+                    of,
+                    is_rewritten: state.is_rewritten(),
+                    summary,
+                });
                 scanned.last_lsn = scanned.last_lsn.max(last_lsn);
             }
         }
@@ -200,8 +211,8 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 impl Scanned {
     /// Segments whose index must be rebuilt.
     pub(super) fn unindexed(&self) -> impl Iterator<Item = u64> {
-        let missing = self.sealed.iter().filter(|(_, summary)| summary.is_none());
-        missing.map(|(of, _)| of.number)
+        let missing = self.sealed.iter().filter(|listed| listed.summary.is_none());
+        missing.map(|listed| listed.of.number)
     }
 
     /// Checks a sealed segment's length and reads its index summary. Returns `None` if the index is missing or invalid.

@@ -1,5 +1,6 @@
 //! The log on a simulated disk.
 
+mod aging;
 mod crashes;
 mod damage;
 mod direct;

@@ -4,8 +4,9 @@
 
 use super::disk::{Disk, DiskFile};
 use super::format::Contents;
-use super::index::{MemoryIndex, SegmentVersion, Summary};
+use super::index::{MemoryIndex, SegmentVersion, Summary, Table};
 use super::manifest::Usage;
+use super::placement::Placement;
 use super::ranges::Ranges;
 use crate::report::OpenError;
 use crate::stream::Stream;
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 /// The most files of sealed segments that are kept open. The transport leaves up to 512 descriptors unused by client
 /// sockets, and fjall keeps up to 128 of those open for its own files.
@@ -46,6 +47,12 @@ const LOST: u8 = 2;
 pub(super) struct Sealed {
     pub(super) of: SegmentVersion,
     pub(super) summary: Summary,
+    /// Whether a compaction or an import wrote the segment, so that each stream's records lie together.
+    pub(super) is_rewritten: bool,
+    /// Whether it holds deletions of a queue or an inbox, which name a stream that an erasure may have to remove.
+    pub(super) has_transient_deletions: bool,
+    /// See [`super::placement::of`].
+    pub(super) placement: OnceLock<Placement>,
     files: Arc<Files>,
     /// The file handle that the segment had before it was sealed. Reads and snapshots from that time may still hold it,
     /// and the file must not be shrunk while they do.
@@ -57,6 +64,8 @@ pub(super) struct Sealed {
     counted: Mutex<HashMap<Stream, Ranges>>,
     /// Set when compacting the segment has failed permanently, so that it is no longer a candidate.
     pub(super) compaction_failed: AtomicBool,
+    /// Set when it is unknown whether the manifest has replaced the segment. Only the next start can tell.
+    pub(super) is_undecided: AtomicBool,
     /// The state of the index file: [`INTACT`], [`DAMAGED`] or [`LOST`].
     index: AtomicU8,
     /// Set when a compaction has replaced the segment. Its files are removed when the last reference is dropped.
@@ -64,15 +73,20 @@ pub(super) struct Sealed {
 }
 
 impl Sealed {
-    pub(super) fn new(of: SegmentVersion, summary: Summary, files: Arc<Files>) -> Self {
+    pub(super) fn new(of: SegmentVersion, summary: Summary, table: &Table, files: Arc<Files>) -> Self {
+        let mut deleting = table.deletions.iter();
         Self {
             of,
             summary,
+            is_rewritten: false,
+            has_transient_deletions: deleting.any(|(stream, _)| stream.kind.floor().is_some()),
+            placement: OnceLock::new(),
             files,
             hot_file: None,
             dead_bytes: AtomicU64::new(0),
             counted: Mutex::default(),
             compaction_failed: AtomicBool::new(false),
+            is_undecided: AtomicBool::new(false),
             index: AtomicU8::new(INTACT),
             removed: AtomicBool::new(false),
         }
@@ -84,27 +98,36 @@ impl Sealed {
         self.summary.record_bytes.saturating_sub(dead)
     }
 
-    /// Returns the ranges of `deleted` within `first..=last` that have not been counted in `dead_bytes` yet, and marks
-    /// them as counted.
-    pub(super) fn newly_dead(
+    /// Adds to `dead_bytes` the stream's records in `first..=last` that are in `deleted` and were not counted before.
+    /// `measure` returns the bytes of the records in ascending ranges. If it fails, they stay uncounted.
+    pub(super) fn count_dead<E>(
         &self,
         stream: Stream,
         deleted: &Ranges,
-        first: u64,
-        last: u64,
-    ) -> Vec<(u64, u64)> {
+        (first, last): (u64, u64),
+        measure: impl FnOnce(&[(u64, u64)]) -> Result<u64, E>,
+    ) -> Result<(), E> {
         let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         let mut new = Vec::new();
-        let clipped = deleted
-            .as_slice()
+        for (from, to) in deleted
+            .ending_from(first)
             .iter()
-            .map(|(from, to)| (first.max(*from), last.min(*to)));
-        for (from, to) in clipped.filter(|(from, to)| from <= to) {
+            .take_while(|(from, _)| *from <= last)
+        {
             let counted = counted.entry(stream).or_default();
-            new.extend(counted.gaps(from, to));
-            counted.add(from, to);
+            new.extend(counted.gaps(first.max(*from), last.min(*to)));
         }
-        new
+
+        self.dead_bytes.fetch_add(measure(&new)?, Ordering::Relaxed);
+        for (from, to) in new {
+            counted.entry(stream).or_default().add(from, to);
+        }
+        Ok(())
+    }
+
+    /// Reads the rows of the index file.
+    pub(super) fn table(&self) -> Result<Table, StoreError> {
+        self.read_index(|index| self.summary.table(index))
     }
 
     pub(super) fn segment(&self) -> Result<Arc<dyn DiskFile>, StoreError> {
@@ -248,8 +271,6 @@ pub(super) struct View {
     pub(super) hot: Vec<Hot>,
     /// The sealed segments, in ascending order of their numbers.
     pub(super) sealed: Arc<Vec<Arc<Sealed>>>,
-    /// Incremented whenever `sealed` changes.
-    pub(super) generation: u64,
     /// The usages that are not yet saved in the manifest.
     pub(super) usage: BTreeMap<RealmId, Usage>,
 }
@@ -270,11 +291,17 @@ impl View {
     /// Replaces the segments in `gone`, hot or sealed, with new sealed ones.
     pub(super) fn switch(&mut self, gone: &[u64], new: impl IntoIterator<Item = Arc<Sealed>>) {
         self.hot.retain(|hot| !gone.contains(&hot.of.number));
-        let kept = self.sealed.iter().filter(|s| !gone.contains(&s.of.number));
-        let mut sealed: Vec<_> = kept.cloned().chain(new).collect();
-        sealed.sort_by_key(|s| s.of.number);
-        self.sealed = Arc::new(sealed);
-        self.generation += 1;
+
+        let sealed = Arc::make_mut(&mut self.sealed);
+        for number in gone {
+            if let Ok(at) = sealed.binary_search_by_key(number, |segment| segment.of.number) {
+                sealed.remove(at);
+            }
+        }
+        for segment in new {
+            let at = sealed.partition_point(|other| other.of.number < segment.of.number);
+            sealed.insert(at, segment);
+        }
     }
 }
 
@@ -293,12 +320,5 @@ impl Shared {
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, View> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Hot {
-    /// Whether the segment holds records or deletions of a stream.
-    pub(super) fn concerns(&self, stream: Stream) -> bool {
-        self.held.streams.contains_key(&stream) || self.held.deletes.contains_key(&stream)
     }
 }

@@ -398,7 +398,9 @@ fn await_idle_store(bench: &Bench) -> Result<(), Error> {
         return Ok(());
     };
 
-    for thread in server.threads_named("drover-maintain")? {
+    let mut threads = server.threads_named("drover-maintain")?;
+    threads.extend(server.threads_named("drover-compact")?);
+    for thread in threads {
         let rested = wait::poll(FILL_TIMEOUT, 0, || {
             let mark = thread.mark()?;
             thread::sleep(STORE_IDLE);

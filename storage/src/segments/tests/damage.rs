@@ -25,6 +25,7 @@ fn streams() -> [Stream; 2] {
 fn options() -> Options {
     Options {
         writers: 1,
+        is_paced: false,
         ..Options::new(2_500, 0)
     }
 }

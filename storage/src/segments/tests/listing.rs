@@ -5,7 +5,6 @@ use super::world::{settle, small};
 use super::{FOLDER, STORE, open};
 use crate::contract::{realm, sample, wait};
 use crate::segments::ManifestStore;
-use crate::segments::reader::LISTED_ROUTES_MAX;
 use crate::segments::{Batch, Options, PARTITION, SegmentLog};
 use crate::store::take_bytes;
 use crate::stream::{Kind, Stream};
@@ -40,54 +39,28 @@ fn filled(count: u32, segment_bytes: u64) -> (Sim, SegmentLog) {
     (sim, log)
 }
 
-/// Lists and loads every inbox as a sweep does. Returns the streams visited and the bytes read.
-fn sweep(count: u32, segment_bytes: u64) -> (u64, u64) {
-    let (sim, log) = filled(count, segment_bytes);
-    let (mut after, mut found, before) = (None, 0, sim.state().bytes_read);
-    loop {
-        let page = wait(|done| log.streams(Some(Kind::INBOX), after, PAGE, done)).expect("lists");
-        for listed in &page {
-            assert_eq!(wait(|done| log.head(listed.stream, done)), Ok(Some(1)));
+#[test]
+fn a_sweep_visits_only_the_streams_of_its_kind_and_reads_no_file() {
+    const STREAMS: u32 = 2000;
+    // The streams are all in the open segment, or each batch fills a segment.
+    for segment_bytes in [4 << 20, 24_000] {
+        let (sim, log) = filled(STREAMS, segment_bytes);
+        let reads = sim.state().reads;
+        log.core.reader.visited.store(0, Relaxed);
+
+        let mut found: Vec<Stream> = Vec::new();
+        loop {
+            let after = found.last().copied();
+            let page = wait(|done| log.streams(Some(Kind::INBOX), after, PAGE, done)).expect("lists");
+            found.extend(page.iter().map(|listed| listed.stream));
+            if page.len() < PAGE {
+                break;
+            }
         }
-        found += page.len() as u32;
-        after = page.get(PAGE - 1).map(|last| last.stream);
-        if after.is_none() {
-            assert_eq!(found, count / 2);
-            // The further one is the floor of the inboxes, which every head includes.
-            assert!(log.core.reader.cached_routes() <= LISTED_ROUTES_MAX + 1);
-            return (
-                log.core.reader.visited.load(Relaxed),
-                sim.state().bytes_read - before,
-            );
-        }
-    }
-}
 
-#[test]
-fn a_sweep_visits_each_stream_of_the_open_segment_once() {
-    assert_eq!(
-        [400, 4000].map(|count| sweep(count, 4 << 20)),
-        [(400, 0), (4000, 0)]
-    );
-}
-
-#[test]
-fn a_sweep_of_more_streams_than_it_may_cache_reads_each_index_about_once() {
-    let (visited, bytes) = sweep(20_000, 2 << 20);
-    assert!(visited == 20_000 && bytes < 20_000 * 256, "{bytes}");
-}
-
-#[test]
-fn a_sweep_reads_an_index_page_per_segment_and_listing_page_not_per_stream() {
-    for count in [400, 4000] {
-        // One batch fills a segment.
-        let (visited, bytes) = sweep(count, 24_000);
-        let (segments, pages) = (u64::from(count / BATCH), u64::from(count) / 2 / PAGE as u64 + 1);
-        assert_eq!(visited, u64::from(count));
-        assert!(
-            bytes <= segments * (pages + 4) * 4096 + u64::from(count) * 64,
-            "{count}: {bytes}"
-        );
+        assert!(found.len() as u32 == STREAMS / 2 && found.is_sorted_by(|a, b| a < b));
+        assert_eq!(log.core.reader.visited.load(Relaxed), found.len() as u64);
+        assert_eq!(sim.state().reads, reads);
     }
 }
 

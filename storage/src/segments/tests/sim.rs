@@ -47,12 +47,18 @@ impl Change {
         match self {
             Self::Write(at, new) => {
                 let end = *at as usize + new.len();
-                bytes.resize(bytes.len().max(end), 0);
+                resize(bytes, bytes.len().max(end));
                 bytes[*at as usize..end].copy_from_slice(new);
             }
-            Self::Length(length) => bytes.resize(*length as usize, 0),
+            Self::Length(length) => resize(bytes, *length as usize),
         }
     }
+}
+
+/// Like `Vec::resize` with zeros, which is slow in a build without optimisation.
+fn resize(bytes: &mut Vec<u8>, length: usize) {
+    bytes.truncate(length);
+    bytes.append(&mut vec![0; length - bytes.len()]);
 }
 
 #[derive(Clone)]
@@ -102,6 +108,14 @@ pub(super) struct State {
     pub(super) capacity: Option<u64>,
     /// Bytes read from files so far.
     pub(super) bytes_read: u64,
+    /// Reads from files so far.
+    pub(super) reads: u64,
+    /// Bytes written to files so far.
+    pub(super) bytes_written: u64,
+    /// The directory: the realm that owns each group.
+    pub(super) owners: HashMap<[u8; 32], RealmId>,
+    /// Lookups in the directory wait while a test holds this lock. Each has a clone of the `Arc` meanwhile.
+    pub(super) directory_gate: Arc<Mutex<()>>,
     /// The parts of files that were requested in advance.
     pub(super) read_ahead: Vec<std::ops::Range<u64>>,
     /// The control store's records.
@@ -181,6 +195,7 @@ impl Sim {
         let state = self.state();
         let mut new = State {
             control: state.control.clone(),
+            owners: state.owners.clone(),
             next: state.next,
             names: state.durable_names.clone(),
             random: random.below(u64::MAX / 4),
@@ -379,8 +394,9 @@ impl Disk for Sim {
         // A folder sync belongs to the preceding activity.
         let work = self.state().work;
         let mut state = self.change(work)?;
-        state.unsynced_names.clear();
-        state.durable_names = state.names.clone();
+        for change in std::mem::take(&mut state.unsynced_names) {
+            change.apply(&mut state.durable_names);
+        }
         Ok(())
     }
 
@@ -392,6 +408,7 @@ impl Disk for Sim {
 impl DiskFile for Handle {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
         let mut state = self.sim.state();
+        state.reads += 1;
         state.bytes_read += bytes.len() as u64;
         let file = &state.files[&self.number];
         let found = file.current.get(at as usize..at as usize + bytes.len());
@@ -418,6 +435,7 @@ impl DiskFile for Handle {
         state.writes_left = state.writes_left.and_then(|left| left.checked_sub(1));
         let written = if fails { &bytes[..bytes.len() / 2] } else { bytes };
         state.take(self.number, at + written.len() as u64)?;
+        state.bytes_written += written.len() as u64;
         let change = Change::Write(at, written.to_vec());
         if let Some(file) = state.files.get_mut(&self.number) {
             change.apply(&mut file.current);
@@ -480,7 +498,10 @@ impl ManifestStore for Sim {
     fn load(&self, realm: RealmId, done: Done<Vec<(Vec<u8>, Bytes)>>) {
         let records = {
             let state = self.state();
-            let records = state.control.iter().filter(|((of, _), _)| *of == realm);
+            let records = state
+                .control
+                .range((realm.clone(), Vec::new())..)
+                .take_while(|((of, _), _)| *of == realm);
             records
                 .map(|((_, key), value)| (key.clone(), value.clone()))
                 .collect()
@@ -516,6 +537,12 @@ impl ManifestStore for Sim {
         } else {
             Ok(Outcome::Applied)
         });
+    }
+
+    fn group_owner(&self, group: &[u8; 32]) -> Result<Option<RealmId>, StoreError> {
+        let gate = self.state().directory_gate.clone();
+        drop(gate.lock());
+        Ok(self.state().owners.get(group).cloned())
     }
 
     fn directory(&self, _kind: DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError> {

@@ -6,7 +6,6 @@ use super::{FOLDER, STORE, open};
 use crate::contract::{realm, sample, wait};
 use crate::log::IndexEntry;
 use crate::segments::Batch;
-use crate::segments::compact::candidates;
 use crate::segments::direct::Limits;
 use crate::segments::tests::stream;
 use crate::segments::verify::verify;
@@ -29,6 +28,7 @@ pub(super) fn streams() -> Vec<Stream> {
 pub(super) fn small() -> Options {
     Options {
         writers: 1,
+        is_paced: false,
         // Every write that fills a sector is direct, if the disk allows it.
         direct: Limits {
             burst_bytes: 0,
@@ -143,6 +143,14 @@ pub(super) fn check(log: &SegmentLog, model: &Model, what: &str) {
             .collect();
         let entry = |a: &Append| (a.seq, a.id, a.bytes.len() as u32, a.budget_bytes);
         assert_eq!(found, expected.iter().map(entry).collect::<Vec<_>>(), "{what}");
+        let outline = wait(|done| log.outline(stream, u64::MAX, done)).expect(what);
+        let outlined = outline.expect(what).runs.into_iter().flatten();
+        assert!(outlined.eq(index.iter().map(|entry| entry.seq)), "{what}");
+        // A page that begins in the middle takes only some of the stream's segments.
+        if let Some(page) = index.chunks(4).nth(index.len() / 8) {
+            let found = wait(|done| log.index(stream, page[0].seq, 4, done)).expect(what);
+            assert_eq!(found, page, "{what}");
+        }
         let asked: Vec<u64> = expected.iter().map(|a| a.seq).rev().step_by(3).collect();
         let some = wait(|done| log.read_seqs(stream, asked.clone(), usize::MAX, done)).expect(what);
         assert_eq!(some.iter().map(|r| r.seq).collect::<Vec<_>>(), asked, "{what}");
@@ -197,7 +205,7 @@ pub(super) fn seeds(crashes: u64) -> std::ops::Range<u64> {
 
 /// Waits until maintenance is idle or the disk has crashed.
 pub(super) fn settle(log: &SegmentLog, sim: &Sim) {
-    let is_done = || log.core.view.read().hot.len() <= 1 && candidates(&log.core).is_empty();
+    let is_done = || log.core.view.read().hot.len() <= 1 && log.core.compactor.is_idle();
     Wait::BUSY.until(|| sim.is_dead() || is_done());
 }
 
@@ -243,6 +251,10 @@ pub(super) fn crash_cycles_on(mut sim: Sim, seed: u64, tally: &mut Tally) {
     const CRASH_CYCLES: u64 = 5;
     let mut random = Random(seed);
     SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
+    // Two tenants own three of the groups, so that compactions sort them.
+    for (stream, owner) in streams().iter().zip(["ws:a", "ws:a", "ws:b"]) {
+        sim.state().owners.insert(stream.key, realm(owner));
+    }
     let mut model = Model::default();
     for life in 0..CRASH_CYCLES {
         let what = format!("seed {seed} life {life}");

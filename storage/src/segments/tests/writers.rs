@@ -6,12 +6,13 @@ use super::world::{open_intact, seeds, small};
 use super::{FOLDER, STORE, open, stream};
 use crate::contract::{part, realm, sample, wait};
 use crate::segments::writers::Request;
-use crate::segments::{Options, SegmentLog, compact, maintenance};
+use crate::segments::{Options, SegmentLog};
 use crate::stream::{Delete, Kind, Part, Stream};
 use crate::{Done, StoreError};
+use drover_test_features::wait::Wait;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 const WRITERS: usize = 3;
@@ -202,27 +203,29 @@ fn erasure_reaches_the_open_segment_of_another_writer() {
 }
 
 #[test]
-fn a_compaction_keeps_the_deletion_of_a_record_that_is_sealed_meanwhile() {
-    let options = Options {
-        segment_bytes: 1 << 20,
-        ..options()
-    };
-    let mut log = new_log(&Sim::new(1), options);
-    // This thread does the maintenance.
-    let core = log.core.clone();
-    core.tasks_closed.store(true, Ordering::Release);
-    core.maintenance.tasks.wake_all();
-    log.maintenance.take().expect("runs").join().expect("ends");
-    core.tasks_closed.store(false, Ordering::Release);
-    commit(&log, 1, vec![record(0, 1, 100)]);
-    // Large enough for a pause in the copying.
-    commit(&log, 0, vec![record(0, 2, 300_000), deletion(0, 1)]);
+fn sealing_goes_on_during_a_compaction_which_keeps_the_deletions_of_the_sealed_records() {
+    let sim = Sim::new(1);
+    let log = new_log(&sim, options());
+    let sealed = || log.core.view.read().sealed.len();
+
+    // Most of the first writer's segment is deleted. Its compaction stops where it asks for the group's owner.
+    let gate = sim.state().directory_gate.clone();
+    let closed = gate.lock().expect("not poisoned");
+    commit(&log, 1, vec![record(0, 1, 100), record(1, 1, 2000)]);
+    commit(
+        &log,
+        0,
+        vec![record(0, 2, 2000), record(0, 3, 100), deletion(0, 2)],
+    );
     end_segment(&log, 0);
-    maintenance::run_urgent_tasks(&core);
+    Wait::BUSY.until(|| Arc::strong_count(&gate) > 2);
+
     end_segment(&log, 1);
-    let inputs = core.view.read().sealed.clone();
-    assert_eq!(inputs.len(), 1);
-    compact::compact(&core, &inputs).expect("compacts");
-    assert_eq!(core.view.read().sealed.len(), 2);
-    assert_eq!(seqs(&log, 0), [2]);
+    Wait::BUSY.until(|| sealed() == 2);
+    drop(closed);
+    log.reclaim();
+
+    assert!(!is_on_disk(&sim, &sample(group(0), 2, 2000).bytes));
+    assert!(is_on_disk(&sim, &sample(group(0), 1, 100).bytes));
+    assert_eq!(seqs(&log, 0), [3]);
 }
