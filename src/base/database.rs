@@ -82,7 +82,7 @@ pub(crate) fn open_embedded_to_serve(config: &Config) -> Result<Result<Embedded,
     };
     make_private(named_by, &folder)?;
 
-    let opened = Embedded::open(&folder);
+    let opened = drover_storage::internal::embedded::open(&folder, config.shards());
     if let Ok(store) = &opened {
         store.set_erase_interval(config.duration(Key::EraseInterval));
         let mib_per_s = config.limit(Key::DirectIoMibPerS);

@@ -137,36 +137,39 @@ impl Embedded {
     }
 
     fn open_with(folder: &Path, reserve_bytes: u64, segment_bytes: u64) -> Result<Self, OpenError> {
+        Self::open_or_create(folder, Options::new(segment_bytes, reserve_bytes))
+    }
+
+    fn open_or_create(folder: &Path, options: Options) -> Result<Self, OpenError> {
         let entered = format::enter(folder)?;
         if entered.is_new {
             create_parts(folder, &entered.format.store)?;
             format::finish(folder, &entered.format)?;
         }
-        let store = Self::open_parts(folder, entered, reserve_bytes, segment_bytes)?;
+        let store = Self::open_parts(folder, entered, options)?;
 
         // Remove the unfinished store that a killed import may have left.
         let _ = format::remove_folder(&folder.join(replace::STAGED));
         Ok(store)
     }
 
-    fn open_parts(
-        folder: &Path,
-        locked: format::Folder,
-        reserve_bytes: u64,
-        segment_bytes: u64,
-    ) -> Result<Self, OpenError> {
+    fn open_parts(folder: &Path, locked: format::Folder, options: Options) -> Result<Self, OpenError> {
         let store_id = locked.format.store;
         let control_folder = folder.join(CONTROL);
         let log_folder = folder.join(LOG);
 
         // The log refuses appends that would leave less than `reserve_bytes` of the disk free. The control store may go
         // on to half of that, because a client's DROP request must be committed there before the log can free space.
-        let control = Arc::new(FjallControl::open(&control_folder, &store_id, reserve_bytes / 2)?);
+        let control = Arc::new(FjallControl::open(
+            &control_folder,
+            &store_id,
+            options.reserve_bytes / 2,
+            options.pools,
+        )?);
         // The marker lets a commit raise the store's format version first, if its records need a later one.
         let marker = Arc::new(Marker::new(folder, locked.format));
         control.mark_with(marker.clone());
 
-        let options = Options::new(segment_bytes, reserve_bytes);
         // The anchor stops the log from opening or changing files while its folder is moved or replaced, since the path
         // may then name another store.
         let disk = match Anchor::new(&log_folder) {

@@ -103,6 +103,7 @@ use self::writers::{Assignments, Writer};
 use crate::RealmId;
 use crate::answer::guarded;
 use crate::health::Health;
+use crate::internal::pools::Pools;
 use crate::prometheus::{Durations, Page};
 use crate::report::OpenError;
 use crate::stream::{Append, Delete, Part};
@@ -116,15 +117,9 @@ use std::thread::{self, JoinHandle};
 
 /// Capacity of a writer's queue; further requests fail as not committed. Each shard has only a few in flight.
 pub(crate) const REQUESTS_MAX: usize = 4096;
-/// Capacity of the read queue; further reads are refused.
-///
-/// One workspace cannot fill the queue, because a shard submits only a few dozen reads per workspace at a time.
-const READS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
 /// needs more.
 const PREALLOCATION_DIVISOR: u64 = 4;
-/// Reader threads.
-const READERS: usize = 2;
 /// The log starts one writer thread per `CORES_PER_WRITER` cores. Going by CPU time alone, a writer could serve more
 /// than `2 * CORES_PER_WRITER` shards, but it also spends time waiting for the disk.
 const CORES_PER_WRITER: usize = 2;
@@ -139,6 +134,7 @@ pub(crate) struct Options {
     /// Disk space to keep free. Below it, appends are refused. Deletions are accepted down to an eighth of it, because they
     /// free space.
     pub(crate) reserve_bytes: u64,
+    pub(crate) pools: Pools,
     /// Number of writer threads.
     pub(crate) writers: usize,
     /// While more than this many bytes are queued for a writer thread, new batches go to the next writer instead.
@@ -155,6 +151,7 @@ impl Options {
         Self {
             segment_bytes,
             reserve_bytes,
+            pools: Pools::smallest(),
             writers: cores.div_ceil(CORES_PER_WRITER).min(WRITER_THREADS_MAX),
             // Three saturated shards together have roughly this many bytes in flight, so a smaller load stays with the
             // first writer and shares its syncs.
@@ -414,7 +411,10 @@ impl SegmentLog {
             bypass: Arc::new(Bypass::new(options.direct)),
             maintenance: Maintenance::new(options.writers),
             compactor: Compactor::default(),
-            jobs: WakeQueue::new(READS_MAX, (0..READERS).map(|_| Parked::default())),
+            jobs: WakeQueue::new(
+                options.pools.store_requests,
+                (0..options.pools.log_readers).map(|_| Parked::default()),
+            ),
             health: Health::new(),
             syncs: Durations::default(),
             kept_free: frozen::KeptFree::default(),
@@ -463,7 +463,7 @@ impl SegmentLog {
             readers: Vec::new(),
         };
 
-        for reader in 0..READERS {
+        for reader in 0..options.pools.log_readers {
             let core = core.clone();
             log.readers
                 .push(spawn("drover-read", Box::new(move || read(&core, reader)))?);

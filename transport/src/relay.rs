@@ -409,7 +409,7 @@ impl Bound {
             mailboxes: mailboxes.into(),
             store: options.store.clone(),
             commits: Arc::default(),
-            offload: Offload::start()?,
+            offload: Offload::start(shards)?,
             half_open_limit: HalfOpenLimit::new(connections_max, clients, self.sockets_max),
             // The first limit is the relay's own, `RelayOptions::max_connections`.
             connection_limit: self.limits[0].clone(),

@@ -106,7 +106,7 @@ impl OptionsExt for Options {
     }
 
     fn set_shards(&mut self, shards: usize) {
-        self.threads = drover_storage::internal::threads_for(shards);
+        self.threads = drover_storage::internal::pools::threads_for(shards);
     }
 }
 

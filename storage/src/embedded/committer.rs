@@ -29,10 +29,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Capacity of the request queue; further requests fail as not committed.
-///
-/// A workspace runs one control operation at a time, so it cannot have more than a few requests in this queue.
-pub(super) const REQUESTS_MAX: usize = 4096;
 /// A commit group (the requests that share one sync) takes no further requests at this size, so that a burst of large
 /// records does not delay the first request for long.
 const GROUP_BYTES_MAX: usize = 8 << 20;

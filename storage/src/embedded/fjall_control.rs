@@ -4,7 +4,7 @@
 //! [`committer`] thread and reads for the [`readers`]; a request that finds its queue full
 //! fails as not committed.
 
-use super::committer::{self, Committer, Request, State};
+use super::committer::{Committer, Request, State};
 use super::guard::Guard;
 use super::marker::Marker;
 use super::readers::{self, Job};
@@ -15,6 +15,7 @@ use super::{OpenError, RESTORE, audit, format, rewrite};
 use crate::answer::Responder;
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
 use crate::folder::{Anchor, MOVED};
+use crate::internal::pools::Pools;
 use crate::segments::ManifestStore;
 use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, RealmId, StoreError};
@@ -152,7 +153,12 @@ impl FjallControl {
     }
 
     /// Checks and opens the control store, and starts its threads. `store` is the store's id.
-    pub(super) fn open(folder: &Path, store: &[u8; 16], reserve_bytes: u64) -> Result<Self, OpenError> {
+    pub(super) fn open(
+        folder: &Path,
+        store: &[u8; 16],
+        reserve_bytes: u64,
+        pools: Pools,
+    ) -> Result<Self, OpenError> {
         let (synced, synced_group) = Synced::open(folder)?;
         let (tables, last_commit_group) = open_checked(folder, store, synced_group)?;
         rewrite::remove_leftovers(folder)?;
@@ -161,11 +167,11 @@ impl FjallControl {
 
         let shared = Arc::new(Shared {
             database: Handle(RwLock::new(Some(tables))),
-            requests: WakeQueue::new(committer::REQUESTS_MAX, [Parked::default()]),
+            requests: WakeQueue::new(pools.store_requests, [Parked::default()]),
             requests_closed: AtomicBool::new(false),
             jobs: WakeQueue::new(
-                readers::READS_MAX,
-                (0..readers::READERS).map(|_| Parked::default()),
+                pools.store_requests,
+                (0..pools.control_readers).map(|_| Parked::default()),
             ),
             jobs_closed: AtomicBool::new(false),
             health: Health::new(anchor, reserve_bytes),
@@ -188,7 +194,7 @@ impl FjallControl {
             readers: Vec::new(),
         };
 
-        for reader in 0..readers::READERS {
+        for reader in 0..pools.control_readers {
             let shared = shared.clone();
             control.readers.push(spawn(
                 "drover-read",

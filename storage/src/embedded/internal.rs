@@ -3,6 +3,8 @@
 use super::{Embedded, format};
 use crate::StoreError;
 use crate::internal::formats::Formats;
+use crate::internal::pools::Pools;
+use crate::segments::Options;
 use std::path::Path;
 
 /// The methods of [`Embedded`] that are not promised.
@@ -18,6 +20,18 @@ impl EmbeddedExt for Embedded {
     fn migrate(&self) -> Result<(), StoreError> {
         self.inner.marker.require(Formats::RELEASE.newest())
     }
+}
+
+/// Like [`Embedded::open`], with threads and queues for a relay that has this many shards.
+///
+/// # Errors
+/// As [`Embedded::open`].
+pub fn open(folder: &Path, shards: usize) -> Result<Embedded, super::OpenError> {
+    let options = Options {
+        pools: Pools::for_shards(shards),
+        ..Options::new(super::SEGMENT_BYTES, Embedded::RESERVE_BYTES)
+    };
+    Embedded::open_or_create(folder, options)
 }
 
 /// The format version of the store in `folder`, which may be in use. `None` if there is no store, or if its

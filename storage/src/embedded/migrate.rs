@@ -9,6 +9,7 @@ use super::format::{self, Format, io};
 use super::synced::Synced;
 use super::tables::{self, Tables};
 use super::{CONTROL, LOG, OpenError, RESTORE, SEGMENT_BYTES, committer, create_parts};
+use crate::internal::pools::Pools;
 use crate::segments::disk::System;
 use crate::segments::import::{Origin, Records, import};
 use crate::stream::{Append, Kind, Stream};
@@ -153,7 +154,12 @@ pub(super) fn to_2(folder: &Path, format: &Format) -> Result<(), OpenError> {
     );
     // The block closes the new control store, whose database `copy_control` opens again.
     {
-        let control = FjallControl::open(&control_folder, &store, committer::RESERVE_BYTES)?;
+        let control = FjallControl::open(
+            &control_folder,
+            &store,
+            committer::RESERVE_BYTES,
+            Pools::smallest(),
+        )?;
         import(
             Arc::new(System::Plain),
             &log_folder,

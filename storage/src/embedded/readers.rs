@@ -1,4 +1,4 @@
-//! The control store's reads (scans, listings and look-ups), and the two threads that run them so that callers do not
+//! The control store's reads (scans, listings and look-ups), and the threads that run them so that callers do not
 //! block. Only a listing of the directory runs on the caller's thread.
 //!
 //! Ranges are read from a snapshot: without one, fjall shows a batch item by item while it is being applied.
@@ -12,13 +12,6 @@ use crate::{Done, Partition, RealmId, Records, StoreError};
 use bytes::Bytes;
 use fjall::Readable;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-
-/// Number of reader threads.
-pub(super) const READERS: usize = 2;
-/// Capacity of the read queue; further reads are refused.
-///
-/// One workspace cannot fill the queue, because a shard submits only a few dozen reads per workspace at a time.
-pub(super) const READS_MAX: usize = 4096;
 
 /// A queued read with its callback. The job is given `None` if the queue is full or the database is closed, and then
 /// answers `StoreError::NotCommitted`. Damage is recorded in [`Health`] before the callback runs.

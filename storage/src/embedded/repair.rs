@@ -9,6 +9,7 @@ use super::{
     lost_commits, migrate,
 };
 use crate::Store;
+use crate::internal::pools::Pools;
 use crate::segments::disk::System;
 use crate::segments::import::import;
 use crate::segments::salvage::{Salvage, UnlistedRewrites};
@@ -53,7 +54,7 @@ fn save(
     format::copy_folder(&from.join(CONTROL), &old_control)?;
     // Take the copy back to its last commit before any damage. The original's path is only for the report.
     let lost_commits = lost_commits::roll_back(&old_control, &from.join(CONTROL), old_id)?;
-    let control = FjallControl::open(&old_control, old_id, committer::RESERVE_BYTES)?;
+    let control = FjallControl::open(&old_control, old_id, committer::RESERVE_BYTES, Pools::smallest())?;
 
     // Find the log's intact records.
     let disk = Arc::new(System::Plain);
@@ -73,7 +74,12 @@ fn save(
     let control_folder = to.join(CONTROL);
     let log_folder = to.join(LOG);
     {
-        let new_control = FjallControl::open(&control_folder, &format.store, committer::RESERVE_BYTES)?;
+        let new_control = FjallControl::open(
+            &control_folder,
+            &format.store,
+            committer::RESERVE_BYTES,
+            Pools::smallest(),
+        )?;
         let ignore_progress = |_| {};
         import(
             disk,
@@ -103,7 +109,11 @@ fn save(
     drop(control);
     format::remove_folder(&old_control)?;
 
-    let store = Embedded::open_parts(to, new, committer::RESERVE_BYTES, SEGMENT_BYTES)?;
+    let store = Embedded::open_parts(
+        to,
+        new,
+        segments::Options::new(SEGMENT_BYTES, committer::RESERVE_BYTES),
+    )?;
     // A store that is marked as a copy skips, at its next opening, the sequence numbers that the original may have used.
     // The clock at that opening decides how many. Opening the new store above has cleared the mark. Set it again,
     // because the old store may be restarted, and assign more numbers, before a relay first starts on the new one.

@@ -8,6 +8,7 @@ use super::format::{self, Format};
 use super::migrate::copy_records;
 use super::{CONTROL, Embedded, Findings, Inner, LOG, OpenError, committer, create_parts};
 use crate::StoreError;
+use crate::internal::pools::Pools;
 use crate::log::Snapshot;
 use crate::log::internal::SnapshotExt;
 use crate::segments::disk::System;
@@ -93,7 +94,12 @@ impl StoreSnapshot {
 
         // The control records had to come first, because copying the log updates the manifest that is among them.
         {
-            let control = FjallControl::open(&to.join(CONTROL), self.log.store(), committer::RESERVE_BYTES)?;
+            let control = FjallControl::open(
+                &to.join(CONTROL),
+                self.log.store(),
+                committer::RESERVE_BYTES,
+                Pools::smallest(),
+            )?;
             // The copy needs writable files, but no watch on whether its folder is moved.
             let disk = Arc::new(System::Plain);
             self.log.copy(disk, &to.join(LOG), &control)?;

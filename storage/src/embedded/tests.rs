@@ -322,6 +322,35 @@ fn a_full_queue_refuses() {
 }
 
 #[test]
+fn the_reads_of_all_shards_of_a_large_relay_may_wait_at_once() {
+    const SHARDS: usize = 192;
+    /// What a shard may have at the store.
+    const READS: usize = 128;
+    let folder = tempfile::tempdir().expect("temporary folder");
+    let store = super::internal::open(folder.path(), SHARDS).expect("opens");
+
+    // Each answer holds up its thread until all reads are queued. A refusal comes on this thread.
+    let gate = std::sync::Arc::new(std::sync::RwLock::new(()));
+    let closed = gate.write().expect("not poisoned");
+    for _ in 0..SHARDS * READS {
+        let gate = gate.clone();
+        let answer = move |is_served: bool| {
+            assert!(is_served);
+            drop(gate.read());
+        };
+        let other_answer = answer.clone();
+        let no_keys = Vec::new();
+        crate::Store::streams(&store, None, None, 1, Box::new(move |page| answer(page.is_ok())));
+        crate::Store::lookup(
+            &store,
+            no_keys,
+            Box::new(move |found| other_answer(found.is_ok())),
+        );
+    }
+    drop(closed);
+}
+
+#[test]
 fn an_answer_that_panics_or_closes_the_store_does_no_harm() {
     let folder = tempfile::tempdir().expect("temporary folder");
     {

@@ -2,6 +2,7 @@
 
 use super::fjall_control::FjallControl;
 use super::{CONTROL, Findings, LOG, OpenError, format};
+use crate::internal::pools::Pools;
 use crate::segments::disk::System;
 use crate::segments::verify::verify;
 use std::fs::{self, DirBuilder};
@@ -42,7 +43,7 @@ pub(super) fn read_only(folder: &Path) -> Result<Findings, OpenError> {
 
 /// Checks the log in `folder` against the control store in `control`, which it opens for writing.
 pub(super) fn check(folder: &Path, control: &Path, store: &[u8; 16]) -> Result<Findings, OpenError> {
-    let control = FjallControl::open(control, store, 0)?;
+    let control = FjallControl::open(control, store, 0, Pools::smallest())?;
     Ok(verify(
         Arc::new(System::ReadOnly),
         &folder.join(LOG),

@@ -32,7 +32,7 @@ use crate::config::BindError;
 use bytes::Bytes;
 use drover_engine::core::{CallError, Destination};
 use drover_storage::cluster::{Membership, NodeId, View};
-use drover_storage::internal::threads_for;
+use drover_storage::internal::pools::threads_for;
 use state::{Command, State, lock};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

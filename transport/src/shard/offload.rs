@@ -1,11 +1,11 @@
-//! A thread pool for work that would stall a shard: hashing one-time codes (docs/protocol/invites.md). It has one
-//! thread, or two from four cores on.
+//! A thread pool for work that would stall a shard: hashing one-time codes (docs/protocol/invites.md).
 
 use crossbeam::channel::{Sender, bounded};
+use drover_storage::internal::pools::Pools;
 use std::io;
 use std::thread;
 
-/// The most invite codes that may wait to be hashed. One hash takes about 20 ms and 19 MiB. A single thread works on
+/// The most invite codes that may wait for each thread. One hash takes about 20 ms and 19 MiB. A single thread works on
 /// one code while seven wait, so eight devices can redeem an invite at once, and the last is answered after about 150
 /// ms. When the queue is full, clients are told to retry.
 ///
@@ -21,13 +21,10 @@ pub(crate) struct Offload {
 }
 
 impl Offload {
-    pub(crate) fn start() -> io::Result<Self> {
-        let (jobs, queue) = bounded::<Job>(QUEUED_MAX);
-        let threads = if thread::available_parallelism().map_or(1, usize::from) >= 4 {
-            2
-        } else {
-            1
-        };
+    /// Starts the threads for a relay with this many shards.
+    pub(crate) fn start(shards: usize) -> io::Result<Self> {
+        let threads = Pools::for_shards(shards).code_hashers;
+        let (jobs, queue) = bounded::<Job>(QUEUED_MAX * threads);
 
         for n in 0..threads {
             let queue = queue.clone();
@@ -54,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_says_so() {
-        let offload = Offload::start().unwrap();
+        let offload = Offload::start(1).unwrap();
         let (hold, held) = bounded::<()>(0);
         let blocked = |held: crossbeam::channel::Receiver<()>| {
             move || {

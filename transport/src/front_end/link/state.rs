@@ -9,7 +9,7 @@ use crate::front_end::forwarder::Forwarding;
 use bytes::Bytes;
 use drover_engine::core::{CallError, Destination, Protocol, Ticket};
 use drover_storage::cluster::{Membership, NodeId, Owner, Slot, View};
-use drover_storage::internal::THREADS_MAX;
+use drover_storage::internal::pools::THREADS_MAX;
 use std::collections::HashMap;
 use std::mem;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
