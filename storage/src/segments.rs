@@ -23,7 +23,7 @@
 //! | `requests` | queueing the store's requests for the writers and the readers |
 //! | `writers` | the writers' queues, and the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
-//! | `spacing` | the wait before a commit while many realms each write a little |
+//! | `gathering` | the wait for further requests before a commit |
 //! | `reader` | reading records |
 //! | `locate` | choosing the segments that a read needs |
 //! | `cursor` | merging one stream's index entries, and fetching their records |
@@ -59,6 +59,7 @@ pub(crate) mod disk;
 mod erase;
 mod format;
 pub(crate) mod frozen;
+mod gathering;
 pub(crate) mod import;
 mod index;
 mod listing;
@@ -78,7 +79,6 @@ mod rewrite;
 pub(crate) mod salvage;
 mod scan;
 pub(crate) mod snapshot;
-mod spacing;
 mod synced;
 #[cfg(test)]
 mod tests;
@@ -487,6 +487,7 @@ impl SegmentLog {
                 open,
                 last_lsn: recovered.found[writer],
                 encoder: Encoder::default(),
+                last_sync: None,
             };
             log.committers
                 .push(spawn("drover-log", Box::new(move || committer.run()))?);

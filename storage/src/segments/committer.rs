@@ -1,5 +1,5 @@
 //! A writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
-//! [`COMMIT_BYTES_MAX`], with one sync. It may first wait a moment for more ([`Spacing`]). It moves on to a new segment
+//! [`COMMIT_BYTES_MAX`], with one sync. It may first wait a moment for more ([`Gathering`]). It moves on to a new segment
 //! when the open one is full or an erasure asks for that. When free disk space is below the reserve it refuses batches that
 //! append records, and below an eighth of the reserve it refuses all batches. After a failed write the requests are not
 //! committed and the next commit may succeed. After a failed sync their outcome is unknown, and all writes are refused
@@ -11,9 +11,9 @@
 use super::direct;
 use super::disk::DiskFile;
 use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD};
+use super::gathering::{Commit, Gathering};
 use super::index::SegmentVersion;
 use super::maintenance::{self, Task};
-use super::spacing::Spacing;
 use super::view::Hot;
 use super::writers::{Request, refuse};
 use super::{Core, Purpose};
@@ -21,6 +21,7 @@ use crate::StoreError;
 use crate::answer::guarded;
 use crate::segments::Batch;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -78,6 +79,8 @@ pub(super) struct Committer {
     /// The number of this writer's last commit.
     pub(super) last_lsn: u64,
     pub(super) encoder: Encoder,
+    /// When the current commit's sync began and ended, if it has come that far.
+    pub(super) last_sync: Option<Range<Instant>>,
 }
 
 impl Committer {
@@ -88,10 +91,11 @@ impl Committer {
         // This thread is the queue's only consumer.
         let consumer = 0;
         queue.requests.waker(consumer).register();
-        let mut spacing = Spacing::default();
+        let mut gathering = Gathering::default();
         while let Some(first) = queue.requests.pop_wait(consumer, || core.closed()) {
             if let Some(realm) = first.realms.first() {
-                thread::sleep(spacing.delay(realm, Instant::now()));
+                let begin = gathering.begin_at(realm, first.queued);
+                thread::sleep(begin.saturating_duration_since(Instant::now()));
             }
 
             let began = Instant::now();
@@ -106,9 +110,18 @@ impl Committer {
 
             let realms = taken.iter_mut().flat_map(|request| request.realms.drain(..));
             let realms = Vec::from_iter(realms);
+            let requests = taken.len();
             self.commit(taken);
             core.answered(self.writer, bytes, &realms);
-            spacing.note(began, realms);
+            if let Some(sync) = self.last_sync.take() {
+                gathering.note(Commit {
+                    began,
+                    synced: sync.end,
+                    sync_time: sync.end - sync.start,
+                    requests,
+                    realms,
+                });
+            }
         }
         self.close();
     }
@@ -227,7 +240,9 @@ impl Committer {
 
         let began = Instant::now();
         let synced = open.file.sync();
-        core.syncs.observe(began.elapsed());
+        let ended = Instant::now();
+        core.syncs.observe(ended - began);
+        self.last_sync = Some(began..ended);
         if let Err(error) = synced {
             tracing::error!(%error, "a sync failed: the log refuses writes until restarted");
             crate::health::LAST_FAILURE.note(error);

@@ -16,6 +16,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
 /// Further requests fail as not committed while more than this many bytes are queued for one writer, or are held back
 /// in [`Assignments`].
@@ -33,6 +34,7 @@ pub(super) struct Request {
     pub(super) done: Responder<()>,
     /// An upper bound on the bytes that the batch adds to a commit.
     pub(super) bytes: usize,
+    pub(super) queued: Instant,
 }
 
 impl Request {
@@ -42,6 +44,7 @@ impl Request {
             batch,
             realms,
             done: Responder::new(done),
+            queued: Instant::now(),
         }
     }
 }
