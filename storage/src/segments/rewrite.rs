@@ -18,7 +18,7 @@ const COMMIT_BYTES: usize = 2 << 20;
 
 /// The bytes that a throttled rewrite writes between two syncs. The amount is small, because the writer threads' syncs
 /// wait behind each of these.
-const PIECE_BYTES: usize = 64 << 10;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// Builds segments from records, in the order given.
 pub(super) struct Rewriter<'a> {
