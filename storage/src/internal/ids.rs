@@ -98,7 +98,7 @@ impl IdFiles {
     /// If the system provides no thread or no randomness.
     pub fn start(folder: PathBuf, shards: usize) -> io::Result<Self> {
         let seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        let writers = super::threads_for(shards).max(WRITERS_MIN);
+        let writers = super::pools::threads_for(shards).max(WRITERS_MIN);
         let queues = Queues {
             reads: start_threads("drover-id-read", READERS, || {})?,
             writes: start_threads("drover-id-write", writers, lower_priority)?,
