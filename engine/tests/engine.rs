@@ -18,6 +18,7 @@ mod cases {
     mod crash;
     mod dropping;
     mod failover;
+    mod handshake_order;
     mod history;
     mod id_files;
     mod invites;

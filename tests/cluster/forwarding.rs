@@ -26,6 +26,7 @@ async fn clients_on_three_nodes_see_one_relay() {
     let nodes = [0, 1, 2].map(|node| cluster[node].target.clone());
     let mut team = Team::found(cluster.any()).await;
     everybody_gets_every_envelope_in_one_order(&nodes, &team).await;
+    racing_handshakes_ascend_on_every_node(&nodes, &team).await;
     live_call_and_media_frames_reach_everybody(&nodes, &team).await;
     a_new_group_is_known_everywhere_at_once(&nodes, &team).await;
     wrong_invite_codes_count_against_their_source_everywhere(&nodes, &team).await;
@@ -89,6 +90,17 @@ fn the_manual_lists_the_metrics_of_a_node(node: &Node) {
         include_str!("../../docs/reference/monitoring.md").contains(&table),
         "docs/reference/monitoring.md lacks:\n{table}"
     );
+}
+
+async fn racing_handshakes_ascend_on_every_node(nodes: &[Target; 3], team: &Team) {
+    let group = new_group();
+    let hello = Hello::groups([team.groups[0], group]);
+    let mut members = Vec::new();
+    for at in nodes {
+        let connect = async || Ok(Connection::connect(&at.endpoint(), &team.founder, &hello).await?);
+        members.push(clients::served(connect).await);
+    }
+    drover_test_support::handshakes::assert_a_race_keeps_the_order(&mut members, group).await;
 }
 
 async fn everybody_gets_every_envelope_in_one_order(nodes: &[Target; 3], team: &Team) {

@@ -82,6 +82,25 @@ async fn a_quic_client_catches_up_and_resumes_after_restarts() {
     assert_eq!(reader.dialer().transport(), Some(Transport::Quic));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn racing_handshakes_ascend_over_quic_and_websocket() {
+    let relay = Relay::start(&QUIC);
+    let (workspace, founder) = relay.found(&[]).await;
+    let group = workspace.root();
+
+    let mut members = [
+        open_quic(&relay).await.unwrap(),
+        Connection::open(&relay.endpoint()).await.unwrap(),
+    ];
+    for member in &mut members {
+        member
+            .authenticate(&founder, &Hello::groups([group]))
+            .await
+            .unwrap();
+    }
+    drover_test_support::handshakes::assert_a_race_keeps_the_order(&mut members, group).await;
+}
+
 #[tokio::test]
 async fn the_automatic_choice_takes_quic_when_tcp_is_silent() {
     let address = drover_test_support::relay::free_address();

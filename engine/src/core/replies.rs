@@ -34,6 +34,20 @@ impl<R> Replies<R> {
             .map_while(move |(batch, reply)| (*batch <= done).then_some(reply))
     }
 
+    /// Lets the first `count` replies wait for no batch any more.
+    pub(crate) fn release(&mut self, count: usize) {
+        for (batch, _) in self.0.iter_mut().take(count) {
+            *batch = 0;
+        }
+    }
+
+    /// Adds a message that answers no request. It goes behind the replies that are [due](Self::due), and ahead of those
+    /// that wait for a batch after `done`.
+    pub(crate) fn insert_behind_due(&mut self, done: u64, message: R) {
+        let place = self.due(done).count();
+        self.0.insert(place, (0, message));
+    }
+
     /// Removes the first reply.
     pub fn pop(&mut self) -> Option<R> {
         self.0.pop_front().map(|(_, reply)| reply)

@@ -209,8 +209,14 @@ pub(crate) enum Queued {
     },
     /// An encoded frame for this group's outbound stream.
     OfGroup { out: Outbound, group: GroupIdx },
+    /// The acknowledgement of a new HANDSHAKE, which the group's later ones must not overtake.
+    Published {
+        out: Outbound,
+        group: GroupIdx,
+        seq: u64,
+    },
     /// A HANDSHAKE that another connection has published in this group. It waits among the replies because the outbox
-    /// was full, and a subscriber must not miss a handshake.
+    /// was full, or because an earlier one waits there.
     Live { out: Outbound, group: GroupIdx },
 }
 

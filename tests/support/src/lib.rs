@@ -9,6 +9,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 pub mod faults;
+pub mod handshakes;
 pub mod memory;
 pub mod relay;
 

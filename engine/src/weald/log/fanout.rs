@@ -5,13 +5,17 @@
 //! head 0) before any further frame of the group, upon which it fetches them with RECON. A HANDSHAKE cannot be skipped:
 //! it is briefly *held* among the connection's replies if a replay or RECON answer filled the outbox, and otherwise the
 //! connection is closed. A *run* is the envelopes that one commit adds to a group.
+//!
+//! Members apply handshakes in the order of arrival, so a group's numbers ascend on each connection, in deliveries and
+//! acknowledgements together. A HANDSHAKE is therefore also held behind the acknowledgement of an earlier one.
 
 use super::ingest::NewHandshake;
+use crate::core::Connections;
 use crate::core::event::ConnId;
 use crate::core::internal::Effects;
 use crate::core::outbox::{COST_MAX, MESSAGES_MAX, Outbound};
 use crate::core::streams::{Lane, StreamNumber};
-use crate::weald::connection::{Member, Queued, Waiting};
+use crate::weald::connection::{Member, Queued, Session, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::limits::STALL_MS;
 use crate::weald::message;
@@ -121,46 +125,66 @@ pub(crate) fn deliver(group: &mut Group, run: &SealedRun, env: &Env, fx: &mut dy
     bytes
 }
 
-/// Sends a HANDSHAKE to the group's live subscribers, except its publisher. Returns those that had no room.
+/// Sends a HANDSHAKE to the group's live subscribers, except its publisher. Returns those that have no room, or
+/// are still owed an earlier frame.
 pub(crate) fn deliver_handshake(
     meter: &mut Meter,
     group: &mut Group,
     handshake: &NewHandshake,
+    sessions: &Connections<Session>,
     env: &Env,
     fx: &mut dyn Effects,
 ) -> Vec<ConnId> {
     let id = group.id;
     let stream = handshake.group.stream_number();
-    let mut full: Vec<ConnId> = Vec::new();
+    let mut not_reached: Vec<ConnId> = Vec::new();
     let mut frames = 0;
     for subscriber in &mut group.subscribers {
         if subscriber.replaying || subscriber.conn == handshake.publisher {
             continue;
         }
-        // This HANDSHAKE must not overtake what the subscriber is still owed: a notice that it has missed envelopes, or
-        // an earlier HANDSHAKE for which its outbox had no room.
-        let may_send = notify_downgrade(subscriber, id, stream, fx);
+        // This HANDSHAKE must not overtake what the subscriber is still owed: the acknowledgement of an earlier one, a
+        // notice that it has missed envelopes, or an earlier HANDSHAKE for which its outbox had no room.
+        let session = sessions.get(subscriber.conn);
+        let is_owed_ack = session.is_some_and(|session| last_earlier_ack(session, handshake).is_some());
+        let may_send = !is_owed_ack && notify_downgrade(subscriber, id, stream, fx);
         if may_send && offer(subscriber.conn, stream, Lane::Essential, &handshake.out, fx) {
             frames += 1;
         } else {
-            full.push(subscriber.conn);
+            not_reached.push(subscriber.conn);
         }
     }
 
     env.metrics.fanout_frames.add(frames);
     meter.sent(frames as usize * handshake.out.bytes.len());
-    full
+    not_reached
 }
 
-/// Adds a HANDSHAKE to the connection's queue of replies because the outbox has no room for it. The timeout for slow
-/// readers applies to that queue. This is allowed in two cases: a replay or RECON answer is running or has recently
-/// filled the outbox, or the queue holds another HANDSHAKE already. In the first case the full outbox does not mean
-/// that the client reads slowly. Returns `false` in any other case, and when `HELD_COUNT_MAX` or `HELD_BYTES_MAX` is
-/// reached.
+/// The place among the session's queued replies of the last one that acknowledges an earlier HANDSHAKE of the same group.
+fn last_earlier_ack(session: &Session, handshake: &NewHandshake) -> Option<usize> {
+    let mut last = None;
+    for (place, reply) in session.replies.iter().enumerate() {
+        if let Queued::Published { group, seq, .. } = *reply
+            && group == handshake.group
+            && seq < handshake.seq
+        {
+            last = Some(place);
+        }
+    }
+    last
+}
+
+/// Adds a HANDSHAKE that cannot be sent yet to the connection's queue of replies, where the timeout for slow readers
+/// applies. `previous_batch` is the number of the batch before the handshake's own.
+///
+/// This is allowed if the queue holds an earlier HANDSHAKE or its acknowledgement. It is also allowed if a replay or RECON
+/// answer is running or has recently filled the outbox, which does not mean that the client reads slowly. Returns `false`
+/// in any other case, and when `HELD_COUNT_MAX` or `HELD_BYTES_MAX` is reached.
 pub(crate) fn hold_live(
     member: &mut Member<'_>,
     group: &mut Group,
     handshake: &NewHandshake,
+    previous_batch: u64,
     env: &Env,
 ) -> bool {
     let conn = member.conn;
@@ -182,7 +206,8 @@ pub(crate) fn hold_live(
     );
     let is_full_of_history =
         awaits_history || session.filled_ms.is_some_and(|at_ms| now_ms < at_ms + STALL_MS);
-    let may_hold = is_full_of_history || held_count > 0;
+    let earlier_ack = last_earlier_ack(session, handshake);
+    let may_hold = is_full_of_history || held_count > 0 || earlier_ack.is_some();
     if !may_hold || held_count >= HELD_COUNT_MAX || held_bytes >= HELD_BYTES_MAX {
         return false;
     }
@@ -196,19 +221,27 @@ pub(crate) fn hold_live(
         is_notice_pending = std::mem::take(&mut subscriber.needs_recon);
     }
 
+    // Of the replies that have waited for this batch, only those up to the earlier acknowledgement go first. The others
+    // may acknowledge later handshakes.
+    if let Some(place) = earlier_ack {
+        session.replies.release(place + 1);
+    }
     // If the subscriber is still owed the notice that envelopes were skipped, that goes first, as before any frame of
     // the group.
     if is_notice_pending {
-        session.replies.push(Queued::OfGroup {
+        let notice = Queued::OfGroup {
             out: message::sub_ack(group_id, 0),
             group: group_idx,
-        });
+        };
+        session.replies.insert_behind_due(previous_batch, notice);
     }
     // `Queued::Live` is a HANDSHAKE that is delivered as it is published. It has nothing to do with the LIVE frame.
-    session.replies.push(Queued::Live {
+    let delivery = Queued::Live {
         out: handshake.out.clone(),
         group: group_idx,
-    });
+    };
+    session.replies.insert_behind_due(previous_batch, delivery);
+
     env.metrics.fanout_frames.add(1);
     member.meter.sent(handshake.out.bytes.len());
     true

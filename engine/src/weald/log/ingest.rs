@@ -487,7 +487,12 @@ impl Log {
             out: out.clone(),
             publisher: member.conn,
         });
-        Ok(self.reply_after(member, track, open_batch, Queued::Ready(out)))
+        let ack = Queued::Published {
+            out,
+            group: group_idx,
+            seq,
+        };
+        Ok(self.reply_after(member, track, open_batch, ack))
     }
 
     /// Acknowledges a duplicate SEND to a session that encodes frames as CBOR maps. Such a session expects a PUSH of

@@ -18,7 +18,6 @@ use crate::weald::context::env::Env;
 use crate::weald::control::keys::forget_packages;
 use crate::weald::ids::GroupIdx;
 use crate::weald::limits::STALL_MS;
-use crate::weald::log::ingest::Ingest;
 use crate::weald::refusal::{FrameTag, Refusal};
 use crate::weald::{Weald, message};
 use std::sync::Arc;
@@ -126,11 +125,10 @@ impl Sessions {
     }
 
     /// Sends queued replies in order, as far as the outbox has room. Sending stops at a reply that waits for a
-    /// write batch which has not ended.
+    /// write batch after `done`.
     #[inline]
-    fn send_due(&mut self, conn: ConnId, ingest: &Ingest, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
+    fn send_due(&mut self, conn: ConnId, done: u64, now: u64, fx: &mut dyn Effects) -> Option<Flushed> {
         let session = self.get_mut(conn)?;
-        let done = ingest.done(session.track);
         let mut full = false;
         let mut progress = false;
         let mut delivered = Vec::new();
@@ -152,6 +150,7 @@ impl Sessions {
                 }
                 Queued::Ready(out)
                 | Queued::Bundles { out, .. }
+                | Queued::Published { out, .. }
                 | Queued::Live { out, .. }
                 | Queued::OfGroup { out, .. } => {
                     let group = match front {
@@ -299,8 +298,16 @@ impl Weald {
 
     /// Sends queued replies in order, until one waits for a commit or the outbox is full.
     pub(crate) fn flush_replies(&mut self, conn: ConnId, fx: &mut dyn Effects) {
+        if let Some(session) = self.sessions.get(conn) {
+            let done = self.log.ingest.done(session.track);
+            self.flush_replies_up_to(conn, done, fx);
+        }
+    }
+
+    /// Sends queued replies in order, until one waits for a batch after `done` or the outbox is full.
+    pub(super) fn flush_replies_up_to(&mut self, conn: ConnId, done: u64, fx: &mut dyn Effects) {
         let now = self.env.now.mono_ms;
-        let Some(flushed) = self.sessions.send_due(conn, &self.log.ingest, now, fx) else {
+        let Some(flushed) = self.sessions.send_due(conn, done, now, fx) else {
             return;
         };
 

@@ -50,7 +50,7 @@ impl Weald {
         }
 
         if let Some(batch) = end.committed {
-            self.batch_committed(track, batch, fx);
+            self.batch_committed(track, batch, durable_to, fx);
         }
 
         // These realms' records may or may not have been stored, so the realms leave memory and are read again on their
@@ -76,12 +76,18 @@ impl Weald {
     }
 
     /// Delivers a durable batch, wakes absent devices, continues the DROPs whose deletions were in the batch, and
-    /// acknowledges the batch's writers.
-    fn batch_committed(&mut self, track: Track<RealmIdx>, batch: Batch, fx: &mut dyn Effects) {
+    /// acknowledges the batch's writers. `previous_batch` is the number of the track's batch before this one.
+    fn batch_committed(
+        &mut self,
+        track: Track<RealmIdx>,
+        batch: Batch,
+        previous_batch: u64,
+        fx: &mut dyn Effects,
+    ) {
         let records = self.log.mark_durable(&batch, &self.env);
 
         for handshake in &batch.handshakes {
-            self.deliver_handshake(handshake, fx);
+            self.deliver_handshake(handshake, previous_batch, fx);
         }
         for run in &batch.runs {
             let group = &mut self.log.groups[run.group];
@@ -121,20 +127,23 @@ impl Weald {
         }
     }
 
-    /// Sends a committed HANDSHAKE to its group. If a subscriber's outbox is full, `fanout::hold_live` decides whether
+    /// Sends a committed HANDSHAKE to its group. If a subscriber cannot take it yet, `fanout::hold_live` decides whether
     /// the frame may wait among that connection's replies. If not, the connection is closed: a handshake cannot be
     /// skipped, so the client must subscribe again and get all of them.
-    fn deliver_handshake(&mut self, handshake: &NewHandshake, fx: &mut dyn Effects) {
+    fn deliver_handshake(&mut self, handshake: &NewHandshake, previous_batch: u64, fx: &mut dyn Effects) {
         let group = &mut self.log.groups[handshake.group];
         let meter = self.tenants.meter(group.realm);
-        let without_room = fanout::deliver_handshake(meter, group, handshake, &self.env, fx);
+        let not_reached =
+            fanout::deliver_handshake(meter, group, handshake, &self.sessions.table, &self.env, fx);
 
-        for conn in without_room {
+        for conn in not_reached {
             let Some((mut member, log, env)) = self.member(conn) else {
                 continue;
             };
-            if fanout::hold_live(&mut member, &mut log.groups[handshake.group], handshake, env) {
-                self.flush_replies(conn, fx);
+            let group = &mut log.groups[handshake.group];
+            if fanout::hold_live(&mut member, group, handshake, previous_batch, env) {
+                // The batch's further acknowledgements must wait, or they could overtake its next HANDSHAKE.
+                self.flush_replies_up_to(conn, previous_batch, fx);
             } else {
                 self.detach(conn);
                 fx.close(conn, CloseHow::Flush, CloseReason::SlowReader, Cause::SlowReader);
