@@ -111,6 +111,12 @@ pub struct Session {
     unacked: BTreeMap<Hash, Unacked>,
     /// The records sent on this connection, which are not pushed back to it.
     sent_here: BTreeSet<Hash>,
+    /// All handshake messages that the client has published. Two of its behaviours may make the same one.
+    published: BTreeSet<Hash>,
+    /// Those of them that no earlier connection has carried, and that have not come back yet.
+    new_handshakes: BTreeSet<Hash>,
+    /// The highest handshake number of each group that has arrived on this connection.
+    highest_handshakes: BTreeMap<GroupId, u64>,
     /// The limit on unanswered frames.
     window: usize,
     /// Notices that the client's behaviours have not seen yet.
@@ -156,6 +162,9 @@ impl Session {
             waits_since_us: 0,
             unacked: BTreeMap::new(),
             sent_here: BTreeSet::new(),
+            published: BTreeSet::new(),
+            new_handshakes: BTreeSet::new(),
+            highest_handshakes: BTreeMap::new(),
             window,
             notices: Vec::new(),
             map: false,
@@ -215,6 +224,8 @@ impl Session {
         }
 
         self.sent_here.clear();
+        self.new_handshakes.clear();
+        self.highest_handshakes.clear();
         self.proved.clear();
         for write in self.unacked.values_mut() {
             write.in_flight = 0;
@@ -313,6 +324,10 @@ impl Session {
     /// Publishes a handshake message, and repeats it until it is acknowledged.
     pub fn publish(&mut self, group: GroupId, message: &[u8], out: &mut Environment) {
         let id = Hash::of(&[&group.0, message]);
+        if self.published.insert(id) {
+            self.new_handshakes.insert(id);
+        }
+
         let mut frame = Vec::new();
         Frame::Handshake {
             group,

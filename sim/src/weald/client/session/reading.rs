@@ -258,6 +258,7 @@ impl Session {
     fn handshake_pushed(&mut self, group: GroupId, seq: u64, message: &[u8], out: &mut Environment) {
         let id = Hash::of(&[&group.0, message]);
         out.model.number(handshakes(group), seq, id);
+        self.check_handshake_order(group, seq, id, out);
 
         if matches!(self.due.front(), Some(Due::Handshake(g, due)) if *g == group && *due == id) {
             self.due.pop_front();
@@ -272,6 +273,26 @@ impl Session {
                 .model
                 .fail("only what was asked for is delivered", || self.name.clone()),
         }
+    }
+
+    /// Checks that a HANDSHAKE has a higher number than all of its group that have arrived on this connection. Only a
+    /// replay, and the acknowledgement of a message that the relay had already, may go back.
+    fn check_handshake_order(&mut self, group: GroupId, seq: u64, id: Hash, out: &mut Environment) {
+        let may_go_back = if self.sent_here.contains(&id) {
+            !self.new_handshakes.remove(&id)
+        } else {
+            self.due
+                .iter()
+                .any(|due| matches!(due, Due::Replayed(g) if *g == group))
+        };
+
+        let highest = self.highest_handshakes.entry(group).or_default();
+        if seq < *highest && !may_go_back {
+            out.model.fail("handshakes rise, acknowledgements included", || {
+                format!("{}, {group:?}: handshake {seq} after {highest}", self.name)
+            });
+        }
+        *highest = seq.max(*highest);
     }
 
     /// Handles a SUB_ACK. If its head is 0 and the group has a subscription, the frame announces that the relay has
