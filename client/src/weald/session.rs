@@ -6,6 +6,7 @@
 //! | `ledger` | which requests await an answer, and which of them an ERROR refuses |
 //! | `outbox` | reliable writes: how many are in flight, resending, backoff |
 //! | `group` | one group's subscription, replay and reconciliation |
+//! | `handshakes` | the order of one group's handshake messages |
 //! | `receive` | what each received frame does |
 //!
 //! The relay always answers a WAKE query, and answers in order. The session uses such queries as markers: a *barrier*
@@ -16,6 +17,7 @@
 //! replay is also followed by a reconciliation, whose answer comes behind the replay on the group's stream.
 
 mod group;
+mod handshakes;
 mod ledger;
 mod outbox;
 mod receive;

@@ -5,6 +5,7 @@
 //! | [`relay`] | the relay as a child process |
 //! | [`http`], [`wait`] | raw HTTP requests, and waiting for an event |
 //! | [`faults`] | control of the failing file layer |
+//! | [`handshakes`] | a race of HANDSHAKEs |
 //! | [`memory`] | peak memory against a bound |
 #![allow(missing_docs, clippy::unwrap_used)]
 

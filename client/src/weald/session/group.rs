@@ -14,13 +14,14 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::recon::Range;
 use tokio::sync::oneshot;
 
+use super::handshakes::HandshakeOrder;
 use crate::error::{Error, Refusal};
 use crate::limits::QUEUE_GRACE;
 use crate::net::backoff::Backoff;
@@ -28,10 +29,6 @@ use crate::weald::envelope::SealedEnvelope;
 use crate::weald::events::{Event, EventQueue};
 use crate::weald::recon::{Next, Reconciled, Reconciler};
 use crate::weald::store::Store;
-
-/// How long to wait, after a gap in a group's handshake numbers, before SUB is sent again to replay the missing
-/// messages.
-const GAP_WAIT: Duration = Duration::from_secs(1);
 
 /// The subscription on the current connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +89,7 @@ pub(super) struct Group {
     floor: u64,
     /// The highest cursor (the relay's sequence number) among the group's envelopes that the client holds.
     cursor: u64,
-    next_handshake: u64,
+    handshakes: HandshakeOrder,
     sub: Sub,
     barrier_wanted: bool,
     /// Whether the group's frames may come on a QUIC stream of their own.
@@ -132,7 +129,7 @@ impl Group {
             queue: None,
             floor: 0,
             cursor: store.cursor(id),
-            next_handshake: store.handshakes(id),
+            handshakes: HandshakeOrder::starting_at(store.handshakes(id)),
             sub: Sub::Off,
             barrier_wanted: false,
             has_stream: false,
@@ -206,8 +203,12 @@ impl Group {
             return Some(Want::Barrier);
         }
 
-        // `hold_until` is set after a temporary refusal, and after a gap in the numbered HANDSHAKE messages, which a
-        // new SUB has to replay.
+        // Missing handshake messages take another SUB, unless a replay that will bring them is under way.
+        if self.handshakes.take_overdue_gap(now) && self.sub == Sub::On {
+            self.sub = Sub::Wanted;
+        }
+
+        // `hold_until` is set after a temporary refusal.
         self.hold_until = self.hold_until.filter(|until| *until > now);
         if self.hold_until.is_some() || !self.reader_has_room_for_replay() {
             return None;
@@ -261,6 +262,9 @@ impl Group {
     /// When [`Group::next`] may next have output.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.hold_until
+            .into_iter()
+            .chain(self.handshakes.gap_deadline())
+            .min()
     }
 
     // -- backpressure from the subscriber
@@ -415,8 +419,8 @@ impl Group {
         self.cursor = self.cursor.max(seq);
     }
 
-    /// Delivers a HANDSHAKE if it is the next in order. It may be new, replayed, or the acknowledgement of one that
-    /// this client sent.
+    /// Takes a HANDSHAKE, and delivers those that are next in order. It may be new, replayed, or the acknowledgement of
+    /// one that this client sent.
     pub(super) fn handshake(
         &mut self,
         seq: u64,
@@ -427,30 +431,21 @@ impl Group {
         // A message that is skipped here, because the group has no reader or the reader lags, is replayed after the
         // next SUB.
         let Some(queue) = &self.queue else { return Ok(()) };
-        if self.lagging || seq < self.next_handshake {
+        if self.lagging {
             return Ok(());
         }
 
-        if seq > self.next_handshake {
-            // Earlier handshake messages are missing. A replay that is still running will bring them. Otherwise SUB is
-            // sent again after a short wait.
-            if self.sub == Sub::On {
-                self.sub = Sub::Wanted;
-                self.hold_until = Some(now + GAP_WAIT);
-            }
-            return Ok(());
+        self.handshakes.insert(seq, message, now);
+        while !queue.is_full()
+            && let Some((seq, message)) = self.handshakes.pop()
+        {
+            store.set_handshakes(self.id, seq + 1).map_err(Error::Store)?;
+            self.emit(Event::Handshake { seq, message });
         }
 
-        if queue.is_full() {
+        if self.handshakes.has_next() {
             self.start_lagging();
-            return Ok(());
         }
-
-        self.next_handshake = seq + 1;
-        store
-            .set_handshakes(self.id, self.next_handshake)
-            .map_err(Error::Store)?;
-        self.emit(Event::Handshake { seq, message });
         Ok(())
     }
 
@@ -608,6 +603,7 @@ impl Group {
         self.recon_again = false;
         self.paging = None;
         self.hold_until = None;
+        self.handshakes.disconnected();
 
         self.emit(Event::Disconnected);
     }

@@ -1,6 +1,7 @@
 //! The session against a relay in memory, message by message, with faults.
 
 mod faults;
+mod handshakes;
 #[path = "../../../tests/client/common/model.rs"]
 mod model;
 
