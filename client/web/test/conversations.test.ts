@@ -9,7 +9,7 @@ import { ROUND_MS } from "../src/log/attestation.js";
 import { PAST_EPOCH_LIFE_MS } from "../src/log/channel.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { decodeEnvelope, Tag, type Envelope } from "../src/relay/frames.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import {
   agree,
   clockOf,
@@ -278,7 +278,7 @@ test("a signal reaches the members of its conversation who are online, and is no
   assert.throws(() => alice.signal("large", new Uint8Array(2049)), { code: "invalid" });
 });
 
-test("a member on release 0.3.0 is not disturbed by conversations, and cannot be put into one", SLOW, async (t) => {
+test("a member on release 0.3.0 is not disturbed by conversations, and cannot be put into one", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);
   const alice = await world.found("Alice");

@@ -10,7 +10,7 @@ import { Group } from "../src/mls/group.js";
 import { newKeyPackage } from "../src/mls/leaf.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { agree, flush, names, readmit, SLOW, texts, until, warnings, World } from "./support.js";
 
 const notices = (room: Room, type: string) =>
@@ -69,7 +69,7 @@ test("members put back the commits, the messages and the access set that a resto
   );
 });
 
-test("a restore that has lost many pages is found out, and a member on 0.3.0 goes on", SLOW, async (t) => {
+test("a restore that has lost many pages is found out, and a member on 0.3.0 goes on", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);
   const alice = await world.found("Alice");

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Tag, type Frame } from "../src/relay/frames.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { agree, clockOf, flush, names, SLOW, until, World } from "./support.js";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -81,7 +81,7 @@ test("a cancellation wins against another host's commit that is on its way", SLO
   assert.deepEqual([names(alice), guest.members], [["Alice", "Carol"], []]);
 });
 
-test("a host's removal cancels all invites that it knows, also those that it has kept to itself", SLOW, async (t) => {
+test("a host's removal cancels all invites that it knows, also those that it has kept to itself", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);
   const alice = await world.found("Alice");

@@ -8,7 +8,7 @@ import { Room, type Conversation, type Data, type Entry } from "../src/index.js"
 import { Connection } from "../src/relay/connection.js";
 import { encodeEnvelope, newEnvelope, Tag } from "../src/relay/frames.js";
 import { Person } from "./person.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { agree, clockOf, flush, names, SLOW, texts, until, warnings, World } from "./support.js";
 
 async function idsIn(conversation: Conversation, limit = 1000): Promise<string[]> {
@@ -67,7 +67,7 @@ test("an app's messages are kept in the history, and so are those of an unknown 
 
 test(
   "all devices show one order with the same ids, also for what was written offline or by release 0.3.0",
-  SLOW,
+  OLD,
   async (t) => {
     const clock = clockOf(t);
     const world = await World.start(t);

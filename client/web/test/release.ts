@@ -1,17 +1,22 @@
 // The library of an earlier release, taken from the repository's history, for tests of what it has saved and sends.
 
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { mkdir, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type * as Library from "../src/index.js";
 import type * as NodeLibrary from "../src/node.js";
-import type { World } from "./support.js";
+import { SLOW, type World } from "./support.js";
 
 const RELEASES = { "0.3.0": "88130aa7", "0.4.0": "114a0efe" } as const;
 export type Version = keyof typeof RELEASES;
 
 const FOLDER = fileURLToPath(new URL("..", import.meta.url));
+
+const hasHistory = spawnSync("git", ["cat-file", "-e", RELEASES["0.3.0"]], { cwd: FOLDER }).status === 0;
+
+/** The options of a test that loads a release. It is skipped in a shallow clone or a tarball. */
+export const OLD = { ...SLOW, skip: !hasHistory && "needs the git history" };
 
 /** Puts the release into a new folder, and returns the path of its sources. */
 async function unpackRelease(folder: string, version: Version = "0.3.0"): Promise<string> {

@@ -6,7 +6,7 @@ import { fromUtf8, type Bytes } from "../src/bytes.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { decodeEnvelope, Tag, type Frame } from "../src/relay/frames.js";
 import { Eavesdropper } from "./eavesdropper.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { agree, clockOf, flush, SLOW, texts, until, warnings, World } from "./support.js";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -49,7 +49,7 @@ test("a device that is removed from a room of two cannot follow its keys", SLOW,
   assert.deepEqual(await overheard(world, "Eve", frames, [...said]), [said[0]]);
 });
 
-test("a room that 0.3.0 has left open to a removed device gets new keys before the first message", SLOW, async (t) => {
+test("a room that 0.3.0 has left open to a removed device gets new keys before the first message", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);
   const earlier = await release.join("Alice", world.relay.firstInvite);
@@ -132,7 +132,7 @@ test("keys are renewed soon after joining and then every month or two, and past 
   assert.deepEqual(texts(back), ["before the renewal", "after 29 days", "after the renewal"]);
 });
 
-test("a member on 0.3.0 follows a commit whose path ends below the root, and the other way round", SLOW, async (t) => {
+test("a member on 0.3.0 follows a commit whose path ends below the root, and the other way round", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);
   const alice = await world.found("Alice");

@@ -12,7 +12,7 @@ import { limits } from "../src/limits.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { decodeEnvelope, newEnvelope, Tag, type Frame } from "../src/relay/frames.js";
 import { toJson } from "../src/store/patch.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { agree, clockOf, deviceOf, flush, reads, SLOW, texts, textsIn, until, warnings, World } from "./support.js";
 import { Wiretap } from "./wiretap.js";
 
@@ -52,7 +52,7 @@ test("a member that is slower than the commits reads what has come between them"
   assert.deepEqual(await textsIn(own), ["hello", "in private"]);
 });
 
-test("a message that the relay stores late reaches everybody once, and also a newcomer", SLOW, async (t) => {
+test("a message that the relay stores late reaches everybody once, and also a newcomer", OLD, async (t) => {
   const world = await World.start(t);
   const proxy = await world.proxy();
   const release = await Release.load(world, "0.4.0");
@@ -233,32 +233,36 @@ test("a member that is away for many generations reads them all, and then keeps 
 });
 
 for (const version of [undefined, "0.4.0"] as const) {
-  test(`a withheld message leaves no key for the later ones in a store of ${version ?? "today"}`, SLOW, async (t) => {
-    const world = await World.start(t);
-    const [ofAlice, ofBob] = [await world.proxy(), await world.proxy()];
-    const wiretap = new Wiretap();
-    ofAlice.toRelay = (frame) => (wiretap.record(frame), [frame]);
-    const alice = await world.found("Alice", { relay: ofAlice.url });
-    const release = version && (await Release.load(world, version));
-    const invite = await alice.invite();
-    const joined = await (release
-      ? release.join("Bob", invite)
-      : world.redeem("Bob", { ...invite, relay: world.relay.url }));
-    await joined.ready();
-    await joined.close();
-    const reader = await (release ?? world).reopen("Bob", ofBob.url);
-    await reader.refreshKeys();
-    await flush(alice, reader);
+  test(
+    `a withheld message leaves no key for the later ones in a store of ${version ?? "today"}`,
+    version ? OLD : SLOW,
+    async (t) => {
+      const world = await World.start(t);
+      const [ofAlice, ofBob] = [await world.proxy(), await world.proxy()];
+      const wiretap = new Wiretap();
+      ofAlice.toRelay = (frame) => (wiretap.record(frame), [frame]);
+      const alice = await world.found("Alice", { relay: ofAlice.url });
+      const release = version && (await Release.load(world, version));
+      const invite = await alice.invite();
+      const joined = await (release
+        ? release.join("Bob", invite)
+        : world.redeem("Bob", { ...invite, relay: world.relay.url }));
+      await joined.ready();
+      await joined.close();
+      const reader = await (release ?? world).reopen("Bob", ofBob.url);
+      await reader.refreshKeys();
+      await flush(alice, reader);
 
-    const held: Frame[] = [];
-    ofBob.toClient = (frame) => (frame.tag === Tag.PUSH && held.length === 0 && held.push(frame) ? [] : [frame]);
-    for (const text of ["withheld", "read"]) await alice.send(`<${text}>`);
-    await until("Bob has the second", () => texts(reader).includes("<read>"));
-    await reader.close();
+      const held: Frame[] = [];
+      ofBob.toClient = (frame) => (frame.tag === Tag.PUSH && held.length === 0 && held.push(frame) ? [] : [frame]);
+      for (const text of ["withheld", "read"]) await alice.send(`<${text}>`);
+      await until("Bob has the second", () => texts(reader).includes("<read>"));
+      await reader.close();
 
-    const readable = await wiretap.readRoomWith(toJson((await world.keysOf("Bob")).state));
-    assert.deepEqual([readable.includes("<withheld>"), readable.includes("<read>")], [true, false]);
-  });
+      const readable = await wiretap.readRoomWith(toJson((await world.keysOf("Bob")).state));
+      assert.deepEqual([readable.includes("<withheld>"), readable.includes("<read>")], [true, false]);
+    },
+  );
 }
 
 test("an epoch's keys leave the store's file as soon as they are deleted", SLOW, async (t) => {

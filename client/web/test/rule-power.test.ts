@@ -14,7 +14,7 @@ import { newKeyPackage } from "../src/mls/leaf.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { Tag } from "../src/relay/frames.js";
 import { newKey } from "./cheat.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { agree, flush, names, reads, SLOW, texts, textsIn, until, World } from "./support.js";
 import { Wiretap } from "./wiretap.js";
 
@@ -233,7 +233,7 @@ test("messages and files go on after a member has frozen the room and a conversa
   }
 });
 
-test("a host of 0.4.0 that is updated no longer admits a key that has been planted on it", SLOW, async (t) => {
+test("a host of 0.4.0 that is updated no longer admits a key that has been planted on it", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world, "0.4.0");
   const earlier = await release.join("Alice", world.relay.firstInvite);

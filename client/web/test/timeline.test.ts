@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { App, launchFor, serve } from "./browser.js";
-import { Release } from "./release.js";
-import { SLOW, until, World } from "./support.js";
+import { OLD, Release } from "./release.js";
+import { until, World } from "./support.js";
 
 const MESSAGES = Number(process.env.MESSAGES ?? 5000);
 const ROWS_MAX = 200;
@@ -65,7 +65,7 @@ function assertUnmoved(before: View, after: View): void {
   assert.ok(Math.abs(after.top - before.top) < 2, `a jump from ${before.top} to ${after.top}`);
 }
 
-test("the page holds a window of a long history, which follows the reader without a jump", SLOW, async (t) => {
+test("the page holds a window of a long history, which follows the reader without a jump", OLD, async (t) => {
   const world = await World.start(t);
   const ana = await world.found("Ana");
   const old = await (await Release.load(world)).join("Ben", await ana.invite());

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Room } from "../src/index.js";
 import { Tag } from "../src/relay/frames.js";
-import { Release } from "./release.js";
+import { OLD, Release } from "./release.js";
 import { flush, SLOW, texts, until, warnings, World } from "./support.js";
 
 const HOUR_MS = 3600 * 1000;
@@ -51,7 +51,7 @@ test("a dead link is replaced as soon as an answer is overdue", SLOW, async (t) 
   assert.deepEqual(warnings(alice), []);
 });
 
-test("a clock that is an hour off is a warning, and calls, presence and invites go on", SLOW, async (t) => {
+test("a clock that is an hour off is a warning, and calls, presence and invites go on", OLD, async (t) => {
   const world = await World.start(t);
   const release = await Release.load(world);
   const alice = await world.found("Alice");
