@@ -8,6 +8,7 @@
 //! | `marker` | raising the version of an open store |
 //! | `fjall_control` | the control store |
 //! | `groups` | each realm's group ids, in memory |
+//! | `name_counts` | the number of each realm's other names, in memory |
 //! | `migrate` | migration from format 1 |
 //! | `audit` | checks for damage that fjall would miss or silently truncate |
 //! | `contents` | checks of the counts that fjall trusts before it verifies a checksum |
@@ -44,6 +45,9 @@ mod lost_commits;
 mod marker;
 pub(crate) mod memory_snapshot;
 mod migrate;
+mod name_counts;
+#[cfg(test)]
+mod neighbour_tests;
 mod readers;
 mod recovery;
 pub(crate) mod repair;
@@ -469,6 +473,10 @@ impl crate::Store for Embedded {
 }
 
 impl StoreExt for Embedded {
+    fn may_own_unlisted_names(&self, realm: &RealmId) -> bool {
+        self.inner.control.owns_unlisted_names(realm).unwrap_or(true)
+    }
+
     fn own_head(&self, stream: Stream, done: Done<Option<u64>>) {
         self.inner.log.own_head(self.inner.renames.other(stream), done);
     }

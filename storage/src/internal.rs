@@ -13,7 +13,7 @@ pub use crate::archive::state::StateExt;
 pub use crate::cluster::internal::HostExt;
 pub use crate::embedded::internal::EmbeddedExt;
 pub use crate::log::internal::{Outline, SnapshotExt};
-pub use crate::store::internal::StoreExt;
+pub use crate::store::internal::{StoreExt, UNLISTED_KINDS};
 
 /// Functions on an embedded store that need not be open.
 pub mod embedded {

@@ -263,6 +263,13 @@ pub(crate) mod internal {
     use super::*;
     use crate::log::internal::Outline;
 
+    /// The kinds of directory entries that [`Store::names`] cannot list.
+    pub const UNLISTED_KINDS: [DirectoryKind; 3] = [
+        DirectoryKind::Token,
+        DirectoryKind::WrapTag,
+        DirectoryKind::WakeHandle,
+    ];
+
     /// The methods of a [`Store`] that are not promised. A store of another program gets default answers.
     pub trait StoreExt {
         /// Like [`Store::head`], but counts only the numbers that this stream has used. It ignores the
@@ -283,6 +290,11 @@ pub(crate) mod internal {
         /// [`StoreError::NotCommitted`] if the store cannot do that.
         fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
             Err(StoreError::NotCommitted)
+        }
+
+        /// Returns `false` if `realm` is known to own no directory entry of the [`UNLISTED_KINDS`]. Blocks.
+        fn may_own_unlisted_names(&self, _realm: &RealmId) -> bool {
+            true
         }
 
         /// The store's format or schema version, if it has one. Answers without a request to the database.
@@ -312,6 +324,11 @@ pub(crate) mod internal {
 
         fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
             self.as_internal().ok_or(StoreError::NotCommitted)?.freeze()
+        }
+
+        fn may_own_unlisted_names(&self, realm: &RealmId) -> bool {
+            self.as_internal()
+                .is_none_or(|own| own.may_own_unlisted_names(realm))
         }
 
         fn version(&self) -> Option<Version> {

@@ -409,6 +409,18 @@ fn a_deletion_survives_crashes_and_leaves_only_its_group_ids_taken() {
     );
 }
 
+#[test]
+fn a_removal_frees_the_tag_of_a_wrap_whose_commit_has_failed() {
+    let (mut w, _, c) = founded(World::new());
+    w.store.fail_next(Kind::Commit, Fault::NotCommitted);
+    assert_retry(&w.ask1(c, wrap(group(1), 1, 1, b"x")), Code::Backpressure);
+    let tags = || w.store.inner.directory(DirectoryKind::WrapTag).unwrap().len();
+    assert_eq!(tags(), 1);
+
+    removal::remove(&*w.store.inner, &one()).unwrap();
+    assert_eq!(tags(), 0);
+}
+
 /// A store that takes no further write after this many.
 struct Crashing(Memory, AtomicUsize);
 

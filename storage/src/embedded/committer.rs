@@ -11,6 +11,7 @@
 
 use super::fjall_control::{Handle, Health};
 use super::marker::Marker;
+use super::name_counts::NameCounts;
 use super::reserve::Urgency;
 use super::synced::Synced;
 use super::tables::{self, GroupMark, KEY_BYTES_MAX, Tables};
@@ -119,6 +120,7 @@ const REFUSE_EVERY: Duration = Duration::from_millis(20);
 pub(super) struct Committer<'a> {
     pub(super) database: &'a Handle,
     pub(super) health: &'a Health,
+    pub(super) name_counts: &'a NameCounts,
     pub(super) marker: &'a OnceLock<Arc<Marker>>,
     /// The number of the last commit group that was written or attempted.
     pub(super) group: u64,
@@ -313,10 +315,20 @@ impl Committer<'_> {
                 changed.extend(group.overlay.keys().cloned());
             }
 
+            // The counts of names are put back only if this group's outcome is certain. A probe follows one whose
+            // outcome was not.
+            let mut name_counts = self.name_counts.lock();
+            let mut counts = name_counts.take();
+            counts.take_if(|counts| is_probe || counts.follow(tables, &group.overlay).is_err());
+
             let Some(batch) = group.finish(is_probe) else {
+                *name_counts = counts;
                 return Some(Ok(false));
             };
             let committed = catch_unwind(AssertUnwindSafe(|| batch.commit())).ok()?;
+            if committed.is_ok() {
+                *name_counts = counts;
+            }
             Some(committed.map(|()| true))
         });
 

@@ -7,6 +7,7 @@
 use super::committer::{Committer, Request, State};
 use super::guard::Guard;
 use super::marker::Marker;
+use super::name_counts::NameCounts;
 use super::readers::{self, Job};
 use super::reserve::Urgency;
 use super::synced::Synced;
@@ -44,6 +45,7 @@ struct Shared {
     jobs: WakeQueue<Job, Parked>,
     jobs_closed: AtomicBool,
     health: Health,
+    name_counts: NameCounts,
     /// The store's `FORMAT` file, through which a commit can raise the format version. It is unset while a store is
     /// only being checked or copied.
     marker: OnceLock<Arc<Marker>>,
@@ -175,6 +177,7 @@ impl FjallControl {
             ),
             jobs_closed: AtomicBool::new(false),
             health: Health::new(anchor, reserve_bytes),
+            name_counts: NameCounts::default(),
             // `mark_with` supplies the store's `FORMAT` file later.
             marker: OnceLock::new(),
         });
@@ -214,6 +217,7 @@ impl FjallControl {
                 let committer = Committer {
                     database: &shared.database,
                     health: &shared.health,
+                    name_counts: &shared.name_counts,
                     marker: &shared.marker,
                     group: last_commit_group,
                     store,
@@ -273,6 +277,12 @@ impl FjallControl {
             crate::health::LAST_FAILURE.note("too many reads are waiting for the disk");
             job(None, &shared.health);
         }
+    }
+
+    /// Whether `realm` owns an invite token, a wrap tag or a push handle. Blocks.
+    pub(super) fn owns_unlisted_names(&self, realm: &RealmId) -> Result<bool, StoreError> {
+        let counts = &self.shared.name_counts;
+        self.with_tables(|tables| counts.owns_any(tables.ok_or(StoreError::NotCommitted)?, realm))
     }
 
     /// [`crate::Store::claim`].

@@ -98,34 +98,30 @@ impl Moment<'_> {
         Ok(records)
     }
 
-    /// [`crate::Store::partitions`], with one seek for each partition. The log's own partitions are left out.
+    /// [`crate::Store::partitions`]. The log's own partitions are left out.
     pub(super) fn partitions(
         &self,
         prefix: &str,
         after: Option<Partition>,
         max: usize,
     ) -> Result<Vec<Partition>, StoreError> {
-        let mut from = after.map_or(vec![tables::RECORD], |after| tables::realm_end(&after.name()));
-        let own = [crate::segments::PARTITION, crate::segments::renames::PARTITION];
+        list_partitions(prefix, after, max, |from| self.partition_from(from))
+    }
 
-        let mut found = Vec::new();
-        while found.len() < max
-            && let Some(item) = self
-                .snapshot
-                .range(self.control, from..vec![tables::RECORD + 1])
-                .next()
-        {
-            let key = Bytes::from(item.key().map_err(|e| read_failed(&e))?);
-            // After the `RECORD` byte, the stored key has the same layout as a directory value: a two-byte length, a
-            // name, and further bytes. So that decoder is reused to get the partition's name.
-            let (name, _) = tables::directory_entry(&key.slice(1..))?;
-            // Skip this partition's other records. The key layout treats each partition's name as a realm.
-            from = tables::realm_end(&name);
-            if name.0.starts_with(prefix) && !own.contains(&&*name.0) {
-                found.push(Partition::from_name(name));
-            }
-        }
-        Ok(found)
+    /// The name of the partition that has the first record at or after the stored key `from`.
+    pub(super) fn partition_from(&self, from: Vec<u8>) -> Result<Option<RealmId>, StoreError> {
+        let Some(item) = self
+            .snapshot
+            .range(self.control, from..vec![tables::RECORD + 1])
+            .next()
+        else {
+            return Ok(None);
+        };
+        let key = Bytes::from(item.key().map_err(|e| read_failed(&e))?);
+        // After the `RECORD` byte, the stored key has the same layout as a directory value: a two-byte length, a
+        // name, and further bytes. So that decoder is reused to get the partition's name.
+        let (name, _) = tables::directory_entry(&key.slice(1..))?;
+        Ok(Some(name))
     }
 
     /// [`crate::Store::lookup`].
@@ -164,4 +160,35 @@ impl Moment<'_> {
         let value = self.snapshot.get(self.control, key);
         Ok(value.map_err(|e| read_failed(&e))?.map(Bytes::from))
     }
+}
+
+/// Lists partitions through `seek`, which is [`Moment::partition_from`]. It takes one seek for each partition that it
+/// returns. Names are ordered by their length first, so it passes over all others with two seeks for each length.
+pub(super) fn list_partitions(
+    prefix: &str,
+    after: Option<Partition>,
+    max: usize,
+    mut seek: impl FnMut(Vec<u8>) -> Result<Option<RealmId>, StoreError>,
+) -> Result<Vec<Partition>, StoreError> {
+    let mut from = after.map_or(vec![tables::RECORD], |after| tables::realm_end(&after.name()));
+    let own = [crate::segments::PARTITION, crate::segments::renames::PARTITION];
+
+    let mut found = Vec::new();
+    while found.len() < max
+        && let Some(name) = seek(from)?
+    {
+        let length = name.0.len();
+        if !name.0.starts_with(prefix) {
+            let may_follow = length >= prefix.len() && &*name.0 < prefix;
+            from = tables::names_prefix(if may_follow { length } else { length + 1 }, prefix);
+            continue;
+        }
+
+        // Skip this partition's other records. The key layout treats each partition's name as a realm.
+        from = tables::realm_end(&name);
+        if !own.contains(&&*name.0) {
+            found.push(Partition::from_name(name));
+        }
+    }
+    Ok(found)
 }

@@ -121,8 +121,13 @@ pub(super) fn read_failed(error: &fjall::Error) -> StoreError {
 /// keeps one realm's prefix from being the start of another's. It is clamped to `u16::MAX`, but never stored that way,
 /// because the committer refuses such long keys.
 pub(super) fn realm_prefix(realm: &RealmId) -> Vec<u8> {
-    let length = u16::try_from(realm.0.len()).unwrap_or(u16::MAX);
-    [&[RECORD], &length.to_be_bytes()[..], realm.0.as_bytes()].concat()
+    names_prefix(realm.0.len(), &realm.0)
+}
+
+/// The key prefix of the control records of all realms whose names have this length and begin with `start`.
+pub(super) fn names_prefix(length: usize, start: &str) -> Vec<u8> {
+    let length = u16::try_from(length).unwrap_or(u16::MAX);
+    [&[RECORD], &length.to_be_bytes()[..], start.as_bytes()].concat()
 }
 
 /// The first key after all of a realm's records.

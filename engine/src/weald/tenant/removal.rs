@@ -23,6 +23,7 @@ use crate::weald::realm::{GENERATION, records};
 use bytes::Bytes;
 use drover_storage::blob::UploadId;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Names, Outcome, Write};
+use drover_storage::internal::{StoreExt as _, UNLISTED_KINDS};
 use drover_storage::stream::{Delete, Kind, Part, Stream};
 use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use drover_wire::id::GroupId;
@@ -167,16 +168,16 @@ impl Removal<'_> {
 
     /// Releases the invite tokens, wrap tags and push handles that the directory still lists for the workspace.
     /// [`Self::clear`] finds these names only in the workspace's records, so it misses one whose record was never
-    /// committed. This reads the whole directory.
+    /// committed. This reads the whole directory, unless the store knows that none is left.
     ///
     /// # Errors
     /// As [`Self::clear`].
     pub fn release_strays(&self) -> Result<(), StoreError> {
-        for kind in [
-            DirectoryKind::Token,
-            DirectoryKind::WrapTag,
-            DirectoryKind::WakeHandle,
-        ] {
+        if !self.store.may_own_unlisted_names(self.realm) {
+            return Ok(());
+        }
+
+        for kind in UNLISTED_KINDS {
             let entries = self.store.directory(kind)?.into_iter();
             let ours = entries.filter(|entry| entry.realm == *self.realm);
             self.release(&Vec::from_iter(ours.map(|entry| entry.key)))?;
