@@ -28,6 +28,7 @@ mod cases {
     mod map_form;
     mod neighbours;
     mod nodes;
+    mod overdue;
     mod quotas;
     mod recovery;
     mod retention;

@@ -75,7 +75,7 @@ fn asked(w: &mut World, listing: bool) -> Arc<Mutex<Option<Collected>>> {
 
 /// One pass, now.
 #[track_caller]
-fn pass(w: &mut World, listing: bool) -> Collected {
+pub(super) fn pass(w: &mut World, listing: bool) -> Collected {
     let told = asked(w, listing);
     w.pump();
     let collected = told.lock().unwrap().take();
@@ -838,15 +838,9 @@ fn overdue_envelopes_are_counted_and_kept() {
         assert_eq!(pass(&mut w, false).retention_overdue, overdue(37, 1, 2));
         later(&mut w, DAY_MS);
         w.fill(d, group(4), 9); // one of them new
-        let (reads, seqs) = (w.store.calls(Kind::Read), w.store.calls(Kind::ReadSeqs));
         assert_eq!(
             pass(&mut w, false).retention_overdue,
             overdue(37 + 20 + 1 + 8, 2, 3)
-        );
-        assert_eq!(w.store.calls(Kind::Read) - reads, 5, "one read per group");
-        assert!(
-            w.store.calls(Kind::ReadSeqs) - seqs < 15,
-            "and a search in those that have any"
         );
         assert_eq!(
             pass(&mut w, false).retention_overdue.envelopes,
@@ -878,6 +872,7 @@ fn no_window_and_no_answer_count_nothing() {
     };
     assert_eq!(pass(&mut w, false).retention_overdue, overdue);
     for kind in [Kind::Read, Kind::Index] {
+        w.restart();
         w.store.fail_next(kind, Fault::NotCommitted);
         let failed = Collected {
             steps_failed: 1,

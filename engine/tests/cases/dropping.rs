@@ -889,3 +889,15 @@ fn a_drop_finds_its_anchors_among_filed_records_and_has_the_files_rebuilt() {
     assert_eq!(s.w.stored(s.c, group(1), b"snapshot"), 6);
     assert_eq!(s.w.store.calls(Kind::IdWrite), 2, "erased");
 }
+
+#[test]
+fn what_a_drop_has_deleted_is_no_longer_overdue() {
+    let mut s = Scene::with(World::with(config(|c| c.retention_days = Some(1))), true);
+    s.fill();
+    s.w.set_wall(s.w.now.wall_ms + 2 * DAY_MS);
+    let overdue = |w: &mut World| super::collector::pass(w, false).retention_overdue.envelopes;
+    assert_eq!(overdue(&mut s.w), 14);
+
+    s.drop(&s.below_checkpoint());
+    assert_eq!(overdue(&mut s.w), 4);
+}

@@ -17,11 +17,11 @@ use super::figures::Cached;
 use super::group::IndexCounts;
 use super::names::{is_placeholder, placeholder};
 use super::object_store::Blobs;
+use super::owners::Owners;
 use super::records;
 use super::records::Handoff;
 use super::retention::stored_frozen_groups;
 use super::terms::WorkspaceDefaults;
-use crate::core::shard_of;
 use drover_media::CallTable;
 use drover_storage::cluster::{Slot, SlotSet};
 use drover_storage::control::{DirectoryEntry, DirectoryKind, Names};
@@ -47,9 +47,9 @@ struct Unfounded {
 struct Maps {
     blobs: Option<Arc<Blobs>>,
     defaults: WorkspaceDefaults,
-    groups: HashMap<GroupId, RealmId>,
-    tokens: HashMap<Token, RealmId>,
-    group_counts: HashMap<RealmId, usize>,
+    groups: Owners<GroupId>,
+    tokens: Owners<Token>,
+    /// Only the workspaces that somebody has begun to found, since each load of a workspace searches this list.
     unfounded: Vec<Unfounded>,
     /// The workspaces, each with the figures that were last read from the store for the operator's list of workspaces.
     realms: BTreeMap<RealmId, Option<Cached>>,
@@ -81,25 +81,6 @@ impl Maps {
             self.realms_version += 1;
         }
         self.first.take_if(|first| first == realm);
-    }
-
-    /// Removes and returns the realm's groups other than `kept`. The realm must own every group in `kept`.
-    fn take_groups(&mut self, realm: &RealmId, kept: &[DirectoryEntry]) -> Vec<GroupId> {
-        let Some(count) = self
-            .group_counts
-            .get_mut(realm)
-            .filter(|count| **count > kept.len())
-        else {
-            return Vec::new();
-        };
-
-        let kept: HashSet<&[u8]> = kept.iter().map(|entry| &entry.key.name[..]).collect();
-        let taken = self
-            .groups
-            .extract_if(|group, owner| owner == realm && !kept.contains(&group.0[..]));
-        let taken: Vec<GroupId> = taken.map(|(group, _)| group).collect();
-        *count -= taken.len();
-        taken
     }
 }
 
@@ -138,7 +119,6 @@ impl Directory {
         let mut maps = Maps::default();
         for entry in entries(DirectoryKind::Group)? {
             let group = GroupId::from_slice(&entry.key.name).ok_or(StoreError::Damaged)?;
-            *maps.group_counts.entry(entry.realm.clone()).or_default() += 1;
             maps.groups.insert(group, entry.realm);
         }
         for entry in entries(DirectoryKind::Token)? {
@@ -266,7 +246,8 @@ impl Directory {
     /// that are not among them; those belonged to an earlier workspace of the same name.
     pub(crate) fn set_groups(&self, realm: &RealmId, entries: &[DirectoryEntry]) -> Vec<GroupId> {
         self.learn(entries);
-        self.write(|m| m.take_groups(realm, entries))
+        let kept: HashSet<&[u8]> = entries.iter().map(|entry| &entry.key.name[..]).collect();
+        self.write(|m| m.groups.take_from(realm, |group| !kept.contains(&group.0[..])))
     }
 
     /// Forgets a workspace that has been removed, and returns what were its groups.
@@ -278,12 +259,12 @@ impl Directory {
         let heir = (!self.is_shared).then(|| placeholder(realm));
         self.write(|m| {
             m.remove_realm(realm);
-            m.tokens.retain(|_, owner| owner != realm);
-            let groups = m.take_groups(realm, &[]);
-            m.group_counts.remove(realm);
+            m.tokens.take_from(realm, |_| true);
+            let groups = m.groups.take_from(realm, |_| true);
             if let Some(heir) = heir {
-                m.groups.extend(groups.iter().map(|group| (*group, heir.clone())));
-                *m.group_counts.entry(heir).or_default() += groups.len();
+                for group in &groups {
+                    m.groups.insert(*group, heir.clone());
+                }
             }
             groups
         })
@@ -340,7 +321,7 @@ impl Directory {
     /// of its groups.
     pub(crate) fn has_neighbours(&self, realm: &RealmId) -> bool {
         self.read(|m| {
-            let mut known = m.realms.keys().chain(m.group_counts.keys());
+            let mut known = m.realms.keys().chain(m.groups.realms());
             known.any(|other| other != realm && !is_placeholder(other))
         })
     }
@@ -522,14 +503,7 @@ impl Directory {
             return;
         }
 
-        self.write(|m| {
-            *m.group_counts.entry(realm.clone()).or_default() += 1;
-            if let Some(former) = m.groups.insert(group, realm.clone())
-                && let Some(count) = m.group_counts.get_mut(&former)
-            {
-                *count -= 1;
-            }
-        });
+        self.write(|m| m.groups.insert(group, realm.clone()));
     }
 
     /// Notes that the store has durably registered an invite token to `realm`. On a shared store it is not cached,
@@ -557,15 +531,9 @@ impl Directory {
         });
     }
 
-    /// All groups of a shard's realms, sorted by realm.
-    pub(crate) fn groups_of_shard(&self, shard: usize, shards: usize) -> Vec<(RealmId, GroupId)> {
-        let mut groups: Vec<_> = self.read(|m| {
-            let of_shard = m
-                .groups
-                .iter()
-                .filter(|(_, realm)| shard_of(realm, shards) == shard);
-            of_shard.map(|(group, realm)| (realm.clone(), *group)).collect()
-        });
+    /// A workspace's groups, ascending.
+    pub(crate) fn groups_of(&self, realm: &RealmId) -> Vec<GroupId> {
+        let mut groups: Vec<_> = self.read(|m| m.groups.names_of(realm).collect());
         groups.sort_unstable();
         groups
     }
@@ -580,7 +548,7 @@ impl Directory {
 
     /// The number of groups that a workspace owns.
     pub(crate) fn group_count(&self, realm: &RealmId) -> usize {
-        self.read(|m| m.group_counts.get(realm).copied().unwrap_or_default())
+        self.read(|m| m.groups.count_of(realm))
     }
 
     /// Sets the devices that may found a workspace, each with the expiry of its seat on the bootstrap invite, and the
@@ -588,7 +556,9 @@ impl Directory {
     pub(crate) fn set_founders(&self, realm: &RealmId, founders: Option<(Salt, HashMap<EntryHash, u64>)>) {
         self.write(|m| {
             m.unfounded.retain(|u| &u.realm != realm);
-            if let Some((salt, founders)) = founders {
+            if let Some((salt, founders)) = founders
+                && !founders.is_empty()
+            {
                 m.unfounded.push(Unfounded {
                     realm: realm.clone(),
                     salt,
@@ -603,7 +573,6 @@ impl Directory {
         self.read(|m| {
             m.unfounded
                 .iter()
-                .filter(|u| !u.founders.is_empty())
                 .find(|u| {
                     u.founders
                         .get(&EntryHash::of(device, &u.salt))

@@ -23,6 +23,7 @@ pub(crate) mod loads;
 pub(crate) mod meter;
 pub(crate) mod names;
 pub(crate) mod object_store;
+mod owners;
 pub(crate) mod receipts;
 pub(crate) mod records;
 pub(crate) mod refusals;

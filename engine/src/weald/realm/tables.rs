@@ -99,6 +99,7 @@ impl<W> IndexMut<RealmIdx> for RealmTable<W> {
 pub(crate) struct GroupTable {
     groups: Table<GroupIdx, Group>,
     by_id: HashMap<GroupId, GroupIdx>,
+    by_realm: HashMap<RealmIdx, Vec<GroupIdx>>,
 }
 
 impl GroupTable {
@@ -114,8 +115,10 @@ impl GroupTable {
     /// Adds a group that is not in the table yet, and returns its position.
     pub(crate) fn add(&mut self, group: Group) -> GroupIdx {
         let id = group.id;
+        let realm = group.realm;
         let group_idx = self.groups.push(group);
         self.by_id.insert(id, group_idx);
+        self.by_realm.entry(realm).or_default().push(group_idx);
         group_idx
     }
 
@@ -140,8 +143,13 @@ impl GroupTable {
     }
 
     /// Discards the state of these realms' groups.
-    pub(crate) fn reset_realms(&mut self, is_reset: impl Fn(RealmIdx) -> bool, now_ms: u64) {
-        for (_, group) in self.groups.iter_mut().filter(|(_, group)| is_reset(group.realm)) {
+    pub(crate) fn reset_realms(&mut self, realms: &[RealmIdx], now_ms: u64) {
+        for &group_idx in realms
+            .iter()
+            .filter_map(|realm| self.by_realm.get(realm))
+            .flatten()
+        {
+            let group = &mut self.groups[group_idx];
             *group = Group::new(group.id, group.realm, now_ms);
         }
     }

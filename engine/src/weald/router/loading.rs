@@ -529,9 +529,13 @@ impl Weald {
         self.drop_realms(&[realm_idx], fx);
     }
 
-    /// Does [`Self::drop_realm`] for each realm in `dropped`, in one pass over the sessions and the groups. `dropped`
+    /// Does [`Self::drop_realm`] for each realm in `dropped`, in one pass over the sessions. `dropped`
     /// must be sorted in ascending order.
     pub(crate) fn drop_realms(&mut self, dropped: &[RealmIdx], fx: &mut dyn Effects) {
+        for &realm_idx in dropped {
+            self.collector.tallies.forget_realm(&self.realms[realm_idx].id);
+        }
+
         let is_loaded = |realm_idx: &RealmIdx| self.realms.get(*realm_idx).is_some();
         let dropped: Vec<RealmIdx> = dropped.iter().copied().filter(is_loaded).collect();
         if dropped.is_empty() {
@@ -594,12 +598,13 @@ impl Weald {
                 }
             }
         }
-        self.log.groups.reset_realms(is_dropped, self.env.now.mono_ms);
+        self.log.groups.reset_realms(&dropped, self.env.now.mono_ms);
     }
 
     /// Forgets all that this node knows of a workspace that no longer exists.
     pub(crate) fn forget_removed(&mut self, realm_idx: RealmIdx) {
         *self.tenants.meter(realm_idx) = Meter::default();
+        self.collector.tallies.forget_realm(&self.realms[realm_idx].id);
         self.log
             .groups
             .forget(&self.env.directory.removed(&self.realms[realm_idx].id));

@@ -110,6 +110,7 @@ impl Weald {
     /// import, may have written to the realm, so what is cached about it is discarded.
     pub(crate) fn release_realm(&mut self, id: &RealmId, fx: &mut dyn Effects) {
         self.env.holds.remove(id);
+        self.collector.tallies.forget_realm(id);
 
         // The figures that are cached for the operator's list of workspaces may now be out of date. They are used only
         // while `holds`, the number of holds that have ended, is unchanged, so raising it invalidates them.

@@ -113,6 +113,10 @@ impl Weald {
 
         // A part is what this batch has deleted for one DROP.
         for part in &batch.parts {
+            let group = &self.log.groups[part.group];
+            self.collector
+                .tallies
+                .forget_group(&self.realms[group.realm].id, &group.id);
             self.log.part_deleted(part, &self.env);
             self.answer_drops(fx);
         }

@@ -14,12 +14,14 @@
 //! | [`realm`] | runs the steps of one realm's sweep |
 //! | [`steps`] | computes the writes of each step |
 //! | [`overdue`] | counts envelopes older than the retention window |
+//! | [`tally`] | keeps that count for each group, from one pass to the next |
 
 pub(crate) mod leader;
 pub(crate) mod orders;
 mod overdue;
 pub(crate) mod realm;
 mod steps;
+pub(crate) mod tally;
 
 pub use crate::weald::realm::collected::{Collected, Overdue};
 
@@ -49,6 +51,7 @@ pub(crate) struct Collector {
     queued: Vec<(bool, Reply<Collected>)>,
     share: Option<Share>,
     orders: orders::Orders,
+    pub(crate) tallies: tally::Tallies,
 }
 
 /// A pass over all shards, or over all nodes.
@@ -225,10 +228,7 @@ impl Collector {
 
     /// Starts this shard's share of a collector pass, which is to sweep each of its realms.
     fn begin_share(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
-        let mut realms = cx.directory.realms();
-        realms.retain(|realm| shard_of(realm, cx.config.shards) == cx.shard);
-        realms.reverse(); // they are taken from the end
-        self.open_share(depth, realms, cx);
+        self.open_share(depth, realms_of_shard(cx), cx);
         self.continue_share(cx);
     }
 
@@ -316,6 +316,14 @@ impl Collector {
             self.begin_pass(listing, queued.into_iter().map(|(_, reply)| reply).collect(), cx);
         }
     }
+}
+
+/// A single node's workspaces on this shard. They are in descending order, because they are taken from the end.
+fn realms_of_shard(env: &Env) -> Vec<RealmId> {
+    let mut realms = env.directory.realms();
+    realms.retain(|realm| shard_of(realm, env.config.shards) == env.shard);
+    realms.reverse();
+    realms
 }
 
 fn log(sum: &Collected) {
