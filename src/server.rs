@@ -12,6 +12,7 @@
 //! | [`running`] | the running relay's state, for the operator routes |
 //! | [`private`] | the private listener: readiness, metrics, operator routes |
 //! | [`tenants`] | saving the usage totals of workspaces, and deleting workspaces |
+//! | [`deletions`] | the workspaces whose deletion has been requested |
 //! | [`rows`] | the figures of many workspaces, for a list |
 //! | [`operator_key`] | the key file that authorises commands to a running relay |
 //! | [`remote`] | how a command reaches the running relay, or its store if none runs |
@@ -22,6 +23,7 @@
 //! | [`key_log`] | TLS secrets for Wireshark |
 //! | [`digest`] | the build digest |
 
+mod deletions;
 mod digest;
 pub(crate) mod identity;
 mod key_log;

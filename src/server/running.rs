@@ -66,8 +66,8 @@ pub(crate) struct Running {
     /// Held while a listing reads workspaces from the store.
     pub(super) listing: Arc<tokio::sync::Mutex<()>>,
     pub(crate) directory: Arc<Directory>,
-    /// Wakes the task that removes the workspaces that are being deleted.
-    pub(super) deletions: tokio::sync::Notify,
+    /// The requests for the task that removes the workspaces that are being deleted.
+    pub(super) deletions: super::deletions::Deletions,
     /// Tracks whether clients are active, which decides whether an import may run at full speed.
     traffic: super::traffic::Traffic,
     /// The client of the push gateway. `None` with push off.
@@ -144,7 +144,7 @@ impl Running {
             copying: Arc::default(),
             listing: Arc::default(),
             directory,
-            deletions: tokio::sync::Notify::new(),
+            deletions: super::deletions::Deletions::default(),
             traffic: super::traffic::Traffic::default(),
             ringer,
         }

@@ -1,10 +1,11 @@
 //! The upkeep of workspaces on a running relay (docs/reference/hosting.md): a background task that has their usage
 //! totals saved, and removes the workspaces that are marked for deletion.
 //!
-//! The task looks for such workspaces at the start, after a request to delete one, and whenever the cluster's map changes.
+//! The task hears of each request to delete one, and looks through all workspaces at the start and when the cluster's map changes.
 //! It removes those that this node serves, one at a time, and rests between the steps. It also keeps trying to give the
 //! store an [identity](super::identity), if the start could not.
 
+use super::deletions::{Deletions, Scope};
 use super::last_bills;
 use super::running::{Running, TIMEOUT};
 use crate::protocols::weald::blob::removal::delete_objects;
@@ -14,9 +15,8 @@ use drover_engine::internal::{Request, mail};
 use drover_engine::weald::removal::{self, Removal};
 use drover_engine::weald::tenant::{Refused, State, Tenant};
 use drover_storage::cluster::{Owner, Slot};
-use drover_storage::control::Names;
 use drover_storage::internal::pace::Pace;
-use drover_storage::{Generation, RealmId, StoreError, wait};
+use drover_storage::{Generation, RealmId, StoreError};
 use drover_transport::internal::RelayExt as _;
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -45,7 +45,10 @@ impl Running {
     /// # Errors
     /// See [`Refused`].
     pub(crate) async fn delete(&self, realm: &RealmId) -> Result<Value, Refused> {
-        let _removal = WakeOnDrop(&self.deletions);
+        let _removal = WakeOnDrop {
+            deletions: &self.deletions,
+            realm,
+        };
         let tenant = self.ask(realm, Request::Delete).await?;
         // A failure to store the final totals is ignored, because a full disk must not keep the operator from deleting.
         // The background removal tries again to store them.
@@ -129,11 +132,14 @@ impl Running {
 
 /// Wakes the task that removes deleted workspaces when it is dropped. The task is thus woken even if the request to
 /// delete fails or its client hangs up, since the mark for deletion may have been committed all the same.
-struct WakeOnDrop<'a>(&'a tokio::sync::Notify);
+struct WakeOnDrop<'a> {
+    deletions: &'a Deletions,
+    realm: &'a RealmId,
+}
 
 impl Drop for WakeOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.notify_one();
+        self.deletions.request(self.realm);
     }
 }
 
@@ -156,14 +162,14 @@ impl Upkeep {
                 () = identify => {}
                 () = save_totals(&running), if has_tenants => {}
                 () = finish_deletions(&running), if has_tenants => {}
-                () = running.deletions.notified(), if !has_tenants => {}
+                () = running.deletions.wake.notified(), if !has_tenants => {}
             }
         }))
     }
 
     /// Wakes the task of a stopping relay, and waits up to `timeout` for it to end and so release the store.
     pub(super) async fn stop(mut self, running: &Running, timeout: Duration) {
-        running.deletions.notify_one();
+        running.deletions.wake.notify_one();
         let _ = tokio::time::timeout(timeout, &mut self.0).await;
     }
 }
@@ -186,9 +192,17 @@ async fn save_totals(running: &Running) {
 /// Removes the workspaces that are marked for deletion, until the relay stops. It looks for them again after a failure,
 /// a change of the cluster's map, or a request to delete one.
 async fn finish_deletions(running: &Arc<Running>) {
+    let mut is_done = false;
+    let mut version = None;
     while !running.is_stopping() {
-        let version = running.map_version();
-        let is_done = running.why_no_deletion().is_some() || remove_marked(running).await;
+        let last_version = std::mem::replace(&mut version, running.map_version());
+        let scope = if is_done && version == last_version {
+            Scope::Requested
+        } else {
+            Scope::All
+        };
+        is_done = running.why_no_deletion().is_none() && remove_marked(running, scope).await;
+
         let is_due = async {
             if !is_done {
                 sleep(AGAIN).await;
@@ -203,15 +217,16 @@ async fn finish_deletions(running: &Arc<Running>) {
         };
         tokio::select! {
             () = is_due => {}
-            () = running.deletions.notified() => {}
+            () = running.deletions.wake.notified() => {}
         }
     }
 }
 
-/// Removes the workspaces that are marked for deletion and that this node serves. Returns whether none is left.
-async fn remove_marked(running: &Arc<Running>) -> bool {
-    let store = running.store.clone();
-    let Ok(Ok(entries)) = spawn_blocking(move || wait(|done| store.names(Names::Realms, done))).await else {
+/// Removes the workspaces in `scope` that are marked for deletion and that this node serves. Returns whether none is left.
+async fn remove_marked(running: &Arc<Running>, scope: Scope) -> bool {
+    let relay = running.clone();
+    let Ok(Ok(entries)) = spawn_blocking(move || relay.deletions.candidates(&*relay.store, scope)).await
+    else {
         return false;
     };
 
@@ -287,8 +302,8 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         deletes_ranges: running.config.is_embedded(),
     };
     removal.clear()?;
-    // The workspace may still own directory entries that none of its records mention. Finding them means reading the
-    // whole directory. That is too slow on a database, so it is done only on the embedded store.
+    // The workspace may still own directory entries that none of its records mention. Only the embedded store
+    // can tell without reading the whole directory, which is too slow on a database.
     if !running.directory.is_shared() {
         removal.release_strays()?;
     }
