@@ -15,6 +15,7 @@
 //! | `faults` | tests: each fault under load, and faults at random |
 //! | `database` | tests: a restored snapshot, another datacenter, a damaged row |
 //! | `versions` | tests: the last release on this one's data, and raising a keyspace's version |
+//! | `way_back` | test: both releases write, delete and erase in one embedded store |
 //! | `totals` | test: stopping all nodes at once |
 //! | `balancer` | tests: `/hostnames`, and HAProxy following it |
 //! | `bench` | tests: `drover bench` |
@@ -39,6 +40,7 @@ mod proxy;
 mod routes;
 mod totals;
 mod versions;
+mod way_back;
 
 use drover_test_support::wait::Wait;
 

@@ -1,7 +1,7 @@
 //! The way back from an upgrade: the last release runs on what this one has written, and a keyspace's version rises only on request.
 //!
-//! `DROVER_TEST_RELEASED_PROGRAM` names a build of 0.3.0. Without it, only the kinds of what is stored are compared. A build of
-//! 0.2.0 must pass too, because the manual promises the way back to both.
+//! `DROVER_TEST_RELEASED_PROGRAM` names its program, which `tests/services/last-release` builds. Without it, only the kinds of what is
+//! stored are compared. Each release since 0.2.0 must pass too, because the manual promises the way back to them.
 
 use crate::clients::{Team, create_workspace};
 use crate::database::Keyspace;
@@ -17,7 +17,7 @@ use drover_test_support::relay::program;
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// The control records that 0.2.0 and 0.3.0 know, for the partitions that [`Load`] and [`operate`] write: the kind of the partition, and the
+/// The control records that all those releases know, for the partitions that [`Load`] and [`operate`] write: the kind of the partition, and the
 /// prefixes of its keys. An empty prefix stands for keys that are hashes.
 #[rustfmt::skip]
 const RELEASED_RECORDS: &[(&str, &[&str])] = &[
@@ -33,12 +33,12 @@ const RELEASED_RECORDS: &[(&str, &[&str])] = &[
     ("store/", &["identity"]),
     ("drover/", &["copied", "first-seq", "migrated", "segment/", "usage/", "writer/"]),
 ];
-/// The kinds of streams that 0.2.0 and 0.3.0 know.
+/// The kinds of streams that they know.
 const RELEASED_STREAMS: std::ops::RangeInclusive<u8> = 1..=6;
-/// The hash of the tables' definitions in 0.2.0 and 0.3.0.
+/// The hash of their tables' definitions.
 const RELEASED_TABLES: &str = "01cdec912a273903";
 
-fn released_program() -> PathBuf {
+pub(crate) fn released_program() -> PathBuf {
     let program = std::env::var_os("DROVER_TEST_RELEASED_PROGRAM");
     program.expect("DROVER_TEST_RELEASED_PROGRAM is set").into()
 }
