@@ -10,6 +10,12 @@ permissions:
   contents: read
 jobs:
   tests:
+    name: tablets ${{ matrix.tablets }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # Drover creates its keyspace without tablets, unless the server enforces them, as ScyllaDB Cloud does for new accounts.
+        tablets: [enabled, enforced]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
@@ -24,7 +30,8 @@ jobs:
         run: |
           docker run --detach --name scylla --publish 127.0.0.1:9042:9042 scylladb/scylla:2026.1 \
             --smp 1 --memory 2G --overprovisioned 1 --disable-version-check \
-            --commitlog-sync batch --commitlog-sync-batch-window-in-ms 2
+            --commitlog-sync batch --commitlog-sync-batch-window-in-ms 2 \
+            --tablets-mode-for-new-keyspaces=${{ matrix.tablets }}
           timeout 300 sh -c 'until docker exec scylla cqlsh -e "SELECT key FROM system.local"; do sleep 2; done'
       - run: tests/services/cql-tests 127.0.0.1:9042
       - name: Show the database's log

@@ -410,6 +410,10 @@ async fn a_tenant_is_managed_from_any_node(cluster: &Cluster) {
 }
 
 async fn the_console_manages_a_tenant_of_another_node(cluster: &Cluster) {
+    if std::env::var_os("DROVER_TEST_NO_BROWSER").is_some() {
+        return eprintln!("skipped the console: DROVER_TEST_NO_BROWSER is set");
+    }
+
     let team = Team::found(&cluster[0]).await;
     let owner = cluster.owner(&team.name);
     let url = format!("http://{}/console", cluster[(owner + 1) % 3].private);
