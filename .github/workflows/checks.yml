@@ -1,11 +1,13 @@
-# Runs .ci/run, which is everything that a change must pass, on each pull request.
+# Runs .ci/run, which is everything that a change must pass, on each pull request and each push to main.
 name: checks
 on:
   pull_request:
+  push:
+    branches: [main]
   workflow_dispatch:
 permissions:
   contents: read
-# A new push to a pull request ends the run of the one before.
+# A new push ends the run of the one before.
 concurrency:
   group: checks-${{ github.ref }}
   cancel-in-progress: true
@@ -29,6 +31,8 @@ jobs:
     env:
       # Nothing is built twice here, so the compiler's caches would only fill the disk.
       CARGO_INCREMENTAL: 0
+      # Nobody waits for the run on main, so its crash tests and fuzz targets get all their rounds.
+      DROVER_TEST_LONG_RUNS: ${{ github.event_name == 'push' && '1' || 'brief' }}
     steps:
       # A runner promises only 14 GB, which the builds, the tools and Cassandra can exceed.
       - name: Make room on the disk

@@ -37,8 +37,8 @@ use std::path::Path;
 use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// The commit of the last release, 0.3.0.
-const LAST_RELEASE: &str = "88130aa7";
+/// The commit of the last release.
+const LAST_RELEASE: &str = include_str!("../../.ci/LAST_RELEASE").trim_ascii();
 /// The commit of the first release with a package and a chart, which is the last of those numbered 0.1.0.
 const FIRST_PACKAGED_RELEASE: &str = "588bd21a";
 
