@@ -13,6 +13,7 @@
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
 //! | `gate` | holds back the output of a link in a call until it can leave |
 //! | `pacing` | keeps a connection to the rate that its congestion controller states |
+//! | `probes`, `new_address` | shorten the library's waits after an outage, and after a client has changed its address |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
 //! | `mapping` | Weald's hello, framing and close codes |
 //! | `padding` | keeps padding away from the frame parser |
@@ -31,6 +32,7 @@ mod links;
 mod listener;
 mod listing;
 mod mapping;
+mod new_address;
 mod openings;
 mod output;
 #[cfg(test)]
@@ -38,6 +40,7 @@ mod overload_tests;
 pub(crate) mod pacing;
 pub(crate) mod padding;
 mod port;
+mod probes;
 mod qlog;
 mod qvis;
 mod reset_key;

@@ -7,13 +7,13 @@
 //! *allowance*. A *download* is any large transfer to the client, such as a replay of history.
 //!
 //! After a probe timeout, nothing is handed over until the peer acknowledges a packet: the data might have to wait for
-//! the next probe, and probes come at ever longer intervals. Nothing is handed over either while too many bytes are
+//! the next [probe](super::probes), and would grow old. Nothing is handed over either while too many bytes are
 //! *unconfirmed*, which means that the peer has not answered a ping sent after them, if they are known to fill a queue
 //! in the network. The congestion controller would keep that queue full.
 //!
 //! On a very *slow* network path, the gate also caps the congestion window.
 
-use super::window_floor::{observe, with_window_max};
+use super::window_floor::{Observed, observe, with_window_max};
 use crate::clock;
 use crate::limits::unsent::UnsentLimit;
 use bytes::Bytes;
@@ -251,7 +251,7 @@ impl Gate {
     }
 
     /// Queues a datagram. The oldest are dropped if too many wait.
-    pub(super) fn push(&mut self, quic: &mut Connection, datagram: Bytes, now_ms: u64) {
+    pub(super) fn push(&mut self, datagram: Bytes, now_ms: u64) {
         self.datagram_bytes += cost(&datagram);
         self.datagrams.push_back((now_ms, datagram));
         while self.datagram_bytes > self.buffer_bytes && self.pop().is_some() {
@@ -259,15 +259,11 @@ impl Gate {
         }
 
         self.expire(now_ms);
-        self.probe_if_silent(quic);
     }
 
-    /// Queues a PING if a probe timeout has fired and the peer has acknowledged nothing since. The gate then holds back
-    /// new output, so the PING takes that output's place in drawing an acknowledgement as soon as the path works again.
-    pub(super) fn probe_if_silent(&self, quic: &mut Connection) {
-        if self.is_silent {
-            quic.ping();
-        }
+    /// Holds back new output until the peer acknowledges a packet, as after a probe timeout.
+    pub(super) fn fall_silent(&mut self) {
+        self.is_silent = true;
     }
 
     /// How many datagrams were dropped since the last call.
@@ -322,10 +318,8 @@ impl Gate {
         self.datagrams.len() < waiting_before
     }
 
-    /// Runs `handle`, which gives quinn-proto a received packet, and updates the gate with what that packet
-    /// acknowledged.
-    pub(super) fn receive(&mut self, handle: impl FnOnce()) {
-        let ((), seen) = observe(handle);
+    /// Updates the gate with what a received packet has acknowledged.
+    pub(super) fn receive(&mut self, seen: Observed) {
         self.is_silent &= !seen.has_acknowledged;
 
         let unconfirmed = &mut self.limit.unconfirmed;

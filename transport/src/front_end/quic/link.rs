@@ -8,8 +8,10 @@ use super::causes;
 use super::ecn::EcnFallback;
 use super::links::LinkId;
 use super::listener::QuicListener;
+use super::new_address::NewAddress;
 use super::output::Output;
 use super::pacing::Pacer;
+use super::probes::Probes;
 use super::qlog::Trace;
 use super::stats::Sampled;
 use super::webtransport::{self, Progress, WebTransport};
@@ -139,6 +141,10 @@ pub(crate) struct QuicLink {
     state: State,
     ecn: EcnFallback,
     pacer: Option<Box<Pacer>>,
+    probes: Probes,
+    /// The round trip of the old path, from a change of the client's address until the next [`Self::advance`].
+    round_trip_before_move: Option<Duration>,
+    new_address: Option<Box<NewAddress>>,
     due: Due,
     /// The number of malformed datagrams since the last well-formed one.
     malformed: u8,
@@ -181,6 +187,9 @@ impl QuicLink {
         Box::new(Self {
             ecn: EcnFallback::new(began),
             pacer: Pacer::for_controller(config.tuning.congestion),
+            probes: Probes::default(),
+            round_trip_before_move: None,
+            new_address: None,
             peer: quic.remote_address(),
             state: State::Handshake(began + Duration::from_millis(config.handshake_timeout_ms)),
             // The link closes with the generic error code unless a more specific reason replaces it.
@@ -216,13 +225,19 @@ impl QuicLink {
 
     /// Takes a packet or another event of the endpoint. [`Self::poll`] must follow.
     pub(super) fn handle(&mut self, event: ConnectionEvent) {
-        let handle = || match &self.trace {
+        let address = self.quic.remote_address();
+        let round_trip = self.quic.rtt();
+        let ((), seen) = window_floor::observe(|| match &self.trace {
             Some(trace) => trace.handle_event(&mut self.quic, event),
             None => self.quic.handle_event(event),
-        };
-        match &mut self.output.gate {
-            Some(gate) => gate.receive(handle),
-            None => handle(),
+        });
+
+        self.probes.receive(seen.has_acknowledged);
+        if let Some(gate) = &mut self.output.gate {
+            gate.receive(seen);
+        }
+        if self.quic.remote_address() != address {
+            self.round_trip_before_move = Some(round_trip);
         }
 
         self.has_received = true;
@@ -236,14 +251,26 @@ impl QuicLink {
         segments: usize,
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
+        let mut does_call_wait = false;
+        if let Some(gate) = &mut self.output.gate {
+            // A call's steady packets put off the probe timeout until the window is full, which may take a minute.
+            if self.probes.is_path_down(now) {
+                gate.fall_silent();
+            }
+            does_call_wait = gate.is_shut();
+        }
+
         let mut poll = |quic: &mut Connection, segments| match &mut self.output.gate {
             Some(gate) => gate.transmit(quic, now, segments, buffer),
             None => quic.poll_transmit(now, segments, buffer),
         };
-        let mut transmit = match &mut self.pacer {
-            Some(pacer) => pacer.transmit(&mut self.quic, now, segments, poll),
-            None => poll(&mut self.quic, segments),
-        }?;
+        let paced = |quic: &mut Connection, segments| match &mut self.pacer {
+            Some(pacer) => pacer.transmit(quic, now, segments, poll),
+            None => poll(quic, segments),
+        };
+        let mut transmit = self
+            .probes
+            .transmit(&mut self.quic, now, segments, does_call_wait, paced)?;
 
         if transmit.ecn.is_some() && !self.ecn.may_mark(&self.quic, now) {
             transmit.ecn = None;
@@ -488,6 +515,8 @@ impl QuicLink {
 
     /// Applies deadlines and takes the next step of closing. Called before packets are sent.
     pub(super) fn advance(&mut self, now: Instant) {
+        self.watch_address(now);
+
         match self.state {
             // Unless a reason for closing was given, `self.code` is still the listener's generic error code.
             State::Handshake(until) if now >= until => self.close_now(now, self.code),
@@ -524,6 +553,22 @@ impl QuicLink {
         }
     }
 
+    /// Follows the validation of the client's new address, if it has one.
+    fn watch_address(&mut self, now: Instant) {
+        // A second move to the same address is the repeated validation.
+        if let Some(round_trip) = self.round_trip_before_move.take()
+            && !self
+                .new_address
+                .as_ref()
+                .is_some_and(|last| last.is_in_use(&self.quic))
+        {
+            self.new_address = Some(Box::new(NewAddress::new(&self.quic, round_trip, now)));
+        }
+        if let Some(new_address) = &mut self.new_address {
+            new_address.advance(&mut self.quic, now);
+        }
+    }
+
     /// Whether an unauthenticated peer has sent more than [`UNREADABLE_BYTES_MAX`] that could not be read.
     fn buffers_too_much(&self) -> bool {
         // While the relay itself is not reading, unread data is not the peer's fault, and only QUIC's flow control
@@ -534,7 +579,7 @@ impl QuicLink {
             && self.quic.stats().udp_rx.bytes > self.bytes_read / 8 * 9 + UNREADABLE_BYTES_MAX
     }
 
-    /// When the library's timers, the pacer or [`Self::advance`] are due.
+    /// When the library's timers, the pacer, a probe or [`Self::advance`] are due.
     pub(super) fn timeout(&mut self) -> Option<Instant> {
         let own = match self.state {
             State::Handshake(at) | State::Closing(at) | State::SessionClosed(at) | State::Closed(at) => {
@@ -543,7 +588,15 @@ impl QuicLink {
             State::Open | State::Gone => None,
         };
         let paced = self.pacer.as_ref().and_then(|pacer| pacer.timeout());
-        own.into_iter().chain(paced).chain(self.quic.poll_timeout()).min()
+        let validation = self.new_address.as_ref().and_then(|address| address.timeout());
+        let timers = [
+            own,
+            paced,
+            validation,
+            self.probes.timeout(),
+            self.quic.poll_timeout(),
+        ];
+        timers.into_iter().flatten().min()
     }
 
     /// Whether the connection is over and the shard loop is done with it, so that its state can be dropped.

@@ -530,7 +530,7 @@ impl Output {
             // Output whose arrival the peer has not confirmed is limited only during a call, which this frame prolongs.
             gate.limit.unconfirmed.note_media(now_ms);
         }
-        gate.push(quic, datagram, now_ms);
+        gate.push(datagram, now_ms);
         Some(gate.take_shed())
     }
 
@@ -571,11 +571,6 @@ impl Output {
 
             // The time until a PING is acknowledged shows whether earlier output is queueing in the network.
             gate.ask_for_confirmation(quic, now_ms);
-            // After a probe timeout the streams' allowances count as spent, since data would grow old in quinn-proto.
-            // A PING goes in its place, to find out when the path works again.
-            if gate.is_spent() {
-                gate.probe_if_silent(quic);
-            }
         }
 
         let do_groups_wait = !self.active.is_empty();

@@ -6,6 +6,8 @@ mod bottleneck;
 mod delivery;
 mod hostile;
 #[cfg(test)]
+mod outages;
+#[cfg(test)]
 mod pacing;
 #[cfg(test)]
 mod paths;
@@ -87,6 +89,8 @@ struct Pair {
     endpoints: [Endpoint; 2],
     /// The packets on their way, each with its arrival time, receiving side, ECN mark and bytes.
     packets: Vec<(Instant, usize, Option<EcnCodepoint>, BytesMut)>,
+    /// Where the server sees the client's packets come from.
+    client_address: SocketAddr,
     /// Whether the path drops a packet of the server.
     drops: Box<dyn FnMut(&Transmit) -> bool>,
     inputs: Vec<Input>,
@@ -113,6 +117,8 @@ impl Pair {
         server_tls: &rustls::ServerConfig,
         tuning: Tuning,
     ) -> Self {
+        // The packets stay at 1200 bytes unless a scenario sets a bound of its own.
+        let discovers_mtu = tuning.mtu_max != Tuning::default().mtu_max;
         let mut listener = QuicListener::new("", TlsSource::Off, Application::weald());
         listener.webtransport = Some("/v1");
         listener.tuning = tuning;
@@ -128,7 +134,7 @@ impl Pair {
         let now = Instant::now();
         let buffer = &mut Vec::new();
         let mut endpoints = [None, Some(Arc::new(server))]
-            .map(|server| Endpoint::new(Arc::default(), server, false, Some([0; 32])));
+            .map(|server| Endpoint::new(Arc::default(), server, discovers_mtu, Some([0; 32])));
         let (_, mut client) = endpoints[CLIENT]
             .connect(now, config, ADDRESS, "localhost")
             .expect("a client");
@@ -153,6 +159,7 @@ impl Pair {
             client,
             endpoints,
             packets: Vec::new(),
+            client_address: ADDRESS,
             inputs: Vec::new(),
             closed: None,
             drops: Box::new(|_| false),
@@ -208,7 +215,12 @@ impl Pair {
     fn deliver(&mut self) {
         let buffer = &mut Vec::new();
         for (_, to, ecn, packet) in self.packets.extract_if(.., |(at, ..)| *at <= self.now) {
-            match self.endpoints[to].handle(self.now, ADDRESS, None, ecn, packet, buffer) {
+            let from = if to == SERVER {
+                self.client_address
+            } else {
+                ADDRESS
+            };
+            match self.endpoints[to].handle(self.now, from, None, ecn, packet, buffer) {
                 Some(DatagramEvent::ConnectionEvent(_, event)) if to == CLIENT => {
                     self.client.handle_event(event)
                 }

@@ -44,6 +44,7 @@ thread_local! {
     static HAS_ASKED_WINDOW: Cell<bool> = const { Cell::new(false) };
     static ACKNOWLEDGED: Cell<Option<Acknowledged>> = const { Cell::new(None) };
     static WINDOW_BYTES_MAX: Cell<u64> = const { Cell::new(u64::MAX) };
+    static IS_WINDOW_IGNORED: Cell<bool> = const { Cell::new(false) };
     static HAS_ACKNOWLEDGED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -74,6 +75,21 @@ pub(super) fn with_window_max<R>(bytes_max: u64, call: impl FnOnce() -> R) -> R 
     }
     let _lift = Lift;
     WINDOW_BYTES_MAX.set(bytes_max);
+    call()
+}
+
+/// Runs `call`, which calls into quinn-proto, without any congestion window or pacing. As with the library's own probes,
+/// [`Observed::has_asked_window`] stays unset.
+pub(super) fn without_window<R>(call: impl FnOnce() -> R) -> R {
+    /// A guard that brings the window back when it is dropped, even if `call` panics.
+    struct Restore;
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_WINDOW_IGNORED.set(false);
+        }
+    }
+    let _restore = Restore;
+    IS_WINDOW_IGNORED.set(true);
     call()
 }
 
@@ -138,6 +154,9 @@ impl Floored {
 
 impl Controller for Floored {
     fn window(&self) -> u64 {
+        if IS_WINDOW_IGNORED.get() {
+            return u64::MAX;
+        }
         HAS_ASKED_WINDOW.set(true);
         if super::pacing::is_holding() {
             return 0;

@@ -70,7 +70,7 @@ impl Outcome {
     }
 }
 
-fn framed(payload: &[u8]) -> Outbound {
+pub(super) fn framed(payload: &[u8]) -> Outbound {
     let (bytes, _) = Inbound::from(Bytes::copy_from_slice(payload)).into_framed();
     Outbound {
         cost: cost(bytes.len()) as u32,
@@ -80,7 +80,7 @@ fn framed(payload: &[u8]) -> Outbound {
 }
 
 /// A message that begins like MEDIA.
-fn message(stamp: u64, bytes: usize) -> Vec<u8> {
+pub(super) fn message(stamp: u64, bytes: usize) -> Vec<u8> {
     let mut message = [&[0x82, 0x18, 24][..], &stamp.to_be_bytes()].concat();
     message.resize(bytes, 0);
     message

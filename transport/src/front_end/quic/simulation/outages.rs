@@ -1,0 +1,297 @@
+//! A path that goes down and comes back, and a client that changes its address. As in the shard loop, the link acts only
+//! on a packet, on output or on its own timer.
+
+use super::super::link::read;
+use super::super::webtransport;
+use super::bottleneck::{framed, message};
+use super::*;
+use crate::front_end::framing::{Framed, Framer};
+use drover_engine::core::outbox::Outbox;
+use drover_wire::quic::{self, Features};
+use quinn_proto::{Dir, StreamId};
+use std::mem;
+
+const DELAY: Duration = Duration::from_millis(20);
+const SECOND: Duration = Duration::from_secs(1);
+const NEW_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 1);
+/// A HEADERS frame that asks for a WebTransport session at `https://localhost/v1`, with QPACK's static table.
+const SESSION_REQUEST: &[u8] =
+    b"\x01\x2c\0\0\xcf\xd7\x50\x09localhost\x51\x03/v1\x27\x02:protocol\x0cwebtransport";
+/// The stamp of the frames that a test waits for.
+const FRESH: [u8; 8] = *b"is fresh";
+
+struct World {
+    pair: Pair,
+    control: StreamId,
+    outbox: Outbox,
+    framed: Box<Framed>,
+    /// If set, the relay forwards a frame with this stamp in each step, as in a call of five.
+    speech: Option<[u8; 8]>,
+    /// The path's delay each way.
+    delay: Duration,
+    /// The path drops larger packets, in both directions. It is 0 during an outage.
+    mtu: usize,
+    /// How many packets pass before a single one is lost.
+    packets_until_loss: Option<usize>,
+    relay_packets: usize,
+    /// What the client has read in the last step.
+    received: Vec<u8>,
+}
+
+fn open_stream(client: &mut Connection, bytes: &[u8]) -> StreamId {
+    let stream = client.streams().open(Dir::Bi).unwrap();
+    client.send_stream(stream).write(bytes).unwrap();
+    stream
+}
+
+impl World {
+    fn new(alpn: &[u8], features: Features, delay: Duration) -> Self {
+        crate::clock::begin();
+        let tuning = Tuning {
+            mtu_max: 1400,
+            ..Tuning::default()
+        };
+        let mut pair = Pair::start_tuned(alpn, TransportConfig::default(), &TLS.0, tuning);
+        while !pair.inputs.contains(&Input::Connected) {
+            pair.step_by(delay, &mut Script(&[]));
+        }
+
+        if alpn == webtransport::ALPN {
+            open_stream(&mut pair.client, SESSION_REQUEST);
+        }
+        // This is WebTransport's header for a stream of the first session. Over plain QUIC, any bytes will do.
+        let control = open_stream(&mut pair.client, &[0x40, 0x41, 0]);
+        pair.link.output.features = features;
+
+        let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {
+            unreachable!()
+        };
+        let mut world = Self {
+            pair,
+            control,
+            outbox: Outbox::default(),
+            framed,
+            speech: None,
+            delay,
+            mtu: usize::MAX,
+            packets_until_loss: None,
+            relay_packets: 0,
+            received: Vec::new(),
+        };
+        world.run(2 * SECOND);
+        assert_eq!(world.pair.link.output.control.id, Some(control));
+        world
+    }
+
+    fn carry(&mut self, to: usize, transmit: &Transmit, packet: Vec<u8>) {
+        if packet.len() > self.mtu || (to == CLIENT && transmit.destination != self.pair.client_address) {
+            return;
+        }
+        let is_lost = self.packets_until_loss == Some(0);
+        self.packets_until_loss = self.packets_until_loss.and_then(|count| count.checked_sub(1));
+        if !is_lost {
+            self.pair
+                .packets
+                .push((self.pair.now + self.delay, to, transmit.ecn, packet[..].into()));
+        }
+    }
+
+    /// What the shard loop does in a turn, and in the turns that follow it at once.
+    fn serve(&mut self) {
+        let now = self.pair.now;
+        let now_ms = crate::clock::mono_ms(now);
+        let QuicLink { output, quic, .. } = &mut *self.pair.link;
+        quic.handle_timeout(now);
+        if let Some(stamp) = self.speech {
+            let frame = framed(&message(u64::from_be_bytes(stamp), 200)).bytes;
+            if output.datagram(quic, &frame, now_ms).is_none() {
+                output.carry_media(quic, now_ms);
+                self.outbox.push_media(now_ms, frame);
+            }
+        }
+
+        let mut buffer = Vec::new();
+        loop {
+            let QuicLink { output, quic, .. } = &mut *self.pair.link;
+            output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
+            self.pair.link.advance(now);
+            while let Some(transmit) = self.pair.link.transmit(now, 1, &mut buffer) {
+                self.relay_packets += 1;
+                self.carry(CLIENT, &transmit, mem::take(&mut buffer));
+            }
+            if !self.pair.link.has_made_room() {
+                return;
+            }
+        }
+    }
+
+    fn step(&mut self) {
+        let now = self.pair.now;
+        let is_due = self.pair.link.timeout().is_some_and(|at| at <= now);
+        if mem::take(&mut self.pair.link.has_received) || is_due || self.speech.is_some() {
+            self.serve();
+        }
+
+        let mut buffer = Vec::new();
+        self.pair.client.handle_timeout(now);
+        while let Some(transmit) = self.pair.client.poll_transmit(now, 1, &mut buffer) {
+            self.carry(SERVER, &transmit, mem::take(&mut buffer));
+        }
+        self.pair.now += STEP;
+        self.pair.deliver();
+
+        self.received.clear();
+        read(&mut self.pair.client, self.control, usize::MAX, |bytes| {
+            self.received.extend_from_slice(bytes)
+        });
+        while let Some(datagram) = self.pair.client.datagrams().recv() {
+            self.received.extend_from_slice(&datagram);
+        }
+    }
+
+    fn run(&mut self, time: Duration) {
+        let until = self.pair.now + time;
+        while self.pair.now < until {
+            self.step();
+        }
+    }
+
+    /// Runs until `is_done`, or for a minute. Returns how long that took.
+    fn time_until(&mut self, is_done: impl Fn(&Self) -> bool) -> Duration {
+        let began = self.pair.now;
+        while !is_done(self) && self.pair.now < began + 60 * SECOND {
+            self.step();
+        }
+        self.pair.now - began
+    }
+
+    fn fresh_frames(&self) -> usize {
+        self.received
+            .windows(FRESH.len())
+            .filter(|bytes| *bytes == FRESH)
+            .count()
+    }
+
+    fn send_to_client(&mut self, bytes: usize) {
+        assert!(self.outbox.push(framed(&vec![0; bytes])));
+        self.serve();
+    }
+
+    /// Has the client make a short request, and returns how long the answer took.
+    fn ask(&mut self) -> Duration {
+        self.pair.inputs.clear();
+        self.pair.client.send_stream(self.control).write(b"ask").unwrap();
+        let has_arrived = |world: &Self| {
+            world
+                .pair
+                .inputs
+                .iter()
+                .any(|input| matches!(input, Input::Data(_)))
+        };
+        let way_up = self.time_until(has_arrived);
+
+        self.send_to_client(10);
+        self.received.clear();
+        way_up + self.time_until(|world| !world.received.is_empty())
+    }
+}
+
+/// The listener sends nothing by itself, so the relay alone has to find out that the path is back.
+#[test]
+fn speech_resumes_within_a_second_after_an_outage() {
+    for alpn in [quic::ALPN, webtransport::ALPN] {
+        for features in [Features::NONE, Features::ALL] {
+            for seconds in [2, 6, 12] {
+                let mut world = World::new(alpn, features, DELAY);
+                world.speech = Some([0; 8]);
+                world.run(SECOND);
+                world.mtu = 0;
+                world.run(seconds * SECOND);
+
+                world.mtu = usize::MAX;
+                world.speech = Some(FRESH);
+                let silence = world.time_until(|world| world.fresh_frames() > 0);
+                let mut frames = 0;
+                for _ in 0..200 {
+                    world.step();
+                    frames += world.fresh_frames();
+                }
+                println!("{features:?}, {seconds} s: {silence:?}, then {frames} of 200 frames");
+                assert!(silence < SECOND && frames >= 180);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_listener_that_has_gone_costs_a_few_packets_a_second() {
+    // After a download, the congestion window has room for many seconds of speech.
+    for (download_bytes, delay) in [(1, DELAY), (1_000_000, DELAY), (1_000_000, 6 * DELAY)] {
+        let mut world = World::new(quic::ALPN, Features::ALL, delay);
+        world.send_to_client(download_bytes);
+        world.run(3 * SECOND);
+        world.speech = Some([0; 8]);
+        world.run(SECOND);
+        world.mtu = 0;
+        world.run(6 * SECOND);
+
+        world.relay_packets = 0;
+        world.run(10 * SECOND);
+        assert!(world.relay_packets <= 60, "{} packets", world.relay_packets);
+
+        // Without a call, only the library's ever rarer probes remain.
+        world.speech = None;
+        world.relay_packets = 0;
+        world.run(20 * SECOND);
+        assert!(world.relay_packets <= 20, "{} packets", world.relay_packets);
+    }
+}
+
+#[test]
+fn a_download_resumes_once_its_client_is_heard_even_if_the_mtu_has_shrunk() {
+    for (seconds, mtu) in [(7, usize::MAX), (9, usize::MAX), (7, 1200), (9, 1200)] {
+        let mut world = World::new(quic::ALPN, Features::NONE, DELAY);
+        assert!(world.pair.link.quic.current_mtu() > 1200);
+
+        // The client must have nothing left to acknowledge, or its request would reset the library's timer.
+        world.send_to_client(1);
+        world.run(SECOND);
+        world.mtu = 0;
+        world.send_to_client(200_000);
+        world.run(seconds * SECOND);
+
+        world.mtu = mtu;
+        let wait = world.ask();
+        assert!(wait < SECOND, "{seconds} s, MTU {mtu}: {wait:?}");
+    }
+}
+
+#[test]
+fn one_lost_packet_after_a_change_of_address_costs_less_than_a_second() {
+    for address in [NEW_ADDRESS, SocketAddr::new(ADDRESS.ip(), 2)] {
+        for lost in 0..6 {
+            let mut world = World::new(quic::ALPN, Features::NONE, DELAY);
+            world.pair.client_address = address;
+            world.packets_until_loss = Some(lost);
+
+            // The first answer can leave with the challenge, and only the second needs the response.
+            let wait = world.ask() + world.ask();
+            println!("{address}, packet {lost} lost: {wait:?}");
+            assert!(wait < SECOND);
+            world.run(5 * SECOND);
+            assert_eq!(world.pair.link.quic.remote_address(), address);
+        }
+    }
+}
+
+#[test]
+fn a_client_can_move_to_a_much_longer_path() {
+    let mut world = World::new(quic::ALPN, Features::NONE, DELAY);
+    world.pair.client_address = NEW_ADDRESS;
+    world.delay = 20 * DELAY;
+
+    let wait = world.ask() + world.ask();
+    assert!(wait <= 6 * world.delay, "{wait:?}");
+    world.run(5 * SECOND);
+    assert_eq!(world.pair.link.quic.remote_address(), NEW_ADDRESS);
+}
