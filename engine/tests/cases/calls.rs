@@ -188,6 +188,26 @@ fn frames_are_forwarded_byte_for_byte() {
     assert_eq!(w.take_all(c[1]), [zero]);
 }
 
+#[test]
+fn in_a_full_call_a_new_connection_replaces_its_device_s_silent_one() {
+    let (mut w, _, c) = members(6);
+    join_all(&mut w, &c[..5]);
+    w.advance(1000);
+    w.say(c[1], audio(1));
+
+    // One device's connection still speaks, and the other has none in the call.
+    for device in [1, 5] {
+        let second = w.login(&member(device), &[group(1)]);
+        assert_eq!(w.ask1(second, answer(CALL)), limited(Code::RateLimited, 5, 5));
+    }
+
+    let back = w.login(&member(0), &[group(1)]);
+    assert_eq!(w.ask(back, answer(CALL)), []);
+    assert_eq!(w.closed(c[0]), Some((CloseHow::Flush, CloseReason::IdleDeadline)));
+    w.say(c[1], audio(2));
+    assert_eq!(w.got(back), [heard(2)]);
+}
+
 /// The sixth participant is refused and the five are unaffected. A member of a full call may offer again, and leaving
 /// frees a seat.
 #[test]

@@ -315,7 +315,13 @@ impl Weald {
                     kind,
                     body_bytes,
                 };
-                realtime::call(incoming, &mut self.realtime, &mut log.groups, &call, fx)?;
+                let served = realtime::call(incoming, &mut self.realtime, &mut log.groups, &call, fx);
+                let is_full =
+                    matches!(&served, Err(Unserved::Refused(refusal)) if refusal.cause == Cause::CallFull);
+                if is_full && self.close_abandoned_participant(conn, call_id, fx) {
+                    return self.serve_frame(conn, message, fx);
+                }
+                served?;
             }
             // A MEDIA that missed the fast path: it is oversized, or was parked during AUTH.
             Frame::Media {

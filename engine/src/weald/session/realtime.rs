@@ -1,6 +1,7 @@
 //! Checks CALL, MEDIA and LIVE against their session, and hands them to [`realtime`](crate::weald::realtime).
 
 use super::incoming::{Incoming, Unserved};
+use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::internal::Effects;
 use crate::core::{Cause, ConnId, Inbound};
 use crate::weald::Weald;
@@ -9,7 +10,11 @@ use crate::weald::realm::tables::GroupTable;
 use crate::weald::realtime::calls::Call;
 use crate::weald::realtime::{Realtime, live};
 use drover_media::MediaFrame;
-use drover_wire::id::GroupId;
+use drover_wire::id::{CallId, GroupId};
+
+/// A participant must have sent nothing for this long before another connection of its device may take its place. Our
+/// clients wait as long before they replace a connection.
+const ABANDONED_AFTER_MS: u64 = 1_000;
 
 /// Handles CALL: updates the call's membership, and forwards the frame to the group.
 pub(super) fn call(
@@ -53,6 +58,44 @@ pub(super) fn live(
 }
 
 impl Weald {
+    /// Closes the participant of a full call that `conn` has come to replace, and returns whether there was one. A device
+    /// that returns from an outage would otherwise be locked out by its old connection, whose end may never arrive.
+    pub(super) fn close_abandoned_participant(
+        &mut self,
+        conn: ConnId,
+        call_id: CallId,
+        fx: &mut dyn Effects,
+    ) -> bool {
+        let Some(new) = self.sessions.get(conn) else {
+            return false;
+        };
+        let participants = self.realtime.calls.participants(call_id).iter();
+        let mut of_device = participants
+            .filter_map(|participant| Some((participant.id, self.sessions.get(participant.id)?)))
+            .filter(|(_, session)| session.device == new.device);
+
+        // A device that is in the call several times means to add a connection, and so does one that had this one before.
+        let (Some((old_conn, old)), None) = (of_device.next(), of_device.next()) else {
+            return false;
+        };
+        if old.paused
+            || new.opened_ms < old.active_ms
+            || self.env.now.mono_ms < old.active_ms + ABANDONED_AFTER_MS
+        {
+            return false;
+        }
+
+        self.detach(old_conn);
+        self.sessions.close_when_flushed(
+            old_conn,
+            CloseHow::Flush,
+            CloseReason::IdleDeadline,
+            Cause::PeerSilent,
+            fx,
+        );
+        true
+    }
+
     /// Forwards a MEDIA frame to its call, and counts the bytes sent as the workspace's usage.
     #[inline]
     pub(crate) fn media(&mut self, conn: ConnId, frame: &MediaFrame, message: Inbound, fx: &mut dyn Effects) {

@@ -247,7 +247,7 @@ impl Calls {
     /// it, and `groups` maps each group to its workspace. If the frame was an accepted CALL of the kind `OFFER`,
     /// returns its workspace and wall-clock time.
     pub(crate) fn ends(&mut self, after: Counts, groups: &BTreeMap<GroupId, usize>) -> Option<(usize, u64)> {
-        let handling = self.handling.take()?;
+        let mut handling = self.handling.take()?;
         if after.frames == handling.before.frames {
             // The relay did not count this frame, so it must have ended the sender's session without the model
             // noticing. If the model had missed no such end (`is_sure`), the relay has wrongly ignored the frame.
@@ -279,6 +279,8 @@ impl Calls {
                     kind,
                     body_bytes: body.len(),
                 };
+                // A join of a full call may itself end a connection: the one that its device has abandoned.
+                handling.is_sure &= self.is_sure();
                 self.call(&handling, &after, &frame, groups);
                 if kind == call_kind::OFFER && after.refusal(&handling.before).is_none() {
                     offered = Some((self.connections[&handling.line].workspace, handling.wall_ms));
