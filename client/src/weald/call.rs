@@ -1,13 +1,19 @@
 //! A call on its own connection: join, send and receive sealed audio (docs/protocol/calls.md). Callees get
 //! [`crate::Event::Call`] on their subscription. Needs protocol version 3; joining asks for 4.
 
+mod rejoin;
+
+use std::time::Instant;
+
 use bytes::Bytes;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::Frame;
 
 use crate::error::{Error, Refusal};
 use crate::limits::{CALL_BODY_BYTES_MAX, MEDIA_BYTES_MAX};
-use crate::weald::connection::{Connection, refusal};
+use crate::weald::connection::{Connection, Incoming, encode, refusal};
+
+use rejoin::Rejoin;
 
 /// The kind of CALL frame that offers a call. It joins the call, and has the relay wake devices that are offline.
 pub const OFFER: u8 = 1;
@@ -38,8 +44,13 @@ pub enum CallEvent {
 
 /// Participation in a call. Dropping it closes the connection and leaves the call; [`Call::leave`] also notifies the
 /// others.
+///
+/// If the relay stops answering for a second, as in an outage, [`Call::send`] and [`Call::next`] try a new connection beside
+/// the old one, and go on with whichever works first. The new one has no subscriptions. It joins with an [`ANSWER`] that has
+/// the body given to [`Call::join`], which the group's subscribers receive.
 pub struct Call {
     connection: Connection,
+    rejoin: Rejoin,
     call_id: CallId,
     group: GroupId,
     epoch: u64,
@@ -65,10 +76,21 @@ impl Call {
         if !matches!(kind, OFFER | ANSWER) {
             return Err(Error::Invalid("a call is joined by an offer or an answer"));
         }
+
+        let began = Instant::now();
         say(&mut connection, call_id, group, epoch, kind, body).await?;
         // A join is not acknowledged, but answers come in order, so a later request's answer confirms it.
         connection.sync().await?;
+
+        let answer = encode(&Frame::Call {
+            call_id,
+            group,
+            epoch,
+            kind: ANSWER,
+            body,
+        });
         Ok(Self {
+            rejoin: Rejoin::new(&connection, answer, began.elapsed()),
             connection,
             call_id,
             group,
@@ -98,10 +120,48 @@ impl Call {
             seq,
             ct,
         };
-        if !self.connection.send_media(&frame).await? {
+        let is_sent = match self.send_or_rejoin(&frame).await {
+            Ok(is_sent) => is_sent,
+            Err(error) => {
+                self.connection = self.rejoin.survive(error).await?;
+                false
+            }
+        };
+        if !is_sent {
             self.dropped += 1;
         }
         Ok(())
+    }
+
+    /// Sends a frame, on a new connection if one is ready. Returns `false` if the frame was dropped.
+    async fn send_or_rejoin(&mut self, frame: &Frame<'_>) -> Result<bool, Error> {
+        loop {
+            self.connection.read_arrived()?;
+            let unanswered_since = self.connection.unanswered_since();
+            tokio::select! {
+                // A stalled socket still takes frames at once, so the replacement has to be polled first.
+                biased;
+                connection = self.rejoin.replacement(unanswered_since) => self.connection = connection?,
+                is_sent = self.connection.send_media(frame) => return is_sent,
+            }
+        }
+    }
+
+    /// Waits for the next frame, on whichever connection. Cancel-safe.
+    async fn receive(&mut self) -> Result<Incoming, Error> {
+        loop {
+            let unanswered_since = self.connection.unanswered_since();
+            tokio::select! {
+                // An answer that has arrived while the caller was busy shows that there is no stall.
+                biased;
+                received = self.connection.listen() => match received {
+                    Ok(Some(incoming)) => return Ok(incoming),
+                    Ok(None) => {}
+                    Err(error) => self.connection = self.rejoin.survive(error).await?,
+                },
+                connection = self.rejoin.replacement(unanswered_since) => self.connection = connection?,
+            }
+        }
     }
 
     /// How many frames [`Self::send`] has dropped. While this rises, a lower bit rate would sound better.
@@ -116,7 +176,7 @@ impl Call {
     /// Connection failures, after which the call must be joined again.
     pub async fn next(&mut self) -> Result<CallEvent, Error> {
         loop {
-            let incoming = self.connection.recv().await?;
+            let incoming = self.receive().await?;
             if let Some(refusal) = refusal(&incoming) {
                 return Ok(CallEvent::Refused(refusal));
             }

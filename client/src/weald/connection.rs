@@ -4,8 +4,9 @@
 //! therefore allows only one outstanding request. A caller that wants several in flight uses [`Connection::send`] and
 //! [`Connection::recv`], and matches answers to requests by their order.
 
+mod media;
+
 use std::collections::VecDeque;
-use std::future::poll_fn;
 
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
@@ -13,7 +14,7 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::quic::Features;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{FRAME_BYTES_MAX, Frame, List32Buf, PROTOCOL_VERSION, Wake};
-use futures_util::{FutureExt, SinkExt, StreamExt};
+use futures_util::{SinkExt, StreamExt};
 use tokio_tungstenite::tungstenite::{Error as WsError, Message};
 
 use crate::clock::{ClockSkew, now_ms};
@@ -145,6 +146,14 @@ pub fn encode(frame: &Frame<'_>) -> Bytes {
     out.into()
 }
 
+/// All that it takes to open an authenticated connection.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(crate) dialer: Dialer,
+    pub(crate) identity: Identity,
+    pub(crate) hello: Hello,
+}
+
 /// One connection to a relay. End it with [`Connection::close`]: dropping a QUIC connection discards unsent frames.
 pub struct Connection {
     socket: Socket,
@@ -152,6 +161,8 @@ pub struct Connection {
     /// The granted features, if the transport is QUIC.
     quic: Option<Features>,
     info: Option<SessionInfo>,
+    /// How this connection has authenticated, so that a call can open another like it.
+    login: Option<Box<Login>>,
     /// Frames that arrived while a method waited for another frame. [`Connection::recv`] returns them first.
     inbox: VecDeque<Incoming>,
     /// The total length of the frames in `inbox`.
@@ -159,7 +170,7 @@ pub struct Connection {
     /// The length of the latest message sent.
     sent_bytes: usize,
     /// Tracks the MEDIA frames that may still be on their way to the relay, so that audio can be dropped when the
-    /// uplink is too slow. `None` until the first MEDIA frame is sent.
+    /// uplink is too slow. `None` until the connection is used for a call.
     uplink: Option<Box<Uplink>>,
 }
 
@@ -199,6 +210,7 @@ impl Connection {
             dialer: dialer.clone(),
             quic: dialed.quic_features,
             info: None,
+            login: None,
             inbox: VecDeque::new(),
             inbox_bytes: 0,
             sent_bytes: 0,
@@ -289,6 +301,11 @@ impl Connection {
             return Err(Error::PlaintextAllowed);
         }
 
+        self.login = Some(Box::new(Login {
+            dialer: self.dialer.clone(),
+            identity: identity.clone(),
+            hello: hello.clone(),
+        }));
         Ok(self.info.insert(SessionInfo {
             version,
             clock,
@@ -303,6 +320,10 @@ impl Connection {
     /// What the relay said about this session; `None` before [`Connection::authenticate`].
     pub fn info(&self) -> Option<&SessionInfo> {
         self.info.as_ref()
+    }
+
+    pub(crate) fn login(&self) -> Option<&Login> {
+        self.login.as_deref()
     }
 
     /// Sends one frame.
@@ -326,66 +347,6 @@ impl Connection {
         Ok(self.socket.send(Message::Binary(message)).await?)
     }
 
-    /// Sends a MEDIA frame, unless it would wait behind too many others on the way to the relay. Returns `false` if it
-    /// was dropped.
-    pub(crate) async fn send_media(&mut self, frame: &Frame<'_>) -> Result<bool, Error> {
-        self.read_arrived()?;
-
-        // An offer may count a ping as sent, so the socket must be ready to take that without waiting.
-        poll_fn(|cx| self.socket.poll_ready_unpin(cx)).await?;
-        let uplink = self.uplink.get_or_insert_with(Uplink::new);
-        let decision = uplink.offer(encode(frame), self.socket.last_read().at());
-        if decision.is_ping_due {
-            let ping = encode(&Frame::Wake(Wake::Query));
-            self.socket.start_send_unpin(Message::Binary(ping))?;
-        }
-
-        if !uplink.unconfirmed.is_pausing() {
-            self.feed_waiting_media().await?;
-        }
-        self.socket.flush().await?;
-        Ok(!decision.is_dropped)
-    }
-
-    /// Passes the MEDIA frames that wait in `uplink` to the socket, without flushing it. Cancel-safe.
-    async fn feed_waiting_media(&mut self) -> Result<(), Error> {
-        while let Some(uplink) = &mut self.uplink
-            && let Some(frame) = uplink.waiting.front().cloned()
-        {
-            let bytes = frame.len();
-            self.socket.feed(Message::Binary(frame)).await?;
-            uplink.waiting.pop_front();
-            uplink.unconfirmed.sent(bytes);
-        }
-        Ok(())
-    }
-
-    /// While one of a call's pings is unanswered, reads the frames that have already arrived and moves them to the
-    /// inbox. This finds the ping's answer even if the caller only sends audio and never calls `recv`.
-    fn read_arrived(&mut self) -> Result<(), Error> {
-        while self
-            .uplink
-            .as_ref()
-            .is_some_and(|uplink| uplink.unconfirmed.awaits_answer())
-            && let Some(message) = self.socket.next().now_or_never()
-        {
-            let Some(incoming) = self.accept(message)? else {
-                continue;
-            };
-            self.inbox_bytes += incoming.0.len();
-            self.inbox.push_back(incoming);
-
-            // The oldest frames are dropped, so that a caller that never calls `recv` can go on sending without
-            // overflowing the inbox.
-            while (self.inbox.len() > INBOX_FRAMES_MAX / 2 || self.inbox_bytes > INBOX_BYTES_MAX / 2)
-                && let Some(oldest) = self.inbox.pop_front()
-            {
-                self.inbox_bytes -= oldest.0.len();
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the frame in a message from the socket. Returns `None` for a WebSocket control message. It also returns
     /// `None` for an answer that `uplink` is waiting for, to learn how much of a call's audio has reached the relay.
     fn accept(&mut self, message: Option<Result<Message, WsError>>) -> Result<Option<Incoming>, Error> {
@@ -393,9 +354,7 @@ impl Connection {
             return Ok(None);
         };
         if let Some(uplink) = &mut self.uplink
-            && uplink.unconfirmed.awaits_answer()
-            && let Ok(frame) = incoming.frame()
-            && uplink.take_answer(&frame)
+            && uplink.take_answer(&incoming.0)
         {
             return Ok(None);
         }
@@ -417,21 +376,25 @@ impl Connection {
     /// Reads the next frame from the socket, bypassing the inbox.
     async fn next(&mut self) -> Result<Incoming, Error> {
         loop {
-            let message = match self.uplink.as_ref().and_then(|uplink| uplink.deadline()) {
-                Some(deadline) => tokio::time::timeout_at(deadline.into(), self.socket.next()).await,
-                None => Ok(self.socket.next().await),
-            };
-            let Ok(message) = message else {
-                // The speaker has stopped in the middle of a pause.
-                self.feed_waiting_media().await?;
-                self.socket.flush().await?;
-                continue;
-            };
-
-            if let Some(incoming) = self.accept(message)? {
+            if let Some(incoming) = self.read_message().await? {
                 return Ok(incoming);
             }
         }
+    }
+
+    /// Waits for one message of the socket, and returns its frame if that is for the caller. Cancel-safe.
+    async fn read_message(&mut self) -> Result<Option<Incoming>, Error> {
+        let message = match self.uplink.as_ref().and_then(|uplink| uplink.deadline()) {
+            Some(deadline) => tokio::time::timeout_at(deadline.into(), self.socket.next()).await,
+            None => Ok(self.socket.next().await),
+        };
+        let Ok(message) = message else {
+            // The speaker has stopped in the middle of a pause.
+            self.feed_waiting_media().await?;
+            self.socket.flush().await?;
+            return Ok(None);
+        };
+        self.accept(message)
     }
 
     /// Reads the next frame from the socket with a timeout. An ERROR frame becomes an `Err`.

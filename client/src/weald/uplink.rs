@@ -12,6 +12,9 @@ use drover_wire::weald::frame::{Frame, Wake};
 /// has stopped, and the held frames leave by themselves.
 const NEXT_FRAME_MS: u64 = 40;
 
+/// A call's connection is pinged after this much silence. It counts as stalled if the answer is then overdue for as long.
+pub(crate) const STALL: Duration = Duration::from_secs(1);
+
 /// What has to happen for a MEDIA frame.
 pub(crate) struct Decision {
     /// A ping has to be sent, ahead of any frame.
@@ -25,6 +28,8 @@ pub(crate) struct Uplink {
     pub(crate) unconfirmed: Unconfirmed,
     /// The frames that are to be sent. They stay here only during a pause.
     pub(crate) waiting: VecDeque<Bytes>,
+    /// When a frame last arrived, or a ping was sent while none was unanswered.
+    pub(crate) quiet_since: Instant,
     began: Instant,
 }
 
@@ -33,6 +38,7 @@ impl Uplink {
         Box::new(Self {
             unconfirmed: Unconfirmed::for_uplink(),
             waiting: VecDeque::new(),
+            quiet_since: Instant::now(),
             began: Instant::now(),
         })
     }
@@ -43,14 +49,15 @@ impl Uplink {
 
     /// Drops a MEDIA frame or adds it to `waiting`. `last_read` is when a part of a message last came from the relay.
     pub(crate) fn offer(&mut self, frame: Bytes, last_read: Instant) -> Decision {
-        let now_ms = self.ms_of(Instant::now());
+        let now = Instant::now();
+        let now_ms = self.ms_of(now);
         self.unconfirmed.heard(self.ms_of(last_read));
         self.unconfirmed.note_media(now_ms);
         self.unconfirmed.advance(now_ms);
 
         let is_ping_due = self.unconfirmed.wants_ping(now_ms);
         if is_ping_due {
-            self.unconfirmed.pinged(0, now_ms);
+            self.pinged(now);
         }
 
         let is_dropped = if self.unconfirmed.is_pausing() {
@@ -67,6 +74,19 @@ impl Uplink {
         }
     }
 
+    /// Records that a ping is being sent.
+    pub(crate) fn pinged(&mut self, now: Instant) {
+        if !self.unconfirmed.awaits_answer() {
+            self.quiet_since = now;
+        }
+        self.unconfirmed.pinged(0, self.ms_of(now));
+    }
+
+    /// Since when the relay has owed the answer to a ping, and has been silent.
+    pub(crate) fn unanswered_since(&self) -> Option<Instant> {
+        self.unconfirmed.awaits_answer().then_some(self.quiet_since)
+    }
+
     /// When the waiting frames have to be sent even if no further frame is offered. `None` if none is waiting.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.waiting.front()?;
@@ -76,11 +96,17 @@ impl Uplink {
 
     /// Returns whether the frame answers one of the pings, and records the answer if so. The pings are WAKE queries.
     /// Answers come in order, so a WAKE query that the caller sent after the pings still gets its own answer.
-    pub(crate) fn take_answer(&mut self, frame: &Frame<'_>) -> bool {
-        let is_answer =
-            self.unconfirmed.awaits_answer() && matches!(frame, Frame::Wake(Wake::Capability { .. }));
+    pub(crate) fn take_answer(&mut self, message: &[u8]) -> bool {
+        let now = Instant::now();
+        let is_answer = self.unconfirmed.awaits_answer()
+            && matches!(Frame::decode(message), Ok(Frame::Wake(Wake::Capability { .. })));
+
+        // The two directions recover from an outage separately, so only an answer ends a stall.
+        if is_answer || self.unanswered_since().is_none_or(|since| now < since + STALL) {
+            self.quiet_since = now;
+        }
         if is_answer {
-            self.unconfirmed.answer_oldest(self.ms_of(Instant::now()));
+            self.unconfirmed.answer_oldest(self.ms_of(now));
         }
         is_answer
     }

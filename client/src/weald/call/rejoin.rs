@@ -1,0 +1,143 @@
+//! Moves a call to a new connection when its own has stalled.
+//!
+//! TCP and QUIC double the time between their retransmissions, so after an outage a connection can stay dead for as long
+//! again. A new one works at once. A path that is merely slow delays both, and the old one then answers first and stays.
+
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::{sleep_until, timeout};
+
+use crate::error::Error;
+use crate::limits::{CONNECT_TIMEOUT, HTTP_RETRY_AFTER_MAX};
+use crate::weald::connection::{Connection, Login};
+use crate::weald::uplink::STALL;
+
+/// The time for connecting, besides four round trips. A first packet is repeated after a second and then ever more
+/// rarely, so starting over after two tries the path once a second.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Once a stall has lasted this long, connecting gets its usual time, in case the new path is much slower than the old.
+const HURRY_FOR: Duration = Duration::from_secs(60);
+
+/// The step that a new connection is taking.
+enum Attempt {
+    LoggingIn(BoxFuture<'static, Result<Connection, Error>>),
+    Joining(BoxFuture<'static, Result<Connection, Error>>),
+}
+
+/// Opens the connections that replace those of one call.
+pub(super) struct Rejoin {
+    /// `None` if the caller has authenticated with frames of its own.
+    login: Option<Login>,
+    /// The CALL frame that joins.
+    answer: Bytes,
+    round_trip: Duration,
+    attempt: Option<Attempt>,
+    /// The earliest time for the next attempt.
+    retry_at: Instant,
+}
+
+impl Rejoin {
+    pub(super) fn new(connection: &Connection, answer: Bytes, round_trip: Duration) -> Self {
+        Self {
+            login: connection.login().cloned(),
+            answer,
+            round_trip,
+            attempt: None,
+            retry_at: Instant::now(),
+        }
+    }
+
+    /// Waits until the old connection has stalled and a new one is in the call. `unanswered_since` is the old one's, and
+    /// the wait must be begun anew when that changes. Cancel-safe.
+    ///
+    /// # Errors
+    /// Only those that are [final](Error::is_final).
+    pub(super) async fn replacement(
+        &mut self,
+        unanswered_since: Option<Instant>,
+    ) -> Result<Connection, Error> {
+        let stalled_at = unanswered_since.map(|since| since + STALL + 2 * self.round_trip);
+
+        // A join is completed even if the old connection has answered, because in a full call it ends that connection.
+        if stalled_at.is_none_or(|at| Instant::now() < at) {
+            self.attempt
+                .take_if(|attempt| matches!(attempt, Attempt::LoggingIn(_)));
+        }
+
+        loop {
+            match &mut self.attempt {
+                None => self.begin(stalled_at).await,
+                Some(Attempt::LoggingIn(login)) => match login.await {
+                    Ok(connection) => {
+                        self.attempt = Some(Attempt::Joining(join(connection, self.answer.clone()).boxed()));
+                    }
+                    Err(error) => self.fail(error)?,
+                },
+                Some(Attempt::Joining(join)) => match join.await {
+                    Ok(connection) => {
+                        self.attempt = None;
+                        return Ok(connection);
+                    }
+                    Err(error) => self.fail(error)?,
+                },
+            }
+        }
+    }
+
+    /// Handles the failure of the old connection, which a join that is under way may have caused. Returns the new
+    /// connection if that join succeeds, and otherwise `error`. Cancel-safe.
+    pub(super) async fn survive(&mut self, error: Error) -> Result<Connection, Error> {
+        let Some(Attempt::Joining(join)) = &mut self.attempt else {
+            return Err(error);
+        };
+        let joined = join.await;
+        self.attempt = None;
+        joined.or(Err(error))
+    }
+
+    /// Waits until an attempt is due, and begins it.
+    async fn begin(&mut self, stalled_at: Option<Instant>) {
+        let (Some(stalled_at), Some(login)) = (stalled_at, &self.login) else {
+            return pending().await;
+        };
+        // A timer whose time has passed need not be ready at its first poll, and a speaker polls it only once.
+        let due_at = stalled_at.max(self.retry_at);
+        if Instant::now() < due_at {
+            sleep_until(due_at.into()).await;
+        }
+
+        let dial_timeout = if stalled_at.elapsed() < HURRY_FOR {
+            DIAL_TIMEOUT + 4 * self.round_trip
+        } else {
+            CONNECT_TIMEOUT
+        };
+        self.retry_at = Instant::now() + STALL;
+        self.attempt = Some(Attempt::LoggingIn(log_in(login.clone(), dial_timeout).boxed()));
+    }
+
+    /// Ends a failed attempt, and returns its error if no other can succeed.
+    fn fail(&mut self, error: Error) -> Result<(), Error> {
+        self.attempt = None;
+        if let Some(seconds) = error.retry_after_s() {
+            self.retry_at = Instant::now() + Duration::from_secs(seconds.into()).min(HTTP_RETRY_AFTER_MAX);
+        }
+        if error.is_final() { Err(error) } else { Ok(()) }
+    }
+}
+
+async fn log_in(login: Login, dial_timeout: Duration) -> Result<Connection, Error> {
+    let opened = timeout(dial_timeout, Connection::open_with(&login.dialer)).await;
+    let mut connection = opened.map_err(|_| Error::Timeout)??;
+    connection.authenticate(&login.identity, &login.hello).await?;
+    Ok(connection)
+}
+
+async fn join(mut connection: Connection, answer: Bytes) -> Result<Connection, Error> {
+    connection.send_bytes(answer).await?;
+    connection.sync().await?;
+    Ok(connection)
+}
