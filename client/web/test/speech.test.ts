@@ -1,4 +1,4 @@
-// A speaker with a real relay, behind a proxy that makes one direction slow.
+// A speaker with a real relay, behind a proxy that makes one direction slow, or across an outage.
 
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
@@ -59,4 +59,31 @@ test("no call frame is dropped while the relay's answers are held up", SLOW, asy
   proxy.toClient = (frame) => heard.then(() => [frame]);
   await heard;
   assert.equal(call.stats().dropped, 0);
+});
+
+test("a listener keeps trying new connections during an outage, and hears the call again", SLOW, async (t) => {
+  const world = await World.start(t);
+  const link = await world.link();
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob", { relay: link.url });
+
+  let frames = 0;
+  const call = await alice.joinCall(() => undefined);
+  await bob.joinCall(() => frames++);
+  const speaker = setInterval(() => call.send(new Uint8Array(80)), 50);
+  world.atEnd(() => clearInterval(speaker));
+  await until("Bob hears Alice", () => frames > 0);
+
+  link.dialledAt.length = 0;
+  link.isSilent = true;
+  link.kill();
+  await until("Bob tries a new connection", () => link.dialledAt.length > 0);
+  link.isSilent = false;
+  frames = 0;
+  await until("Bob hears Alice again", () => frames > 0);
+
+  // Outside a call, an attempt is given ten seconds.
+  const [swallowedAt = 0, nextAt = Infinity] = link.dialledAt;
+  t.diagnostic(`heard ${(performance.now() - nextAt).toFixed()} ms after connecting`);
+  assert.ok(nextAt - swallowedAt < 9000);
 });

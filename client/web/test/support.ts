@@ -241,14 +241,19 @@ export class Link {
   readonly server: Server;
   /** Whether new connections fail. */
   isDown = false;
+  /** Whether new connections are dead from the start, like those whose first packets an outage has swallowed. */
+  isSilent = false;
+  /** When each connection was made. */
+  readonly dialledAt: number[] = [];
   private readonly pairs = new Set<{ sockets: Socket[]; isDead: boolean }>();
 
   constructor(relay: string) {
     const { hostname, port } = new URL(relay);
     this.server = createServer((client) => {
+      this.dialledAt.push(performance.now());
       if (this.isDown) return void client.destroy();
       const upstream = connect(Number(port), hostname);
-      const pair = { sockets: [client, upstream], isDead: false };
+      const pair = { sockets: [client, upstream], isDead: this.isSilent };
       this.pairs.add(pair);
       for (const [from, to] of [
         [client, upstream],

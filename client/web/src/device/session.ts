@@ -10,7 +10,7 @@ import { Calls } from "../live/call.js";
 import { Presence } from "../live/presence.js";
 import type { Channel } from "../log/channel.js";
 import { Outbox } from "../log/outbox.js";
-import { Connection } from "../relay/connection.js";
+import { Connection, STALL_MS } from "../relay/connection.js";
 import { NOT_ADMITTED, Tag, type Frame } from "../relay/frames.js";
 import { onNetworkChange } from "../relay/network.js";
 import { unreachable, type ConnectOptions } from "../relay/transport.js";
@@ -33,10 +33,13 @@ const RETRY_REFUSED_MS = 30_000;
 const RETRY_EXCLUDED_MS_MAX = 60_000;
 
 /**
- * If an answer is overdue for this long, a second connection is tried, and takes over unless the first one answers
- * before. The time doubles with each such change until the device has nothing left to send, so a slow path settles.
+ * The time for connecting during a call, besides four round trips. A first packet is repeated after a second and then
+ * ever more rarely, so starting over after two tries the path once a second. A browser would queue parallel attempts.
  */
-const STALL_MS = 1000;
+const CALL_DIAL_MS = 2000;
+
+/** After this much silence, a call's attempts get the usual time, in case the new path is much slower than the old. */
+const HURRY_MS_MAX = 60_000;
 
 /**
  * How often a busy and a quiet device check their timed work. Waking up for that is nearly all that a quiet one costs.
@@ -70,6 +73,10 @@ export class Session {
   private replacement: Connection | undefined;
   private isReplacing = false;
   private isComparingClocks = false;
+  /**
+   * If an answer is overdue for this long, a second connection is tried, and takes over unless the first one answers
+   * before. The time doubles with each such change until the device has nothing left to send, so a slow path settles.
+   */
   private stallMs = STALL_MS;
   private endPause: () => void = () => undefined;
   private signalsInProgress = 0;
@@ -145,10 +152,28 @@ export class Session {
       if (isRunning()) this.diagnose("a connection has ended", failure);
       this.report("connection", failure);
       if (this.exclusion) await this.pause(Math.min(RETRY_MS_MIN * 2 ** failures, RETRY_EXCLUDED_MS_MAX));
-      else if (!this.replacement) await this.pause(pauseAfter(failure, failures));
+      else if (!this.replacement) await this.pause(this.reconnectPauseMs(failure, failures, startedAt));
     }
     this.replacement?.close();
     stopListening();
+  }
+
+  /** Whether a call is waiting for the network to come back. */
+  private get isHurried(): boolean {
+    return this.calls.isJoined && (this.current?.connection.quietMs ?? Infinity) < HURRY_MS_MAX;
+  }
+
+  /** The pause after a connection, or an attempt at one, that began at `startedAt`. */
+  private reconnectPauseMs(failure: RoomError, failures: number, startedAt: number): number {
+    const pauseMs = pauseAfter(failure, failures);
+    if (!this.isHurried || failure.code !== "unreachable") return pauseMs;
+    return Math.min(pauseMs, untilNextAttemptMs(startedAt));
+  }
+
+  private dial(options: ConnectOptions): Promise<Connection> {
+    const roundTripMs = this.current?.connection.roundTripMs ?? 0;
+    const timeoutMs = this.isHurried ? CALL_DIAL_MS + 4 * roundTripMs : undefined;
+    return Connection.open(this.device.state.relay, options, timeoutMs);
   }
 
   private async explainExclusion(): Promise<RoomError> {
@@ -190,7 +215,7 @@ export class Session {
 
     // A change that the last connection has begun may still alter the place from which the subscriptions go on.
     await device.turns.settled();
-    const connection = this.replacement ?? (await Connection.open(device.state.relay, this.options));
+    const connection = this.replacement ?? (await this.dial(this.options));
     const subscriptions = new Subscriptions(device, connection, this.options);
     const shift = { device, connection, subscriptions };
     this.replacement = undefined;
@@ -326,6 +351,9 @@ export class Session {
    * the answer comes first.
    */
   private watchForStall(connection: Connection): void {
+    // A listener cannot otherwise tell an outage from a pause in speech.
+    if (this.calls.isJoined && connection.quietMs >= STALL_MS) connection.check();
+
     const isOverdue = () => connection.overdueMs >= this.stallMs && !connection.failure;
     if (connection.overdueMs === 0 && this.live && !this.outboxOf(this.device.room).hasWork) this.stallMs = STALL_MS;
 
@@ -346,8 +374,9 @@ export class Session {
       this.stallMs *= 2;
       connection.close();
     };
-    void Connection.open(this.device.state.relay, { ...this.options, transport })
-      .then(takeOver, () => this.pauseUntil(() => !isOverdue(), STALL_MS))
+    const startedAt = performance.now();
+    void this.dial({ ...this.options, transport })
+      .then(takeOver, () => this.pauseUntil(() => !isOverdue(), untilNextAttemptMs(startedAt)))
       .finally(() => (this.isReplacing = false));
   }
 
@@ -373,6 +402,11 @@ export class Session {
       .finally(() => this.signalsInProgress--);
     if (tag !== Tag.MEDIA) this.lastSignal = done;
   }
+}
+
+/** The pause that keeps attempts which fail at once to one a second. */
+function untilNextAttemptMs(startedAt: number): number {
+  return Math.max(0, startedAt + STALL_MS - performance.now());
 }
 
 function pauseAfter(failure: RoomError, failures: number): number {

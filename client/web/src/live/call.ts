@@ -83,6 +83,7 @@ export class Calls {
   private own: OwnParticipation | undefined;
   /** When the last signal was confirmed. While one is on its way, no other is due, since it might name another key. */
   private signalledAt = -Infinity;
+  private signalledOn: Connection | undefined;
   /**
    * Set when a participant is new or has a new key. This device then signals early, so that the other learns its key.
    */
@@ -99,6 +100,10 @@ export class Calls {
 
   get isRunning(): boolean {
     return this.own !== undefined || this.participants.size > 0;
+  }
+
+  get isJoined(): boolean {
+    return this.own !== undefined;
   }
 
   includes(member: string): boolean {
@@ -152,7 +157,9 @@ export class Calls {
 
     const { own } = this;
     if (!own) return;
-    const pauseMs = this.owesGreeting || !this.currentKey(own) ? SIGNAL_MS_MIN : SIGNAL_MS;
+    let pauseMs = this.owesGreeting || !this.currentKey(own) ? SIGNAL_MS_MIN : SIGNAL_MS;
+    // The relay counts the signals of each connection apart, and a new one hears nothing before its first.
+    if (connection !== this.signalledOn) pauseMs = 0;
     if (now - this.signalledAt >= pauseMs) await this.signal(connection, own, Signal.ANSWER);
   }
 
@@ -221,6 +228,7 @@ export class Calls {
     const { identity } = context.self;
     if (!group) return;
     this.signalledAt = Infinity;
+    this.signalledOn = connection;
     this.owesGreeting = false;
 
     try {

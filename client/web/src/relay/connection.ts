@@ -29,6 +29,12 @@ const BYTES_PER_MS_MIN = 8;
 /** The frames that a relay sends without having been asked. */
 const EVENT_TAGS: number[] = [Tag.SUB_ACK, Tag.PUSH, Tag.HANDSHAKE, Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
+/** The events that are too short and too perishable for an answer to wait behind them. */
+const LIVE_TAGS: number[] = [Tag.LIVE, Tag.CALL, Tag.MEDIA];
+
+/** A connection has stalled if an answer is overdue for this long. */
+export const STALL_MS = 1000;
+
 interface Request {
   answerTag: number;
   resolve(fields: Value[]): void;
@@ -62,12 +68,10 @@ export class Connection {
 
   private constructor(private readonly relay: string) {}
 
-  static async open(relay: string, options: ConnectOptions): Promise<Connection> {
+  static async open(relay: string, options: ConnectOptions, timeoutMs?: number): Promise<Connection> {
     const connection = new Connection(relay);
-    connection.channel = await dial(relay, options, {
-      receive: (bytes) => connection.receive(bytes),
-      ended: () => connection.close(),
-    });
+    const receiver = { receive: (bytes: Bytes) => connection.receive(bytes), ended: () => connection.close() };
+    connection.channel = await dial(relay, options, receiver, timeoutMs);
     connection.uplink = new Uplink({
       transport: connection.transport,
       sendFrame: (frame) => connection.writeMedia(frame),
@@ -92,10 +96,15 @@ export class Connection {
     return this.channel.transport;
   }
 
+  /** For how long nothing has arrived, or a request has been open if that is shorter. */
+  get quietMs(): number {
+    return performance.now() - this.quietSince;
+  }
+
   /** For how long the relay has owed an answer and been silent, beyond the time that the requests need to reach it. */
   get overdueMs(): number {
     if (this.requests.length === 0) return 0;
-    return performance.now() - this.quietSince - 2 * this.roundTripMs - this.unansweredBytes / BYTES_PER_MS_MIN;
+    return this.quietMs - 2 * this.roundTripMs - this.unansweredBytes / BYTES_PER_MS_MIN;
   }
 
   /** Sends CONNECT, which the relay answers with its time, and returns the challenge for a login. */
@@ -208,10 +217,13 @@ export class Connection {
   private receive(bytes: Bytes): void {
     if (this.failure) return;
     this.hasHeard = true;
-    this.quietSince = performance.now();
     try {
+      // The two directions recover from an outage separately, so hearing the others does not end a stall.
+      const frame = decodeFrame(bytes);
+      if (!LIVE_TAGS.includes(frame.tag) || this.overdueMs < STALL_MS) this.quietSince = performance.now();
+
       this.uplink.heard();
-      this.dispatch(decodeFrame(bytes));
+      this.dispatch(frame);
       if (this.requests.length === 0) this.unansweredBytes = 0;
     } catch (error) {
       this.close(asRoomError(error));

@@ -38,7 +38,12 @@ const MEDIA_IN_DATAGRAMS = 2;
 const DATAGRAM_AGE_MS_MAX = 100;
 
 /** Connects to the relay with this origin, such as `https://relay.example`. */
-export async function dial(relay: string, options: ConnectOptions, receiver: Receiver): Promise<Channel> {
+export async function dial(
+  relay: string,
+  options: ConnectOptions,
+  receiver: Receiver,
+  timeoutMs = CONNECT_TIMEOUT_MS,
+): Promise<Channel> {
   const { transport, webTransport } = options;
   const mayUseQuic = typeof WebTransport !== "undefined" && (webTransport !== undefined || relay.startsWith("https:"));
   if (transport === "webtransport" && !mayUseQuic) {
@@ -48,13 +53,13 @@ export async function dial(relay: string, options: ConnectOptions, receiver: Rec
   try {
     if (transport !== "websocket" && mayUseQuic) {
       try {
-        const timeoutMs = transport ? CONNECT_TIMEOUT_MS : FALLBACK_AFTER_MS;
-        return await openWebTransport(webTransport ?? { url: `${relay}/v1` }, timeoutMs, receiver);
+        const quicTimeoutMs = transport ? timeoutMs : FALLBACK_AFTER_MS;
+        return await openWebTransport(webTransport ?? { url: `${relay}/v1` }, quicTimeoutMs, receiver);
       } catch (error) {
         if (transport) throw error;
       }
     }
-    return await openWebSocket(`${relay.replace(/^http/, "ws")}/relay`, receiver);
+    return await openWebSocket(`${relay.replace(/^http/, "ws")}/relay`, timeoutMs, receiver);
   } catch (cause) {
     throw unreachable(relay, cause);
   }
@@ -66,7 +71,7 @@ export function unreachable(relay: string, cause?: unknown): RoomError {
   return new RoomError("unreachable", message, { cause });
 }
 
-async function openWebSocket(url: string, receiver: Receiver): Promise<Channel> {
+async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver): Promise<Channel> {
   // Node has a WebSocket of its own only from version 22 on.
   const Socket =
     typeof WebSocket === "undefined" ? ((await import("ws")).default as unknown as typeof WebSocket) : WebSocket;
@@ -77,7 +82,7 @@ async function openWebSocket(url: string, receiver: Receiver): Promise<Channel> 
     socket.onopen = resolve;
     socket.onerror = reject;
   });
-  await within(CONNECT_TIMEOUT_MS, opened, () => socket.close());
+  await within(timeoutMs, opened, () => socket.close());
 
   socket.onmessage = ({ data }) => receiver.receive(data instanceof ArrayBuffer ? new Uint8Array(data) : EMPTY);
   socket.onclose = () => receiver.ended();
