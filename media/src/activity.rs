@@ -64,6 +64,11 @@ impl LastActivity {
         seen == DROPPED || mono_ms.saturating_sub(seen) >= IDLE_MS
     }
 
+    /// When the call becomes idle unless it is active again.
+    pub(crate) fn idle_at_ms(&self) -> u64 {
+        self.mono_ms.load(Ordering::Relaxed).saturating_add(IDLE_MS)
+    }
+
     /// Marks the call as dropped if it has been idle for [`IDLE_MS`]. Returns whether it did so.
     pub(crate) fn drop_if_idle(&self, mono_ms: u64) -> bool {
         let seen = self.mono_ms.load(Ordering::Relaxed);

@@ -1,11 +1,11 @@
 //! One shard's calls and their participants (docs/protocol/calls.md). A call's group and all its participants are on one
 //! shard, so forwarding is one look-up and a loop over the participants, without a lock.
 
-use self::internal::CallsExt as _;
+use self::internal::{CallsExt as _, check_room};
 use crate::activity::LastActivity;
 use crate::limits::{JOIN_RETRY_S, PARTICIPANTS_MAX};
 use crate::sources::Presence;
-use crate::table::{CallTable, Lookup};
+use crate::table::{CallTable, DroppedCalls};
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::{Code, Refusal};
 use hashbrown::HashMap;
@@ -76,6 +76,7 @@ pub struct Calls<P> {
     /// The calls by id. A call is removed when its last participant leaves. A call that the shared `table` has dropped
     /// for being idle stays in this map until the next join on this shard.
     calls: HashMap<CallId, Call<P>>,
+    dropped: DroppedCalls,
 }
 
 impl<P: Copy + PartialEq> Calls<P> {
@@ -84,6 +85,7 @@ impl<P: Copy + PartialEq> Calls<P> {
         Self {
             table,
             calls: HashMap::new(),
+            dropped: DroppedCalls::default(),
         }
     }
 
@@ -104,7 +106,19 @@ impl<P: Copy + PartialEq> Calls<P> {
         who: Participant<P>,
         calls_max: usize,
     ) -> Result<(), JoinRefused> {
-        self.join_if(mono_ms, call_id, group, who, calls_max, |_| true)
+        self.drop_idle(mono_ms, |_| {});
+        if self.enter(mono_ms, call_id, group, who)? {
+            return Ok(());
+        }
+
+        let held = self
+            .calls
+            .values()
+            .filter(|call| call.has(who.id) && !call.life.is_dropped())
+            .count();
+        self.open(mono_ms, call_id, group, who, |open| {
+            check_room(open, held, calls_max)
+        })
     }
 
     /// Handles a CALL frame that is a decline or a bye: removes the connection `id` from the call. It is not an error
@@ -113,21 +127,17 @@ impl<P: Copy + PartialEq> Calls<P> {
     /// # Errors
     /// [`JoinRefused::OtherGroup`]. Nothing changes, and the frame must not be forwarded.
     pub fn leave(&mut self, mono_ms: u64, call_id: CallId, group: GroupId, id: P) -> Result<(), JoinRefused> {
-        if self.table.belongs_to_other_group(call_id, group) {
+        let own = self.calls.get(&call_id).filter(|call| call.group == group);
+        let is_open_here = own.is_some_and(|call| !call.life.is_dropped());
+        if !is_open_here && self.table.belongs_to_other_group(call_id, group) {
             return Err(JoinRefused::OtherGroup);
         }
 
-        if let Entry::Occupied(mut entry) = self.calls.entry(call_id)
-            && entry.get().group == group
-            && entry.get().has(id)
+        if let Some(call) = own
+            && call.has(id)
         {
-            let call = entry.get_mut();
             call.life.refresh(mono_ms);
-            call.remove(id);
-            if call.participants.is_empty() {
-                let call = entry.remove();
-                self.table.close(call_id, &call.life);
-            }
+            self.remove(call_id, id);
         }
         Ok(())
     }
@@ -192,20 +202,46 @@ impl<P: Copy + PartialEq> Calls<P> {
 pub(crate) mod internal {
     use super::*;
 
-    /// The methods of [`Calls`] that are not promised.
+    /// Checks that a connection which is in `held` calls may open another, while the process has `open` of `calls_max`.
+    pub fn check_room(open: usize, held: usize, calls_max: usize) -> Result<(), JoinRefused> {
+        if open >= calls_max {
+            Err(JoinRefused::TableFull)
+        } else if held >= (calls_max / 4).max(1) {
+            Err(JoinRefused::ShareTaken)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The methods of [`Calls`] that are not promised. [`Calls::join`] and [`Calls::gone`] search all calls for a
+    /// connection, whose id they can only compare. A caller that knows each connection's calls uses these steps instead.
     pub trait CallsExt<P> {
-        /// Like [`Calls::join`], but opens a call only if `leaves_enough` agrees. That function is given the number of
-        /// calls that would stay free, and runs under the table's lock, so no other shard can take them meanwhile. If
-        /// it does not agree, the error is [`JoinRefused::TableFull`].
-        fn join_if(
+        /// Drops the idle calls of all shards, and tells `ended` of those that this shard has lost.
+        fn drop_idle(&mut self, mono_ms: u64, ended: impl FnMut(CallId));
+
+        /// Adds `who` to an open call of `group` unless it is in already, and resets the call's idle timer. Returns
+        /// `false` if there is no such call. It takes no lock.
+        fn enter(
             &mut self,
             mono_ms: u64,
             call_id: CallId,
             group: GroupId,
             who: Participant<P>,
-            calls_max: usize,
-            leaves_enough: impl FnOnce(usize) -> bool,
+        ) -> Result<bool, JoinRefused>;
+
+        /// Opens a call that [`Self::enter`] has not found, if `may_open` agrees. That function is given the number of open
+        /// calls, and runs under the table's lock, so no other shard can open one meanwhile.
+        fn open(
+            &mut self,
+            mono_ms: u64,
+            call_id: CallId,
+            group: GroupId,
+            who: Participant<P>,
+            may_open: impl FnOnce(usize) -> Result<(), JoinRefused>,
         ) -> Result<(), JoinRefused>;
+
+        /// Takes `id` out of a call, which ends with its last participant.
+        fn remove(&mut self, call_id: CallId, id: P);
 
         /// Notes that the participant `id` is connected from `source`, until it leaves the call. That is its address in
         /// the form under which per-source limits count it.
@@ -223,63 +259,71 @@ pub(crate) mod internal {
             }
         }
 
-        fn join_if(
+        fn drop_idle(&mut self, mono_ms: u64, mut ended: impl FnMut(CallId)) {
+            self.table.try_drop_idle(mono_ms);
+            for call_id in self.dropped.take() {
+                // The id may belong to a newer call by now.
+                if let Entry::Occupied(entry) = self.calls.entry(call_id)
+                    && entry.get().life.is_dropped()
+                {
+                    entry.remove();
+                    ended(call_id);
+                }
+            }
+        }
+
+        fn enter(
             &mut self,
             mono_ms: u64,
             call_id: CallId,
             group: GroupId,
             who: Participant<P>,
-            calls_max: usize,
-            leaves_enough: impl FnOnce(usize) -> bool,
-        ) -> Result<(), JoinRefused> {
-            let calls = &self.calls;
-            let may_open = |open: usize| {
-                let held = calls
-                    .values()
-                    .filter(|call| call.has(who.id) && !call.life.is_dropped())
-                    .count();
-                if open >= calls_max || !leaves_enough(calls_max - open - 1) {
-                    Err(JoinRefused::TableFull)
-                } else if held >= (calls_max / 4).max(1) {
-                    Err(JoinRefused::ShareTaken)
-                } else {
-                    Ok(())
-                }
+        ) -> Result<bool, JoinRefused> {
+            let found = self.calls.get_mut(&call_id);
+            let Some(call) = found.filter(|call| call.group == group && !call.life.is_dropped()) else {
+                return Ok(false);
             };
-            let lookup = self.table.join(mono_ms, call_id, group, may_open);
-            // The table drops idle calls even if it refuses the join, so this shard forgets them before it returns an
-            // error.
-            self.calls.retain(|_, call| !call.life.is_dropped());
 
-            match lookup? {
-                Lookup::OtherGroup => Err(JoinRefused::OtherGroup),
-                Lookup::Opened(life) => {
-                    let participants = vec![who];
-                    self.calls.insert(
-                        call_id,
-                        Call {
-                            group,
-                            participants,
-                            presences: Vec::new(),
-                            life,
-                        },
-                    );
-                    Ok(())
-                }
-                Lookup::Open => {
-                    let Some(call) = self.calls.get_mut(&call_id) else {
-                        debug_assert!(false, "a call of a group is on the group's shard");
-                        return Err(JoinRefused::OtherGroup);
-                    };
-                    if !call.has(who.id) {
-                        // The cap is lifted only for experiments.
-                        if call.participants.len() >= PARTICIPANTS_MAX && !self.table.is_uncapped() {
-                            return Err(JoinRefused::CallFull);
-                        }
-                        call.participants.push(who);
-                    }
-                    call.life.refresh(mono_ms);
-                    Ok(())
+            // The cap is lifted only for experiments.
+            let is_new = !call.has(who.id);
+            if is_new && call.participants.len() >= PARTICIPANTS_MAX && !self.table.is_uncapped() {
+                return Err(JoinRefused::CallFull);
+            }
+
+            // Another shard may have dropped the call just now.
+            let is_open = call.life.refresh(mono_ms);
+            if is_open && is_new {
+                call.participants.push(who);
+            }
+            Ok(is_open)
+        }
+
+        fn open(
+            &mut self,
+            mono_ms: u64,
+            call_id: CallId,
+            group: GroupId,
+            who: Participant<P>,
+            may_open: impl FnOnce(usize) -> Result<(), JoinRefused>,
+        ) -> Result<(), JoinRefused> {
+            let life = self
+                .table
+                .insert(mono_ms, call_id, group, &self.dropped, may_open)?;
+            let call = Call {
+                group,
+                participants: vec![who],
+                presences: Vec::new(),
+                life,
+            };
+            self.calls.insert(call_id, call);
+            Ok(())
+        }
+
+        fn remove(&mut self, call_id: CallId, id: P) {
+            if let Entry::Occupied(mut entry) = self.calls.entry(call_id) {
+                entry.get_mut().remove(id);
+                if entry.get().participants.is_empty() {
+                    self.table.close(call_id, &entry.remove().life);
                 }
             }
         }

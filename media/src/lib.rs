@@ -58,7 +58,7 @@ mod unconfirmed;
 /// What Drover's other crates need from this one. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::calls::internal::CallsExt;
+    pub use crate::calls::internal::{CallsExt, check_room};
     pub use crate::lane::internal::LaneExt;
     pub use crate::table::internal::CallTableExt;
     pub use crate::unconfirmed::Unconfirmed;

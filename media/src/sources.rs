@@ -3,10 +3,13 @@
 
 use crate::activity::LastActivity;
 use hashbrown::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// For each address, the call of each participant there.
-type CallsBySource = HashMap<Box<str>, Vec<Arc<LastActivity>>>;
+/// For each address, the call of each participant there, by the number of its [`Presence`].
+type CallsBySource = HashMap<Box<str>, HashMap<u64, Arc<LastActivity>>>;
+
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// Where the participants are. An address has the form under which per-source limits count it.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +20,7 @@ pub(crate) struct Sources(Arc<Mutex<CallsBySource>>);
 pub(crate) struct Presence {
     sources: Sources,
     source: Box<str>,
-    call: Arc<LastActivity>,
+    number: u64,
 }
 
 impl Sources {
@@ -28,11 +31,15 @@ impl Sources {
 
     /// Notes that `call` has a participant at `source`.
     pub(crate) fn enter(&self, source: &str, call: &Arc<LastActivity>) -> Presence {
-        self.lock().entry(source.into()).or_default().push(call.clone());
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        self.lock()
+            .entry(source.into())
+            .or_default()
+            .insert(number, call.clone());
         Presence {
             sources: self.clone(),
             source: source.into(),
-            call: call.clone(),
+            number,
         }
     }
 
@@ -42,7 +49,7 @@ impl Sources {
         sources
             .get(source)
             .into_iter()
-            .flatten()
+            .flat_map(HashMap::values)
             .any(|call| call.has_media(mono_ms))
     }
 }
@@ -54,9 +61,7 @@ impl Drop for Presence {
             return;
         };
 
-        if let Some(at) = calls.iter().position(|call| Arc::ptr_eq(call, &self.call)) {
-            calls.swap_remove(at);
-        }
+        calls.remove(&self.number);
         if calls.is_empty() {
             sources.remove(&self.source);
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use drover_media::Calls;
 use drover_storage::{Generation, StoreError};
 use drover_wire::id::CallId;
+use hashbrown::HashMap;
 use minicbor::{Decode, Encode};
 
 /// What a workspace has used since it was created.
@@ -87,9 +88,9 @@ pub(crate) struct Meter {
     pub(crate) has_failed: bool,
     /// The workspace is being deleted, so nothing is saved any more.
     pub(crate) is_closed: bool,
-    /// The workspace's open calls.
-    pub(crate) calls: Vec<CallId>,
-    /// How many of the open calls had at least two participants at `calls_counted_ms`.
+    /// The workspace's open calls, and whether each counts in `talking`.
+    pub(crate) calls: HashMap<CallId, bool>,
+    /// How many of the open calls had at least two participants when they were last counted.
     pub(crate) talking: u64,
     /// When the calls were last counted, on the monotonic clock.
     pub(crate) calls_counted_ms: u64,
@@ -119,24 +120,43 @@ impl Meter {
         !self.is_closed && (self.has_failed || self.counted != self.submitted)
     }
 
-    /// Adds the call time since the previous count to the usage, and updates the list of open calls and the number of
-    /// those with at least two participants. `joined` is a call that has just been joined.
-    pub(crate) fn count_calls(&mut self, calls: &Calls<ConnId>, mono_ms: u64, joined: Option<CallId>) {
+    /// Adds the call time since the previous count to the usage.
+    fn count_call_time(&mut self, mono_ms: u64) {
         self.counted.call_ms += self.talking * mono_ms.saturating_sub(self.calls_counted_ms);
+        self.calls_counted_ms = mono_ms;
+    }
+
+    /// Counts the call time so far, and then the participants of one call, which somebody has joined or left.
+    pub(crate) fn count_call(&mut self, calls: &Calls<ConnId>, mono_ms: u64, call_id: CallId) {
+        self.count_call_time(mono_ms);
+
+        let is_talking = calls.active(mono_ms, call_id) > 1;
+        let was_talking = if !is_talking && calls.participants(call_id).is_empty() {
+            self.calls.remove(&call_id)
+        } else {
+            self.calls.insert(call_id, is_talking)
+        };
+        self.talking -= u64::from(was_talking == Some(true));
+        self.talking += u64::from(is_talking);
+    }
+
+    /// Counts the call time so far, and then the participants of all calls, which finds those that have become idle.
+    pub(crate) fn count_calls(&mut self, calls: &Calls<ConnId>, mono_ms: u64) {
+        self.count_call_time(mono_ms);
 
         self.calls
-            .retain(|call| Some(*call) != joined && !calls.participants(*call).is_empty());
-        self.calls.extend(joined);
-
-        let talking = self.calls.iter().filter(|call| calls.active(mono_ms, **call) > 1);
-        self.talking = talking.count() as u64;
-        self.calls_counted_ms = mono_ms;
+            .retain(|call_id, _| !calls.participants(*call_id).is_empty());
+        self.talking = 0;
+        for (call_id, is_talking) in &mut self.calls {
+            *is_talking = calls.active(mono_ms, *call_id) > 1;
+            self.talking += u64::from(*is_talking);
+        }
     }
 
     /// The workspace's open calls that are not idle.
     pub(crate) fn active_calls(&self, calls: &Calls<ConnId>, mono_ms: u64) -> impl Iterator<Item = CallId> {
         self.calls
-            .iter()
+            .keys()
             .copied()
             .filter(move |call| calls.active(mono_ms, *call) > 0)
     }

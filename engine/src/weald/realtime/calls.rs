@@ -23,7 +23,7 @@ use crate::weald::realm::group::Group;
 use crate::weald::realm::meter::Meter;
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
-use drover_media::internal::CallsExt as _;
+use drover_media::internal::{CallsExt as _, check_room};
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
 use drover_media::{MediaFrame, Participant};
 use drover_storage::internal::shares::may_take_more;
@@ -82,13 +82,13 @@ impl Realtime {
         if matches!(call.kind, DECLINE | BYE) {
             let left = self.calls.leave(mono_ms, call.call_id, call.group, conn);
             left.map_err(|refused| join_refusal(refused, calls_max))?;
-            let joined = None;
-            member.meter.count_calls(&self.calls, mono_ms, joined);
+            self.note_participants(call.call_id, Some(&mut *member.meter), mono_ms);
             return Ok(());
         }
 
         debug_assert!(matches!(call.kind, OFFER | ANSWER));
-        let held = self.require_room_for_call(member, call.call_id, env)?;
+        self.calls
+            .drop_idle(mono_ms, |ended| self.call_index.update(ended, &[]));
 
         // Having rate limit counters for MEDIA marks the connection as one that may be in a call. Only such a
         // connection is removed from its calls when it ends.
@@ -98,25 +98,58 @@ impl Realtime {
             hears: member.session.version >= CALL_VERSION,
         };
 
+        let entered = self.calls.enter(mono_ms, call.call_id, call.group, who);
+        if !entered.map_err(|refused| join_refusal(refused, calls_max))? {
+            self.open_call(member, call, who, calls_max, env)?;
+        }
+
+        self.calls.locate(call.call_id, conn, &member.session.peer.source);
+        self.note_participants(call.call_id, Some(&mut *member.meter), mono_ms);
+        Ok(())
+    }
+
+    /// Brings the index and the workspace's meter in line with a call's participants.
+    fn note_participants(&mut self, call_id: CallId, meter: Option<&mut Meter>, mono_ms: u64) {
+        self.call_index.update(call_id, self.calls.participants(call_id));
+        if let Some(meter) = meter {
+            meter.count_call(&self.calls, mono_ms, call_id);
+        }
+    }
+
+    /// Opens a call within the limits of the workspace, of the whole relay and of the connection.
+    fn open_call(
+        &mut self,
+        member: &Member<'_>,
+        call: &Call,
+        who: Participant<ConnId>,
+        calls_max: usize,
+        env: &Env,
+    ) -> Result<(), Refusal> {
+        let held = self.require_room_for_call(member, call.call_id, env)?;
+        let held_by_conn = self.call_index.count_of_conn(who.id);
+
         // A workspace's share of the relay's calls depends on how many it leaves free for the others. The only workspace
         // of a relay may use them all.
         let has_neighbours = env.directory.has_neighbours(&member.realm.id);
         let mut is_share_taken = false;
-        let leaves_enough = |free: usize| {
-            is_share_taken = has_neighbours && !may_take_more(held, free as u64);
-            !is_share_taken
+        let may_open = |open: usize| {
+            let free = calls_max.checked_sub(open + 1);
+            is_share_taken = has_neighbours && free.is_some_and(|free| !may_take_more(held, free as u64));
+            if is_share_taken {
+                return Err(drover_media::JoinRefused::TableFull);
+            }
+            check_room(open, held_by_conn, calls_max)
         };
 
-        // Joining also checks the limits of the whole relay, of this call and of this connection.
-        let joined = self
+        let opened = self
             .calls
-            .join_if(mono_ms, call.call_id, call.group, who, calls_max, leaves_enough);
+            .open(env.now.mono_ms, call.call_id, call.group, who, may_open);
         if is_share_taken {
             env.reached(member.realm.index, Limit::Calls);
             let refusal = Refusal::number(Code::RateLimited, calls_max as u64, Cause::CallShareTaken);
             return Err(refusal.after(JOIN_RETRY_S));
         }
-        if let Err(refused) = joined {
+        if let Err(refused) = opened {
             let is_connection_at_limit = refused == drover_media::JoinRefused::ShareTaken;
             if is_connection_at_limit {
                 env.metrics.calls_share_refused.add(1);
@@ -127,9 +160,7 @@ impl Realtime {
             return Err(join_refusal(refused, calls_max));
         }
 
-        self.calls.locate(call.call_id, conn, &member.session.peer.source);
-        let joined = Some(call.call_id);
-        member.meter.count_calls(&self.calls, mono_ms, joined);
+        self.call_index.insert(call.call_id, member.realm.index);
         Ok(())
     }
 
@@ -137,12 +168,11 @@ impl Realtime {
     /// A call that is open can always be joined, and is never ended to make room for another.
     fn require_room_for_call(&self, member: &Member<'_>, call_id: CallId, env: &Env) -> Result<u64, Refusal> {
         let realm = &*member.realm;
-        let own_calls = || member.meter.active_calls(&self.calls, env.now.mono_ms);
-        let held = own_calls().count() as u64;
+        let held = self.call_index.count_of_realm(realm.index) as u64;
 
         if let Some(limit) = realm.terms.calls.or(env.directory.defaults().calls)
             && held >= limit
-            && !own_calls().any(|open| open == call_id)
+            && !self.call_index.is_of_realm(call_id, realm.index)
         {
             env.reached(realm.index, Limit::WorkspaceCalls);
             return Err(
@@ -250,10 +280,10 @@ impl Realtime {
     }
 
     /// Removes a connection from all its calls. `meter` is that of its realm.
-    pub(crate) fn leave_calls(&mut self, conn: ConnId, meter: Option<&mut Meter>, mono_ms: u64) {
-        self.calls.gone(conn);
-        if let Some(meter) = meter {
-            meter.count_calls(&self.calls, mono_ms, None);
+    pub(crate) fn leave_calls(&mut self, conn: ConnId, mut meter: Option<&mut Meter>, mono_ms: u64) {
+        for call_id in self.call_index.remove_conn(conn) {
+            self.calls.remove(call_id, conn);
+            self.note_participants(call_id, meter.as_deref_mut(), mono_ms);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! CALL, MEDIA and LIVE, which are never stored, and the wakes of devices that may have missed something.
 
+mod call_index;
 pub(crate) mod calls;
 pub(crate) mod live;
 mod wakes;
@@ -7,6 +8,7 @@ mod wakes;
 use crate::core::wake::Wake;
 use crate::core::{ConnId, Timers};
 use crate::weald::ids::RealmIdx;
+use call_index::CallIndex;
 use drover_media::{CallTable, Calls};
 use drover_wire::id::EntryHash;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use std::sync::Arc;
 /// A shard's calls, and the wakes (push notifications) that it has not yet passed to the transport.
 pub(crate) struct Realtime {
     pub(crate) calls: Calls<ConnId>,
+    call_index: CallIndex,
     /// Devices to be woken at the end of this turn.
     woken: Vec<Wake>,
     /// For each connected device, when it is due for a ping or its pong is overdue. The pong shows that it has read the
@@ -26,6 +29,7 @@ impl Realtime {
     pub(crate) fn new(table: Arc<CallTable>) -> Self {
         Self {
             calls: Calls::new(table),
+            call_index: CallIndex::default(),
             woken: Vec::new(),
             receipt_timers: Timers::default(),
         }

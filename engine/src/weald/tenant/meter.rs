@@ -122,7 +122,7 @@ impl Tenants {
         while self.saves.in_flight < SAVES_MAX
             && let Some(realm_idx) = self.saves.waiting.pop()
         {
-            self.meter(realm_idx).count_calls(cx.reads, cx.now.mono_ms, None);
+            self.meter(realm_idx).count_calls(cx.reads, cx.now.mono_ms);
             if let Some(generation) = cx.serving(&self.accounts[realm_idx].id)
                 && self.meter(realm_idx).is_unsaved()
             {
