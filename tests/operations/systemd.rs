@@ -51,17 +51,19 @@ fn connections_during_a_restart_are_served_by_the_next_process() {
         String::from_utf8_lossy(&text[..length]).trim().to_owned()
     };
     let mut waiting = vec![upgrade(&address)];
-    for (io, signal) in [
-        ("auto", Signal::TERM),
-        ("epoll", Signal::TERM),
-        ("auto", Signal::KILL),
-        ("auto", Signal::TERM),
+    for (io, shards, signal) in [
+        ("auto", "2", Signal::TERM),
+        ("epoll", "2", Signal::TERM),
+        ("epoll", "3", Signal::TERM),
+        ("auto", "2", Signal::KILL),
+        ("auto", "3", Signal::KILL),
+        ("auto", "3", Signal::TERM),
     ] {
         let mut command = activated(socket.try_clone().unwrap(), &address, data.path());
         command
             .env("NOTIFY_SOCKET", &notify)
             .env("DROVER_IO", io)
-            .env("DROVER_SHARDS", "2");
+            .env("DROVER_SHARDS", shards);
         let mut relay = Process(command.stdout(Stdio::null()).spawn().unwrap());
         assert_eq!(notice(), "READY=1");
         waiting.drain(..).for_each(|stream| assert_upgraded(&stream));
@@ -83,6 +85,37 @@ fn connections_during_a_restart_are_served_by_the_next_process() {
         }
         waiting.push(upgrade(&address));
     }
+}
+
+#[test]
+fn shards_open_no_more_files_than_are_set_aside_for_them() {
+    let open_files = |shards: usize| {
+        let data = tempfile::tempdir().unwrap();
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        let notify = data.path().join("notify");
+        let notices = UnixDatagram::bind(&notify).unwrap();
+        notices.set_read_timeout(Some(TIMEOUT)).unwrap();
+
+        let mut command = activated(socket, &address, data.path());
+        command
+            .env("NOTIFY_SOCKET", &notify)
+            .env("WEALD_RELAY_TLS", "dev")
+            .env("DROVER_QUIC_LISTEN", "127.0.0.1:0")
+            .env("DROVER_SHARDS", shards.to_string());
+        let relay = Process(command.stdout(Stdio::null()).spawn().unwrap());
+        notices.recv(&mut [0; 64]).unwrap();
+        std::fs::read_dir(format!("/proc/{}/fd", relay.0.id()))
+            .unwrap()
+            .count()
+    };
+
+    // The division drops the few files that do not belong to a shard.
+    let each = (open_files(34) - open_files(2)) / 32;
+    assert!(
+        each as u64 <= drover_transport::descriptors_of_shards(3),
+        "{each} for each shard"
+    );
 }
 
 #[test]

@@ -20,7 +20,7 @@ const SOURCE_SHARE: usize = 4;
 /// files is low, it reserves half of that limit instead.
 pub(crate) const RELAY_RESERVED_FILES: u64 = 512;
 /// The open files that each of a relay's shards takes.
-const FILES_PER_SHARD: u64 = 4;
+const FILES_PER_SHARD: u64 = 7;
 /// More SENDs a second than one shard stores. A load that sends as fast as it can needs limits that allow this many.
 const SATURATED_SENDS_PER_S: f64 = 2e6;
 
@@ -205,13 +205,13 @@ mod tests {
             needs.shortages(&all, is_tcp)
         };
 
-        assert_eq!(shortages(&[node(0, json!(1501), 2017)], true), [""; 0]);
+        assert_eq!(shortages(&[node(0, json!(1501), 2020)], true), [""; 0]);
         assert_eq!(shortages(&[node(9, Value::Null, 100)], false), [""; 0]);
         assert_eq!(
-            shortages(&[node(0, json!(1501), 2017), node(9, json!(1501), 2017)], true),
+            shortages(&[node(0, json!(1501), 2020), node(9, json!(1501), 2020)], true),
             [
                 "WEALD_RELAY_MAX_CONNECTIONS=1510 (now 1501)",
-                "ulimit -n 2026 or LimitNOFILE=2026 (now 2017)"
+                "ulimit -n 2029 or LimitNOFILE=2029 (now 2020)"
             ]
         );
     }

@@ -202,12 +202,7 @@ impl Bound {
                 .into_iter()
                 .flatten(),
         );
-
-        let own = |socket| Listening {
-            socket,
-            inherited: None,
-        };
-        Ok((sockets.into_iter().map(own).collect(), address))
+        Ok((sockets.into_iter().map(Listening::Own).collect(), address))
     }
 
     /// Assigns listening sockets to the shards round-robin.
@@ -230,23 +225,26 @@ impl Bound {
         address: SocketAddr,
         admission: Arc<dyn Admission>,
     ) {
-        let is_inherited = sockets.iter().any(|socket| socket.inherited.is_some());
-        let mut sockets = sockets.into_iter();
-
-        if !is_inherited {
-            let shards = self.front_ends().iter_mut();
-            let free = shards.filter(|shard| shard.driver_socket.is_none());
-            for (shard, socket) in free.zip(&mut sockets) {
-                shard.driver_socket = Some(socket.socket);
-                shard.listeners.push(Listener {
-                    acceptor: None,
-                    admission: admission.clone(),
-                    ready: true,
-                });
+        let mut free_shards = self
+            .front_ends()
+            .iter_mut()
+            .filter(|shard| shard.driver_socket.is_none());
+        let mut remaining = Vec::new();
+        for socket in sockets {
+            match (socket, free_shards.next()) {
+                (Listening::Own(socket), Some(shard)) => {
+                    shard.driver_socket = Some(socket);
+                    shard.listeners.push(Listener {
+                        acceptor: None,
+                        admission: admission.clone(),
+                        ready: true,
+                    });
+                }
+                (socket, _) => remaining.push(socket),
             }
         }
 
-        self.add_listeners(sockets.collect(), admission);
+        self.add_listeners(remaining, admission);
         self.address = address;
     }
 

@@ -134,9 +134,9 @@ impl HalfOpenLimit {
 }
 
 /// The descriptors that `shards` shards need beyond [`DESCRIPTORS_RESERVED`], which covers two shards. Each shard has a
-/// listener, a poller, a waker and a spare descriptor.
+/// poller, a waker and a spare descriptor, and up to two each for the public TCP listener and for QUIC.
 pub fn descriptors_of_shards(shards: usize) -> u64 {
-    4 * shards.saturating_sub(2) as u64
+    7 * shards.saturating_sub(2) as u64
 }
 
 /// Maximum client sockets under the process's current limit on open files.
