@@ -20,6 +20,7 @@ use crate::server::transfer::export::{CLAIMS_PAGE, Claim, PREVIOUS_FILE, check_l
 use crate::server::transfer::stream::{self, Header, Incoming};
 use drover_engine::internal::Incarnations;
 use drover_storage::archive::Source;
+use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::internal::frames::Frames;
 use drover_storage::{RealmId, Store, StoreError};
@@ -42,8 +43,8 @@ pub(crate) enum Records<'a> {
     /// Records that a running relay is reading from its locked store on the export's behalf.
     Streamed {
         incoming: Incoming,
-        /// Whether the object store seems to lack objects that workspaces claim.
-        lacks_objects: bool,
+        /// A sample of the objects that workspaces claim.
+        some_claimed: Vec<ObjectName>,
     },
     /// Records that a relay of an earlier release has left in its data folder.
     Read {
@@ -297,9 +298,10 @@ impl<'a> Origin<'a> {
                     return staged::read(config, workspace, since, recheck, reader);
                 };
 
+                let names = header.some_claimed.iter();
                 let read = reader(Records::Streamed {
                     incoming,
-                    lacks_objects: header.lacks_objects,
+                    some_claimed: names.filter_map(|name| ObjectName::parse(name)).collect(),
                 })?;
                 Ok((read, header.with_objects.map_or(recheck, Recheck::Objects)))
             }

@@ -219,7 +219,8 @@ impl Export<'_> {
         let lacks_claimed = match records {
             _ if self.allows_missing => false,
             Records::Store(store, _) => workspace.is_none() && blob::lacks_claimed(*store, &objects),
-            Records::Streamed { lacks_objects, .. } | Records::Read { lacks_objects, .. } => *lacks_objects,
+            Records::Streamed { some_claimed, .. } => blob::lacks_all(&objects, some_claimed),
+            Records::Read { lacks_objects, .. } => *lacks_objects,
             Records::NoSuchWorkspace => false,
         };
         if lacks_claimed && objects.list("").is_ok_and(|mut all| all.next().is_none()) {

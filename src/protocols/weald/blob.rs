@@ -49,10 +49,14 @@ pub(crate) const LACKS_CLAIMED: &str =
 /// Samples the objects that workspaces' manifests list as in use, and returns `true` if the object store has none of
 /// them. That suggests a wrong location, such as a mount point on which nothing is mounted.
 pub(crate) fn lacks_claimed(records: &dyn Store, objects: &BlobStore) -> bool {
-    let names = References(records).some_claimed().unwrap_or_default();
+    lacks_all(objects, &References(records).some_claimed().unwrap_or_default())
+}
+
+/// Whether there are `names`, and the object store has none of them.
+pub(crate) fn lacks_all(objects: &BlobStore, names: &[ObjectName]) -> bool {
     !names.is_empty()
         && objects
-            .lengths(&names)
+            .lengths(names)
             .is_ok_and(|lengths| lengths.iter().all(Option::is_none))
 }
 

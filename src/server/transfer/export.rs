@@ -1,7 +1,5 @@
 //! Reads a store for an export, and remembers when the last one succeeded.
 
-use crate::protocols::weald::blob::lacks_claimed;
-use crate::server::running::Running;
 use drover_engine::internal::ReferencesExt as _;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
@@ -77,15 +75,6 @@ pub(super) fn take_previous(data_dir: &Path) -> io::Result<State> {
     let previous = previous_state(&fs::read(&path)?)?;
     fs::remove_file(path)?;
     Ok(previous)
-}
-
-/// Whether the object store lacks all of a sample of the media objects in use. The sample is drawn from the whole store,
-/// so it is not taken for the export of one workspace. Blocks.
-pub(super) fn lacks_objects(running: &Running, workspace: Option<&RealmId>) -> bool {
-    match running.media.get() {
-        Some(media) if workspace.is_none() => lacks_claimed(&*running.store, &media.objects),
-        _ => false,
-    }
 }
 
 /// The page size of `claims`, which lists the media objects that are in use. Only the last page may be shorter.

@@ -1,7 +1,8 @@
 //! Serves the export command of releases up to 0.5.0, which expects an increment or one workspace as files in the data
 //! folder.
 
-use super::export::{check_room, lacks_objects, read, take_previous};
+use super::export::{check_room, read, take_previous};
+use crate::protocols::weald::blob::lacks_claimed;
 use crate::server::running::Running;
 use crate::server::snapshot::EXPORT_FOLDER;
 use drover_storage::RealmId;
@@ -43,5 +44,11 @@ pub(in crate::server) fn read_running(
 
     check_room(&folder, state.len())?;
     fs::write(folder.join(STATE_FILE), state)?;
-    Ok(Some(lacks_objects(running, workspace)))
+
+    // The sample is drawn from the whole store, so it is not taken for the export of one workspace.
+    let lacks_objects = match running.media.get() {
+        Some(media) if workspace.is_none() => lacks_claimed(&*running.store, &media.objects),
+        _ => false,
+    };
+    Ok(Some(lacks_objects))
 }

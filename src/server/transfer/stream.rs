@@ -9,6 +9,7 @@ use crate::base::priority::yield_to_shards;
 use crate::server::running::Running;
 use bytes::Bytes;
 use drover_engine::internal::Incarnations;
+use drover_engine::weald::blob::References;
 use drover_storage::archive::{Source, State};
 use drover_storage::internal::StoreExt as _;
 use drover_storage::internal::pace::Pace;
@@ -45,10 +46,11 @@ mod tag {
 }
 
 /// What the command has to know about the store before it takes the records.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Header {
-    /// Whether the object store seems to lack objects that workspaces claim.
-    pub(crate) lacks_objects: bool,
+    /// For an archive of the whole relay, the names of a few objects that workspaces claim. The command looks for them
+    /// itself, because it may lack a mount that the relay has.
+    pub(crate) some_claimed: Vec<String>,
     /// For the full archive of a whole relay, the workspaces that have media objects.
     pub(crate) with_objects: Option<Incarnations>,
 }
@@ -92,10 +94,11 @@ impl Sender {
 
         let unreadable = |error: StoreError| io::Error::other(error.explain(&*running.store));
         let store = running.store.freeze().map_err(unreadable)?;
-        let mut header = Header {
-            lacks_objects: export::lacks_objects(running, workspace),
-            with_objects: None,
-        };
+        let mut header = Header::default();
+        if workspace.is_none() {
+            let names = References(&*store).some_claimed().unwrap_or_default();
+            header.some_claimed = names.iter().map(|name| name.as_str().to_owned()).collect();
+        }
         if workspace.is_none() && wanted.chain_key.is_some() {
             header.with_objects = Some(Incarnations::with_objects(&*store).map_err(unreadable)?);
         }
@@ -210,7 +213,7 @@ mod tests {
 
     fn body(end: u8) -> Vec<u8> {
         let parts = [
-            (tag::HEADER, r#"{"lacks_objects":false}"#),
+            (tag::HEADER, r#"{"some_claimed":[]}"#),
             (tag::CHUNK, "chunk"),
             (end, "end"),
         ];
