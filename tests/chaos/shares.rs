@@ -100,7 +100,7 @@ fn a_gateway_names_what_its_file_system_lacks() {
 }
 
 #[test]
-fn an_export_names_the_missing_locks_of_the_data_folder() {
+fn an_export_needs_no_locks_in_the_data_folder() {
     let (faults, store) = (Faults::new(), tempfile::tempdir().unwrap());
     faults.begin("lock ENOLCK in /share");
     let database = format!("file://{}", store.path().display());
@@ -109,5 +109,5 @@ fn an_export_names_the_missing_locks_of_the_data_folder() {
         ("WEALD_RELAY_DATABASE_URL", &database),
     ]);
     let (code, said) = run(&relay, &[], "export relay.tar");
-    assert!(code == Some(69) && said.contains("has no file locks"), "{said}");
+    assert_eq!(code, Some(0), "{said}");
 }
