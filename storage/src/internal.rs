@@ -2,7 +2,6 @@
 
 pub mod formats;
 pub mod frames;
-pub mod ids;
 pub mod pace;
 pub mod pools;
 pub mod priority;
@@ -19,4 +18,9 @@ pub use crate::store::internal::{StoreExt, UNLISTED_KINDS};
 pub mod embedded {
     pub use crate::embedded::internal::{is_held, open, version_in};
     pub use crate::embedded::repair::repair;
+}
+
+/// The id files, which find a record by its id.
+pub mod ids {
+    pub use crate::ids::*;
 }

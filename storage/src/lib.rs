@@ -41,6 +41,7 @@
 //! | `segments` | the embedded store's log of append-only files |
 //! | `health` | whether one of its committers has failed or is stuck |
 //! | `zeros` | recognising the unused, preallocated part of its files |
+//! | `ids` | a cache on disk, beside any store, that finds a record by its id |
 //! | [`blob`] | names and signed URLs of media objects |
 //! | [`folder`] | syncing a folder, and noticing that it has moved |
 //! | [`answer`] | completion callbacks, for implementations |
@@ -64,6 +65,7 @@ pub mod control;
 pub mod embedded;
 pub mod folder;
 mod health;
+mod ids;
 #[doc(hidden)]
 pub mod internal;
 pub mod log;

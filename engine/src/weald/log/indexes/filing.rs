@@ -6,7 +6,6 @@ use crate::core::internal::Effects;
 use crate::core::{Request, Ticket};
 use crate::weald::context::env::Env;
 use crate::weald::ids::GroupIdx;
-use crate::weald::log::ingest::Batch;
 use crate::weald::log::{Log, Pending};
 use crate::weald::realm::group::{Group, IndexRead, Loaded, Need};
 use drover_storage::internal::ids::{Added, Fault, IdFiles, Job};
@@ -58,16 +57,6 @@ impl Log {
         if env.now.mono_ms >= self.filing_paused_until_ms {
             self.filing_paused_until_ms = env.now.mono_ms + PAUSE_MS;
             tracing::warn!(%reason, "the folder ids in DROVER_DATA_DIR takes no files, so SENDs to long groups may be slow");
-        }
-    }
-
-    /// Files the ids of those streams of a committed batch that have gathered enough.
-    pub(crate) fn file_grown(&mut self, batch: &Batch, env: &Env, fx: &mut dyn Effects) {
-        for run in &batch.runs {
-            self.file_if_due(run.group, Kind::ENVELOPES, Occasion::Growth, env, fx);
-        }
-        for handshake in &batch.handshakes {
-            self.file_if_due(handshake.group, Kind::HANDSHAKES, Occasion::Growth, env, fx);
         }
     }
 

@@ -12,6 +12,7 @@ use crate::core::wake::Category;
 use crate::core::{Request, Track};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
+use crate::weald::log::indexes::filing::Occasion;
 use crate::weald::log::parts::Parts;
 use crate::weald::log::{Log, Pending};
 use crate::weald::realm::group::Loaded;
@@ -202,6 +203,16 @@ impl Log {
             }
         }
         count + batch.handshakes.len()
+    }
+
+    /// Files the ids of those streams of a committed batch that have gathered enough.
+    pub(crate) fn file_grown(&mut self, batch: &Batch, env: &Env, fx: &mut dyn Effects) {
+        for run in &batch.runs {
+            self.file_if_due(run.group, Kind::ENVELOPES, Occasion::Growth, env, fx);
+        }
+        for handshake in &batch.handshakes {
+            self.file_if_due(handshake.group, Kind::HANDSHAKES, Occasion::Growth, env, fx);
+        }
     }
 
     /// The realms whose absent devices a committed batch wakes, with the kind of record (handshake or message) that

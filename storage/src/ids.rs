@@ -98,7 +98,7 @@ impl IdFiles {
     /// If the system provides no thread or no randomness.
     pub fn start(folder: PathBuf, shards: usize) -> io::Result<Self> {
         let seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        let writers = super::pools::threads_for(shards).max(WRITERS_MIN);
+        let writers = crate::internal::pools::threads_for(shards).max(WRITERS_MIN);
         let queues = Queues {
             reads: start_threads("drover-id-read", READERS, || {})?,
             writes: start_threads("drover-id-write", writers, lower_priority)?,
@@ -181,7 +181,7 @@ fn start_threads(name: &str, count: usize, prepare: fn()) -> io::Result<Sender<W
 /// Lowers this thread's priority. If that fails, only latency suffers.
 fn lower_priority() {
     #[cfg(target_os = "linux")]
-    if super::priority::may_set_priority() {
+    if crate::internal::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), WRITER_NICENESS);
     }
 }
