@@ -47,7 +47,7 @@ async function readableBy(world: World, name: string, seen: ReturnType<typeof re
   const { conversations, membership } = (await world.keysOf(name)).device;
   const [subgroup] = conversations.all;
   assert.ok(subgroup);
-  const reader = new GenerationReader(subgroup, membership.packages);
+  const reader = new GenerationReader(subgroup, membership.packages, () => Promise.resolve(true));
   for (const [seq, message] of seen.handshakes.entries()) {
     reader.forgetPlace();
     reader.offer(seq, message, true);

@@ -40,11 +40,13 @@ const EVERYDAY = {
   comeBack: 4,
 };
 const ACCIDENTS = { crash: 1, killLink: 1, stall: 2, jumpClock: 1 };
+// These faults show only when keys expire. Their steps look into a device, so they cannot play an earlier release.
+const LATE_EFFECTS = release ? {} : { lag: 3, oversleep: 2 };
 const OLD_COPIES = { backUpDevices: 1, restoreDevice: 2, readmit: 2 };
 
 /** The seeds take turns among these. Each has the steps that it may take, and how often. */
 const PLOTS = {
-  "bad timing": { ...EVERYDAY, ...ACCIDENTS, stall: 4 },
+  "bad timing": { ...EVERYDAY, ...ACCIDENTS, ...LATE_EFFECTS, stall: 4 },
   "dishonest members": { ...EVERYDAY, stall: 1, replay: 2, withhold: 1, trick: 13, takeName: 1, leaveInviteOpen: 1 },
   "restored devices": { ...EVERYDAY, ...ACCIDENTS, ...OLD_COPIES, replay: 1 },
   "a restored relay": { ...EVERYDAY, ...OLD_COPIES, crash: 1, killLink: 1, backUpRelay: 1, restoreRelay: 1, split: 2 },

@@ -9,21 +9,17 @@ import { encodeContent } from "../src/format/content.js";
 import { signPayload } from "../src/format/payload.js";
 import type { Room } from "../src/index.js";
 import { limits } from "../src/limits.js";
+import { PAST_EPOCH_LIFE_MS } from "../src/log/channel.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { decodeEnvelope, newEnvelope, Tag, type Frame } from "../src/relay/frames.js";
 import { toJson } from "../src/store/patch.js";
 import { OLD, Release } from "./release.js";
 import { agree, clockOf, deviceOf, flush, reads, SLOW, texts, textsIn, until, warnings, World } from "./support.js";
+import { gate, hasPastKeys, holdReading } from "./timing.js";
 import { Wiretap } from "./wiretap.js";
 
 async function burst(room: Room): Promise<void> {
   for (let count = 0; count < limits.pastEpochs + 4; count++) await room.refreshKeys();
-}
-
-/** A promise, and the function that resolves it. */
-function gate(): { opened: Promise<void>; open: () => void } {
-  let open: () => void = () => undefined;
-  return { opened: new Promise((resolve) => (open = resolve)), open: () => open() };
 }
 
 test("a member that is slower than the commits reads what has come between them", SLOW, async (t) => {
@@ -212,6 +208,77 @@ test("a member's last words in a conversation are read, even if the relay skips 
   await Promise.all([direct.send("last words"), skipped.opened]);
   await alice.remove(bob.device);
   await reads(alice, direct, "last words");
+});
+
+test("a generation that arrives while its reader is busy outlives the epoch before it", SLOW, async (t) => {
+  const clock = clockOf(t);
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob");
+  const direct = await alice.startConversation([bob.device]);
+  await direct.send("hello");
+  await reads(bob, direct, "hello");
+
+  const busy = holdReading(bob, direct.id);
+  await direct.send("before the commit");
+  await until("Bob is reading", () => busy.hasBegun);
+  await alice.refreshKeys();
+  await direct.send("after the commit");
+  await busy.release();
+  await reads(bob, direct, "after the commit");
+
+  clock.advance(PAST_EPOCH_LIFE_MS);
+  await until("Bob has deleted the old keys", () => !hasPastKeys(bob));
+  await direct.send("two weeks later");
+  await reads(bob, direct, "two weeks later");
+});
+
+test("a device that writes on a dead link after a long sleep is read", SLOW, async (t) => {
+  const clock = clockOf(t);
+  const world = await World.start(t);
+  const link = await world.link();
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob", { relay: link.url });
+  await flush(bob, alice);
+
+  link.kill();
+  await alice.refreshKeys();
+  await deviceOf(alice).turns.settled();
+  clock.advance(PAST_EPOCH_LIFE_MS);
+  link.isDown = true;
+  const sent = bob.send("good morning");
+  await until("Alice has deleted the old keys", () => !hasPastKeys(alice));
+  link.isDown = false;
+  await sent;
+
+  await flush(bob, alice);
+  assert.deepEqual([texts(alice), warnings(alice)], [texts(bob), []]);
+});
+
+test("a member on 0.4.0 gets the messages of generations that it has dropped, once it is updated", SLOW, async (t) => {
+  const world = await World.start(t);
+  const release = await Release.load(world, "0.4.0");
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob");
+  const erin = await release.join("Erin", await alice.invite());
+  await erin.refreshKeys();
+  await agree(alice, bob, erin);
+  const team = await alice.startConversation([bob.device, erin.device], "Team");
+  await team.send("first");
+  const ofBob = await reads(bob, team, "first");
+
+  // That release keeps 16 generations. Bob stands for that many writers, by making a new one for each message.
+  for (let writer = 1; writer <= 16; writer++) {
+    for (const generation of deviceOf(bob).state.conversations[0]?.generations ?? []) generation.madeFor = "";
+    await ofBob.send(`writer ${writer}`);
+  }
+  const ofErin = await reads(erin, team, "writer 16");
+  await team.send("second");
+  await until("Erin cannot read it", async () => (await ofErin.page()).some(({ type }) => type === "unreadable"));
+  await erin.close();
+
+  const updated = await reads(await world.reopen("Erin"), team, "second");
+  assert.deepEqual(await textsIn(updated), await textsIn(team));
 });
 
 test("a member that is away for many generations reads them all, and then keeps few", SLOW, async (t) => {

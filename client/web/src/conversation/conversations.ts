@@ -164,7 +164,16 @@ export class Conversations {
 
   private add(group: Bytes, name: string, listed: string[], starter: string): Subgroup {
     const { self } = this.room.context;
-    const state = { ...newChannelState(group), name, listed, starter, announced: [], generations: [], vouched: {} };
+    const state: SubgroupState = {
+      ...newChannelState(group),
+      name,
+      listed,
+      starter,
+      announced: [],
+      generations: [],
+      vouched: {},
+      hasAllGenerations: true,
+    };
     const subgroup = new Subgroup(this.room, state);
     this.saved.push(state);
     this.all.push(subgroup);

@@ -79,13 +79,22 @@ async function join(packages: Packages, id: Bytes, welcome: Bytes): Promise<Grou
 /** Whether a conversation has generations from before an epoch. One that is over needs none. */
 export function hasKeysBefore(subgroup: Subgroup, epoch: number): boolean {
   const { generations } = subgroup.state;
-  return generations.length > 0 && (subgroup.isOver || generations.some((generation) => generation.epoch < epoch));
+  return (
+    generations.length > 0 &&
+    (subgroup.isOver || generations.some((generation) => isBefore(subgroup, generation, epoch)))
+  );
 }
 
 /** Deletes those generations. This runs inside a change, when everything from before that epoch has been read. */
 export function forgetKeysBefore(subgroup: Subgroup, epoch: number): void {
   const { isOver } = subgroup;
-  keepOnly(subgroup, (generation) => !isOver && generation.epoch >= epoch);
+  keepOnly(subgroup, (generation) => !isOver && !isBefore(subgroup, generation, epoch));
+}
+
+/** Whether a generation was out of use when `epoch` began. Its maker's removal ends it, whichever epoch that claims. */
+function isBefore({ context }: Subgroup, generation: Generation, epoch: number): boolean {
+  const makerRemovedIn = context.roster.record.exits[generation.maker]?.epoch ?? Infinity;
+  return generation.epoch < epoch || makerRemovedIn <= epoch;
 }
 
 function keepOnly({ context, state }: Subgroup, isKept: (generation: Generation, at: number) => boolean): void {
@@ -95,15 +104,21 @@ function keepOnly({ context, state }: Subgroup, isKept: (generation: Generation,
   context.storage.rewrite();
 }
 
+/** Reads a conversation's handshake log, and joins the generations in it. */
 export class GenerationReader extends HandshakeReader {
-  readonly mustStartOver = false;
-  protected readonly isHoldingBack = false;
+  mustStartOver = false;
 
+  /** `applyRoom` applies what has arrived for the room, and returns whether the room is then up to date. */
   constructor(
     private readonly subgroup: Subgroup,
     private readonly packages: Packages,
+    private readonly applyRoom: () => Promise<boolean>,
   ) {
     super(subgroup);
+  }
+
+  protected get isHoldingBack(): boolean {
+    return this.mustStartOver;
   }
 
   settle(): Promise<void> {
@@ -113,6 +128,7 @@ export class GenerationReader extends HandshakeReader {
       if (subgroup.includes(author)) expectCounter(subgroup, author, ctr);
     }
     state.vouched = {};
+    state.hasAllGenerations = true;
 
     const { generations } = state;
     const laterOnes = (maker: string, at: number) => generations.slice(at + 1).filter((other) => other.maker === maker);
@@ -122,23 +138,41 @@ export class GenerationReader extends HandshakeReader {
     return Promise.resolve();
   }
 
+  protected override restart(): void {
+    super.restart();
+    this.mustStartOver = false;
+  }
+
   protected isWanted(_: Item, isKnown: boolean): boolean {
-    return !isKnown;
+    return !isKnown || !this.subgroup.state.hasAllGenerations;
   }
 
   protected async applyOne(item: Item): Promise<void> {
     const { subgroup } = this;
-    if (subgroup.ledger.kindOf(item.hash)) return this.note(item, false);
+    const { ledger, state } = subgroup;
+    if (!this.isWanted(item, ledger.kindOf(item.hash) !== undefined)) return this.note(item, false);
+
+    // The room's commits that arrived before the generation must be applied first. Otherwise it would get too early an
+    // epoch, and a maker that has just been readmitted would be unknown.
+    this.mustStartOver = !(await this.applyRoom());
+    if (this.mustStartOver) return;
 
     const statement = await this.read(item);
     this.note(item, statement !== undefined);
-    if (!statement || subgroup.state.generations.some(({ id }) => id === hex(statement.id))) return;
+    if (!statement) return;
 
     const { id, welcome, maker } = statement;
+    const held = state.generations.find((generation) => generation.id === hex(id));
+    if (held) {
+      // The generations that are joined again must not count as newer than this one, so it keeps its place in the log.
+      if (!state.hasAllGenerations) state.generations = [...state.generations.filter((other) => other !== held), held];
+      return;
+    }
+
     const group = await join(this.packages, id, welcome).catch((error: unknown) =>
       subgroup.diagnose(`the generation in handshake message ${item.seq} cannot be joined`, error),
     );
-    if (group) subgroup.state.generations.push({ id: hex(id), mls: partsOf(group), maker, epoch: subgroup.epoch });
+    if (group) state.generations.push({ id: hex(id), mls: partsOf(group), maker, epoch: subgroup.epoch });
   }
 
   private async read({ seq, message }: Item) {

@@ -26,6 +26,11 @@ export interface SubgroupState extends ChannelState {
   generations: Generation[];
   /** The counters that members have vouched for in the room, until the conversation has been read that far. */
   vouched: Record<string, number>;
+  /**
+   * Whether this device holds every generation that it has read and still needs. Releases up to 0.5.0 could delete one
+   * that was in use, so their stores lack this field until the generations in the log have been joined again.
+   */
+  hasAllGenerations?: true;
 }
 
 export interface Generation {
@@ -33,7 +38,10 @@ export interface Generation {
   id: string;
   mls: GroupParts;
   maker: string;
-  /** The room's epoch in which the maker has used it. Until that is known, it is the one in which it has arrived. */
+  /**
+   * The room's epoch that the generation belongs to, which decides when it is deleted. The maker's messages state it.
+   * Until one has been read, this is the epoch in which the generation arrived.
+   */
   epoch: number;
   /** If this copy of the device has made it: the id of the room's epoch then, and the keys of the members. */
   madeFor?: string;
@@ -187,7 +195,7 @@ export class Subgroup extends Channel<SubgroupState> {
       const after = groupOf(generation).afterReading(decrypted);
       if (!after) return false;
       generation.mls = partsOf(after);
-      if (author === generation.maker) generation.epoch = Math.min(generation.epoch, envelope.epoch);
+      if (author === generation.maker) generation.epoch = envelope.epoch;
       return true;
     };
     return { author, plaintext: decrypted.plaintext, useKey };

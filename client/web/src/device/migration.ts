@@ -25,6 +25,28 @@ import { FORMAT, type State } from "./state.js";
 
 /** Returns what a store holds as a state of today's format. */
 export async function upgrade(saved: unknown, storage: Storage): Promise<State> {
+  const state = await inCurrentFormat(saved, storage);
+  for (const conversation of state.conversations) {
+    if (conversation.hasAllGenerations) continue;
+    readAgain(conversation, state.roster.epoch);
+    storage.rewrite();
+  }
+  return state;
+}
+
+/**
+ * Has the next connection read a conversation's logs again, to recover the generations that an earlier release has
+ * deleted too soon, and the messages in them. Release 0.4.0 kept only 16, and 0.5.0 could give one too early an epoch.
+ */
+function readAgain(conversation: SubgroupState, epoch: number): void {
+  conversation.lastHandshake = undefined;
+  for (const generation of conversation.generations) generation.epoch = epoch;
+
+  const hasMetUnreadable = conversation.warnedInEpoch !== undefined;
+  if (hasMetUnreadable) conversation.cursor = 0;
+}
+
+async function inCurrentFormat(saved: unknown, storage: Storage): Promise<State> {
   const { format } = saved as { format: unknown };
   if (format === FORMAT) return saved as State;
   if (format !== 1 && format !== 2) {

@@ -71,7 +71,8 @@ export class Subscriptions {
       return undefined;
     }
 
-    const subscription = new Subscription(subgroup, new GenerationReader(subgroup, this.device.membership.packages), {
+    const generations = new GenerationReader(subgroup, this.device.membership.packages, () => this.applyRoom());
+    const subscription = new Subscription(subgroup, generations, {
       drain: () => this.drain(),
       request: (from, firstHandshake) => this.enqueue(() => this.subscribeOrClaim(subgroup, from, firstHandshake)),
       prepare: () => this.applyRoom(),

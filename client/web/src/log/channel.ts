@@ -19,10 +19,7 @@ import { History } from "./history.js";
 import { Ledger, type Ledgers } from "./ledger.js";
 import { NO_ENTRY, type ChannelState } from "./state.js";
 
-/**
- * An epoch that has been read to its end is kept at most this long, or for `limits.pastEpochs`. A writer sends again
- * whatever the relay stores half that late.
- */
+/** The longest time for which an epoch's keys are kept after its last message was read. See also `limits.pastEpochs`. */
 export const PAST_EPOCH_LIFE_MS = 14 * 24 * 3600 * 1000;
 
 /** What all channels of a device share. */

@@ -1,8 +1,8 @@
 // Sends this device's payloads, in order, until the relay has acknowledged each.
 //
-// A message waits as a draft, and is encrypted only when the device is up to date. If a member is removed before the
-// relay has the envelope, that is withdrawn and the message is encrypted again, so the removed device cannot read it.
-// The same happens if the relay turns out to have stored it too late for some of the members.
+// A message waits as a draft, and is sealed (signed and encrypted) only when the device is up to date. If the epoch ends
+// before the relay has acknowledged the envelope, that is withdrawn and the message is sealed again. So a removed device
+// cannot read it, and every member can.
 
 import { EMPTY } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -16,7 +16,7 @@ import { ROUND_MS } from "./attestation.js";
 import type { Channel } from "./channel.js";
 import { viewOf } from "./heads.js";
 import { storeEnvelope } from "./retention.js";
-import { acknowledge, BATCH_MAX, isExposed, missesReaders, withdrawSealed } from "./sealed.js";
+import { acknowledge, BATCH_MAX, isOfPastEpoch, isOutdated, withdrawSealed } from "./sealed.js";
 import { NO_ENTRY, type Sealed } from "./state.js";
 
 /** The drafts are held in memory. A body has a few bytes more than its text, or than its kind and its data. */
@@ -94,31 +94,27 @@ export class Outbox {
     const { turns } = context;
     await turns.change(async () => {
       const [first] = state.sealed;
-      if (first && this.isUnfit(first)) withdrawSealed(channel, (sealed) => !this.unsent.has(sealed));
+      if (first && isOutdated(channel, first)) withdrawSealed(channel, (sealed) => !this.unsent.has(sealed));
       if (state.sealed.length === 0) await this.seal();
     });
 
     // Each waits for the one before it. Otherwise a rate limit could refuse one and let the next overtake it.
     await turns.settled();
     for (const sealed of [...state.sealed]) {
-      if (!state.sealed.includes(sealed) || !channel.mayWrite || this.isUnfit(sealed)) break;
+      if (!state.sealed.includes(sealed) || !channel.mayWrite || isOutdated(channel, sealed)) break;
       if (!connection.failure) this.unsent.delete(sealed);
       const seq = await storeEnvelope(connection, channel.venue, sealed.envelope);
       reading.noteStored(seq);
 
       // The commits that the relay has stored before the envelope have arrived before its answer.
       await turns.settled();
-      if (!reading.knowsCommits() || missesReaders(channel, sealed)) break;
+      if (!reading.knowsCommits() || isOfPastEpoch(channel, sealed)) break;
       acknowledge(channel, sealed, seq);
       turns.notify();
     }
 
     // A crash before this save only repeats the envelopes, which the relay recognises.
     await turns.change(() => undefined);
-  }
-
-  private isUnfit(sealed: Sealed): boolean {
-    return isExposed(this.channel, sealed) || missesReaders(this.channel, sealed);
   }
 
   private get isAttestationDue(): boolean {
@@ -215,7 +211,7 @@ export class Outbox {
     const signed = await signPayload({ ...position, kind, body, sentAt }, state.group, epoch, context.self.identity);
     const envelope = newEnvelope(state.group, epoch, await channel.encrypt(signed));
 
-    const facts = { position, mark: markOfSigned(signed), at: Date.now(), leavers: state.leavers.length };
+    const facts = { position, mark: markOfSigned(signed), leavers: state.leavers.length };
     const sealed = { ...about, envelope: encodeEnvelope(envelope), ...facts };
     state.ownChain = Object.freeze({ ctr: position.ctr + 1, previous: envelope.hash });
     state.sealed.push(sealed);

@@ -4,10 +4,9 @@ import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
 import { encodeReset } from "../format/notes.js";
 import type { Head } from "../format/payload.js";
-import { limits } from "../limits.js";
 import { decodeEnvelope, type Envelope } from "../relay/frames.js";
 import { headOf } from "./chain.js";
-import { PAST_EPOCH_LIFE_MS, type Channel } from "./channel.js";
+import type { Channel } from "./channel.js";
 import type { LinkMark } from "./ledger.js";
 import { NO_ENTRY, type Sealed } from "./state.js";
 
@@ -109,19 +108,16 @@ export function restartChain(channel: Channel): void {
   state.leaving &&= "wished";
 }
 
-/** Whether an envelope must not be sent, because a device that is out has its keys. */
-export function isExposed({ context, isRoom, state }: Channel, sealed: Sealed): boolean {
-  const hasLeaver = !isRoom && state.leavers.length > (sealed.leavers ?? 0);
-  return hasLeaver || envelopeOf(sealed).epoch < context.roster.record.lastRemoval;
+/**
+ * Whether an envelope was sealed in a past epoch. Even if the relay stores it, it must be sealed again: a newcomer
+ * never had that epoch's keys, and this device cannot know when the other members delete them.
+ */
+export function isOfPastEpoch({ epoch }: Channel, sealed: Sealed): boolean {
+  return envelopeOf(sealed).epoch !== epoch;
 }
 
-/** Whether a member may be unable to read an envelope that is stored now: it has deleted the keys, or never had them. */
-export function missesReaders({ context, epoch }: Channel, sealed: Sealed): boolean {
-  const sealedIn = envelopeOf(sealed).epoch;
-  if (sealedIn === epoch) return false;
-
-  // A newcomer needs no attestation or reset from before its time.
-  const isForNewcomers = sealed.id !== NO_ENTRY || sealed.note !== undefined;
-  if (isForNewcomers && sealedIn < context.roster.record.lastAddition) return true;
-  return epoch - sealedIn > limits.pastEpochs / 2 || Date.now() - (sealed.at ?? 0) > PAST_EPOCH_LIFE_MS / 2;
+/** Whether an envelope must not be sent, because its keys are old or known to a member that has left the conversation. */
+export function isOutdated(channel: Channel, sealed: Sealed): boolean {
+  const hasLeaver = !channel.isRoom && channel.state.leavers.length > (sealed.leavers ?? 0);
+  return hasLeaver || isOfPastEpoch(channel, sealed);
 }

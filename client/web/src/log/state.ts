@@ -59,11 +59,10 @@ export const NO_ENTRY = -1;
 export interface Sealed {
   id: number;
   envelope: Bytes;
-  /** The envelope's place in the chain, its payload's mark, and when it was sealed. */
+  /** The envelope's place in the chain, and the first bytes of its payload's signature. */
   position?: Position;
   mark?: string;
-  at?: number;
-  /** How many members had left the channel by then. */
+  /** How many members had left the channel when the envelope was sealed. */
   leavers?: number;
   /** What the envelope holds if that is no message, and must be sealed again should the envelope be withdrawn. */
   note?: Body;

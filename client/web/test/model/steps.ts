@@ -1,16 +1,19 @@
 // What honest people, their networks and the relay do in the model.
 
 import { setImmediate } from "node:timers/promises";
-import type { Conversation } from "../../src/index.js";
+import type { Conversation, Room } from "../../src/index.js";
 import { limits } from "../../src/limits.js";
-import { until } from "../support.js";
+import { PAST_EPOCH_LIFE_MS } from "../../src/log/channel.js";
+import { deviceOf, until } from "../support.js";
+import { hasPastKeys, holdReading } from "../timing.js";
 import { conversationsOf, type Actor, type Present, type Stage } from "./stage.js";
 
 const PEOPLE_MAX = 5;
 const MINUTE_MS = 60_000;
+const PAST_KEYS_GONE_MS = PAST_EPOCH_LIFE_MS + 24 * 60 * MINUTE_MS;
 
 /** How far the clock jumps: past a round of attestations, past the life of an epoch's keys, and back. */
-const JUMPS_MS = [20 * MINUTE_MS, 15 * 24 * 60 * MINUTE_MS, -10 * MINUTE_MS];
+const JUMPS_MS = [20 * MINUTE_MS, PAST_KEYS_GONE_MS, -10 * MINUTE_MS];
 
 export interface Guest {
   isHost?: boolean;
@@ -126,6 +129,48 @@ export class Steps {
     await until("the stalled message is stored", () => !stage.calls.has(writing) || slow.trouble);
   }
 
+  /** One member is busy with a message while its author commits and writes again. Two weeks later the author writes on. */
+  async lag(): Promise<void> {
+    const { stage } = this;
+    const { random } = stage;
+    if (stage.circles.size === 0) await this.converse();
+    const fast = random.pick(stage.members);
+    const where = random.pick(fast?.room.conversations ?? []);
+    const isReader = (one: Present) => one !== fast && one.room.conversations.some(({ id }) => id === where?.id);
+    const slow = random.pick(stage.members.filter(isReader));
+    if (!fast || !where || !slow) return;
+
+    await this.settleKeys();
+    stage.trace.push(`${slow.name} lags`);
+    const busy = holdReading(slow.room, where.id);
+    await this.say(fast, where);
+    await this.refresh(fast);
+    await this.say(fast, where);
+    await busy.release();
+
+    await this.outliveKeys(stage.members);
+    await this.say(fast, where);
+  }
+
+  /** One member sleeps through a commit and the next two weeks, and writes before it notices that its link is dead. */
+  async oversleep(): Promise<void> {
+    const { stage } = this;
+    const sleeper = stage.random.pick(stage.members);
+    const others = stage.members.filter((other) => other !== sleeper);
+    if (!sleeper || others.length === 0) return;
+
+    await this.settleKeys();
+    stage.trace.push(`${sleeper.name} sleeps`);
+    sleeper.link.isDown = true;
+    sleeper.link.kill();
+    await this.refresh(stage.random.pick(others));
+
+    // The message is written at the moment of waking, before the device finds anything else to send.
+    await this.outliveKeys(others, () => stage.begin(sleeper, ...stage.saying(sleeper, sleeper.room)));
+    sleeper.link.isDown = false;
+    await until("the sleeper is back", () => sleeper.room.status !== "connecting");
+  }
+
   jumpClock(): void {
     const jumpMs = this.stage.random.pick(JUMPS_MS) ?? 0;
     this.stage.trace.push(`the clock jumps by ${jumpMs / MINUTE_MS} minutes`);
@@ -225,6 +270,30 @@ export class Steps {
     await this.restoreRelay();
     await this.act(absent, "comes back", (person) => stage.open(person));
     await this.commit();
+  }
+
+  /** Makes the renewals that would fall into the next two weeks, since a new epoch hides a key that was deleted early. */
+  private async settleKeys(): Promise<void> {
+    for (const person of this.stage.members) {
+      const { renewAt = 0 } = deviceOf(person.room).room.state;
+      if (renewAt < Date.now() + PAST_KEYS_GONE_MS + MINUTE_MS) await this.refresh(person);
+    }
+  }
+
+  /** Lets the life of past epochs' keys go by, calls `onJump`, and waits until these people have deleted those keys. */
+  private async outliveKeys(people: Present[], onJump?: () => unknown): Promise<void> {
+    const { stage } = this;
+    const epoch = Math.max(...people.map(({ room }) => deviceOf(room).roster.epoch));
+    const online = people.filter(({ room }) => room.status === "online");
+    const all = (holds: (room: Room) => boolean) =>
+      online.every(({ room }) => room.status === "removed" || holds(room));
+    const hasLeftPast = (room: Room) => !hasPastKeys(room, epoch) || epoch - 1 in deviceOf(room).room.state.leftAt;
+    await until("all have read the last epoch", () => all(hasLeftPast));
+
+    stage.trace.push("two weeks pass");
+    stage.clock.advance(PAST_KEYS_GONE_MS);
+    onJump?.();
+    await until("rule 3: old keys are deleted", () => all((room) => !hasPastKeys(room, epoch)));
   }
 
   private async commit(): Promise<void> {
