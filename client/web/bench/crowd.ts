@@ -48,6 +48,14 @@ export function hasAddedAll(host: Room): boolean {
   return invites.usable.length === 0 && !commits.owesWelcome;
 }
 
+/** Waits until the relay has stored the attestation that a device owes, if it owes one. */
+export async function untilAttested(member: Room): Promise<void> {
+  const { room, turns } = Reflect.get(member, "self") as Device;
+  await turns.until(() => !room.state.owesAttestation);
+  await turns.settled();
+  await turns.until(() => !room.hasUnsent);
+}
+
 /** Sends messages from closed stores in turn, without saving anything. Those stores are of no use afterwards. */
 export async function flood(relay: string, stores: Store[], count: number): Promise<void> {
   const authors: Device[] = [];

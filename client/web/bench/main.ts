@@ -1,6 +1,7 @@
 // Measures what the library costs, on real relays, and prints the manual's table. Arguments choose some of the parts.
 
 import { spawn } from "node:child_process";
+import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
@@ -8,7 +9,7 @@ import { Room } from "../src/index.js";
 import { limits } from "../src/limits.js";
 import { fileStore } from "../src/node.js";
 import { Relay } from "../tools/relay.js";
-import { addSilentMembers, flood, hasAddedAll, textOf } from "./crowd.js";
+import { addSilentMembers, flood, hasAddedAll, textOf, untilAttested } from "./crowd.js";
 import type { Figures, Task } from "./device.js";
 
 /** Each figure is the median of this many runs, in which the two sides alternate. */
@@ -229,7 +230,40 @@ async function idling(): Promise<void> {
   row("Idle traffic in that minute", "kB", results, (idle) => (idle.downloadedBytes + idle.uploadedBytes) / 1000);
 }
 
-const PARTS = { messages, "catch-up": catchUp, reconnection, opening, idling };
+/** Eight hours in which ten members write in each quarter of an hour, and every member reads and attests in each. */
+async function workingDay(): Promise<void> {
+  const members = Number(process.env.MEMBERS ?? 100);
+  const rounds = Number(process.env.ROUNDS ?? 32);
+  const writersPerRound = Math.min(10, members);
+  const setup = await Setup.start();
+  const names = ["Host", ...Array.from({ length: members - 1 }, (_, number) => `Member ${number}`)];
+  for (const name of names.slice(1)) await setup.add(name);
+
+  // A device attests once on a new connection, so one visit stands for a quarter of an hour online.
+  const playRound = async (round: number) => {
+    for (const [at, name] of names.entries()) {
+      await setup.as(name, async (room) => {
+        await untilAttested(room);
+        if ((at + round * writersPerRound) % members < writersPerRound) await room.send(textOf(round));
+      });
+    }
+  };
+  const sizes = async () => ({
+    log: Number((await setup.relay.command("workspace", "list")).trim().split(/\s+/).at(-2)),
+    store: (await stat(`${setup.path("Host")}.journal`)).size,
+  });
+
+  await playRound(0);
+  const before = await sizes();
+  for (let round = 1; round <= rounds; round++) await playRound(round);
+  const results = [[await sizes()]];
+
+  const day = `${rounds * writersPerRound} messages in ${rounds / 4} hours with ${members} members`;
+  row(`Added to the relay's log by ${day}`, "MB", results, ({ log }) => (log - before.log) / 1e6);
+  row("Added to a device's store by those", "MB", results, ({ store }) => (store - before.store) / 1e6);
+}
+
+const PARTS = { messages, "catch-up": catchUp, reconnection, opening, idling, day: workingDay };
 const chosen = process.argv.slice(2);
 const unknown = chosen.find((name) => !(name in PARTS));
 if (unknown) throw new Error(`There is no part "${unknown}". The parts are ${Object.keys(PARTS).join(", ")}.`);

@@ -10,7 +10,7 @@ const head = (ctr: number, variant = 0): Head => ({ ctr, hash: Uint8Array.of(ctr
 interface Round {
   wrote?: string[];
   /** What Bob attests of Carol's chain, and in which epoch. */
-  bob?: { carol: Head; epoch?: number };
+  bob?: { carol?: Head; epoch?: number };
   /** What this device has seen of Carol's chain. */
   ours?: Head;
   lasts?: number;
@@ -23,7 +23,7 @@ function play(rounds: Round[]): string[] {
   return rounds.map(({ wrote = [], bob, ours = head(5), lasts = 1 }) => {
     const view: View = { epoch: 3, attesters: ["bob", "carol"], heads: new Map([["carol", ours]]) };
     for (const author of wrote) monitor.wrote(author, now + 1);
-    if (bob) monitor.attested("bob", bob.epoch ?? 3, new Map([["carol", bob.carol]]), view, now + 1);
+    if (bob) monitor.attested("bob", bob.epoch ?? 3, new Map(bob.carol && [["carol", bob.carol]]), view, now + 1);
     now += lasts * ROUND_MS;
     assert.ok(monitor.isRoundOver(now));
     return monitor
@@ -40,6 +40,14 @@ test("a difference that lasts two rounds is a warning", () => {
   assert.deepEqual(play(thrice({ bob: { carol: head(5, 1) } })), ["", "", "bob"]);
   assert.deepEqual(play(thrice({ bob: { carol: head(4) } })), ["", "", "bob"]);
   assert.deepEqual(play(thrice({ bob: { carol: head(5), epoch: 2 } })), ["", "", "bob"]);
+});
+
+test("an attestation that leaves an author out neither ends a difference nor confirms it", () => {
+  const behind = { bob: { carol: head(4) } };
+  const silent = { bob: {} };
+  assert.deepEqual(play([behind, silent, behind, silent]), ["", "", "bob", ""]);
+  assert.deepEqual(play([behind, silent, silent, silent]), ["", "", "", ""]);
+  assert.deepEqual(play([{ bob: { carol: head(5, 1) } }, silent, silent]), ["", "", "bob"]);
 });
 
 test("catching up, going offline and trailing a busy author are no warning", () => {

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { concat } from "../src/bytes.js";
 import { random } from "../src/crypto.js";
+import { decodeAttestation } from "../src/format/notes.js";
 import type { Room } from "../src/index.js";
 import { limits } from "../src/limits.js";
 import { ROUND_MS } from "../src/log/attestation.js";
@@ -18,7 +19,7 @@ import {
   type Envelope,
   type Frame,
 } from "../src/relay/frames.js";
-import { agree, clockOf, flush, SLOW, texts, until, warnings, World } from "./support.js";
+import { agree, clockOf, deviceOf, flush, SLOW, texts, until, warnings, World } from "./support.js";
 
 /** Two rounds that pass in one step would look like a sleep. */
 const STEP_MS = ROUND_MS / 3;
@@ -47,6 +48,30 @@ test("an author's last message that is withheld shows as a gap when another memb
   const again = await world.reopen("Bob");
   assert.deepEqual(gaps(again), ["Alice"]);
   await until("the gap is filled", () => gaps(again).length === 0 && texts(again).length === 2);
+});
+
+test("a reader attests only who has written, and a writer everybody", SLOW, async (t) => {
+  const clock = clockOf(t);
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob");
+  const carol = await world.add(alice, "Carol");
+  for (const writer of [bob, carol]) await flush(writer, alice);
+  const notes = t.mock.method(deviceOf(carol).listener, "receiveNote");
+
+  for (let round = 0; round < 3; round++) {
+    await flush(alice, bob);
+    clock.advance(ROUND_MS);
+    const channels = [alice, bob].map((room) => deviceOf(room).room);
+    await until("both have attested", () => channels.every((one) => !one.state.owesAttestation && !one.hasUnsent));
+  }
+
+  const lastListedBy = ({ device }: Room) => {
+    const [channel, , note] = notes.mock.calls.findLast((call) => call.arguments[1] === device)?.arguments ?? [];
+    return channel && note ? [...decodeAttestation(channel.state.group, note.body).keys()] : [];
+  };
+  await until("Bob has listed only Alice", () => lastListedBy(bob).join() === alice.device);
+  await until("Alice has listed all", () => lastListedBy(alice).length === 3);
 });
 
 test("members warn of one from whom a removal and all that follows it is withheld", SLOW, async (t) => {

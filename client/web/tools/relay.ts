@@ -114,8 +114,9 @@ export class Relay {
   }
 
   /** Runs another command of the program, with the relay's settings. */
-  async command(...words: string[]): Promise<void> {
-    await promisify(execFile)(relayProgram ?? "", words, { cwd: this.folder, env: this.settings });
+  async command(...words: string[]): Promise<string> {
+    const { stdout } = await promisify(execFile)(relayProgram ?? "", words, { cwd: this.folder, env: this.settings });
+    return stdout;
   }
 
   async kill(): Promise<void> {

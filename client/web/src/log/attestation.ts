@@ -2,7 +2,8 @@
 // the same ones in `payload::attest`, and also those for agents, which rooms do not have.
 //
 // Time is divided into rounds. A device that has seen something new attests once in each round, by listing the latest
-// payload that it has from each author. The others compare that with their own view, and notice if it is missing.
+// payload that it has from each author who has written since. A device that has written itself lists all authors. The
+// others compare that with their own view, and notice if it is missing.
 
 import { equal } from "../bytes.js";
 import type { Head } from "../format/payload.js";
@@ -84,6 +85,19 @@ export class Monitor {
     // An attester that stays in an earlier epoch has not been shown a commit, which may be a removal.
     compare(EPOCH, epoch, epoch < view.epoch ? { is: "behind", ours: view.epoch } : undefined);
     for (const [author, head] of heads) compare(author, head.ctr, differenceOf(head, view.heads.get(author)));
+
+    // A difference about an author that is not listed stays open, until it is resolved or has led to a warning.
+    for (const [author, old] of before ?? []) {
+      const ours = view.heads.get(author);
+      if (heads.has(author) || !ours) continue;
+
+      const { difference, since, said } = old;
+      const isOpen =
+        difference.is === "behind"
+          ? said - since < DISAGREEMENT_ROUNDS_MAX || said === this.number
+          : differenceOf(difference.head, ours)?.is === "ahead" && this.number - since <= DISAGREEMENT_ROUNDS_MAX;
+      if (isOpen) after.set(author, old);
+    }
     this.pending.set(attester, after);
   }
 

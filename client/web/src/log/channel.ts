@@ -154,6 +154,21 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     this.state.readEpoch = Math.max(this.state.readEpoch, Math.min(epoch, this.epoch));
   }
 
+  /** Has this device's next attestation list an author. This runs inside a change. */
+  includeInAttestation(author: string): void {
+    const { unattested } = this.state;
+    if (unattested && !unattested.includes(author)) unattested.push(author);
+  }
+
+  /**
+   * Has this device attest, and list every author. Only the device that causes an event should do so. If each reader
+   * did, one message would cost the square of the members.
+   */
+  oweFullAttestation(): void {
+    this.state.owesAttestation = true;
+    this.state.unattested = undefined;
+  }
+
   /** The key and the name under which the history shows a device. */
   describe(key: string): { device: string; name: string } {
     const { roster, self } = this.context;

@@ -14,8 +14,12 @@ import { expectCounter, expectLink, isEarlier, receiveAttestation, suspect, upda
 import { BATCH_MAX, hashOf, noteEcho } from "./sealed.js";
 import { noteEarlier, notePassedOver } from "./starting-point.js";
 
-/** Others' attestations are kept for putting back up to this size. In a large room they would outweigh the messages. */
+/**
+ * A device keeps copies of other members' attestations, for a restored relay, only up to this size and this many
+ * members. In a larger room the copies would outweigh the messages.
+ */
 const ATTESTATION_COPY_BYTES_MAX = 2048;
+const ATTESTATION_COPY_MEMBERS_MAX = 20;
 
 const MALFORMED = "a payload has a malformed body";
 
@@ -151,8 +155,10 @@ function appendFork(channel: Channel, { author, payload }: Arrival): void {
   channel.appendNotice("fork", author, undefined, { text });
 }
 
-function copyOf({ context }: Channel, { author, payload, envelope }: Arrival) {
-  const isBulky = payload.kind === Kind.HEAD_ATTEST && envelope.ct.length > ATTESTATION_COPY_BYTES_MAX;
+/** The copy of an envelope that this device keeps in case the relay loses it, if it keeps one. */
+function copyOf({ context, members }: Channel, { author, payload, envelope }: Arrival) {
+  const isLarge = members.length > ATTESTATION_COPY_MEMBERS_MAX || envelope.ct.length > ATTESTATION_COPY_BYTES_MAX;
+  const isBulky = payload.kind === Kind.HEAD_ATTEST && isLarge;
   return isBulky && !context.self.isOwn(author) ? undefined : encodeEnvelope({ ...envelope, seq: 0 });
 }
 
@@ -180,6 +186,9 @@ async function receivePayload(channel: Channel, arrival: Arrival): Promise<void>
   listener.noteActivity(channel, author, envelope.epoch);
   if (channel.attests(author)) noteActivity(channel, arrival);
   const verdict = await appendToChain(channel, arrival);
+
+  // Every member sends attestations and their resets, so listing those would make each attestation list everybody.
+  if (payload.kind !== Kind.HEAD_ATTEST && payload.kind !== Kind.CHAIN_RESET) channel.includeInAttestation(author);
   if (isContent(payload.kind)) await appendMessage(channel, arrival, verdict);
   else await receiveNote(channel, arrival);
 }

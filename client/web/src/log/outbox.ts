@@ -188,23 +188,36 @@ export class Outbox {
       const ordering = draft.device === context.self.key ? draft : { ...draft, origin: draft.device };
       await this.sealOne(encodeContent(draft, ordering), { id }, draft.at);
       state.drafts.shift();
-      channel.state.owesAttestation = true;
+      channel.oweFullAttestation();
     }
   }
 
+  /** Seals an attestation with the latest payload of each author that it has to list. */
   private async attest(): Promise<void> {
     const { channel } = this;
+    const { context, state } = channel;
+    const { unattested } = state;
     this.attestedAt = Date.now();
     this.attestPauseMs = ROUND_MS;
-    channel.state.owesAttestation = false;
+    state.owesAttestation = false;
+    state.unattested = [];
 
     const { heads } = viewOf(channel);
-    const vouchers = channel.context.listener.vouchersFor(channel);
+    const vouchers = context.listener.vouchersFor(channel);
     if (heads.size === 0 && !vouchers) return;
-    await this.sealOne(encodeAttestation(channel.state.group, heads, vouchers), { id: NO_ENTRY });
+
+    const listed = new Map([...heads].filter(([author]) => !unattested || unattested.includes(author)));
+    await this.sealOne(encodeAttestation(state.group, listed, vouchers), {
+      id: NO_ENTRY,
+      attested: [...listed.keys()],
+    });
   }
 
-  private async sealOne({ kind, body }: Body, about: Pick<Sealed, "id" | "note" | "reset">, sentAt = Date.now()) {
+  private async sealOne(
+    { kind, body }: Body,
+    about: Pick<Sealed, "id" | "note" | "reset" | "attested">,
+    sentAt = Date.now(),
+  ) {
     const { channel } = this;
     const { context, epoch, state } = channel;
     const position = state.ownChain;

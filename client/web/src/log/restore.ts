@@ -19,7 +19,7 @@ export function mustPutBack(channel: Channel): boolean {
 export async function putBack(channel: Channel, connection: Connection): Promise<void> {
   const { context, ledger, state } = channel;
   context.listener.noteLoss(channel);
-  state.owesAttestation = true;
+  channel.oweFullAttestation();
 
   for await (const { hash, kind, bytes } of ledger.lostItems()) {
     if (kind === "handshake") {

@@ -83,6 +83,8 @@ export function withdrawSealed(channel: Channel, mayHaveLeft: (sealed: Sealed) =
   state.drafts.unshift(...withdrawn.map(({ id }) => id).filter((id) => id !== NO_ENTRY));
   state.notes.unshift(...withdrawn.flatMap(({ note }) => note ?? []));
   state.owesAttestation = true;
+  for (const author of withdrawn.flatMap(({ attested = [] }) => attested)) channel.includeInAttestation(author);
+
   const burnt = withdrawn.findLastIndex(mayHaveLeft) + 1;
   for (const [at, sealed] of withdrawn.entries()) {
     ledger.noteWithdrawn(hashOf(sealed), at < burnt ? linkOf(channel, sealed) : undefined);

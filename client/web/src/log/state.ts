@@ -46,6 +46,8 @@ export interface ChannelState {
   sealed: Sealed[];
   /** Whether a message or a change of the members has come since this device last attested. */
   owesAttestation: boolean;
+  /** The authors that the next attestation lists. Without this field, it lists all. */
+  unattested?: string[] | undefined;
 
   /** Set once this device wants to leave. It says so after its last message. */
   leaving?: "wished" | "announced" | undefined;
@@ -67,6 +69,8 @@ export interface Sealed {
   /** What the envelope holds if that is no message, and must be sealed again should the envelope be withdrawn. */
   note?: Body;
   reset?: Head;
+  /** If the envelope is an attestation, the authors that it lists. */
+  attested?: string[];
 }
 
 export function newChannelState(group: Bytes): ChannelState {
@@ -85,6 +89,7 @@ export function newChannelState(group: Bytes): ChannelState {
     notes: [],
     sealed: [],
     owesAttestation: false,
+    unattested: [],
     leavers: [],
   };
 }

@@ -249,6 +249,7 @@ export class Epochs {
     if (!changesHosts && lastAddition === before.lastAddition && lastRemoval === before.lastRemoval) return;
 
     room.state.owesAttestation = true;
+    if (committer === self.key) room.oweFullAttestation();
     if (before.hosts.some((host) => !roster.may(host, "host"))) invites.chore.request();
     access.chore.request(committer === self.key ? 0 : ACCESS_DELAY_MS);
     // A new host may publish an access set only once the committer's has named it.
