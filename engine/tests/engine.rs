@@ -28,6 +28,7 @@ mod cases {
     mod map_form;
     mod neighbours;
     mod nodes;
+    mod orphaned_invites;
     mod overdue;
     mod quotas;
     mod recovery;

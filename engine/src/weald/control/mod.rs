@@ -10,6 +10,7 @@
 //! | `create_invite` | INVITE: create |
 //! | `refresh_bundle` | INVITE: refresh |
 //! | `revoke_invite` | INVITE: revoke |
+//! | `orphaned_invites` | INVITE: revoke those of former authorizers |
 //! | `keys` | KEYS: key packages |
 //! | `wake` | WAKE: push registrations |
 //! | `wrap` | WRAP: recovery secrets |
@@ -19,6 +20,7 @@ pub(crate) mod create_invite;
 pub(crate) mod invites;
 pub(crate) mod join;
 pub(crate) mod keys;
+pub(crate) mod orphaned_invites;
 pub(crate) mod publish;
 pub(crate) mod refresh_bundle;
 pub(crate) mod revoke_invite;

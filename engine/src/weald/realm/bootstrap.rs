@@ -168,6 +168,7 @@ pub fn mint_from(
         scopes: Vec::new(),
         refreshed: Vec::new(),
         issued_epochs: Vec::new(),
+        issuer: None,
     };
     let genesis = Genesis {
         public_key,

@@ -201,6 +201,11 @@ pub(crate) struct Invite {
     /// Epochs of the bundles that came with the record, in scope order.
     #[n(10)]
     pub(crate) issued_epochs: Vec<u64>,
+    /// The key of the authorizer that issued the invite, which is needed after `record` has been emptied. Releases up
+    /// to 0.5.0 neither write nor read it.
+    #[n(11)]
+    #[cbor(with = "minicbor::bytes")]
+    pub(crate) issuer: Option<[u8; 32]>,
 }
 
 /// The group, epoch and upload time of an invite's bundle that was uploaded after the invite was created.

@@ -8,6 +8,7 @@ use super::lookup::uncached;
 use crate::core::Cause;
 use crate::weald::control::create_invite::Creation;
 use crate::weald::control::invites::{invite_frame, list, refresh_frame};
+use crate::weald::control::orphaned_invites::{self, RevokeOrphans};
 use crate::weald::control::refresh_bundle::Refresh;
 use crate::weald::control::revoke_invite::Revocation;
 use crate::weald::limits::RECORD_INLINE_BYTES;
@@ -23,6 +24,10 @@ use drover_wire::weald::invite_admin::{RefreshAnswer, Request, Response};
 
 /// Handles INVITE.
 pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unserved> {
+    if orphaned_invites::is_request(body) {
+        return revoke_orphans(incoming);
+    }
+
     let request = Request::decode(body).map_err(Refusal::undecodable)?;
     let session = &incoming.session;
     let origin = incoming.origin();
@@ -92,6 +97,23 @@ pub(super) fn invite(incoming: &Incoming<'_>, body: &[u8]) -> Result<Next, Unser
     })
 }
 
+/// Checks the request to revoke the invites of former authorizers, which needs the same rights as any revocation.
+fn revoke_orphans(incoming: &Incoming<'_>) -> Result<Next, Unserved> {
+    let session = &incoming.session;
+    let (realm_idx, device) = session.realm.zip(session.device).ok_or(Refusal::NO_WORKSPACE)?;
+    let realm = incoming.realm.as_deref().ok_or(Refusal::STORE_UNAVAILABLE)?;
+
+    if let Some(refusal) = realm.terms.state.refusal(Intent::Read) {
+        return Err(refusal.into());
+    }
+    if !realm.is_authorizer(&device) {
+        return Err(Refusal::denied(Cause::NotAnAdministrator).into());
+    }
+
+    let origin = incoming.origin();
+    Ok(Next::Operation(realm_idx, Box::new(RevokeOrphans { origin })))
+}
+
 /// Validates a create request and builds its operation. A token that another workspace owns is refused here. If this
 /// workspace already has the token, the operation accepts the request only as a repeat of the stored record.
 fn creation(
@@ -148,6 +170,7 @@ fn creation(
         scopes: record.scopes.iter().flat_map(|g| g.0).collect(),
         refreshed: Vec::new(),
         issued_epochs: record.bundles.iter().map(|(_, epoch, _)| *epoch).collect(),
+        issuer: Some(record.issuer.0),
     };
     Ok(Creation {
         origin: incoming.origin(),

@@ -61,6 +61,7 @@ impl Invite {
             scopes: record.scopes.iter().flat_map(|group| group.0).collect(),
             refreshed: Vec::new(),
             issued_epochs: record.bundles.iter().map(|(_, epoch, _)| *epoch).collect(),
+            issuer: (!bootstrap).then_some(record.issuer.0),
         };
         Self {
             token: record.token,
