@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { equal } from "../src/bytes.js";
+import { asBytes, encode } from "../src/relay/cbor.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
 import { OLD, Release } from "./release.js";
 import { agree, clockOf, flush, names, SLOW, until, World } from "./support.js";
@@ -94,6 +96,42 @@ test("a host's removal cancels all invites that it knows, also those that it has
   await Promise.all([alice.remove(eve.device), alice.remove(secretive.device)]);
   for (const spare of [...spares, known]) await assert.rejects(world.redeem("Spare", spare), { code: "invite-used" });
   await (await world.redeem("Bob", await alice.invite())).ready();
+});
+
+test("a host's removal shuts out a device that has used an invite which no other host knows", SLOW, async (t) => {
+  const world = await World.start(t);
+  const release = await Release.load(world);
+  const alice = await world.found("Alice");
+  const secretive = await release.join("Mallory", await alice.invite({ host: true }));
+  const spare = await secretive.invite();
+  await secretive.close();
+  await (await world.redeem("Second", spare)).close();
+
+  const { state } = await world.keysOf("Second");
+  assert.equal(await world.admits(state), true);
+  await alice.remove(secretive.device);
+  assert.equal(await world.admits(state), false);
+});
+
+test("a removal fetches no shared invite, and works on a relay that cannot revoke orphans", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  const bob = await world.add(alice, "Bob", { host: true });
+  const eve = await world.add(alice, "Eve");
+  await bob.invite();
+  await until("Alice knows the invite", () => alice.invites.length === 1);
+
+  // The request for orphans is changed into one that this relay does not know either.
+  const counts = { fetches: 0, unknown: 0 };
+  proxy.toRelay = (frame) => {
+    if (frame.tag === Tag.JOIN) counts.fetches++;
+    if (frame.tag !== Tag.INVITE || !equal(asBytes(frame.fields[0]), encode([100]))) return [frame];
+    counts.unknown++;
+    return [{ ...frame, fields: [encode([101])] }];
+  };
+  await alice.remove(eve.device);
+  assert.deepEqual([counts.fetches, counts.unknown > 0, alice.invites.length], [0, true, 1]);
 });
 
 test("a guest whose invite has expired is told so", SLOW, async (t) => {

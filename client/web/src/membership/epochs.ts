@@ -250,7 +250,8 @@ export class Epochs {
 
     room.state.owesAttestation = true;
     if (committer === self.key) room.oweFullAttestation();
-    if (before.hosts.some((host) => !roster.may(host, "host"))) invites.chore.request();
+    const hasLostHost = before.hosts.some((host) => !roster.may(host, "host"));
+    if (hasLostHost || lastRemoval !== before.lastRemoval) invites.chore.request();
     access.chore.request(committer === self.key ? 0 : ACCESS_DELAY_MS);
     // A new host may publish an access set only once the committer's has named it.
     if (roster.isHost && !before.hosts.includes(self.key)) access.chore.postpone(ACCESS_DELAY_MS);

@@ -10,7 +10,7 @@ import { fetchRecord, formatLink, InviteKeys, knockerOf, parseLink } from "../fo
 import { decodeCancellation, decodeSharedInvite, encodeCancellation, encodeSharedInvite } from "../format/notes.js";
 import { limits } from "../limits.js";
 import { ownerOf } from "../mls/leaf.js";
-import { asArray, asBytes } from "../relay/cbor.js";
+import { asArray, asBytes, asUint } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
 import { NOT_ADMITTED, Tag } from "../relay/frames.js";
 import { encodeInvite, formatCode, hashCode, newCode } from "../relay/records.js";
@@ -20,9 +20,12 @@ import { Knocks, type Knock } from "./knocks.js";
 import type { RoomChannel } from "./room-channel.js";
 
 const INVITE_LIFE_MS = 7 * 24 * 3600 * 1000;
-const Request = { CREATE: 1, LIST: 2, REVOKE: 3 } as const;
+const Request = { CREATE: 1, LIST: 2, REVOKE: 3, REVOKE_ORPHANS: 100 } as const;
 const KEYS_FETCH = 3;
 const SECRET_INFO = "invite";
+
+/** What a relay answers to a request that it does not know. */
+const UNKNOWN_REQUEST = "reject/malformed_header";
 
 /** The other hosts leave a guest to its inviter for this long, because a commit that loses stays in the log for good. */
 const INVITER_FIRST_MS = 2000;
@@ -69,6 +72,8 @@ export class Invites {
   private readonly diagnose: Diagnose;
   /** When this program first saw each invite's guest knock. */
   private readonly knockedAt = new WeakMap<OpenInvite, number>();
+  /** For each connection, the epoch in which the relay last revoked the invites of former hosts. */
+  private readonly orphansRevokedIn = new WeakMap<Connection, number>();
 
   constructor(
     private readonly state: InvitesState,
@@ -266,6 +271,8 @@ export class Invites {
   async correctRelay(connection: Connection, issuers: Map<string, string>): Promise<void> {
     const { state } = this;
     const { roster, turns } = this.room.context;
+    await this.revokeOrphans(connection);
+
     const [, summaries] = await connection.ask(Tag.INVITE, [Request.LIST]);
     const live = new Set(asArray(summaries).map((summary) => hex(asBytes(asArray(summary)[0]))));
 
@@ -276,7 +283,8 @@ export class Invites {
     }
 
     for (const { token, record } of this.usable) {
-      if (!record || live.delete(hex(token))) continue;
+      const isListed = live.delete(hex(token));
+      if (isListed || !record) continue;
       // The relay does not list an invite whose seat is taken, and may refuse to create that one again.
       await connection.ask(Tag.INVITE, [Request.CREATE, record]).catch((error: unknown) => {
         const isFinal = error instanceof RoomError && error.code === "refused" && !error.retryable;
@@ -284,7 +292,8 @@ export class Invites {
       });
     }
 
-    // A host that expects its removal would keep spare invites to itself, perhaps under a key that is no member's.
+    // No host has shared the remaining invites. They may be a removed host's spares, which a relay without the request
+    // for orphans has left open, so their records are fetched to learn the issuers.
     if (roster.record.lastRemoval === 0) return;
     await turns.settled();
     for (const token of live) {
@@ -297,6 +306,22 @@ export class Invites {
 
   keysOf(secret: Bytes): InviteKeys {
     return new InviteKeys(secret, this.room.state.group);
+  }
+
+  /**
+   * Has the relay revoke the invites of all keys that are no longer hosts, if it knows that request. This includes used
+   * invites, which the relay does not list, and by which a removed host's second device could go on connecting.
+   */
+  private async revokeOrphans(connection: Connection): Promise<void> {
+    const { epoch } = this.room;
+    if (this.orphansRevokedIn.get(connection) === epoch) return;
+
+    try {
+      for (let left = 1; left > 0;) left = asUint((await connection.ask(Tag.INVITE, [Request.REVOKE_ORPHANS]))[1]);
+    } catch (error) {
+      if (!isRefusal(error, UNKNOWN_REQUEST)) throw error;
+    }
+    this.orphansRevokedIn.set(connection, epoch);
   }
 
   private findGuest(invite: OpenInvite): string | undefined {
