@@ -1,11 +1,11 @@
 // The first rule of rooms: nothing that a removed device knew, made or published lets it connect, read, write or block.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { test, type TestContext } from "node:test";
 import { encodeMlsMessage } from "ts-mls";
-import { EMPTY, hex } from "../src/bytes.js";
+import { EMPTY, hex, unhex, type Bytes } from "../src/bytes.js";
 import type { Subgroup } from "../src/conversation/subgroup.js";
-import { random } from "../src/crypto.js";
+import { Identity, random } from "../src/crypto.js";
 import { headerOf } from "../src/format/handshake.js";
 import { writeReadmission } from "../src/format/report.js";
 import type { Room } from "../src/index.js";
@@ -247,4 +247,41 @@ test("a host of 0.4.0 that is updated no longer admits a key that has been plant
 
   await world.reopen("Alice");
   await until("the key is shut out", async () => !(await world.admits(planted)));
+});
+
+/** Founds a room, and looks among the founder's random numbers for the seed of the room's id. */
+async function foundAndKeepSeed(t: TestContext, found: () => Promise<Room>) {
+  const draws = t.mock.method(crypto, "getRandomValues");
+  const founder = await found();
+  const seeds = draws.mock.calls.map(({ result }) => result as Bytes).filter(({ length }) => length === 32);
+  draws.mock.restore();
+
+  const keys = await Promise.all(seeds.map((seed) => Identity.fromSeed(seed)));
+  return { founder, seed: keys.find(({ publicKey }) => hex(publicKey) === founder.id)?.seed };
+}
+
+test("a founder never has the secret of the recovery key", SLOW, async (t) => {
+  const world = await World.start(t);
+  const { seed } = await foundAndKeepSeed(t, () => world.found("Alice"));
+  assert.equal(seed, undefined);
+});
+
+test("a room of 0.5.0 has its founder's recovery key only while a host needs that", SLOW, async (t) => {
+  const world = await World.start(t);
+  const release = await Release.load(world, "0.5.0");
+  const { founder, seed } = await foundAndKeepSeed(t, () => release.join("Eve", world.relay.firstInvite));
+  const admitsKeptKey = () => world.admits({ seed: asBytes(seed), group: unhex(founder.id) });
+  const alice = await world.add(founder, "Alice", { host: true });
+  assert.equal(await admitsKeptKey(), true);
+  await alice.remove(founder.device);
+  assert.equal(await admitsKeptKey(), false);
+
+  // A host on the earlier release can still change the members, which it could not do without the room's id in the set.
+  const bob = await release.join("Bob", await alice.invite({ host: true }));
+  await bob.refreshKeys();
+  await bob.remove(alice.device);
+  await bob.close();
+
+  await world.reopen("Bob");
+  await until("the updated host has replaced the key", async () => !(await admitsKeptKey()));
 });

@@ -8,6 +8,7 @@ import { Identity, random } from "../crypto.js";
 import type { Diagnostics } from "../diagnostics.js";
 import { asRoomError, isRefusal, RoomError } from "../error.js";
 import { fetchRecord, InviteKeys, type InviteLink } from "../format/invite.js";
+import { ownerlessKey } from "../format/ownerless-key.js";
 import { newJoinPackages } from "../membership/packages.js";
 import { Group } from "../mls/group.js";
 import { asBytes } from "../relay/cbor.js";
@@ -47,7 +48,7 @@ export async function newDevice(connection: Connection, { link, code, name, stor
   if (!secret && record.bundle) {
     throw new RoomError("bad-link", "The part of this link after # is missing. Ask for the whole link.");
   }
-  const group = secret ? record.group : (await Identity.fromSeed(random(32))).publicKey;
+  const group = secret ? record.group : ownerlessKey(random(16));
   const retentionSeed = secret ? await openBundle(new InviteKeys(secret, group), record.bundle) : random(32);
 
   const identity = await Identity.fromSeed(random(32));

@@ -2,14 +2,20 @@
 //
 // No frame returns an access set's lists. So a host trusts only a set that it has published itself, and otherwise
 // publishes a new one. That is also what brings a restored relay up to date.
+//
+// The relay demands a recovery key, which can connect and can lock the hosts out, so rooms use one that nobody owns.
+// Releases up to 0.5.0 always name the room's id. A new room's id is therefore an ownerless key itself. In a room that
+// those releases have founded, the founder may own the id, and it is replaced once no host depends on it.
 
 import { EMPTY, equal, hex, unhex, type Bytes } from "../bytes.js";
 import { hash, type Identity } from "../crypto.js";
 import { isRefusal, RoomError } from "../error.js";
+import { isOwnerless, ownerlessKey } from "../format/ownerless-key.js";
+import type { Leaf } from "../mls/leaf.js";
 import { asArray, asBytes, asUint, decode, encode } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
 import { NOT_ADMITTED, Tag } from "../relay/frames.js";
-import { encodeAccessSet } from "../relay/records.js";
+import { encodeAccessSet, type AccessSet } from "../relay/records.js";
 import type { Action } from "../roster/may.js";
 import { Chore } from "./chore.js";
 import type { Invites } from "./invites.js";
@@ -53,6 +59,19 @@ export class Access {
     return this.isStale || (rejoin.followsCommits && (!rejoin.isOutranked || roster.certainlyUnwanted.length > 0));
   }
 
+  /** Whether this device must replace its leaf, to tell the others that it no longer needs the room's id as recovery key. */
+  get needsNewLeaf(): boolean {
+    const { room } = this;
+    const leaf = room.leafOf(room.context.self.key);
+    return leaf !== undefined && !knowsOwnerlessKey(leaf) && !isOwnerless(room.state.group);
+  }
+
+  /** Has the access set checked if a member's new leaf may change the choice of the recovery key. */
+  noteNewLeaf(before: Leaf | undefined, after: Leaf | undefined): void {
+    const isHost = after !== undefined && this.room.context.roster.may(after.device, "host");
+    if (isHost && knowsOwnerlessKey(before) !== knowsOwnerlessKey(after)) this.chore.request();
+  }
+
   /** Notes that an own commit has changed who may do what, or with `undefined` that none is left. This runs inside a change. */
   noteStale(epoch: number | undefined): void {
     this.state.staleSince = epoch;
@@ -82,6 +101,15 @@ export class Access {
     if (hex(signer.publicKey) !== this.room.context.self.key) connection.close();
   }
 
+  /** The recovery key that the access set should have. */
+  private get recoveryKey(): Bytes {
+    const { room } = this;
+    const hosts = room.members.filter((member) => room.context.roster.may(member, "host"));
+    const { group } = room.state;
+    return hosts.every((host) => knowsOwnerlessKey(room.leafOf(host))) ? ownerlessKey(group) : group;
+  }
+
+  /** Makes one attempt at `publish`. It sends nothing if the relay's newest set is this device's and still right. */
   private async publishUnlessCurrent(connection: Connection, signer: Identity, isUpToDate: boolean): Promise<void> {
     const { state, room } = this;
     const { roster, turns } = room.context;
@@ -99,10 +127,11 @@ export class Access {
       const keys = room.members.filter((member) => roster.may(member, action));
       return [...new Set([...keys, hex(signer.publicKey)])].sort().map(unhex);
     };
-    const admitted = [room.state.group, ...keysThatMay("read")];
+    const admitted = keysThatMay("read");
     const authorizers = keysThatMay("host");
 
-    const lists = hash(encode([admitted, authorizers]));
+    const { recoveryKey } = this;
+    const lists = hash(encode([[recoveryKey, ...admitted], authorizers]));
     const isOwn = published && previous && equal(published.digest, previous.digest);
     if (!isOwn && !isUpToDate) return;
     if (isOwn && equal(published.lists, lists) && staleSince === undefined) return;
@@ -115,15 +144,39 @@ export class Access {
       issuedAt: Date.now(),
       admitted,
       authorizers,
-      // The relay insists on a recovery key. The group's id is a public key whose private half nobody has kept.
-      recovery: room.state.group,
     };
-    const [stored] = await connection.request({ tag: Tag.ACCESS, fields: [await encodeAccessSet(set, signer)] });
+    const stored = await storeSet(connection, signer, set, recoveryKey);
 
     await turns.change(() => {
-      state.published = { version: previous ? previous.version + 1 : 0, digest: asBytes(stored, 32), lists };
+      state.published = { ...stored, lists };
       if (state.staleSince === staleSince) state.staleSince = undefined;
       if (hasGoneBack) this.invites.revokeAgain();
     });
   }
+}
+
+function knowsOwnerlessKey(leaf: Leaf | undefined): boolean {
+  return leaf?.profile?.knowsOwnerlessKey ?? false;
+}
+
+/** Has the relay store a set with the recovery key `wanted`, and returns the version and digest of the stored set. */
+async function storeSet(connection: Connection, signer: Identity, set: Omit<AccessSet, "recovery">, wanted: Bytes) {
+  const storeAfter = async (previous: AccessSet["previous"], recovery: Bytes[]) => {
+    const next = { ...set, previous, admitted: [...recovery, ...set.admitted], recovery };
+    const [digest] = await connection.request({ tag: Tag.ACCESS, fields: [await encodeAccessSet(next, signer)] });
+    return { version: previous ? previous.version + 1 : 0, digest: asBytes(digest, 32) };
+  };
+
+  try {
+    return await storeAfter(set.previous, [wanted]);
+  } catch (error) {
+    if (!isRefusal(error, NOT_ADMITTED) || isOwnerless(set.workspace)) throw error;
+  }
+
+  // The relay may have the room's other recovery key, and each set must keep one of the last set's. The first step adds
+  // no key, so a full workspace still carries out a removal. If the refusal had another cause, this step fails too.
+  const other = isOwnerless(wanted) ? set.workspace : ownerlessKey(set.workspace);
+  const withOther = await storeAfter(set.previous, [other]);
+  const withBoth = await storeAfter(withOther, [other, wanted]);
+  return storeAfter(withBoth, [wanted]);
 }

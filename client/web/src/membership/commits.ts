@@ -171,7 +171,7 @@ export class Commits {
     const { room } = this.parts;
     const { renewAt } = room.state;
     if (!room.isJoined) return false;
-    if (this.state.wantsNewKeys || renewAt === undefined) return true;
+    if (this.state.wantsNewKeys || renewAt === undefined || this.parts.access.needsNewLeaf) return true;
 
     // New keys cost a call a moment of silence, so a regular renewal waits for its end, for a day at most.
     const dueAt = this.hasCall() ? renewAt + DAY_MS : renewAt;

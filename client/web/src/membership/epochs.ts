@@ -224,6 +224,7 @@ export class Epochs {
     noteChanges(channels(), recordBefore, committer);
     this.noteNewName(before.member(committer), next.member(committer));
     this.scheduleRelayUpdate(recordBefore, committer);
+    this.parts.access.noteNewLeaf(before.member(committer), next.member(committer));
     if (roster.record.lastRemoval !== recordBefore.lastRemoval) channels().forEach(forgetDeparted);
 
     // An invite may have been cancelled while the commit was on its way. Its guest then gets no keys.

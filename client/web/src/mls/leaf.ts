@@ -36,10 +36,12 @@ export interface Profile {
   conversationPackage?: Bytes | undefined;
   /** The host whose invite the device came with. The host that adds the device checks this. */
   inviter?: string | undefined;
+  /** Whether the device can publish access sets whose recovery key is not the room's id. Releases up to 0.5.0 cannot. */
+  knowsOwnerlessKey: boolean;
 }
 
 /** What a device says in its profile, besides its seal key. */
-export type Claims = Partial<Omit<Profile, "sealKey">>;
+export type Claims = Partial<Omit<Profile, "sealKey" | "knowsOwnerlessKey">>;
 
 /** A member as its leaf in the MLS tree describes it. `device` is its key in hex. */
 export interface Leaf {
@@ -164,7 +166,8 @@ async function profileExtension(device: Identity, claims: Claims): Promise<mls.E
   const { predecessors = [], conversationPackage = null, inviter } = claims;
   const sealKey = await hpkePublicKey(device.sealSeed);
   const fields = [sealKey, encodePredecessors(predecessors), conversationPackage, inviter ? unhex(inviter) : null];
-  return { extensionType: PROFILE, extensionData: encode(fields) };
+  const knowsOwnerlessKey = true;
+  return { extensionType: PROFILE, extensionData: encode([...fields, knowsOwnerlessKey]) };
 }
 
 /** Reads a member's key, name and profile from its leaf. */
@@ -186,12 +189,13 @@ function nameIn(extension = EMPTY): string {
 /** Decodes a member's profile, or returns `undefined` if it is missing or malformed. */
 function profileIn(extension = EMPTY): Profile | undefined {
   try {
-    const [sealKey, predecessors, conversationPackage, inviter] = asArray(decode(extension));
+    const [sealKey, predecessors, conversationPackage, inviter, knowsOwnerlessKey] = asArray(decode(extension));
     return {
       sealKey: asBytes(sealKey, 32),
       predecessors: decodePredecessors(asArray(predecessors)),
       conversationPackage: conversationPackage ? asBytes(conversationPackage) : undefined,
       inviter: inviter ? hex(asBytes(inviter, 32)) : undefined,
+      knowsOwnerlessKey: knowsOwnerlessKey === true,
     };
   } catch {
     return undefined;

@@ -23,7 +23,7 @@ export interface AccessSet {
   /** Every key that may connect, which includes the authorizers and the recovery key. */
   admitted: Bytes[];
   authorizers: Bytes[];
-  recovery: Bytes;
+  recovery: Bytes | Bytes[];
 }
 
 /** Encodes and signs the access set that follows `set.previous`. The admitted keys appear only as salted hashes. */
@@ -36,7 +36,7 @@ export async function encodeAccessSet(set: AccessSet, signer: Identity): Promise
     set.issuedAt,
     sorted(set.admitted.map((key) => hash(key, set.salt))),
     sorted(set.authorizers),
-    [set.recovery],
+    sorted([set.recovery].flat()),
     null, // no recovery quorum
     [], // no pending removals
     signer.publicKey,
