@@ -18,7 +18,7 @@ const scratchSpace = new Uint8Array(4096);
  * Space with arbitrary contents, which the next call may hand out again. An array that is passed to the platform needs
  * memory outside the JavaScript heap, and allocating and collecting that costs more than most short conversions.
  */
-export function scratch(length: number): Bytes {
+function scratch(length: number): Bytes {
   return length <= scratchSpace.length ? scratchSpace.subarray(0, length) : new Uint8Array(length);
 }
 

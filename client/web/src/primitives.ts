@@ -1,23 +1,19 @@
-// The three operations that every received message needs several times. A call of WebCrypto costs far more than the
-// work that it does for a short message, so Node's own functions are used where there are any.
+// Key derivation, decryption and signature checks, which every received message needs several times. For a short
+// message, a call of WebCrypto costs far more than its work, so in Node these use `node:crypto`.
 
 import { expand } from "@noble/hashes/hkdf.js";
 import { sha256 } from "@noble/hashes/sha2.js";
 import type * as NodeCrypto from "node:crypto";
-import { base64url, hex, scratch, unshared, type Bytes } from "./bytes.js";
+import { base64url, hex, unshared, type Bytes } from "./bytes.js";
 
 export const TAG_BYTES = 16;
 
 const HASH_BYTES = 32;
-const BLOCK_BYTES = 64;
-const INNER_PAD = 0x36;
-const OUTER_PAD = 0x5c;
-const FIRST_COUNTER = 1;
 
-/** The public keys of at most this many devices are held in the form in which they are used. */
+/** How many imported public keys are cached. */
 const PUBLIC_KEYS_MAX = 4096;
 
-// An import would make bundlers look for the module.
+// `node:crypto` is looked up at run time, because an import would make a browser's bundler fail.
 const { process } = globalThis as { process?: { getBuiltinModule?: (name: string) => unknown } };
 const node = process?.getBuiltinModule?.("node:crypto") as typeof NodeCrypto | undefined;
 
@@ -27,33 +23,11 @@ const verifiers = new Map<string, Verifier>();
 
 /** HKDF-Expand with SHA-256. */
 export function expandSecret(secret: Bytes, info: Bytes, length: number): Bytes {
-  if (!node || length > HASH_BYTES || secret.length !== HASH_BYTES) return expand(sha256, secret, info, length);
+  if (!node || length > HASH_BYTES) return expand(sha256, secret, info, length);
 
-  // This is one HMAC (RFC 2104). `createHmac` takes several times as long, most of it to make and collect an object.
-  const inner = padded(secret, INNER_PAD, info.length + 1);
-  inner.set(info, BLOCK_BYTES);
-  inner[BLOCK_BYTES + info.length] = FIRST_COUNTER;
-  const innerHash = node.hash("sha256", inner, "binary");
-
-  const outer = padded(secret, OUTER_PAD, HASH_BYTES);
-  copyCodes(innerHash, outer, BLOCK_BYTES);
-  const expanded = new Uint8Array(length);
-  copyCodes(node.hash("sha256", outer, "binary"), expanded, 0);
-
-  outer.fill(0);
-  return expanded;
-}
-
-/** One block with a key of HMAC, and space for a message after it. */
-function padded(key: Bytes, pad: number, messageBytes: number): Bytes {
-  const bytes = scratch(BLOCK_BYTES + messageBytes);
-  for (let at = 0; at < BLOCK_BYTES; at++) bytes[at] = at < key.length ? (key[at] ?? 0) ^ pad : pad;
-  return bytes;
-}
-
-/** Fills `bytes` from the index `start` on with the character codes of `text`. */
-function copyCodes(text: string, bytes: Bytes, start: number): void {
-  for (let at = start; at < bytes.length; at++) bytes[at] = text.charCodeAt(at - start);
+  // Node has no HKDF-Expand of its own. Up to the hash's length, that is one HMAC of `info` and the counter 1 (RFC 5869).
+  const block = node.createHmac("sha256", secret).update(info).update(Uint8Array.of(1)).digest();
+  return new Uint8Array(block.subarray(0, length));
 }
 
 /** Decrypts with AES-128-GCM, under a key that is used only once. */
@@ -80,6 +54,7 @@ export async function verify(publicKey: Bytes, message: Bytes, signature: Bytes)
   return verifier(message, signature);
 }
 
+/** Imports a public key, and returns the function that checks signatures with it. */
 function verifierFor(publicKey: Bytes): Verifier {
   if (!node) {
     const key = crypto.subtle.importKey("raw", unshared(publicKey), "Ed25519", false, ["verify"]);
