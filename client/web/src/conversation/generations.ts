@@ -16,7 +16,10 @@ import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
 import { partsOf, type Generation, type Subgroup } from "./subgroup.js";
 
-/** Makes a generation unless this device has one to write to, and publishes it. The room must be fit to write in. */
+/**
+ * Makes and publishes the generation that this device writes to, unless it has one. It makes none while it may not
+ * write.
+ */
 export async function provideKeys(subgroup: Subgroup, packages: Packages, connection: Connection): Promise<void> {
   const { context, state } = subgroup;
   const generation = await context.turns.change(async () => {
@@ -33,8 +36,9 @@ export async function provideKeys(subgroup: Subgroup, packages: Packages, connec
 }
 
 /**
- * The group is created under a key that is thrown away, and this device joins it by the Welcome like the others. So an
- * older copy of its store can read the generation too.
+ * Creates an MLS group with the conversation's current members, and the signed message that carries its Welcome. The
+ * creator is a throwaway key, and this device joins by the Welcome like the others, so that a restored copy of its
+ * store can join too.
  */
 async function makeGeneration(subgroup: Subgroup, packages: Packages): Promise<Generation> {
   const { audience, context, epoch, room, state, venue } = subgroup;
@@ -51,7 +55,9 @@ async function makeGeneration(subgroup: Subgroup, packages: Packages): Promise<G
   return { id: hex(id), mls: partsOf(group), maker: context.self.key, epoch, madeFor: audience, unpublished };
 }
 
-/** A member whose package is missing or damaged only fails to read the generation. */
+/**
+ * Returns a member's key package, or `undefined` if it is missing or invalid. One bad package must not stop the others.
+ */
 async function usablePackage(subgroup: Subgroup, empty: Group, member: string): Promise<Bytes | undefined> {
   try {
     const keyPackage = asBytes(subgroup.room.leafOf(member)?.profile?.conversationPackage);
@@ -63,7 +69,7 @@ async function usablePackage(subgroup: Subgroup, empty: Group, member: string): 
   }
 }
 
-/** The maker may not have seen this device's latest key package yet, so each one that it still has is tried. */
+/** Joins a generation by its Welcome. Every kept key package is tried, because the maker may have used an older one. */
 async function join(packages: Packages, id: Bytes, welcome: Bytes): Promise<Group> {
   const failures = [];
   for (const keyPackage of packages.newestFirst) {
@@ -76,7 +82,7 @@ async function join(packages: Packages, id: Bytes, welcome: Bytes): Promise<Grou
   throw new AggregateError(failures, "none of this device's key packages opens the generation");
 }
 
-/** Whether a conversation has generations from before an epoch. One that is over needs none. */
+/** Whether a conversation has generations to delete: those from before `epoch`, or all if it is over. */
 export function hasKeysBefore(subgroup: Subgroup, epoch: number): boolean {
   const { generations } = subgroup.state;
   return (
@@ -85,7 +91,10 @@ export function hasKeysBefore(subgroup: Subgroup, epoch: number): boolean {
   );
 }
 
-/** Deletes those generations. This runs inside a change, when everything from before that epoch has been read. */
+/**
+ * Deletes the generations that `hasKeysBefore` finds. All messages from before `epoch` must have been read. Call this
+ * inside `Turns.change`.
+ */
 export function forgetKeysBefore(subgroup: Subgroup, epoch: number): void {
   const { isOver } = subgroup;
   keepOnly(subgroup, (generation) => !isOver && !isBefore(subgroup, generation, epoch));
@@ -97,6 +106,7 @@ function isBefore({ context }: Subgroup, generation: Generation, epoch: number):
   return generation.epoch < epoch || makerRemovedIn <= epoch;
 }
 
+/** Deletes the generations that fail `isKept`, and has the store rewritten so that their keys leave the disk. */
 function keepOnly({ context, state }: Subgroup, isKept: (generation: Generation, at: number) => boolean): void {
   const kept = state.generations.filter(isKept);
   if (kept.length === state.generations.length) return;
@@ -121,6 +131,9 @@ export class GenerationReader extends HandshakeReader {
     return this.mustStartOver;
   }
 
+  /**
+   * Shows gaps for the messages that members have vouched for and that have not come, and drops surplus generations.
+   */
   settle(): Promise<void> {
     const { subgroup } = this;
     const { state } = subgroup;
@@ -147,6 +160,7 @@ export class GenerationReader extends HandshakeReader {
     return !isKnown || !this.subgroup.state.hasAllGenerations;
   }
 
+  /** Joins the generation in a handshake message, unless the message is invalid or this device has that generation. */
   protected async applyOne(item: Item): Promise<void> {
     const { subgroup } = this;
     const { ledger, state } = subgroup;
@@ -175,6 +189,10 @@ export class GenerationReader extends HandshakeReader {
     if (group) state.generations.push({ id: hex(id), mls: partsOf(group), maker, epoch: subgroup.epoch });
   }
 
+  /**
+   * Decrypts and verifies a generation's message. Returns `undefined` unless a member of the conversation has signed
+   * it.
+   */
   private async read({ seq, message }: Item) {
     const { subgroup } = this;
     try {

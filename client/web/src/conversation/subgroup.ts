@@ -17,14 +17,17 @@ import type { RosterRecord } from "../roster/record.js";
 
 export interface SubgroupState extends ChannelState {
   name: string;
-  /** The members' keys, as they were when this device learned of the conversation, and the member that told it. */
+  /** The members' keys, as they were when this device learned of the conversation. */
   listed: string[];
+  /** The member that told this device of the conversation. */
   starter: string;
   /** The keys that are known to have been told of the conversation. */
   announced: string[];
   /** The generations whose messages can be read, in the order of their arrival. */
   generations: Generation[];
-  /** The counters that members have vouched for in the room, until the conversation has been read that far. */
+  /**
+   * By author, the last counter that it claims to have written here. It is checked when the conversation is up to date.
+   */
   vouched: Record<string, number>;
   /**
    * Whether this device holds every generation that it has read and still needs. Releases up to 0.5.0 could delete one
@@ -33,6 +36,7 @@ export interface SubgroupState extends ChannelState {
   hasAllGenerations?: true;
 }
 
+/** An MLS group that one member, its maker, has created for its own messages in one epoch of the room. */
 export interface Generation {
   /** The id of the MLS group, in hex. */
   id: string;
@@ -49,11 +53,16 @@ export interface Generation {
   unpublished?: Bytes | undefined;
 }
 
-/** In a larger conversation only the writers attest, because each attester needs a generation for all the others. */
+/**
+ * The largest conversation in which members attest without having written. Attesting needs a generation, whose size
+ * grows with the members.
+ */
 const ATTESTING_READERS_MAX = 8;
 
+/** Caches the decoded form of each stored group. */
 const groups = new WeakMap<GroupParts, Group>();
 
+/** The channel of one conversation. */
 export class Subgroup extends Channel<SubgroupState> {
   readonly isRoom = false;
   readonly mayPutBack = true;
@@ -62,8 +71,8 @@ export class Subgroup extends Channel<SubgroupState> {
   /** Set if a signal waits for a generation. */
   wantsKeys = false;
 
-  /** The duties ask for the members several times a second. */
-  private circle: { record: RosterRecord; leavers: number; keys: string[]; members: string[] } | undefined;
+  /** Caches the members until the roster changes or somebody leaves, because they are needed several times a second. */
+  private cachedParticipants: { record: RosterRecord; leavers: number; keys: string[]; members: string[] } | undefined;
 
   constructor(
     readonly room: RoomChannel,
@@ -74,12 +83,12 @@ export class Subgroup extends Channel<SubgroupState> {
   }
 
   get members(): string[] {
-    return this.currentCircle.members;
+    return this.participants.members;
   }
 
   /** The latest keys of the devices that have not left. Some of them may no longer be in the room. */
   get currentKeys(): string[] {
-    return this.currentCircle.keys;
+    return this.participants.keys;
   }
 
   get isJoined(): boolean {
@@ -90,7 +99,7 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.room.oldestEpoch;
   }
 
-  /** A direct message has two members and no name. */
+  /** Whether this is a direct message, which has two members and no name. */
   get isDirect(): boolean {
     return this.state.name === "" && this.state.listed.length === 2;
   }
@@ -108,12 +117,15 @@ export class Subgroup extends Channel<SubgroupState> {
     return listed.length > 1 && readEpoch > 0 && !this.currentKeys.some(mayStillWrite);
   }
 
-  /** Whether the room's attestations have said something that the conversation has not taken into account. */
+  /** Whether `vouched` has counters that are still to be compared with what this device has read. */
   get hasVouchers(): boolean {
     return Object.keys(this.state.vouched).length > 0;
   }
 
-  /** Whether a key that may have written here has been removed since the last barrier. */
+  /**
+   * Whether the conversation must catch up because a member has been removed from the room. Only after that can this
+   * device refuse the member's further messages without losing its last ones.
+   */
   get needsBarrier(): boolean {
     const { roster } = this.context;
     const { listed, readEpoch } = this.state;
@@ -129,14 +141,14 @@ export class Subgroup extends Channel<SubgroupState> {
     return length > 1 && (length <= ATTESTING_READERS_MAX || this.own !== undefined);
   }
 
-  /** What a generation must have been made for if this device is to write to it now. */
+  /** Identifies the current epoch and members. A generation that was made for another audience is not written to. */
   get audience(): string {
     return [this.context.roster.epochId, ...this.members].join();
   }
 
   /**
-   * A device writes only to a generation of its own making. The maker of another knows its keys even after it has left,
-   * and could have kept them from one of the members.
+   * The generation that this device has made for the current audience. It never writes to another member's, because the
+   * maker knows its keys even after leaving, and could have left a member out.
    */
   get own(): Generation | undefined {
     const { audience } = this;
@@ -152,7 +164,10 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.state.generations.filter(({ epoch }) => epoch === this.epoch).map(groupOf);
   }
 
-  /** Leaves without a word, because the relay will never carry one. This runs inside a change. */
+  /**
+   * Leaves the conversation without telling the others, and drops all that is unsent. This is for a group that the
+   * relay refuses for good. Call this inside `Turns.change`.
+   */
   giveUp(): void {
     Object.assign(this.state, { sealed: [], drafts: [], notes: [], reset: undefined, leaving: "announced" });
   }
@@ -201,17 +216,19 @@ export class Subgroup extends Channel<SubgroupState> {
     return { author, plaintext: decrypted.plaintext, useKey };
   }
 
-  private get currentCircle() {
+  /** The latest `keys` of the devices that have not left, and those of them that are still `members` of the room. */
+  private get participants() {
     const { roster } = this.context;
     const { record } = roster;
     const { leavers, listed } = this.state;
-    if (this.circle?.record === record && this.circle.leavers === leavers.length) return this.circle;
+    if (this.cachedParticipants?.record === record && this.cachedParticipants.leavers === leavers.length)
+      return this.cachedParticipants;
 
     const left = leavers.map((key) => roster.currentKey(key));
     const keys = listed.map((key) => roster.currentKey(key)).filter((key) => !left.includes(key));
     const members = this.room.members.filter((member) => keys.includes(member));
-    this.circle = { record, leavers: leavers.length, keys, members };
-    return this.circle;
+    this.cachedParticipants = { record, leavers: leavers.length, keys, members };
+    return this.cachedParticipants;
   }
 
   private generationOf({ ct }: Envelope): Generation | undefined {
@@ -220,13 +237,14 @@ export class Subgroup extends Channel<SubgroupState> {
   }
 }
 
+/** Returns the stored form of a group, and caches the group for `groupOf`. */
 export function partsOf(group: Group): GroupParts {
   const parts = group.toParts();
   groups.set(parts, group);
   return parts;
 }
 
-/** A generation is decoded when it is first needed, so that quiet conversations cost nothing at the opening. */
+/** Returns a generation's MLS group. It is decoded on first use, so that quiet conversations do not slow the start. */
 function groupOf({ mls }: Generation): Group {
   const group = groups.get(mls) ?? Group.fromParts(mls);
   groups.set(mls, group);

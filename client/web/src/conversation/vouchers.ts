@@ -28,7 +28,10 @@ export function writeVouchers(subgroups: Subgroup[]): Bytes | undefined {
   return vouchers.length === 0 ? undefined : concat(salt, ...vouchers);
 }
 
-/** Notes what a member has vouched for. This runs inside a change. */
+/**
+ * Finds the vouchers for this device's conversations, and saves each counter that it has not read up to. Call this
+ * inside `Turns.change`.
+ */
 export function receiveVouchers(subgroups: Subgroup[], author: string, vouchers: Bytes | undefined): void {
   if (!vouchers) return;
   const salt = vouchers.slice(0, SALT_BYTES);
@@ -49,6 +52,7 @@ export function receiveVouchers(subgroups: Subgroup[], author: string, vouchers:
   }
 }
 
+/** Derives a voucher's tag, and the bytes that hide its counter, from the conversation's secret id. */
 function maskOf({ state }: Subgroup, author: string, salt: Bytes): Bytes {
   return hash(utf8("drover room v1 voucher"), state.group, unhex(author), salt).slice(0, VOUCHER_BYTES);
 }

@@ -1,4 +1,4 @@
-// All that a device does on a connection by itself, and when.
+// The duties of a device: the background tasks that it runs on each connection, and the conditions under which they run.
 
 import { forgetKeysBefore, hasKeysBefore, provideKeys } from "../conversation/generations.js";
 import type { Subgroup } from "../conversation/subgroup.js";
@@ -16,6 +16,7 @@ import type { Device } from "./device.js";
 import { askToJoin } from "./enrol.js";
 import type { Subscriptions } from "./subscriptions.js";
 
+/** A background task. The session calls `work` whenever `isDue` holds, and retries it if it fails. */
 export interface Duty {
   name: string;
   isDue: () => boolean;
@@ -29,12 +30,13 @@ export interface Shift {
   subscriptions: Subscriptions;
 }
 
+/** Returns the room's duties for a new connection. */
 export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
   const { device, connection, subscriptions } = shift;
   const { room, roster, turns, ledgers, conversations } = device;
   const { access, commits, invites, packages, rejoin, splits } = device.membership;
   const subscription = subscriptions.room;
-  const guard = guardOf(room, connection);
+  const guard = retentionGuardOf(room, connection);
   const issuers = new Map<string, string>();
   let hasAsked = false;
 
@@ -48,8 +50,8 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
     isInStep() && packages.hasAnyBefore(room.oldestEpoch) && packages.hasAnyBefore(subscriptions.clearedEpoch);
   const endedWithKeys = () => conversations.all.filter((subgroup) => hasKeysBefore(subgroup, 0));
 
-  // Whatever is new builds on what the relay has lost, and so waits until that is back.
-  const whenWhole: Duty[] = [
+  // These duties wait until the room has been read, and until all that a restored relay has lost is back.
+  const whenInSync: Duty[] = [
     {
       name: "asking",
       isDue: () => !hasAsked || rejoin.mustAsk,
@@ -108,21 +110,21 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
     monitoring(room),
   ];
 
-  const isWhole = () => subscription.isLive && !mustPutBack(room);
-  const always = [...readingDuties(connection, subscription), shuttingOut(shift, isWhole)];
-  return [...always, ...whenWhole.map((duty) => onlyWhile(isWhole, duty))];
+  const isInSync = () => subscription.isLive && !mustPutBack(room);
+  const always = [...readingDuties(connection, subscription), shuttingOut(shift, isInSync)];
+  return [...always, ...whenInSync.map((duty) => onlyWhile(isInSync, duty))];
 }
 
-/** The duties of a conversation wait while the room is being read or put back. */
+/** Returns one conversation's duties. They wait while the room itself is being read or put back. */
 export function conversationDuties(shift: Shift, subgroup: Subgroup, subscription: Subscription, outbox: Outbox) {
   const { device, connection, subscriptions } = shift;
   const { room, turns, conversations } = device;
   const { packages } = device.membership;
-  const guard = guardOf(subgroup, connection);
+  const guard = retentionGuardOf(subgroup, connection);
   outbox.attestSoon();
 
   const hasOldKeys = () => hasKeysBefore(subgroup, room.oldestEpoch) || packages.hasAnyBefore(room.oldestEpoch);
-  const whenWhole: Duty[] = [
+  const whenInSync: Duty[] = [
     {
       name: "announcing",
       isDue: () => conversations.needsAnnouncing(subgroup),
@@ -155,9 +157,9 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
     monitoring(subgroup),
   ];
 
-  const isWhole = () => subscription.isLive && !mustPutBack(subgroup);
+  const isInSync = () => subscription.isLive && !mustPutBack(subgroup);
   const isDue = () => subscriptions.room.isLive && !mustPutBack(room) && !subgroup.hasLeft;
-  return [...readingDuties(connection, subscription), ...whenWhole.map((duty) => onlyWhile(isWhole, duty))]
+  return [...readingDuties(connection, subscription), ...whenInSync.map((duty) => onlyWhile(isInSync, duty))]
     .map((duty) => onlyWhile(isDue, duty))
     .map(({ name, isDue, work }) => ({
       name: `${name} ${subgroup.id}`,
@@ -166,7 +168,10 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
     }));
 }
 
-/** The starter of a conversation can name another workspace's group, or freeze its own with a key that nobody else has. */
+/**
+ * Leaves a conversation if `error` shows that the relay refuses it for good, and otherwise throws the error. A
+ * dishonest starter can name another workspace's group, or freeze its own with a key that nobody else has.
+ */
 async function giveUpIfHopeless(subgroup: Subgroup, error: unknown): Promise<void> {
   const { context, members, room, state } = subgroup;
   const isForeign = isRefusal(error, NOT_ADMITTED) && state.readEpoch === 0 && !context.self.isOwn(state.starter);
@@ -178,35 +183,36 @@ async function giveUpIfHopeless(subgroup: Subgroup, error: unknown): Promise<voi
 }
 
 /**
- * A member can beat every commit for its removal with one of its own, or keep the host busy with reading. So if a removal
- * takes long, the relay shuts the member out first.
+ * The duty that drops a member from the relay's access set if the commit for its removal takes long. The member could
+ * otherwise beat every such commit with one of its own, or keep the host busy with reading.
  */
-function shuttingOut({ device, connection }: Shift, isWhole: () => boolean): Duty {
+function shuttingOut({ device, connection }: Shift, isInSync: () => boolean): Duty {
   const { membership, roster } = device;
-  let wish = { summary: "", since: 0, isDone: false };
-  const currentWish = () => {
-    const summary = `${String(isWhole())} ${roster.certainlyUnwanted.join()}`;
-    const since = wish.summary === "" ? performance.now() : wish.since;
-    if (wish.summary !== summary) wish = { summary, since, isDone: false };
-    return wish;
+  let removal = { summary: "", since: 0, isDone: false };
+  const currentRemoval = () => {
+    const summary = `${String(isInSync())} ${roster.certainlyUnwanted.join()}`;
+    const since = removal.summary === "" ? performance.now() : removal.since;
+    if (removal.summary !== summary) removal = { summary, since, isDone: false };
+    return removal;
   };
 
   return {
     name: "shutting out",
     isDue() {
-      if (roster.certainlyUnwanted.length === 0) wish.summary = "";
+      if (roster.certainlyUnwanted.length === 0) removal.summary = "";
       if (roster.certainlyUnwanted.length === 0 || !membership.access.mayPublish) return false;
-      const { since, isDone } = currentWish();
+      const { since, isDone } = currentRemoval();
       return !isDone && performance.now() - since >= ACCESS_DELAY_MS;
     },
     async work() {
-      const carriedOut = currentWish();
-      await membership.access.publish(connection, isWhole());
+      const carriedOut = currentRemoval();
+      await membership.access.publish(connection, isInSync());
       carriedOut.isDone = true;
     },
   };
 }
 
+/** The duties that catch up on a channel, and that publish again what the relay has lost of it. */
 function readingDuties(connection: Connection, subscription: Subscription): Duty[] {
   const { channel } = subscription;
   return [
@@ -219,6 +225,7 @@ function readingDuties(connection: Connection, subscription: Subscription): Duty
   ];
 }
 
+/** The duty that ends each round of attestations, and warns of what it has shown. */
 function monitoring(channel: Channel): Duty {
   const isDue = () => channel.monitor.isRoundOver(Date.now()) && channel.isJoined;
   return { name: "monitoring", isDue, work: () => finishRound(channel) };
@@ -232,8 +239,11 @@ function readingOf({ subscriptions }: Shift, subscription: Subscription): Readin
   return { knowsCommits: () => subscriptions.room.isLive, noteStored: (seq) => subscription.noteStored(seq) };
 }
 
-/** Begins a group's retention chain before another member can, once on each connection. A refusal stops nothing else. */
-function guardOf(channel: Channel, connection: Connection) {
+/**
+ * Returns a task that begins a group's retention chain with the shared key, once on each connection. Otherwise a member
+ * could begin it with a key of its own, and freeze the group for good. A refusal is only reported.
+ */
+function retentionGuardOf(channel: Channel, connection: Connection) {
   const guard = {
     isDone: false,
     async run(): Promise<void> {

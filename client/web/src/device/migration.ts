@@ -1,4 +1,4 @@
-// Takes over a store of release 0.3.0 or 0.4.0. Nothing is written before the device's first save, which replaces the
+// Converts the store of an earlier release. Nothing is written before the device's first save, which replaces the
 // whole state.
 
 import { hex } from "../bytes.js";
@@ -57,6 +57,7 @@ async function inCurrentFormat(saved: unknown, storage: Storage): Promise<State>
   return fromFormat2(format === 1 ? await fromFormat1(saved as State1, storage) : (saved as State2));
 }
 
+/** Converts the state of release 0.3.0 to that of 0.4.0, and builds the history's index from the journal. */
 async function fromFormat1(saved: State1, storage: Storage): Promise<State2> {
   const group = saved.mls && Group.decode(saved.mls);
   const state = {
@@ -95,6 +96,7 @@ async function fromFormat1(saved: State1, storage: Storage): Promise<State2> {
   return { ...state, readEpoch: group.epoch, unrecorded: { epoch: group.epoch }, replaced };
 }
 
+/** Converts the flat state of release 0.4.0 to today's, which has a part for each layer. */
 async function fromFormat2(saved: State2): Promise<State> {
   const { relay, group, retentionSeed, name, seed, formerSeeds = [], token, seat, takenSeat } = saved;
   const key = hex((await Identity.fromSeed(seed)).publicKey);
@@ -115,7 +117,10 @@ async function fromFormat2(saved: State2): Promise<State> {
   };
 }
 
-/** The strays are dropped. A member that is no host has its pending removals only from reports, which are weighed again. */
+/**
+ * Builds the roster from a state of 0.4.0. Keys that it admitted without their being members are dropped. Only a host
+ * keeps its pending removals, because other members derive theirs from the reports again.
+ */
 async function rosterOf(saved: State2, key: string, group: Group): Promise<RosterRecord> {
   const { replaced = [], formerNames = {}, successors = {}, joinedIn = {} } = saved;
   const epoch = await epochOf(saved.group, group, saved.hosts, emptyRoster(key));
@@ -150,6 +155,7 @@ async function rosterOf(saved: State2, key: string, group: Group): Promise<Roste
   return roster.record;
 }
 
+/** Collects the invites, key packages and pending changes of the members from a state of 0.4.0. */
 function membershipOf(saved: State2, roster: RosterRecord, group: Group | undefined): MembershipState {
   const { closedInvites = [], knocks = [], consents = [], promotions = [], conversationPackages = [] } = saved;
   const { owesReport = false, wantsNewKeys, welcomes } = saved;
@@ -178,6 +184,7 @@ function membershipOf(saved: State2, roster: RosterRecord, group: Group | undefi
   };
 }
 
+/** Converts a pending request for readmission. */
 function rejoinOf({ rejoining }: State2): RejoinState {
   if (!rejoining) return { askedFor: [] };
   const { reason, canFollow, seed, keyPackage, cursor } = rejoining;
@@ -186,13 +193,14 @@ function rejoinOf({ rejoining }: State2): RejoinState {
   return { rejoining: { ...cause, canFollow, successor, seed, keyPackage, cursor }, askedFor: [successor] };
 }
 
-/** No generation counts as this device's own, so its next message makes a new one. */
+/** Converts a conversation. Its generations have no known maker, so this device's next message makes a new one. */
 function conversationOf(saved: Subgroup2, epoch: number): SubgroupState {
   const { name, listed, announced, vouched } = saved;
   const generations = saved.generations.map(({ id, mls }) => ({ id, mls: withoutChainSecrets(mls), maker: id, epoch }));
   return { ...channelOf(saved), name, listed, starter: listed[0] ?? "", announced, generations, vouched };
 }
 
+/** Converts the fields that the room and its conversations have in common. */
 function channelOf(saved: Channel2): ChannelState {
   const { group, history, ledger, firstEpoch, lastHandshake, cursor, readEpoch, warnedInEpoch, suspectedAt } = saved;
   const { unrecorded, ownChain, drafts, notes, reset, sealed, leaving, leavers } = saved;
@@ -212,7 +220,10 @@ function channelOf(saved: Channel2): ChannelState {
   return channel;
 }
 
-/** Those releases kept the secret of a skipped message, from which the keys of all later ones follow. */
+/**
+ * Replaces the ratchet secret of each skipped message with only that message's key. Earlier releases kept the secret,
+ * from which the keys of all later messages follow.
+ */
 function withoutChainSecrets({ current, past }: GroupParts): GroupParts {
   const convert = ({ fixed, ratchets }: EpochParts): EpochParts => {
     const converted: EpochParts["ratchets"] = {};

@@ -9,12 +9,13 @@ import { Kind, type Body, type Head } from "./payload.js";
 
 const ANNOUNCEMENT_INFO = "conversation";
 
-/** `heads` has the latest link that the attester has seen of each author. `vouchers` are for its conversations. */
+/** Encodes an attestation: the latest payload that this device has of some authors, and its conversations' vouchers. */
 export function encodeAttestation(group: Bytes, heads: Map<string, Head>, vouchers?: Bytes): Body {
   const authors = [...heads].map(([author, { ctr, hash }]) => numbered(unhex(author), ctr, hash));
   return { kind: Kind.HEAD_ATTEST, body: encode(numbered([numbered(group, authors)], vouchers)) };
 }
 
+/** Returns what an attestation lists for `group`: by author, the counter and hash of its latest payload. */
 export function decodeAttestation(group: Bytes, body: Bytes): Map<string, Head> {
   const groups = asArray(asMap(decode(body)).get(1)).map(asMap);
   const authors = asArray(groups.find((fields) => equal(asBytes(fields.get(1)), group))?.get(2) ?? []).map(asMap);
@@ -31,18 +32,22 @@ export function vouchersIn(attestation: Bytes): Bytes | undefined {
   return vouchers === undefined ? undefined : asBytes(vouchers);
 }
 
-/** Declares that the chain goes on at `resumesAt`, and that `last` is the last link before it that counts. */
+/** Encodes a reset, by which an author withdraws its payloads after `last` and goes on at the counter `resumesAt`. */
 export function encodeReset(last: Head, resumesAt: number): Body {
   return { kind: Kind.CHAIN_RESET, body: encode(numbered(last.ctr, last.hash, resumesAt, Date.now())) };
 }
 
-/** A hash of zeros stands for no last link. A reset that resumes at 0 is about the chain of its author's earlier key. */
+/**
+ * Decodes a reset. `last` is missing if no payload remains. If `resumesAt` is 0, `last` is from the author's earlier
+ * key.
+ */
 export function decodeReset(body: Bytes): { last: Head | undefined; resumesAt: number } {
   const fields = asMap(decode(body));
   const last = { ctr: asUint(fields.get(1)), hash: asBytes(fields.get(2), 32) };
   return { last: last.hash.some((byte) => byte !== 0) ? last : undefined, resumesAt: asUint(fields.get(3)) };
 }
 
+/** An invite as its issuer passes it to the other hosts. */
 export interface SharedInvite {
   token: Bytes;
   expiresAt: number;
@@ -76,7 +81,7 @@ export function decodeCancellation(body: Bytes): Bytes {
   return asBytes(asMap(decode(body)).get(1), 16);
 }
 
-/** What the members of a conversation are told. The others learn neither who is in it nor its id. */
+/** Tells the members of a conversation that it exists. Others learn neither who is in it nor its id. */
 export interface Announcement {
   group: Bytes;
   name: string;
@@ -85,6 +90,7 @@ export interface Announcement {
   told: string[];
 }
 
+/** Encrypts an announcement under a random key, and that key for each recipient's HPKE key in `sealKeys`. */
 export async function sealAnnouncement({ group, name, listed, told }: Announcement, sealKeys: Bytes[]): Promise<Body> {
   const key = random(32);
   const sealed = await Promise.allSettled(sealKeys.map((sealKey) => hpkeSeal(sealKey, ANNOUNCEMENT_INFO, key)));
@@ -95,7 +101,10 @@ export async function sealAnnouncement({ group, name, listed, told }: Announceme
   return { kind: Kind.CONVERSATION, body: encode(numbered(copies, await (await Cipher.fromKey(key)).seal(content))) };
 }
 
-/** Returns `undefined` if the announcement is for others. Its copies name no recipients, so up to `copiesMax` are tried. */
+/**
+ * Decrypts an announcement, or returns `undefined` if it is for others. The encrypted keys name no recipients, so up to
+ * `copiesMax` of them are tried.
+ */
 export async function openAnnouncement(body: Bytes, seed: Bytes, copiesMax: number): Promise<Announcement | undefined> {
   const fields = asMap(decode(body));
   for (const copy of asArray(fields.get(1)).slice(0, copiesMax)) {

@@ -16,7 +16,7 @@ const SILENCE_MS_MAX = 60 * 60 * 1000;
 /** For how many rounds an attestation may differ from this device's view. */
 const DISAGREEMENT_ROUNDS_MAX = 2;
 
-/** The subject under which an attester's epoch is compared, like an author's counter. */
+/** The key under which a difference in the epoch is kept, beside the differences about authors. */
 const EPOCH = "epoch";
 
 /** What this device has seen itself. */
@@ -27,9 +27,12 @@ export interface View {
   heads: Map<string, Head>;
 }
 
-/** An attester has seen a link that this device lacks, or has not yet seen the counter `ours`. */
+/**
+ * How an attester's view of one author differs: it has a payload that this device lacks, or lacks the counter `ours`.
+ */
 type Difference = { is: "ahead"; head: Head } | { is: "behind"; ours: number };
 
+/** A difference that has not been resolved yet. */
 interface Pending {
   difference: Difference;
   /** The rounds in which the attester first and last showed the difference. */
@@ -37,11 +40,15 @@ interface Pending {
   said: number;
 }
 
+/** The members that wrote, and those that attested, in one round. */
 class Round {
   readonly wrote = new Set<string>();
   readonly attested = new Set<string>();
 }
 
+/**
+ * Compares the attestations in one channel with this device's view, and names the members to warn of after each round.
+ */
 export class Monitor {
   private number = 0;
   private startedAt = Date.now();
@@ -60,7 +67,7 @@ export class Monitor {
     if (at - this.heardAt > ROUND_MS) this.unattestedAt ??= at;
   }
 
-  /** Notes that a member has done its duty to attest. */
+  /** Records that a member has attested in this round. */
   heard(attester: string, now: number): void {
     this.heardAt = now;
     this.unattestedAt = undefined;
@@ -101,13 +108,13 @@ export class Monitor {
     this.pending.set(attester, after);
   }
 
-  /** Whether the current round is over, so that `finishRound` has something to say. */
+  /** Whether it is time to call `finishRound`. */
   isRoundOver(now: number): boolean {
     // A clock that has been set back must not make a round last for hours.
     return Math.abs(now - this.startedAt) >= ROUND_MS;
   }
 
-  /** Returns the members whose view is in doubt. An empty key stands for all of them. */
+  /** Starts the next round, and returns the members to warn of. An empty key means that nobody attests at all. */
   finishRound(view: View, now: number): string[] {
     const suspects = view.attesters.filter((member) => this.disagrees(member, view) || this.isSilent(member));
 
@@ -124,6 +131,7 @@ export class Monitor {
     return suspects;
   }
 
+  /** Whether an attester's view has differed from this device's for too many rounds. */
   private disagrees(attester: string, view: View): boolean {
     return [...(this.pending.get(attester) ?? [])].some(([author, { difference, since, said }]) => {
       // A device that is behind may just have gone offline, so only its own later attestations count against it.
@@ -133,11 +141,13 @@ export class Monitor {
     });
   }
 
+  /** Whether a member has written in both of the last two rounds, and attested in neither. */
   private isSilent(member: string): boolean {
     return [this.before, this.current].every((round) => round.wrote.has(member) && !round.attested.has(member));
   }
 }
 
+/** Compares two views of an author's last payload. The same counter with another hash counts as `ahead`. */
 function differenceOf(theirs: Head, ours: Head | undefined): Difference | undefined {
   if (ours && theirs.ctr < ours.ctr) return { is: "behind", ours: ours.ctr };
   const isSame = ours?.ctr === theirs.ctr && equal(ours.hash, theirs.hash);

@@ -34,27 +34,35 @@ export interface Context {
   readonly listener: Listener;
 }
 
-/** What a channel finds, and leaves to other parts of the device. */
+/** The callbacks by which a channel reaches the higher layers of the device. */
 export interface Listener {
-  /** A member has signed a note. The member is this device if another copy of it has. */
+  /**
+   * Handles a note, which is a payload for the library and not for the user. The author may be a copy of this device.
+   */
   receiveNote(channel: Channel, author: string, note: Body): Promise<void>;
+  /** Called for each accepted payload, with the epoch in which its author wrote it. */
   noteActivity(channel: Channel, author: string, epoch: number): void;
-  /** This device's signature is on something that it has never made. */
+  /**
+   * Called when this device finds its signature on something that it never made, which proves that a copy of it exists.
+   */
   noteCopy(): Promise<void>;
-  /** This device has been readmitted, and has given up the notes that it had not sent. */
+  /** Called when this device has been readmitted under a new key, and has dropped its unsent notes. */
   noteNewKey(): void;
+  /** Called when a new envelope cannot be decrypted. */
   noteUnreadable(channel: Channel): void;
-  /** The relay has lost a part of the channel, as after its restore from a backup. */
+  /** Called when the relay has lost a part of the channel, as after its restore from a backup. */
   noteLoss(channel: Channel): void;
-  /** The relay has stored an own message. */
+  /** Called when the relay has acknowledged one of this device's messages. */
   noteSent(channel: Channel): void;
-  /** What the channel's next attestation says of other channels. */
+  /**
+   * The vouchers for the channel's next attestation, which say how far this device has written in its conversations.
+   */
   vouchersFor(channel: Channel): Bytes | undefined;
-  /** Whether the farewell in this channel must still wait for messages in others. */
+  /** Whether this device must wait before it announces that it leaves, because other channels have unsent messages. */
   holdsFarewell(channel: Channel): boolean;
 }
 
-/** A decrypted envelope, whose key is still there. */
+/** A decrypted envelope. Its message key stays in the store until `useKey` is called. */
 export interface Unsealed {
   author: string;
   /** Missing if another envelope has used up the key. */
@@ -88,10 +96,10 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   /** Whether this device may write here, as soon as it has the keys for that. */
   abstract get mayWrite(): boolean;
 
-  /** Whether what this device has is the room's. The losing side of a split would only lead others astray. */
+  /** Whether this device may publish again what the relay has lost. A device on the losing side of a split may not. */
   abstract get mayPutBack(): boolean;
 
-  /** Whether an attestation alone is worth sending now. */
+  /** Whether this device sends attestations here. It does not if it is alone, or only reads a large conversation. */
   abstract get mayAttest(): boolean;
 
   /** The first epoch whose keys have not been deleted. */
@@ -123,10 +131,12 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     return this.context.roster.epoch;
   }
 
+  /** The group's id and the room's retention seed, which statements and retention requests need. */
   get venue(): Venue {
     return { group: this.state.group, retentionSeed: this.context.self.state.retentionSeed };
   }
 
+  /** The ranges of counters that are missing in the middle of any author's chain. */
   get holes(): Hole[] {
     return Object.values(this.state.chains).flatMap((chain) => chain.holes);
   }
@@ -181,7 +191,7 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     this.history.append({ type, ...this.describe(about), at: Date.now(), ...actor, ...details });
   }
 
-  /** Reads what must be in memory from the journal. */
+  /** Loads the pending messages, the open gaps and the items that the relay has lost from the journal. */
   async reopen(): Promise<void> {
     const { state } = this;
     for (const list of [state.earlier, state.passedOver]) Object.freeze(list);

@@ -1,5 +1,5 @@
-// Compares the ends of the author chains with what other members say of them. A member's word proves nothing, so all that
-// follows from it here is a gap or a warning. The functions that change a channel run inside a change.
+// Compares each author's latest payload, its *head*, with what other members attest. An attester can lie, so a difference
+// causes only a gap or a warning. The functions that change a channel must run inside `Turns.change`.
 
 import { hex } from "../bytes.js";
 import type { Head } from "../format/payload.js";
@@ -8,9 +8,10 @@ import type { View } from "./attestation.js";
 import { headOf, missingAfter } from "./chain.js";
 import { type Channel } from "./channel.js";
 
-/** A warning whose cause lasts is repeated in the history this often. */
+/** The shortest time between two warnings about the same member. */
 const WARNING_REPEAT_MS = 24 * 3600 * 1000;
 
+/** This device's view of a channel: the epoch, the members that should attest, and each author's latest payload. */
 export function viewOf(channel: Channel): View {
   const { context, epoch, members, state } = channel;
   const { roster, self } = context;
@@ -29,6 +30,7 @@ export function viewOf(channel: Channel): View {
   return { epoch, attesters, heads };
 }
 
+/** Shows a gap for each attested payload that this device lacks, and hands the comparable heads to the monitor. */
 export async function receiveAttestation(channel: Channel, attester: string, epoch: number, heads: Map<string, Head>) {
   const { context, ledger, state } = channel;
   const { self } = context;
@@ -66,7 +68,9 @@ export async function isEarlier({ ledger, state }: Channel, hash: string): Promi
   return (kind ?? (await ledger.lookUp(hash))) === "earlier";
 }
 
-/** Shows a gap at the end of an author's chain, unless this device has the link that `witness` has vouched for. */
+/**
+ * Shows a gap at the end of an author's chain, unless this device has the payload `head` that `witness` has attested.
+ */
 export async function expectLink(channel: Channel, author: string, head: Head, witness: string): Promise<void> {
   const { ledger, state } = channel;
   if (head.ctr < (state.chains[author]?.next.ctr ?? 0)) return;
@@ -106,7 +110,7 @@ export function updateTail({ state, history }: Channel, author: string): void {
   if (missing === 0) Reflect.deleteProperty(state.awaited, author);
 }
 
-/** Drops what devices that have gone have said of others, and what the roster no longer has a name for. */
+/** Drops the gaps that only removed members have attested, and all state about keys that the roster has forgotten. */
 export function forgetDeparted(channel: Channel): void {
   const { context, state } = channel;
   const { roster } = context;

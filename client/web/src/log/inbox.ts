@@ -1,4 +1,5 @@
-// What an envelope does to its channel. This runs inside a change.
+// Receives envelopes: decrypts and verifies each, adds it to its author's chain, and shows it or acts on it. All of this
+// runs inside `Turns.change`.
 //
 // The relay, and every device that it admits, can put anything into the log. So bad input is passed over, in the same
 // way by every member, and never stops the room.
@@ -33,15 +34,16 @@ interface Arrival {
   envelope: Envelope;
 }
 
+/** The decryptions that `openAhead` has started. */
 const openings = new WeakMap<Envelope, Promise<Opened | Error>>();
 
-/** Begins to decrypt and verify an envelope whose turn is still to come, so that its signatures are checked meanwhile. */
+/** Starts to decrypt and verify an envelope early, so that the signatures of a whole page are checked in parallel. */
 export function openAhead(channel: Channel, envelope: Envelope): void {
   const isNew = !openings.has(envelope) && !channel.ledger.kindOf(hex(envelope.hash));
   if (isNew && envelope.epoch >= channel.state.firstEpoch) openings.set(envelope, open(channel, envelope));
 }
 
-/** Returns `false` if the envelope is new and cannot be read. */
+/** Handles an envelope from the relay, which may be a known one. Returns `false` if it is new and cannot be read. */
 export async function receiveEnvelope(channel: Channel, envelope: Envelope): Promise<boolean> {
   const { state, ledger } = channel;
   const hash = hex(envelope.hash);
@@ -62,6 +64,7 @@ export async function receiveEnvelope(channel: Channel, envelope: Envelope): Pro
   return true;
 }
 
+/** Decrypts an envelope and verifies its author's signature, without changing any state. A failure is returned. */
 async function open(channel: Channel, envelope: Envelope): Promise<Opened | Error> {
   try {
     const unsealed = await channel.unseal(envelope);
@@ -72,6 +75,9 @@ async function open(channel: Channel, envelope: Envelope): Promise<Opened | Erro
   }
 }
 
+/**
+ * Reads an envelope that is not known to have been read, and deletes its key. The result is that of `receiveEnvelope`.
+ */
 async function receiveNew(channel: Channel, envelope: Envelope, hash: string): Promise<boolean> {
   const { ledger } = channel;
   let opened = await openings.get(envelope);
@@ -94,6 +100,10 @@ async function receiveNew(channel: Channel, envelope: Envelope, hash: string): P
   return true;
 }
 
+/**
+ * Skips an envelope that cannot be read. Returns `true` if that is harmless, because the envelope is known or its keys
+ * have expired. Otherwise it warns the user, once in each epoch.
+ */
 async function passOver(channel: Channel, envelope: Envelope, opened: Opened | Error): Promise<boolean> {
   const { context, state, ledger } = channel;
   const { seq, epoch } = envelope;
@@ -120,13 +130,17 @@ async function passOver(channel: Channel, envelope: Envelope, opened: Opened | E
   return false;
 }
 
+/** Whether a payload's counter is still free in its author's chain. */
 function isNewLink({ context, state }: Channel, { author, payload }: Arrival): boolean {
   const { self } = context;
   if (self.isOwn(author)) return author === self.key && payload.ctr >= state.ownChain.ctr;
   return lacks(state.chains[author], payload.ctr);
 }
 
-/** Deals with a counter that is taken or withdrawn. Only another signed payload with the same counter proves anything. */
+/**
+ * Handles a payload whose counter is already used or withdrawn. It is ignored unless its author has signed a different
+ * payload for that counter, which proves a fork, or a copy if the author is this device.
+ */
 async function receiveRepeat(channel: Channel, arrival: Arrival): Promise<void> {
   const { context, ledger, state } = channel;
   const { author, payload, envelope } = arrival;
@@ -144,6 +158,7 @@ async function receiveRepeat(channel: Channel, arrival: Arrival): Promise<void> 
   if (!context.self.isOwn(author) && mayWrite(channel, author)) appendFork(channel, arrival);
 }
 
+/** Adds a `fork` warning to the history, with the text of the conflicting message if it has one. */
 function appendFork(channel: Channel, { author, payload }: Arrival): void {
   let text = "";
   try {
@@ -162,14 +177,17 @@ function copyOf({ context, members }: Channel, { author, payload, envelope }: Ar
   return isBulky && !context.self.isOwn(author) ? undefined : encodeEnvelope({ ...envelope, seq: 0 });
 }
 
+/** What identifies a payload later, to tell a repetition of it from a fork. */
 function linkOf({ author, payload }: Arrival) {
   return { author, ctr: payload.ctr, mark: payload.mark };
 }
 
+/** Whether an author was still a member at the point up to which the channel has been read. */
 function mayWrite(channel: Channel, author: string): boolean {
   return channel.includes(author) && channel.context.roster.may(author, "write", channel.state.readEpoch);
 }
 
+/** Accepts a verified payload if its author may write, as a message for the history or as a note for the library. */
 async function receivePayload(channel: Channel, arrival: Arrival): Promise<void> {
   const { listener, self } = channel.context;
   const { author, payload, envelope } = arrival;
@@ -193,6 +211,7 @@ async function receivePayload(channel: Channel, arrival: Arrival): Promise<void>
   else await receiveNote(channel, arrival);
 }
 
+/** Tells the monitor that a member has written, and so is expected to attest. */
 function noteActivity({ monitor }: Channel, { author, payload }: Arrival): void {
   const now = Date.now();
   // An author that has seen nothing yet has nothing to attest, so its first payload stands for that.
@@ -201,6 +220,7 @@ function noteActivity({ monitor }: Channel, { author, payload }: Arrival): void 
   if (isContent(payload.kind)) monitor.wrote(author, Math.min(payload.sentAt, now));
 }
 
+/** Acts on an attestation, a reset or a member's leaving, and passes every note on to the listener. */
 async function receiveNote(channel: Channel, { author, payload, envelope }: Arrival): Promise<void> {
   const { context, state } = channel;
   const { listener, roster } = context;
@@ -221,6 +241,7 @@ async function receiveNote(channel: Channel, { author, payload, envelope }: Arri
   await listener.receiveNote(channel, author, payload);
 }
 
+/** Adds a payload to its author's chain, opens or shrinks gaps in the history, and returns how the payload fits. */
 async function appendToChain(channel: Channel, { author, payload, envelope }: Arrival) {
   const { state, history } = channel;
   const { ctr, previous } = payload;
@@ -244,12 +265,13 @@ async function appendToChain(channel: Channel, { author, payload, envelope }: Ar
   if (verdict.is === "detached") suspect(channel, author);
   updateTail(channel, author);
 
-  // A gap may hide a reset.
+  // After a reset the author sends messages again, so the next ones are checked for duplicates. A gap may hide a reset.
   const chain = state.chains[author];
   if (chain && (follows < ctr || verdict.is === "after-gap")) chain.repeatsMax = BATCH_MAX;
   return verdict.is;
 }
 
+/** Adds a message to the history, unless it is there already. */
 async function appendMessage(channel: Channel, arrival: Arrival, verdict: Verdict["is"]): Promise<void> {
   const { history, state } = channel;
   const message = messageIn(channel, arrival);

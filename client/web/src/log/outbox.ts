@@ -19,14 +19,15 @@ import { storeEnvelope } from "./retention.js";
 import { acknowledge, BATCH_MAX, isOfPastEpoch, isOutdated, withdrawSealed } from "./sealed.js";
 import { NO_ENTRY, type Sealed } from "./state.js";
 
-/** The drafts are held in memory. A body has a few bytes more than its text, or than its kind and its data. */
+/** The largest encoded message: 64 KiB of content, and room for its other fields. */
 const BODY_BYTES_MAX = 64 * 1024 + 256;
+/** The most that may wait to be sent in one channel, because drafts are held in memory. */
 const DRAFT_BYTES_MAX = 4 * 1024 * 1024;
 
-/** A device whose connections keep breaking attests on at most one of them in this time. */
+/** The shortest time between two attestations, which limits a device that keeps reconnecting. */
 const ATTEST_MS_MIN = 60_000;
 
-/** A burst of messages gets times that are at most this far ahead of the clock. */
+/** How far the times of a burst of messages may run ahead of the clock. */
 const TIME_AHEAD_MS_MAX = 60_000;
 
 const sizes = new WeakMap<Content, number>();
@@ -35,6 +36,7 @@ const sizes = new WeakMap<Content, number>();
 export interface Reading {
   /** Whether every commit that has arrived is applied, or will be by the changes that have begun. */
   knowsCommits(): boolean;
+  /** Reports the number that the relay has given one of this device's envelopes. */
   noteStored(seq: number): void;
 }
 
@@ -56,6 +58,7 @@ export class Outbox {
     return drafts.length > 0 || notes.length > 0 || reset !== undefined || this.isFarewellDue || this.isAttestationDue;
   }
 
+  /** Whether `work` can seal or send something now. */
   get hasWork(): boolean {
     const { channel } = this;
     if (channel.state.sealed.length > 0) return channel.mayWrite;
@@ -82,7 +85,7 @@ export class Outbox {
     return (await saved)[position] as Post;
   }
 
-  /** Has an attestation that is owed come soon, as it does on each connection. */
+  /** Lets the next attestation go out without waiting for a full round. Each new connection calls this. */
   attestSoon(): void {
     this.attestPauseMs = ATTEST_MS_MIN;
   }
@@ -124,13 +127,16 @@ export class Outbox {
     return isTime && channel.mayAttest;
   }
 
-  /** A device says that it leaves after its last message, which for the room means the last in any conversation. */
+  /**
+   * Whether to announce now that this device leaves. That follows its last message, also those in its conversations.
+   */
   private get isFarewellDue(): boolean {
     const { channel } = this;
     if (channel.state.leaving !== "wished" || channel.state.drafts.length > 0) return false;
     return !channel.context.listener.holdsFarewell(channel);
   }
 
+  /** Queues one change, which saves all messages that have been added to `contents` by the time that it runs. */
   private startBatch() {
     const { channel } = this;
     const contents: Content[] = [];
@@ -143,6 +149,7 @@ export class Outbox {
     return { contents, saved };
   }
 
+  /** Gives a message its time, order and id, and adds it to the history as pending. */
   private saveDraft(content: Content): Post {
     const { context, history, state } = this.channel;
     const { self, clock: relayClock } = context;
@@ -156,7 +163,7 @@ export class Outbox {
     return entry as Post;
   }
 
-  /** Two equal messages differ in their times, and so in their ids, even if they are written in the same millisecond. */
+  /** The time for a new message. It is later than the last one, so that two equal messages get different ids. */
   private nextTime(): number {
     const now = Date.now();
     const hasBeenSetBack = this.lastWrittenAt - now > TIME_AHEAD_MS_MAX;
@@ -164,6 +171,7 @@ export class Outbox {
     return this.lastWrittenAt;
   }
 
+  /** Seals what is waiting, in this order: a reset of the chain, notes, an attestation, and a batch of drafts. */
   private async seal(): Promise<void> {
     const { channel } = this;
     const { context, history, state } = channel;
@@ -213,6 +221,7 @@ export class Outbox {
     });
   }
 
+  /** Signs and encrypts a payload as the next link of this device's chain, and queues the envelope for sending. */
   private async sealOne(
     { kind, body }: Body,
     about: Pick<Sealed, "id" | "note" | "reset" | "attested">,

@@ -1,4 +1,4 @@
-// What becomes of an own envelope once it is sealed: the relay acknowledges it, or the device withdraws it.
+// Tracks this device's sealed (signed and encrypted) envelopes, until the relay acknowledges them or they are withdrawn.
 
 import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -13,12 +13,14 @@ import { NO_ENTRY, type Sealed } from "./state.js";
 /** This many messages are encrypted for one save, and so can be withdrawn at once. */
 export const BATCH_MAX = 32;
 
+/** What a reset names as the last link if the chain has none. */
 const NO_LINK: Head = { ctr: 0, hash: new Uint8Array(32) };
 
 const decoded = new WeakMap<Sealed, Envelope>();
+/** The relay's numbers of the sealed envelopes that have been seen in its log. */
 const echoes = new WeakMap<Sealed, number>();
 
-/** Every envelope that arrives is compared with the sealed ones, so each of those is decoded only once. */
+/** Decodes a sealed envelope. The result is cached, because every arriving envelope is compared with it. */
 function envelopeOf(sealed: Sealed): Envelope {
   const envelope = decoded.get(sealed) ?? decodeEnvelope(sealed.envelope).envelope;
   if (!envelope) throw new RoomError("store-failed", "A message that is saved on this device is damaged.");
@@ -30,11 +32,12 @@ export function hashOf(sealed: Sealed): string {
   return hex(envelopeOf(sealed).hash);
 }
 
+/** What identifies a sealed payload in the ledger, unless an earlier release has sealed it without that. */
 function linkOf({ context }: Channel, { position, mark }: Sealed): LinkMark | undefined {
   return position && mark !== undefined ? { author: context.self.key, ctr: position.ctr, mark } : undefined;
 }
 
-/** Notes that the relay has stored an own envelope, in time for all its readers. */
+/** Takes an envelope that the relay has stored out of the queue, and marks its message as sent. */
 export function acknowledge(channel: Channel, sealed: Sealed, seq: number): void {
   const { context, state, history, ledger } = channel;
   if (!state.sealed.includes(sealed)) return;
@@ -47,8 +50,8 @@ export function acknowledge(channel: Channel, sealed: Sealed, seq: number): void
 }
 
 /**
- * Notes that a sealed envelope is in the relay's log. It was sent only after the one before it had been acknowledged, even
- * if a crash has made this device forget that. So a reset never goes back by more than one stored envelope.
+ * Records that a sealed envelope has been seen in the relay's log, and acknowledges the ones before it. Envelopes are
+ * sent one at a time, so those had been acknowledged before a crash made this device forget it.
  */
 export function noteEcho(channel: Channel, sealed: Sealed, seq: number): void {
   const { state } = channel;
@@ -74,7 +77,7 @@ export function acknowledgedHead({ state }: Channel): Head | undefined {
  * The counter of an envelope that may have left the device is never used again, because the relay could show both
  * envelopes as a fork. A reset of the chain withdraws it.
  */
-export function withdrawSealed(channel: Channel, mayHaveLeft: (sealed: Sealed) => boolean): void {
+export function withdrawSealed(channel: Channel, mayHaveBeenSent: (sealed: Sealed) => boolean): void {
   const { state, ledger } = channel;
   const withdrawn = state.sealed.splice(0);
   const [first] = withdrawn;
@@ -85,16 +88,16 @@ export function withdrawSealed(channel: Channel, mayHaveLeft: (sealed: Sealed) =
   state.owesAttestation = true;
   for (const author of withdrawn.flatMap(({ attested = [] }) => attested)) channel.includeInAttestation(author);
 
-  const burnt = withdrawn.findLastIndex(mayHaveLeft) + 1;
+  const spentCounters = withdrawn.findLastIndex(mayHaveBeenSent) + 1;
   for (const [at, sealed] of withdrawn.entries()) {
-    ledger.noteWithdrawn(hashOf(sealed), at < burnt ? linkOf(channel, sealed) : undefined);
+    ledger.noteWithdrawn(hashOf(sealed), at < spentCounters ? linkOf(channel, sealed) : undefined);
   }
 
   // Release 0.3.0 did not save an envelope's position. The reset then names the right counter, but not its hash.
   const start = first.position ?? { ctr: state.ownChain.ctr - withdrawn.length, previous: envelopeOf(first).hash };
-  state.ownChain = { ctr: start.ctr + burnt, previous: start.previous };
+  state.ownChain = { ctr: start.ctr + spentCounters, previous: start.previous };
   state.reset = first.reset;
-  if (burnt > 0) state.reset ??= headOf(start) ?? NO_LINK;
+  if (spentCounters > 0) state.reset ??= headOf(start) ?? NO_LINK;
 }
 
 /** Starts the chain of a device's new key, whose first payload says where the old one has ended. */

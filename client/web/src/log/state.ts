@@ -6,7 +6,7 @@ import type { Chain, Tail } from "./chain.js";
 import { emptyHistory, type HistoryState } from "./history.js";
 import { emptyLedger, type LedgerState, type Place } from "./ledger.js";
 
-/** The frozen lists in a state are replaced, and never changed. */
+/** The saved state of a channel. Its `readonly` lists are frozen, so change one by replacing it. */
 export interface ChannelState {
   /** The id of the group at the relay. */
   group: Bytes;
@@ -21,20 +21,25 @@ export interface ChannelState {
   cursor: number;
   /** This device has read all envelopes that the relay had stored when this epoch began. */
   readEpoch: number;
+  /** By author, how far this device has read its payloads, and which are missing. */
   chains: Record<string, Chain>;
   /** By author, the payloads after the end of its chain that are said to exist. */
   awaited: Record<string, Tail>;
   /** The latest envelopes since this device joined that are in no chain here. An author's next payload may follow one. */
   passedOver?: readonly string[];
-  /** The same for those from before it joined. The list is missing if it would be too long, and in a conversation. */
+  /**
+   * The hashes of envelopes from before this device joined, which an author's next payload may follow. The list is
+   * missing if it would be too long, and in a conversation.
+   */
   earlier?: readonly string[] | undefined;
   /** The epoch in which this device last warned of an unreadable envelope. */
   warnedInEpoch?: number;
   /** When it last warned of a split view, for each member, or for all of them under the empty key. */
   suspectedAt: Record<string, number>;
-  /** Release 0.3.0 kept no ledger. This is the last epoch that it read. */
+  /** The last epoch that release 0.3.0 has read in this store. That release did not record which envelopes it read. */
   unrecorded?: { epoch: number } | undefined;
 
+  /** The counter and the preceding hash for this device's next payload. */
   ownChain: Position;
   /** The history's ids of own messages that have no place in the chain yet. */
   drafts: number[];
@@ -58,7 +63,9 @@ export interface ChannelState {
 /** The `id` of a sealed payload that has no entry in the history. */
 export const NO_ENTRY = -1;
 
+/** A payload of this device that is signed and encrypted, and that the relay has not acknowledged. */
 export interface Sealed {
+  /** The id of the message's entry in the history, or `NO_ENTRY`. */
   id: number;
   envelope: Bytes;
   /** The envelope's place in the chain, and the first bytes of its payload's signature. */

@@ -22,10 +22,10 @@ import type { Invites } from "./invites.js";
 import type { Rejoin } from "./rejoin.js";
 import type { RoomChannel } from "./room-channel.js";
 
-/** Hosts that publish at once take turns, and that is no failure. */
+/** How often a refused set is tried before that counts as a failure. Another host may just have been faster. */
 const ATTEMPTS_MAX = 3;
 
-/** A commit, and then its maker's access set, get this long before a host looks at the relay's set itself. */
+/** How long a host waits for a commit, or for the committer's access set, before it publishes a set itself. */
 export const ACCESS_DELAY_MS = 2000;
 
 export interface AccessState {
@@ -35,8 +35,9 @@ export interface AccessState {
   published?: { version: number; digest: Bytes; lists: Bytes } | undefined;
 }
 
+/** Keeps the relay's access set, its list of the keys that may connect, in line with the room's members. */
 export class Access {
-  /** To compare the relay's access set with what it should be. */
+  /** Pending while the relay's access set has to be checked. */
   readonly chore = new Chore();
 
   constructor(
@@ -72,7 +73,7 @@ export class Access {
     if (isHost && knowsOwnerlessKey(before) !== knowsOwnerlessKey(after)) this.chore.request();
   }
 
-  /** Notes that an own commit has changed who may do what, or with `undefined` that none is left. This runs inside a change. */
+  /** Records the epoch of an own commit that needs a new access set, or clears it. Call this inside `Turns.change`. */
   noteStale(epoch: number | undefined): void {
     this.state.staleSince = epoch;
   }

@@ -1,4 +1,7 @@
-/** Work that must be done once more after each request for it. It is not saved, because every connection requests it. */
+/**
+ * A dirty flag with a delay: it marks work as pending until that has run after the latest request. It is not saved,
+ * because every new connection requests the work again.
+ */
 export class Chore {
   private dueAt: number | undefined;
   private requests = 0;
@@ -11,6 +14,7 @@ export class Chore {
     return this.dueAt !== undefined && this.dueAt <= performance.now();
   }
 
+  /** Marks the work as pending. It is due after the delay, or sooner if an earlier request says so. */
   request(delayMs = 0): void {
     this.requests++;
     this.dueAt = Math.min(this.dueAt ?? Infinity, performance.now() + delayMs);
@@ -22,7 +26,7 @@ export class Chore {
     this.request(delayMs);
   }
 
-  /** The chore stays pending if `work` fails, or if it is requested again meanwhile. */
+  /** Runs `work` and clears the flag, unless `work` fails or is requested again meanwhile. */
   async run(work: () => Promise<void>): Promise<void> {
     const requests = this.requests;
     await work();

@@ -27,7 +27,7 @@ const SECRET_INFO = "invite";
 /** What a relay answers to a request that it does not know. */
 const UNKNOWN_REQUEST = "reject/malformed_header";
 
-/** The other hosts leave a guest to its inviter for this long, because a commit that loses stays in the log for good. */
+/** How long other hosts wait for the inviter to add its guest. Competing commits would stay in the log for good. */
 const INVITER_FIRST_MS = 2000;
 
 export interface InvitesState {
@@ -45,8 +45,9 @@ export interface OpenInvite {
   makesHost: boolean;
   /** The other hosts that may know the secret. */
   knownTo: string[];
-  /** The host that has issued the invite, unless that is this device. Then it has its record for the relay. */
+  /** The host that has issued the invite, unless that is this device. */
   issuer?: string;
+  /** The signed record of this device's own invite, which is sent again if the relay loses it. */
   record?: Bytes;
   /** The first device that has proved to hold the link. No other can use the invite afterwards. */
   guest?: string;
@@ -63,9 +64,9 @@ export interface ClosedInvite {
   mustRevoke: boolean;
 }
 
-/** The methods that take no connection, and change the state, run inside a change. */
+/** A host's invites. The methods that change the state and take no connection must run inside `Turns.change`. */
 export class Invites {
-  /** To compare the relay's invites with what they should be. */
+  /** Pending while the relay's invites have to be checked by `correctRelay`. */
   readonly chore = new Chore();
 
   private readonly knocks: Knocks;
@@ -83,7 +84,7 @@ export class Invites {
     this.diagnose = room.context.diagnostics.of("invites");
   }
 
-  /** The invites that can still be used. */
+  /** The invites that have not expired, and whose secret only current hosts know. */
   get usable(): OpenInvite[] {
     const { roster } = this.room.context;
     const isSecret = ({ knownTo }: OpenInvite) => knownTo.every((host) => roster.may(host, "host"));
@@ -104,6 +105,7 @@ export class Invites {
     });
   }
 
+  /** Creates an invite at the relay, shares its secret with the other hosts, and returns its link and code. */
   async issue(connection: Connection, makesHost: boolean) {
     const { room } = this;
     const { clock, self, turns } = room.context;
@@ -186,7 +188,7 @@ export class Invites {
     });
   }
 
-  /** Acts on another host's cancellation. It wins even if the guest has been let in at the same time. */
+  /** Closes an invite that another host has cancelled, and removes its guest if that has been let in meanwhile. */
   receiveCancellation(author: string, body: Bytes): void {
     const { state } = this;
     const { roster } = this.room.context;
@@ -198,6 +200,7 @@ export class Invites {
     this.close(token);
   }
 
+  /** Saves a guest's request to be added, and matches it against the open invites. */
   receiveKnock(hash: string, message: Bytes): void {
     // Whoever knows a secret can knock in any name, and a cancellation would then remove that member.
     if (this.room.context.roster.knows(knockerOf(message) ?? "")) return;
@@ -239,13 +242,16 @@ export class Invites {
     for (const { token } of [...this.state.open]) this.close(token);
   }
 
-  /** A restored relay may again admit the devices of cancelled invites, and removed ones by the seats that they took. */
+  /**
+   * Has the cancelled invites, and those of removed guests, revoked again. A restored relay may admit their devices.
+   */
   revokeAgain(): void {
     const { record } = this.room.context.roster;
     for (const invite of this.state.closed) invite.mustRevoke ||= !invite.guest || !!whyOut(record, invite.guest);
     this.chore.request();
   }
 
+  /** Fetches and saves the key packages of the waiting guests. Throws a retryable error if one is still missing. */
   async fetchKeyPackages(connection: Connection): Promise<void> {
     const missing = [];
     for (const invite of this.awaitingKeyPackages) {
@@ -324,6 +330,7 @@ export class Invites {
     this.orphansRevokedIn.set(connection, epoch);
   }
 
+  /** Returns an invite's guest, which is the first device that has proved to know its secret, and remembers it. */
   private findGuest(invite: OpenInvite): string | undefined {
     const guest = invite.guest ?? this.knocks.firstGuest(invite, () => this.keysOf(invite.secret));
     if (!guest) return undefined;
@@ -332,13 +339,16 @@ export class Invites {
     return guest;
   }
 
-  /** Another host may be letting the guest in at the same time, so the guest is unwelcome from now on. */
+  /**
+   * Cancels an invite and tells the other hosts. Its guest is marked for removal, since another host may be adding it.
+   */
   private cancelForAll({ token, guest }: OpenInvite): void {
     if (guest) this.room.context.roster.remove(guest);
     this.close(token);
     this.room.state.notes.push(encodeCancellation(token));
   }
 
+  /** Moves an invite to the closed ones, and has it revoked at the relay. */
   private close(token: Bytes): void {
     const { state } = this;
     const isOther = (invite: { token: Bytes }) => !equal(invite.token, token);
@@ -370,6 +380,7 @@ export class Invites {
     }
   }
 
+  /** Fetches and decrypts one guest's key package. Throws unless it is the guest's and its claims are true. */
   private async fetchKeyPackage(connection: Connection, invite: OpenInvite): Promise<Bytes> {
     const { guest = "", secret, issuer = this.room.context.self.key } = invite;
     const [, packages] = await connection.request({ tag: Tag.KEYS, fields: [KEYS_FETCH, [unhex(guest), 1]] });
