@@ -97,7 +97,7 @@ export class Outbox {
     const { turns } = context;
     await turns.change(async () => {
       const [first] = state.sealed;
-      if (first && isOutdated(channel, first)) withdrawSealed(channel, (sealed) => !this.unsent.has(sealed));
+      if (first && isOutdated(channel, first)) this.withdraw();
       if (state.sealed.length === 0) await this.seal();
     });
 
@@ -118,6 +118,13 @@ export class Outbox {
 
     // A crash before this save only repeats the envelopes, which the relay recognises.
     await turns.change(() => undefined);
+  }
+
+  /** Withdraws the sealed envelopes. An attestation among them is made again at once, or readers would miss it and warn. */
+  private withdraw(): void {
+    const { channel } = this;
+    if (channel.state.sealed.some(({ attested }) => attested)) this.attestedAt = -Infinity;
+    withdrawSealed(channel, (sealed) => !this.unsent.has(sealed));
   }
 
   private get isAttestationDue(): boolean {
