@@ -81,9 +81,11 @@ test("an idle room stores nothing, over rounds and over connections", SLOW, asyn
     clock.advance(ROUND_MS);
     await Promise.all([alice, bob].map(reconnect));
     await until("both say that they are there", () => beats.frames >= before.beats + 4);
-    await until("all is stored", () =>
-      [alice, bob].every((room) => deviceOf(room).channels.every((one) => !one.hasUnsent)),
-    );
+    const devices = [alice, bob].map(deviceOf);
+    const channels = devices.flatMap((device) => device.channels);
+    await until("no attestation is owed", () => channels.every(({ state }) => !state.owesAttestation));
+    await Promise.all(devices.map(({ turns }) => turns.settled()));
+    await until("all is stored", () => channels.every(({ hasUnsent }) => !hasUnsent));
     stored.push(sends.frames - before.sends);
   }
   assert.deepEqual([(stored[0] ?? 0) > 0, stored.slice(1)], [true, [0, 0, 0]]);
