@@ -233,26 +233,48 @@ test("a generation that arrives while its reader is busy outlives the epoch befo
   await reads(bob, direct, "two weeks later");
 });
 
-test("a device that writes on a dead link after a long sleep is read", SLOW, async (t) => {
-  const clock = clockOf(t);
+for (const version of [undefined, "0.3.0"] as const) {
+  test(`a message on a dead link after a long sleep is read, in a room of ${version ?? "today"}`, SLOW, async (t) => {
+    const clock = clockOf(t);
+    const world = await World.start(t);
+    const link = await world.link();
+    const alice = await world.found("Alice");
+    if (version) await (await Release.load(world, version)).join("Erin", await alice.invite());
+    const bob = await world.add(alice, "Bob", { relay: link.url });
+    await flush(bob, alice);
+
+    link.kill();
+    await alice.refreshKeys();
+    await deviceOf(alice).turns.settled();
+    clock.advance(PAST_EPOCH_LIFE_MS);
+    link.isDown = true;
+    const sent = bob.send("good morning");
+    await until("Alice has deleted the old keys", () => !hasPastKeys(alice));
+    link.isDown = false;
+    await sent;
+
+    await flush(bob, alice);
+    assert.deepEqual([texts(alice), warnings(alice)], [texts(bob), []]);
+  });
+}
+
+test("a message that crosses a commit is no fork for a member on 0.3.0", SLOW, async (t) => {
   const world = await World.start(t);
-  const link = await world.link();
+  const proxy = await world.proxy();
   const alice = await world.found("Alice");
-  const bob = await world.add(alice, "Bob", { relay: link.url });
-  await flush(bob, alice);
+  const bob = await world.add(alice, "Bob", { relay: proxy.url });
+  const erin = await (await Release.load(world)).join("Erin", await alice.invite());
+  await agree(alice, bob, erin);
+  await flush(bob, erin);
 
-  link.kill();
-  await alice.refreshKeys();
-  await deviceOf(alice).turns.settled();
-  clock.advance(PAST_EPOCH_LIFE_MS);
-  link.isDown = true;
-  const sent = bob.send("good morning");
-  await until("Alice has deleted the old keys", () => !hasPastKeys(alice));
-  link.isDown = false;
-  await sent;
-
-  await flush(bob, alice);
-  assert.deepEqual([texts(alice), warnings(alice)], [texts(bob), []]);
+  let commit: Promise<void> | undefined;
+  proxy.toRelay = async (frame) => {
+    if (frame.tag === Tag.SEND) await (commit ??= alice.refreshKeys());
+    return [frame];
+  };
+  await bob.send("crossing");
+  await flush(bob, erin);
+  assert.deepEqual([texts(erin), warnings(erin)], [texts(bob), []]);
 });
 
 test("a member on 0.4.0 gets the messages of generations that it has dropped, once it is updated", SLOW, async (t) => {

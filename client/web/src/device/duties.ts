@@ -43,7 +43,7 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
   // The relay may have been restored since the last connection.
   access.chore.request();
   invites.chore.request();
-  outbox.attestSoon();
+  outbox.noteConnection();
 
   const isInStep = () => room.isJoined && !rejoin.isOutOfStep;
   const canForgetPackages = () =>
@@ -121,7 +121,7 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
   const { room, turns, conversations } = device;
   const { packages } = device.membership;
   const guard = retentionGuardOf(subgroup, connection);
-  outbox.attestSoon();
+  outbox.noteConnection();
 
   const hasOldKeys = () => hasKeysBefore(subgroup, room.oldestEpoch) || packages.hasAnyBefore(room.oldestEpoch);
   const whenInSync: Duty[] = [

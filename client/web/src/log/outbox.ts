@@ -16,7 +16,7 @@ import { ROUND_MS } from "./attestation.js";
 import type { Channel } from "./channel.js";
 import { viewOf } from "./heads.js";
 import { storeEnvelope } from "./retention.js";
-import { acknowledge, BATCH_MAX, isOfPastEpoch, isOutdated, withdrawSealed } from "./sealed.js";
+import { acknowledge, BATCH_MAX, isOutdated, missesReaders, withdrawSealed } from "./sealed.js";
 import { NO_ENTRY, type Sealed } from "./state.js";
 
 /** The largest encoded message: 64 KiB of content, and room for its other fields. */
@@ -46,6 +46,7 @@ export class Outbox {
   private unsavedBytes = 0;
   /** The envelopes that are known never to have left this device. */
   private readonly unsent = new WeakSet<Sealed>();
+  private connectedAt = 0;
   private lastWrittenAt = 0;
   private attestedAt = -Infinity;
   private attestPauseMs = ATTEST_MS_MIN;
@@ -85,8 +86,9 @@ export class Outbox {
     return (await saved)[position] as Post;
   }
 
-  /** Lets the next attestation go out without waiting for a full round. Each new connection calls this. */
-  attestSoon(): void {
+  /** Records that a connection has begun, on which the next attestation need not wait for a full round. */
+  noteConnection(): void {
+    this.connectedAt = Date.now();
     this.attestPauseMs = ATTEST_MS_MIN;
   }
 
@@ -111,7 +113,7 @@ export class Outbox {
 
       // The commits that the relay has stored before the envelope have arrived before its answer.
       await turns.settled();
-      if (!reading.knowsCommits() || isOfPastEpoch(channel, sealed)) break;
+      if (!reading.knowsCommits() || missesReaders(channel, sealed)) break;
       acknowledge(channel, sealed, seq);
       turns.notify();
     }
@@ -240,7 +242,12 @@ export class Outbox {
     const signed = await signPayload({ ...position, kind, body, sentAt }, state.group, epoch, context.self.identity);
     const envelope = newEnvelope(state.group, epoch, await channel.encrypt(signed));
 
-    const facts = { position, mark: markOfSigned(signed), leavers: state.leavers.length };
+    const facts = {
+      position,
+      mark: markOfSigned(signed),
+      connectedAt: this.connectedAt,
+      leavers: state.leavers.length,
+    };
     const sealed = { ...about, envelope: encodeEnvelope(envelope), ...facts };
     state.ownChain = Object.freeze({ ctr: position.ctr + 1, previous: envelope.hash });
     state.sealed.push(sealed);

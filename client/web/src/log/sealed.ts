@@ -4,9 +4,10 @@ import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
 import { encodeReset } from "../format/notes.js";
 import type { Head } from "../format/payload.js";
+import { limits } from "../limits.js";
 import { decodeEnvelope, type Envelope } from "../relay/frames.js";
 import { headOf } from "./chain.js";
-import type { Channel } from "./channel.js";
+import { PAST_EPOCH_LIFE_MS, type Channel } from "./channel.js";
 import type { LinkMark } from "./ledger.js";
 import { NO_ENTRY, type Sealed } from "./state.js";
 
@@ -114,15 +115,31 @@ export function restartChain(channel: Channel): void {
 }
 
 /**
- * Whether an envelope was sealed in a past epoch. Even if the relay stores it, it must be sealed again: a newcomer
- * never had that epoch's keys, and this device cannot know when the other members delete them.
+ * Whether an envelope must be sealed again even if the relay stores it now. That is so once its epoch has ended: a
+ * newcomer never had those keys, and this device cannot see when the other members delete them.
  */
-export function isOfPastEpoch({ epoch }: Channel, sealed: Sealed): boolean {
-  return envelopeOf(sealed).epoch !== epoch;
+export function missesReaders(channel: Channel, sealed: Sealed): boolean {
+  if (envelopeOf(sealed).epoch === channel.epoch) return false;
+
+  // Release 0.3.0 and the Rust example, which do not attest, show a message that is sent again with a warning or twice.
+  const allHandleRepeats = channel.members.every((member) => channel.attests(member));
+  return allHandleRepeats || !isSurelyReadable(channel, sealed);
 }
 
-/** Whether an envelope must not be sent, because its keys are old or known to a member that has left the conversation. */
+/** Whether all members still have the keys of an envelope's past epoch, with half of the keys' life as a margin. */
+function isSurelyReadable({ context, epoch }: Channel, sealed: Sealed): boolean {
+  const sealedIn = envelopeOf(sealed).epoch;
+
+  // A newcomer needs no attestation or reset from before its time.
+  const isForNewcomers = sealed.id !== NO_ENTRY || sealed.note !== undefined;
+  if (isForNewcomers && sealedIn < context.roster.record.lastAddition) return false;
+  return epoch - sealedIn <= limits.pastEpochs / 2 && Date.now() - (sealed.connectedAt ?? 0) <= PAST_EPOCH_LIFE_MS / 2;
+}
+
+/** Whether an envelope must not be sent, because a former member has its keys or a current one may lack them. */
 export function isOutdated(channel: Channel, sealed: Sealed): boolean {
-  const hasLeaver = !channel.isRoom && channel.state.leavers.length > (sealed.leavers ?? 0);
-  return hasLeaver || isOfPastEpoch(channel, sealed);
+  const { context, isRoom, state } = channel;
+  const hasLeaver = !isRoom && state.leavers.length > (sealed.leavers ?? 0);
+  const hasRemoval = envelopeOf(sealed).epoch < context.roster.record.lastRemoval;
+  return hasLeaver || hasRemoval || missesReaders(channel, sealed);
 }

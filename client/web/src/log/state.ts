@@ -71,6 +71,8 @@ export interface Sealed {
   /** The envelope's place in the chain, and the first bytes of its payload's signature. */
   position?: Position;
   mark?: string;
+  /** When the connection began on which the envelope was sealed. Its epoch cannot have ended before that. */
+  connectedAt?: number;
   /** How many members had left the channel when the envelope was sealed. */
   leavers?: number;
   /** What the envelope holds if that is no message, and must be sealed again should the envelope be withdrawn. */
