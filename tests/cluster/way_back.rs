@@ -16,8 +16,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// The envelopes that the lasting workspace gets in each turn.
-const ENVELOPES_PER_TURN: usize = 600;
+/// The envelopes that the lasting workspace gets before each deletion, and again after it. Only both together are
+/// enough for an id file.
+const ENVELOPES_PER_STEP: usize = 600;
 /// How many of its oldest envelopes it then deletes.
 const DROPPED_PER_TURN: usize = 100;
 const IN_FLIGHT_MAX: usize = 200;
@@ -28,9 +29,8 @@ const UNSIGNED: Signature = Signature([0; 64]);
 async fn each_release_serves_what_the_other_has_written_compacted_and_erased() {
     let mut cluster = Cluster::embedded().await;
     let node = &mut cluster[0];
-    // On one shard, the workspaces share the log's segments. With so little memory, duplicates are looked for on disk.
+    // On one shard, the workspaces share the log's segments.
     node.set("DROVER_SHARDS", "1")
-        .set("DROVER_INDEX_BYTES", "8192")
         .set("DROVER_ERASE_INTERVAL", "1s")
         .start();
     let mut lasting = Tenant::found(node).await;
@@ -41,7 +41,7 @@ async fn each_release_serves_what_the_other_has_written_compacted_and_erased() {
         for tenant in &mut leaving {
             tenant.write(node, &new_ids(20)).await;
         }
-        lasting.write(node, &new_ids(ENVELOPES_PER_TURN)).await;
+        lasting.write(node, &new_ids(ENVELOPES_PER_STEP)).await;
 
         // The deleted records lie among live ones, so erasing them takes a compaction.
         let store = node.folder.join("store");
@@ -53,6 +53,11 @@ async fn each_release_serves_what_the_other_has_written_compacted_and_erased() {
         node.command(&["workspace", "delete", &deleted.team.name, "--yes"]);
         let dropped = lasting.drop_oldest(node).await;
         until("they are erased", || !doomed.iter().any(|id| holds(&store, *id)));
+
+        lasting.write(node, &new_ids(ENVELOPES_PER_STEP)).await;
+        until("there are id files to become stale", || {
+            fs::read_dir(node.folder.join("ids")).is_ok_and(|mut entries| entries.next().is_some())
+        });
 
         node.stop();
         node.program = next_program;
