@@ -86,6 +86,7 @@ async function receiveNew(channel: Channel, envelope: Envelope, hash: string): P
   if (opened instanceof Error || !opened.payload) return passOver(channel, envelope, opened);
 
   // Any member can encrypt another's old payload under that author's next key, so a repeat must not use the key up.
+  // The author's real next message could not be decrypted otherwise.
   const arrival = { author: opened.author, payload: opened.payload, envelope };
   if (!isNewLink(channel, arrival)) return receiveRepeat(channel, arrival).then(() => true);
   if (!opened.useKey()) return passOver(channel, envelope, opened);
@@ -211,7 +212,10 @@ async function receivePayload(channel: Channel, arrival: Arrival): Promise<void>
   else await receiveNote(channel, arrival);
 }
 
-/** Tells the monitor that a member has written, and so is expected to attest. */
+/**
+ * Tells the monitor that a member has written. A writer is expected to attest, that is to report which messages it has
+ * seen, so that a relay which withholds some is found out. `wrote` starts that expectation, and `heard` meets it.
+ */
 function noteActivity({ monitor }: Channel, { author, payload }: Arrival): void {
   const now = Date.now();
   // An author that has seen nothing yet has nothing to attest, so its first payload stands for that.
