@@ -181,6 +181,9 @@ pub(crate) fn request_with_retries(
 
 /// The operator key of the relay that has the store.
 pub(crate) fn read_key(config: &Config) -> Result<String, Failure> {
+    if config.names_listener_of_other_relay() {
+        refuse_beside_a_relay(config)?;
+    }
     operator_key::read(&config.data_dir()).or_else(|error| {
         // If the data folder has files of another user, that is the more helpful error.
         check_owners(config)?;

@@ -212,6 +212,33 @@ fn the_served_store_is_no_former_one_after_a_move_to_the_default_place() {
 }
 
 #[test]
+fn a_command_does_not_act_on_another_relay_of_the_same_data_folder() {
+    let machine = Machine::moved_to_a_snapshot();
+    let start = |variables: &[(&str, &str)]| {
+        let mut command = machine.command(machine.top.path(), "serve", variables);
+        let mut relay = Process::start(command.envs([HOSTNAME])).unwrap();
+        assert!(relay.await_output(launch::is_listening, TIMEOUT, drop).is_ok());
+        relay
+    };
+    let real_store = (STORE, &*machine.url("data/store"));
+    let trial_store = (STORE, &*machine.url("moved"));
+    let trial_listener = ("WEALD_RELAY_OBSERVABILITY_LISTEN", &*free_address());
+    let _real = start(&[real_store]);
+    let _trial = start(&[
+        trial_store,
+        trial_listener,
+        ("WEALD_RELAY_LISTEN", &free_address()),
+    ]);
+
+    for mixed_up in [&[trial_store][..], &[real_store, trial_listener]] {
+        machine.run("export wrong.tar", mixed_up, 69);
+        machine.run("import --replace-workspace relay.example old.tar", mixed_up, 69);
+    }
+    machine.run("export real.tar", &[], 0);
+    machine.run("export trial.tar", &[trial_store, trial_listener], 0);
+}
+
+#[test]
 fn a_link_to_the_default_store_is_no_other_store() {
     let machine = Machine::new();
     machine.run("migrate", &[], 0);

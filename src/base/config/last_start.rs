@@ -39,6 +39,9 @@ struct LastStart {
     /// or the first one's successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     second_store: Option<String>,
+    /// The [name](store_name) of the store that each of these relays served, by the address of its private listener.
+    #[serde(default)]
+    listeners: BTreeMap<String, String>,
     /// Whether the default store has been [marked](stores) as the former one, if it was that.
     #[serde(default)]
     has_marked: bool,
@@ -97,6 +100,11 @@ impl LastStart {
         Ok(Self {
             store: store_name(config),
             second_store: None,
+            listeners: [(
+                config.address(Key::ObservabilityListen).to_string(),
+                store_name(config),
+            )]
+            .into(),
             has_marked: false,
             working_dir: env::current_dir()?,
             settings_file,
@@ -249,6 +257,7 @@ impl Config {
                 if is_second && !first.has_served(self) && stores::may_be_held(self, &first.store) =>
             {
                 first.second_store = Some(start.store);
+                first.listeners.extend(start.listeners);
                 return first.write(self);
             }
             _ => {}

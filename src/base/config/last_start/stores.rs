@@ -131,6 +131,20 @@ impl Config {
         }
     }
 
+    /// Whether two relays share the data folder, and these settings name the store of one but the private listener of
+    /// the other. Both accept the folder's operator key, so a request would act on the wrong store.
+    pub(crate) fn names_listener_of_other_relay(&self) -> bool {
+        let Some(last) = LastStart::read(self) else {
+            return false;
+        };
+        let own = store_name(self);
+        let address = self.address(Key::ObservabilityListen).to_string();
+        let Some(served) = last.listeners.get(&address) else {
+            return false;
+        };
+        *served != own && last.listeners.values().any(|store| *store == own) && may_be_held(self, served)
+    }
+
     /// Guards a command that is about to use the object store of these settings.
     ///
     /// # Errors
