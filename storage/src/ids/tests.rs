@@ -1,5 +1,7 @@
 //! The id files on a real file system.
 
+#![allow(clippy::unwrap_used)]
+
 use super::*;
 use crate::stream::{Kind, Stream};
 use std::fs;
