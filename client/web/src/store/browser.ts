@@ -30,6 +30,9 @@ const JOURNAL = "journal";
 const STAMP = "stamp";
 const VERSION = 2;
 
+/** The message for a page that finds other contents in its database than it has left there. */
+const TAKEN_OR_ERASED = "This device has been opened in another tab, or the browser has erased it. Reload the page.";
+
 interface Tables {
   state: IDBObjectStore;
   journal: IDBObjectStore;
@@ -65,10 +68,7 @@ export function browserStore(name: string, { takeOver = false }: { takeOver?: bo
     });
 
     // The new stamp is there already if an attempt was committed just before its connection was cut.
-    if (found.result !== stamp && found.result !== next) {
-      const message = "This device has been opened in another tab, or the browser has erased it. Reload the page.";
-      throw new RoomError("store-failed", message);
-    }
+    if (found.result !== stamp && found.result !== next) throw new RoomError("store-failed", TAKEN_OR_ERASED);
     stamp = next;
     isCleared = false;
   }
@@ -100,9 +100,13 @@ export function browserStore(name: string, { takeOver = false }: { takeOver?: bo
 
     async read(first, end) {
       firstKey ??= await keyAt("next");
-      if (firstKey === undefined || first >= end) return [];
+      if (first >= end) return [];
+      if (firstKey === undefined) throw new RoomError("store-failed", TAKEN_OR_ERASED);
+
       const range = IDBKeyRange.bound(firstKey + first, firstKey + end - 1);
-      return (await database.transact("readonly", ({ journal }) => journal.getAll(range))).result as string[];
+      const { result } = await database.transact("readonly", ({ journal }) => journal.getAll(range));
+      if (result.length < end - first) throw new RoomError("store-failed", TAKEN_OR_ERASED);
+      return result as string[];
     },
 
     async save(text, records) {
