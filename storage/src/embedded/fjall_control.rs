@@ -1,7 +1,7 @@
 //! The embedded store's control store: control records and the directory in a fjall database, with `SYNCED`
 //! ([`super::synced`]) beside it. This file creates, opens and closes it and keeps its health flags. Opening audits the
 //! files first, and refuses a database that lacks an acknowledged commit. Writes then queue for one
-//! [`committer`] thread and reads for the [`readers`]; a request that finds its queue full
+//! [committer](super::committer) thread and reads for the [`readers`]; a request that finds its queue full
 //! fails as not committed.
 
 use super::committer::{Committer, Request, State};
