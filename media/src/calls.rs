@@ -308,7 +308,8 @@ pub(crate) mod internal {
         ) -> Result<(), JoinRefused> {
             let life = self
                 .table
-                .insert(mono_ms, call_id, group, &self.dropped, may_open)?;
+                .insert(mono_ms, call_id, group, &self.dropped, may_open)?
+                .ok_or(JoinRefused::OtherGroup)?;
             let call = Call {
                 group,
                 participants: vec![who],

@@ -2,7 +2,6 @@
 //! lock. Whatever happens within a call only updates its [`LastActivity`].
 
 use crate::activity::LastActivity;
-use crate::calls::JoinRefused;
 use crate::sources::Sources;
 use drover_wire::id::{CallId, GroupId};
 use hashbrown::HashMap;
@@ -110,19 +109,21 @@ impl CallTable {
 
     /// Opens a call that its group's shard does not have, unless the id is taken or `may_open` refuses. That function is
     /// given the number of open calls. If the call is ever dropped for being idle, its id is added to `dropped`.
-    pub(crate) fn insert(
+    ///
+    /// Returns `None` if another group has a call with this id.
+    pub(crate) fn insert<E>(
         &self,
         mono_ms: u64,
         call_id: CallId,
         group: GroupId,
         dropped: &DroppedCalls,
-        may_open: impl FnOnce(usize) -> Result<(), JoinRefused>,
-    ) -> Result<Arc<LastActivity>, JoinRefused> {
+        may_open: impl FnOnce(usize) -> Result<(), E>,
+    ) -> Result<Option<Arc<LastActivity>>, E> {
         let mut calls = self.calls();
         self.drop_idle(&mut calls, mono_ms);
         if let Some(entry) = calls.by_id.get(&call_id) {
             debug_assert!(entry.group != group, "a call of a group is on the group's shard");
-            return Err(JoinRefused::OtherGroup);
+            return Ok(None);
         }
         may_open(calls.by_id.len())?;
 
@@ -137,7 +138,7 @@ impl CallTable {
         calls.by_id.insert(call_id, entry);
         calls.checks.insert((check_ms, call_id));
         self.next_check_ms.fetch_min(check_ms, Ordering::Relaxed);
-        Ok(life)
+        Ok(Some(life))
     }
 
     /// Whether the id is taken by another group's call.
