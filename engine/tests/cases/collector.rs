@@ -485,6 +485,7 @@ fn tombstones_are_deleted_once_they_have_no_effect() {
         ),
     );
     let live = |w: &World| keys(w, "ws:one", b"invite/") - 1; // but for the relay's own
+    let seats_of = |token: u8| [&b"seat/"[..], &[token; 16]].concat();
     later(&mut w, 60 * MINUTE_MS - 1);
     pass(&mut w, false);
     assert_eq!((live(&w), tokens(&w).len()), (3, 4));
@@ -492,16 +493,16 @@ fn tombstones_are_deleted_once_they_have_no_effect() {
     later(&mut w, 1);
     pass(&mut w, false);
     assert_eq!(
-        (live(&w), keys(&w, "ws:one", b"seat/\x01")),
+        (live(&w), keys(&w, "ws:one", &seats_of(1))),
         (2, 0),
         "the revoked one"
     );
-    assert!(!tokens(&w).contains(&1));
+    assert_eq!(tokens(&w).len(), 3);
     // The spent invite's device has a grant from the longer invite, which revoking the spent one would still void.
     later(&mut w, 60 * MINUTE_MS);
     pass(&mut w, false);
     assert_eq!((live(&w), tokens(&w).len()), (0, 1));
-    for prefix in [&b"seat/\x02"[..], b"seat/\x03", b"commit/", b"attempt/"] {
+    for prefix in [&seats_of(2)[..], &seats_of(3)[..], b"commit/", b"attempt/"] {
         assert_eq!(keys(&w, "ws:one", prefix), 0);
     }
     // The grant of the revoked one's device stays void, and stays stored.
