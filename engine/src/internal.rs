@@ -6,6 +6,7 @@ pub use crate::core::outbox::internal::OutboxExt;
 pub use crate::core::paged::PagedVec;
 pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::core::refused::{ConnPhase, RefusedRequest};
+pub use crate::core::store::internal::{IdOutput, IdTask};
 pub use crate::skald::records::namespace_of;
 pub use crate::weald::blob::operator::{ClaimedObject, ReferencesExt};
 pub use crate::weald::ids::{workspace_id, workspace_name};

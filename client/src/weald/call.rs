@@ -50,7 +50,8 @@ pub enum CallEvent {
 /// the body given to [`Call::join`], which the group's subscribers receive.
 pub struct Call {
     connection: Connection,
-    rejoin: Rejoin,
+    /// Boxed, so that its interior mutability does not change the auto traits of this promised type.
+    rejoin: Box<Rejoin>,
     call_id: CallId,
     group: GroupId,
     epoch: u64,
@@ -90,7 +91,7 @@ impl Call {
             body,
         });
         Ok(Self {
-            rejoin: Rejoin::new(&connection, answer, began.elapsed()),
+            rejoin: Box::new(Rejoin::new(&connection, answer, began.elapsed())),
             connection,
             call_id,
             group,

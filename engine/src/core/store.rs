@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, Names, Outcome};
-use drover_storage::internal::ids;
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Kind, Listed, Part, Stream};
 use drover_storage::{Done, Generation, Partition, RealmId, Records, Store, StoreError};
@@ -55,7 +54,7 @@ pub enum Request {
     Names(Names),
     /// Not promised. A job for the id files beside the store, which only Drover's own hosts have.
     #[doc(hidden)]
-    Ids(Box<ids::Task>),
+    Ids(internal::IdTask),
 }
 
 /// The answer to the [`Request`] of the same name. `Take` is answered by `Head`, `ReadSeqs` by `Read`, and
@@ -79,7 +78,7 @@ pub enum Answer {
     Names(Result<Vec<DirectoryEntry>, StoreError>),
     /// Not promised.
     #[doc(hidden)]
-    Ids(ids::Output),
+    Ids(internal::IdOutput),
 }
 
 impl Request {
@@ -147,4 +146,14 @@ impl Request {
 fn numbers_ascend(part: &Part) -> bool {
     part.appends
         .is_sorted_by(|a, b| a.stream != b.stream || a.seq < b.seq)
+}
+
+/// The contents of the variants that are not promised. The name of this module keeps those variants out of `api/`.
+pub(crate) mod internal {
+    use drover_storage::internal::ids;
+
+    /// A job for the id files.
+    pub type IdTask = Box<ids::Task>;
+    /// The result of such a job.
+    pub type IdOutput = ids::Output;
 }
