@@ -78,3 +78,9 @@ test("an hour of traffic without any attestation is a warning about the relay", 
   assert.deepEqual(play([{}, {}, { wrote: ["bob"] }, {}]), ["", "", "", "all"]);
   assert.deepEqual(play([{}, {}, {}, {}, {}]), ["", "", "", "", ""]);
 });
+
+test("a device that falls asleep between a message and its attestation waits for a round before it warns", () => {
+  const asleep = [{}, {}, { wrote: ["bob"], lasts: 100 }];
+  assert.deepEqual(play([...asleep, { bob: {} }]), ["", "", "", ""]);
+  assert.deepEqual(play([...asleep, {}]), ["", "", "", "all"]);
+});

@@ -118,12 +118,14 @@ export class Monitor {
   finishRound(view: View, now: number): string[] {
     const suspects = view.attesters.filter((member) => this.disagrees(member, view) || this.isSilent(member));
 
-    // The member that was seen writing gets a whole round in which to attest.
+    // The member that was seen writing gets a whole round in which to attest. If this device has slept or its clock has
+    // jumped, that round begins again, because the attestation may still be on its way.
+    const rounds = Math.floor((now - this.startedAt) / ROUND_MS);
+    if (rounds > 1 && this.unattestedAt !== undefined) this.unattestedAt = now;
     const isTotalSilence = now - this.heardAt >= SILENCE_MS_MAX && now - (this.unattestedAt ?? now) >= ROUND_MS;
     if (isTotalSilence) suspects.push("");
 
     // After a sleep, the finished round is not the one directly before the next.
-    const rounds = Math.floor((now - this.startedAt) / ROUND_MS);
     this.before = rounds === 1 ? this.current : new Round();
     this.current = new Round();
     this.startedAt += rounds * ROUND_MS;

@@ -109,8 +109,10 @@ export async function leaveInviteOpen(stage: Stage): Promise<void> {
   const host = stage.random.pick(stage.honestHosts);
   if (!host) return;
   await stage.call(host, "leaves an invite open", async () => {
-    const invite = await host.room.invite();
-    for (const { name, isHost } of host.room.members) {
+    // The host may have gone away by the time the invite is made.
+    const { room } = host;
+    const invite = await room.invite();
+    for (const { name, isHost } of room.members) {
       const person = stage.personNamed(name);
       if (isHost && person?.isDishonest) person.knownInvites.push(invite);
     }
