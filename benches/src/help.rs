@@ -134,6 +134,7 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
     };
     if let [default] = flag.get_default_values()
         && flag.get_action().takes_values()
+        && !text.contains("[default: ")
     {
         let _ = write!(text, " [default: {}]", default.to_string_lossy());
     }

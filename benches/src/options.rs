@@ -283,7 +283,11 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', value_parser = at_least_one, help_heading = WORKLOAD)]
     pub(crate) workspaces: Vec<usize>,
 
-    /// What to measure; a list (cluster, hosted, peers) [default: all; hosted the mixed traffic alone]
+    /// Numbers of shards; a list (shards) [default: 1,4,16,64, and one for each core if that is more]
+    #[arg(long, value_delimiter = ',', value_parser = at_least_one, help_heading = WORKLOAD)]
+    pub(crate) shards: Vec<usize>,
+
+    /// What to measure; a list (cluster, hosted, peers, shards) [default: all; hosted the mixed traffic alone]
     #[arg(long, value_enum, value_delimiter = ',', help_heading = WORKLOAD)]
     pub(crate) parts: Vec<Part>,
 
@@ -500,6 +504,10 @@ pub(crate) mod tests {
             // Only `fanout-paced` takes a rate, and only `cluster` takes a lease.
             "peers --spawn --parts fanout --rate 5",
             "ingest --spawn --lease 2",
+            // `shards` starts its own relays, and needs a database for two of its parts.
+            "shards --url ws://h --keys k",
+            "shards --spawn --parts forwarding",
+            "shards --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/in_use",
             // `cluster` needs a database URL with the keyspace `{name}`, and takes one number of workspaces.
             "cluster --spawn",
             "cluster --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/in_use",

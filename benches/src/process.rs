@@ -54,8 +54,19 @@ pub(crate) struct Division {
     pub(crate) busiest_ns: Option<u64>,
     /// The time for which each shard worked.
     pub(crate) shard_ns: Vec<u64>,
+    /// Every thread of a server on this machine.
+    pub(crate) threads: Vec<ThreadTime>,
     /// Whether the server has reported the figures itself. It does not report how long it waited for a core.
     pub(crate) is_remote: bool,
+}
+
+/// The time for which one thread worked.
+#[derive(Clone, Debug)]
+pub(crate) struct ThreadTime {
+    /// The position of the thread's process among those that are measured as one.
+    pub(crate) process: usize,
+    pub(crate) name: String,
+    pub(crate) ran_ns: u64,
 }
 
 impl Process {
@@ -89,7 +100,7 @@ impl Process {
     pub(crate) fn threads_named(&self, prefix: &str) -> Result<Vec<Self>, Error> {
         let dirs = self.thread_dirs()?.into_iter();
         Ok(dirs
-            .filter(|dir| is_named(dir, prefix))
+            .filter(|dir| name_of(dir).starts_with(prefix))
             .map(Self::Thread)
             .collect())
     }
@@ -160,9 +171,17 @@ impl Process {
         for dir in self.thread_dirs()? {
             let ran_ns = now.of_thread_since(&dir, mark).ran_ns;
             division.busiest_ns = division.busiest_ns.max(Some(ran_ns));
-            if is_named(&dir, SHARD_THREAD) {
+            let name = name_of(&dir);
+            if name.starts_with(SHARD_THREAD) {
                 division.shard_ns.push(ran_ns);
             }
+
+            let process = self.proc_dirs().iter().position(|parent| dir.starts_with(parent));
+            division.threads.push(ThreadTime {
+                process: process.unwrap_or(0),
+                name,
+                ran_ns,
+            });
         }
         Ok((now.since(mark), division))
     }
@@ -226,9 +245,10 @@ impl CpuMark {
     }
 }
 
-/// Whether the name of the thread with this directory in /proc starts with `prefix`.
-fn is_named(dir: &Path, prefix: &str) -> bool {
-    fs::read_to_string(dir.join("comm")).is_ok_and(|name| name.starts_with(prefix))
+/// The name of the thread with this directory in /proc. It is empty if the thread has ended.
+fn name_of(dir: &Path) -> String {
+    let name = fs::read_to_string(dir.join("comm")).unwrap_or_default();
+    name.trim_end().to_owned()
 }
 
 /// The CPU time of the calling thread.

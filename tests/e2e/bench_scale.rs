@@ -1,6 +1,6 @@
-//! `drover bench` with more clients than it may open files.
+//! `drover bench` at a large scale: with more clients than it may open files, and with more shards than cores.
 
-use crate::bench::{Files, figure, read, rows};
+use crate::bench::{Files, bench, figure, read, rows};
 use drover_test_support::relay::program;
 use std::process::{Command, Output};
 
@@ -59,4 +59,23 @@ fn a_measurement_that_cannot_fit_is_refused_before_it_starts() {
             "{said}"
         );
     }
+}
+
+#[test]
+fn each_load_of_shards_reports_its_threads_and_sends_have_a_ceiling() {
+    let files = Files::new();
+    let json = files.shown("a.json");
+    let load = "--seconds 0.2 --connections 2 --window 4 --calls 1 --frames 10 --envelopes 20";
+    bench(&format!("shards --spawn --shards 3 {load} --json {json}"), 0);
+
+    let report = read(&files.path("a.json"));
+    for name in ["shards-send", "shards-replay", "shards-call", "shards-login"] {
+        let row = rows(&report, name)[0];
+        assert_eq!(figure(row, "threads_shard_count"), 3.0, "{name}");
+        assert!(figure(row, "threads_shard_percent") > 0.0, "{name}");
+    }
+    let sends = rows(&report, "shards-send")[0];
+    assert!(figure(sends, "ceiling_shards") <= figure(sends, "threads_log_ceiling_shards"));
+    let answer = report["answer"].as_str().unwrap();
+    assert!(answer.starts_with("With the pools of 3 shards"), "{answer}");
 }

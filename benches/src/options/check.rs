@@ -45,6 +45,25 @@ impl Options {
             return usage("--lease is for cluster");
         }
 
+        if self.scenario.name == "shards" {
+            let lists = [
+                self.calls.len(),
+                self.participants.len(),
+                self.frames.len(),
+                self.size.len(),
+            ];
+            if !self.is_spawned() || lists.iter().any(|length| *length > 1) {
+                return usage(
+                    "shards needs --spawn, and takes no list of --calls, --participants, --frames or --size",
+                );
+            }
+            let needs_database =
+                self.parts.contains(&Part::Database) || self.parts.contains(&Part::Forwarding);
+            if needs_database || self.env.iter().any(|pair| pair.starts_with(env::URL)) {
+                env::hosts(self)?;
+            }
+        }
+
         if let Some(part) = self
             .parts
             .iter()

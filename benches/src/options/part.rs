@@ -44,6 +44,20 @@ pub(crate) enum Part {
     Listener,
     /// call-paths: the speaker is behind the link, and uses the Rust client library
     Speaker,
+    /// shards: the load of `ingest`
+    Sends,
+    /// shards: the load of `replay`
+    Replays,
+    /// shards: the load of `media`
+    Calls,
+    /// shards: the load of `open`
+    Logins,
+    /// shards: on the embedded store
+    Embedded,
+    /// shards: on the database that --env names
+    Database,
+    /// shards: on that database, through a second node
+    Forwarding,
 }
 
 impl Part {
@@ -53,6 +67,13 @@ impl Part {
             Self::Console | Self::Pages | Self::Flood | Self::Delete | Self::Scale => "hosted",
             Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media => "peers",
             Self::Listener | Self::Speaker => "call-paths",
+            Self::Sends
+            | Self::Replays
+            | Self::Calls
+            | Self::Logins
+            | Self::Embedded
+            | Self::Database
+            | Self::Forwarding => "shards",
             _ => "cluster",
         }
     }

@@ -85,6 +85,7 @@ impl Options {
             generators = Vec::new();
             envelopes = None;
             workspaces = Vec::new();
+            shards = Vec::new();
             missing = super::MISSING;
         }
         args
@@ -306,6 +307,20 @@ pub(crate) static USAGES: &[Usage] = &[
             ("workspaces", "Workspaces [default: 1000]"),
             ("rate", "SENDs per second of the part mix [default: 500]"),
             ("lease", "The nodes' lease [default: 8]"),
+        ],
+    },
+    Usage {
+        example: "shards --spawn --shards 2,64 --parts sends,replays",
+        headings: &[CALLS, TRANSPORTS, SPAWNED],
+        flags: &[
+            SECONDS, WINDOW,
+            ("shards", "Numbers of shards; a list [default: 1,4,16,64, and one for each core if that is more]"),
+            ("parts", "The loads and stores to measure; a list [default: all loads, on all stores that are there]"),
+            ("connections", "Writers on each shard [default: 16]"),
+            ("calls", "Calls on each shard [default: 40, or fewer without two cores for each shard]"),
+            ("envelopes", "Envelopes in the log that each shard replays [default: 2000]"),
+            ("size", "Ciphertext of one envelope, bytes [default: 256; replay 1024]"),
+            ("runs", "Runs of each variant; medians and spread are shown [default: 1]"),
         ],
     },
     Usage {

@@ -141,6 +141,10 @@ pub(super) fn sentence(document: &Document) -> String {
         return "Nothing was measured.".to_owned();
     };
 
+    if let Some(ceiling) = super::threads::sentence(document) {
+        return ceiling;
+    }
+
     // Only the rows with the first one's name are compared, because the others measure something else.
     let alike: Vec<&RowDocument> = results
         .iter()

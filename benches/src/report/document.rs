@@ -18,7 +18,8 @@ pub(crate) const SCHEMA: &str = "drover-bench/1";
 pub(crate) type Figures = BTreeMap<String, f64>;
 
 /// The order in which a row's settings are shown. Settings that are not listed here come last.
-const SHOWN: [&str; 11] = [
+const SHOWN: [&str; 12] = [
+    "store",
     "driver",
     "transport",
     "calls",
@@ -368,7 +369,7 @@ impl RowDocument {
 /// A setting as part of a label, or `None` if it is not worth mentioning.
 pub(crate) fn phrase(name: &str, setting: &Setting) -> Option<String> {
     Some(match name {
-        "calls" | "workspaces" | "envelopes" => format!("{setting} {name}"),
+        "calls" | "workspaces" | "envelopes" | "shards" => format!("{setting} {name}"),
         "participants" => format!("of {setting}"),
         "senders" => format!("{setting} sending"),
         "frames_per_s" => format!("{setting}/s"),

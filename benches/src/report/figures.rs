@@ -224,6 +224,19 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
         &["compact", "blob-send"],
         &[key!("p99_times", "p99 / idle p99", 2), P99, IDLE_P99],
     ),
+    (
+        &["shards-send", "shards-replay", "shards-call", "shards-login"],
+        &[
+            RATE,
+            CPU,
+            key!("server_cores", "server", 2),
+            key!("generator_cores", "client", 2),
+            key!("ceiling_shards", "ceiling", 0),
+            key!("ceiling_low_shards", "low", 0),
+            key!("ceiling_even_shards", "even", 0),
+            key!("shared_cpu_us", "its pool", "µs", 2),
+        ],
+    ),
     (&["wakes"], &[RATE, LOST, P50, P99, CPU]),
     (&["join-send", "backup-add"], &[P99_RATIO, P99, RATE]),
     (

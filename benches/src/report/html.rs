@@ -107,6 +107,7 @@ fn body(xml: &mut Xml, document: &Document) {
             .unwrap_or(HEADLINE_FIGURES.len())
     });
     shown.tables(xml, "Results", all);
+    super::threads::add_to_page(xml, &document.rows);
 
     let call_quality: Vec<_> = LISTENER
         .iter()

@@ -10,6 +10,7 @@
 //! | [`labels`] | labels that distinguish rows, and sweeps |
 //! | [`answer`] | the result in a sentence |
 //! | [`drift`] | remarks on runs that were not steady |
+//! | [`threads`] | each kind of thread's share of the CPU time |
 //! | [`html`] | the page of a measurement |
 //! | [`page`] | the frame and tables of any page |
 //! | [`chart`] | plots |
@@ -27,6 +28,7 @@ pub(crate) mod labels;
 mod link;
 pub(crate) mod page;
 pub(crate) mod text;
+mod threads;
 pub(crate) mod xml;
 
 use crate::error::{Doing as _, Error};

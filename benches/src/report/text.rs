@@ -3,7 +3,7 @@
 use super::bounds;
 use super::document::{Document, Multiple, RowDocument};
 use super::figures::{self, Direction, Figure};
-use super::labels;
+use super::{labels, threads};
 use std::fmt::Write as _;
 
 /// The longest line on a terminal.
@@ -67,6 +67,9 @@ const COLUMNS: &[Column] = &[
     column("times_sink", "p99 / that", 2),
     column("p99_added_ms", "p99 added, ms", 2),
     column("link_share", "link threads' share of CPU", 2),
+    column("ceiling_shards", "ceiling, shards", 0),
+    column("ceiling_low_shards", "low", 0),
+    column("ceiling_even_shards", "even", 0),
     column("served_s", "served after s", 1),
     column("creating_s", "created in s", 1),
     column("generator_cpu_ms_per_1000", "generator CPU ms per 1000", 2),
@@ -208,6 +211,11 @@ pub(super) fn plain(document: &Document) -> String {
             &has(way.throughput.name),
             way.figures().map(Column::of).iter().collect(),
         );
+    }
+
+    if let Some(lines) = threads::table(rows) {
+        aligned(&mut out, &lines);
+        let _ = writeln!(out, "\n{}", threads::LEGEND);
     }
 
     for (row, label) in rows.iter().zip(labels::short(rows)) {
@@ -432,13 +440,14 @@ pub(super) fn markdown(document: &Document) -> String {
 
     for way in Direction::busy(&document.rows) {
         let columns = way.figures().map(Column::of);
-        let mut lines = cells(way.title, &document.rows, |_| true, &Vec::from_iter(&columns));
-        let rules = ["---"].into_iter().chain(lines[0][1..].iter().map(|_| "--:"));
-        lines.insert(1, rules.map(str::to_owned).collect());
-        out.push('\n');
-        for cells in lines {
-            line(&mut out, cells.into_iter());
-        }
+        markdown_table(
+            &mut out,
+            cells(way.title, &document.rows, |_| true, &Vec::from_iter(&columns)),
+        );
+    }
+    if let Some(lines) = threads::table(&document.rows) {
+        markdown_table(&mut out, lines);
+        let _ = writeln!(out, "\n{}", threads::LEGEND);
     }
 
     if document.ratios().next().is_some() {
@@ -470,6 +479,16 @@ pub(super) fn markdown(document: &Document) -> String {
     }
     let _ = writeln!(out, "\n{}", document.answer);
     out
+}
+
+/// Appends a table whose first line is its header, and whose first column has the labels.
+fn markdown_table(out: &mut String, mut lines: Vec<Vec<String>>) {
+    let rules = ["---"].into_iter().chain(lines[0][1..].iter().map(|_| "--:"));
+    lines.insert(1, rules.map(str::to_owned).collect());
+    out.push('\n');
+    for cells in lines {
+        line(out, cells.into_iter());
+    }
 }
 
 fn conditions(out: &mut String, document: &Document) {

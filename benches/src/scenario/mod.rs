@@ -22,6 +22,7 @@ mod open;
 mod paths;
 mod recon;
 mod replay;
+mod shards;
 mod skald;
 mod spread;
 mod stall;
@@ -34,8 +35,8 @@ mod wakes;
 mod writer;
 
 pub(crate) use crate::threads::joined;
+pub(crate) use media::emodel;
 pub(crate) use media::serve::run as serve_as_generator;
-pub(crate) use media::{emodel, with_presets};
 
 use crate::error::Error;
 use crate::link::Target;
@@ -263,6 +264,16 @@ impl Bench {
         let relay = self.relay.as_ref();
         relay.ok_or_else(|| Error::Usage("--spawn is needed".into()))
     }
+}
+
+/// Returns a copy of the options, with the defaults that are particular to their scenario.
+pub(crate) fn with_presets(args: &Options) -> Options {
+    let mut args = media::with_presets(args);
+    // One round of `shards` already has sixteen runs on each store.
+    if args.scenario.name == "shards" && !args.stated.contains(&"runs".into()) {
+        args.runs = 1;
+    }
+    args
 }
 
 /// How long a load that keeps a fixed number of requests in flight runs before it is measured. Over the emulated

@@ -25,12 +25,7 @@ const READ_BYTES: usize = 4096;
 pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
     let bench = Bench::enter(args, connections)?;
-    let group = bench.workspace.groups(1)[0];
-    let mut opener = Opener::new(&bench, group)?;
-    for index in 0..connections {
-        let attempt = opener.attempt(index)?;
-        opener.attempts.push(attempt);
-    }
+    let mut opener = Opener::new(&bench, connections)?;
 
     let runs = super::repeat(args, |args| {
         opener.work(ramp())?;
@@ -52,12 +47,13 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     Ok(row("open", what, runs))
 }
 
-struct Opener<'a> {
+/// Clients that log in over and over.
+pub(super) struct Opener<'a> {
     bench: &'a Bench,
     connect_groups: [GroupId; 2],
     poll: Poll,
     attempts: Vec<Attempt>,
-    opened: u64,
+    pub(super) opened: u64,
     latencies: Latencies,
 }
 
@@ -72,15 +68,23 @@ struct Attempt {
 }
 
 impl<'a> Opener<'a> {
-    fn new(bench: &'a Bench, group: GroupId) -> Result<Self, Error> {
-        Ok(Self {
+    /// Begins to open this many connections.
+    pub(super) fn new(bench: &'a Bench, connections: usize) -> Result<Self, Error> {
+        let group = bench.workspace.groups(1)[0];
+        let mut opener = Self {
             bench,
             connect_groups: bench.workspace.named(group),
             poll: Poll::new().doing("make an epoll instance")?,
             attempts: Vec::new(),
             opened: 0,
             latencies: latencies(),
-        })
+        };
+
+        for index in 0..connections {
+            let attempt = opener.attempt(index)?;
+            opener.attempts.push(attempt);
+        }
+        Ok(opener)
     }
 
     /// Begins to open the connection of this index.
@@ -111,7 +115,7 @@ impl<'a> Opener<'a> {
     }
 
     /// Runs the event loop until every connection that is being opened now has received its AUTH_ACK.
-    fn finish(&mut self) -> Result<(), Error> {
+    pub(super) fn finish(&mut self) -> Result<(), Error> {
         let now = Instant::now();
         while self.attempts.iter().any(|attempt| attempt.started < now) {
             if now.elapsed() > DRAIN_TIMEOUT {
@@ -123,7 +127,7 @@ impl<'a> Opener<'a> {
     }
 
     /// Opens one connection after another for this long.
-    fn work(&mut self, length: Duration) -> Result<(), Error> {
+    pub(super) fn work(&mut self, length: Duration) -> Result<(), Error> {
         let mut events = Events::with_capacity(1024);
         let deadline = Instant::now() + length;
         while Instant::now() < deadline {

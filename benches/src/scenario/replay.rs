@@ -49,18 +49,12 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 
 pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
-    let group = bench.workspace.groups(1)[0];
-    Ingest::fill(bench, group, size_bytes, args.stored())?;
-
-    let mut batch_max =
-        (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes))).clamp(1, BACKFILL_ENVELOPES);
-    // The first pass over the log warms the relay up. It also finds out how many envelopes the relay really sends for
-    // one SUB, which depends on how much queue space the relay reserves.
-    let warm_up = pass(args, bench, group, batch_max, Part::First)?;
-    // A lower limit would cut backfills short repeatedly, so a single short one is not taken for it.
-    if warm_up.stalls > 1 {
-        batch_max = warm_up.longest_short_backfill;
-    }
+    let Log {
+        group,
+        batch_max,
+        warm_up,
+        ..
+    } = Log::fill(args, bench)?;
 
     let runs = super::repeat(args, |args| {
         let mut passes = Vec::new();
@@ -99,6 +93,47 @@ pub(super) fn run_on(args: &Options, bench: &Bench) -> Result<Row, Error> {
 
     let what = format!("replay of {} envelopes of {size_bytes} B by SUB", args.stored());
     Ok(row("replay", what, runs))
+}
+
+/// A stored log that has been fetched once.
+pub(super) struct Log<'a> {
+    bench: &'a Bench,
+    group: GroupId,
+    /// The most envelopes that the relay sends for one SUB.
+    batch_max: usize,
+    warm_up: Pass,
+}
+
+impl<'a> Log<'a> {
+    /// Stores `--envelopes` in a new group.
+    pub(super) fn fill(args: &Options, bench: &'a Bench) -> Result<Self, Error> {
+        let size_bytes = args.size_or(SIZE_BYTES);
+        let group = bench.workspace.groups(1)[0];
+        Ingest::fill(bench, group, size_bytes, args.stored())?;
+
+        let mut batch_max = (BACKFILL_BYTES / (BACKFILL_OVERHEAD_BYTES + frame_bytes(size_bytes)))
+            .clamp(1, BACKFILL_ENVELOPES);
+        // The first pass over the log warms the relay up. It also finds out how many envelopes the relay really sends for
+        // one SUB, which depends on how much queue space the relay reserves.
+        let warm_up = pass(args, bench, group, batch_max, Part::First)?;
+        // A lower limit would cut backfills short repeatedly, so a single short one is not taken for it.
+        if warm_up.stalls > 1 {
+            batch_max = warm_up.longest_short_backfill;
+        }
+
+        Ok(Self {
+            bench,
+            group,
+            batch_max,
+            warm_up,
+        })
+    }
+
+    /// Fetches the whole log on a new connection, and returns the number of its envelopes.
+    pub(super) fn fetch(&self, args: &Options) -> Result<u64, Error> {
+        let fetched = pass(args, self.bench, self.group, self.batch_max, Part::Later)?;
+        Ok(fetched.run.ops)
+    }
 }
 
 /// One pass over the log.

@@ -127,6 +127,11 @@ impl Scenario {
             // Unless the user has chosen the transports, `idle` measures only ws, so TLS is added.
             "idle" if args.is_spawned() && args.transports.is_empty() => vec![self, named("idle-tls")],
             "cluster" => Vec::from_iter(super::cluster::selected(args).map(|run| Self { run, ..self })),
+            "shards" => Vec::from_iter(
+                super::shards::selected(args)
+                    .into_iter()
+                    .map(|run| Self { run, ..self }),
+            ),
             "hosted" if !args.parts.is_empty() => {
                 let mut parts = Vec::new();
                 // `hosted::run` measures every part but `scale`. It starts the `--against` relay itself, so the runner
@@ -404,6 +409,12 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         )
         .over(&[Transport::Ws], &[])
     },
+    Scenario::new(
+        "shards",
+        "SEND, replay, calls and logins by number of shards, and the threads that limit them (needs --spawn)",
+        nothing,
+    )
+    .demanding(super::shards::demand),
     Scenario::new(
         "skald",
         "Skald messages and presence, beside Weald",

@@ -99,7 +99,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
         let mut measured = plans
             .iter()
-            .map(|plan| media::once(args, &bench, *plan))
+            .map(|plan| media::once(args, &bench, &[], *plan))
             .collect::<Result<Vec<_>, _>>()?;
         for (name, what, other) in [
             ("chat-beside-stall", "is not read half of the time", Other::Stalls),

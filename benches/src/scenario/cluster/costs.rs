@@ -131,6 +131,7 @@ fn add_forwarded(args: &Options, rows: &mut Vec<Row>) -> Result<(), Error> {
             media::once(
                 &args.later(round),
                 &bench(owner, entry, both, media::devices(&plans))?,
+                &[],
                 *plan,
             )
         })?;

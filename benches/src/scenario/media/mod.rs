@@ -46,6 +46,7 @@ use crate::operator::limits::Needs;
 use crate::options::{Options, Side};
 use crate::settings::Settings;
 use crate::traffic::Traffic;
+use crate::workspace::Workspace;
 pub(super) use others::{baselines, coturn, coturn_capacity};
 pub(super) use plan::Plan;
 use replay::Replay;
@@ -103,9 +104,9 @@ pub(super) fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
     Ok(())
 }
 
-/// Measures one run of a plan, on new connections.
-pub(super) fn once(args: &Options, bench: &Bench, plan: Plan) -> Result<Row, Error> {
-    let run = Room::open(args, bench, &[], plan)?.measure(args, plan.calls)?;
+/// Measures one run of a plan, on new connections to the bench's workspace and the `others`.
+pub(super) fn once(args: &Options, bench: &Bench, others: &[Workspace], plan: Plan) -> Result<Row, Error> {
+    let run = Room::open(args, bench, others, plan)?.measure(args, plan.calls)?;
     Ok(with_settings(
         row("call", plan.what("MEDIA"), vec![run]),
         plan.settings(),

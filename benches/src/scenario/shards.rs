@@ -1,0 +1,158 @@
+//! Runs four loads at several numbers of shards, to find the shared threads that would stop a large server. Each shard
+//! has one workspace.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | [`loads`] | the loads of other scenarios, in all workspaces at once |
+//! | [`ceiling`] | how many shards the shared threads can serve |
+
+mod ceiling;
+mod loads;
+
+use super::cluster::nodes::{Cluster, await_settled};
+use super::cluster::tenants::FOUNDERS;
+use super::table::Measure;
+use super::{Bench, keeping, row};
+use crate::error::Error;
+use crate::keyspace::Keyspace;
+use crate::link::Target;
+use crate::measure::Row;
+use crate::operator::placement::Placement;
+use crate::options::Options;
+use crate::options::env::{self, URL};
+use crate::options::part::Part;
+use crate::process::Process;
+use crate::resources::Demand;
+use crate::spawn::Relay;
+use crate::threads::in_parallel;
+use crate::workspace::Workspace;
+use loads::LOADS;
+
+/// The default numbers of shards. A small machine runs all of them too, because only a relay with many shards has the
+/// thread pools of one.
+const COUNTS: [usize; 4] = [1, 4, 16, 64];
+
+/// Returns a measurement for each store that `--parts` names. If it names none, they are all that can be measured.
+pub(super) fn selected(args: &Options) -> Vec<Measure> {
+    let all: [(Part, Measure); 3] = [
+        (Part::Embedded, |args| at_each_count(args, "embedded", embedded)),
+        (Part::Database, |args| at_each_count(args, "database", database)),
+        (Part::Forwarding, |args| {
+            at_each_count(args, "forwarding", forwarding)
+        }),
+    ];
+
+    let mut stores = all.to_vec();
+    if all.iter().any(|(part, _)| args.parts.contains(part)) {
+        stores.retain(|(part, _)| args.parts.contains(part));
+    } else if env::hosts(args).is_err() {
+        stores.retain(|(part, _)| *part == Part::Embedded);
+    }
+    stores.into_iter().map(|(_, measure)| measure).collect()
+}
+
+pub(super) fn demand(args: &Options) -> Demand {
+    let clients = |shards: usize| loads::clients_each(args, shards).saturating_mul(shards);
+    Demand::with_own_sockets(counts(args).into_iter().map(clients).max().unwrap_or(0))
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The numbers of shards to measure.
+fn counts(args: &Options) -> Vec<usize> {
+    if !args.shards.is_empty() {
+        return args.shards.clone();
+    }
+
+    let mut counts = COUNTS.to_vec();
+    if counts.iter().all(|count| *count < cores()) {
+        counts.push(cores());
+    }
+    counts
+}
+
+/// Calls `measure` with the options of a relay for each number of shards, and adds the ceilings to its rows.
+fn at_each_count(args: &Options, store: &str, measure: Measure) -> Result<Vec<Row>, Error> {
+    let mut rows = keeping(args, |rows| {
+        for shards in counts(args) {
+            tell!("{store}, {shards} shard(s)");
+            let mut args = args.clone();
+            args.env.push(format!("DROVER_SHARDS={shards}"));
+            for mut row in measure(&args)? {
+                row.settings.insert("store".into(), store.into());
+                row.settings.insert("shards".into(), shards.into());
+                rows.push(row);
+            }
+        }
+        Ok(())
+    })?;
+
+    rows.sort_by_key(|row| std::cmp::Reverse(row.name));
+    for of_one_load in rows.chunk_by_mut(|a, b| a.name == b.name) {
+        ceiling::add_figures(of_one_load);
+    }
+    Ok(rows)
+}
+
+fn embedded(args: &Options) -> Result<Vec<Row>, Error> {
+    let mut args = args.clone();
+    args.env.retain(|pair| !pair.starts_with(URL));
+    let relay = Relay::start_without_invite(&args)?;
+    run_loads(&args, &relay, None)
+}
+
+fn database(args: &Options) -> Result<Vec<Row>, Error> {
+    let keyspace = Keyspace::new(args)?;
+    let relay = Relay::start_without_invite(&keyspace.args)?;
+    run_loads(args, &relay, None)
+}
+
+fn forwarding(args: &Options) -> Result<Vec<Row>, Error> {
+    let cluster = Cluster::new(args)?;
+    let owner_weight = 1;
+    let forwarder_weight = 0;
+    let owner = cluster.start_node(owner_weight)?;
+    let forwarder = cluster.start_node(forwarder_weight)?;
+    let slots_min = 0.0;
+    await_settled(&[&owner, &forwarder], slots_min)?;
+
+    run_loads(args, &owner, Some(&forwarder))
+}
+
+/// Founds a workspace on each shard of `owner`, and measures the selected loads. The clients connect to `forwarder` if
+/// there is one.
+fn run_loads(args: &Options, owner: &Relay, forwarder: Option<&Relay>) -> Result<Vec<Row>, Error> {
+    let mut server = Process::new(owner.pid())?;
+    let shards = server.shards()?;
+    if let Some(forwarder) = forwarder {
+        server = server.with(forwarder.pid());
+    }
+
+    let target_of = |relay: &Relay| Target::parse(&relay.url)?.over(args.transport()).tuned(args);
+    let placement = Placement::on_shards(shards);
+    let devices = loads::clients_each(args, shards);
+    let benches = in_parallel(shards, FOUNDERS, |number| {
+        let (link, code) = owner.mint_by_request(&placement.name("load", number))?;
+        Ok(Bench {
+            relay: None,
+            target: target_of(forwarder.unwrap_or(owner))?,
+            workspace: Workspace::join(&target_of(owner)?, &link, &code, devices)?,
+            server: None,
+            private: None,
+            tenancy: None,
+        })
+    })?;
+
+    let names_a_load = LOADS.iter().any(|load| args.parts.contains(&load.part));
+    keeping(args, |rows| {
+        for load in &LOADS {
+            if !names_a_load || args.parts.contains(&load.part) {
+                let run = (load.measure)(args, &server, &benches)?;
+                rows.push(row(load.name, load.what.into(), vec![run]));
+            }
+        }
+        Ok(())
+    })
+}

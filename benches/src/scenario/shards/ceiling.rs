@@ -1,0 +1,159 @@
+//! Estimates from CPU times how many shards a relay's shared threads can serve.
+//!
+//! If a thread works for 1 s while the shards together work for 20, it is full when 20 shards are. That ratio is the
+//! *ceiling*. It needs no free cores, but holds only for the pools of the relay that was measured. A machine with fewer
+//! cores than shards distorts it in two ways, and each gets a figure of its own:
+//!
+//! - Shards that take turns on a core need more time for an operation, which raises the ceiling. `ceiling_low_shards`
+//!   counts their work at the lowest cost that it had with any number of shards.
+//! - A pool that is mostly idle may leave all work to one thread, which lowers it. `ceiling_even_shards` spreads each
+//!   pool's work over all its threads.
+//!
+//! A thread that works in batches gets cheaper as it gets busier, so its true ceiling is higher. That is not
+//! extrapolated, but `shared_cpu_us` shows it from one number of shards to the next.
+
+use crate::measure::{MeasuredRun, Row};
+use crate::process::ThreadTime;
+use std::collections::BTreeMap;
+
+/// The kind of the shards' own threads.
+const SHARD: &str = "shard";
+
+/// The threads that have the same name, apart from a number.
+#[derive(Clone, Copy, Default)]
+struct Pool {
+    threads: usize,
+    ran_ns: u64,
+    busiest_ns: u64,
+}
+
+/// Adds the shares and ceilings to the rows of one load, which differ in their number of shards.
+pub(super) fn add_figures(rows: &mut [Row]) {
+    let is_measured = |run: &MeasuredRun| run.ops > 0 && run.cut_short.is_none();
+    let shard_ns_each = |run: &MeasuredRun| run.division.shard_ns.iter().sum::<u64>() as f64 / run.ops as f64;
+    let runs = rows
+        .iter()
+        .flat_map(|row| &row.runs)
+        .filter(|run| is_measured(run));
+    let cheapest_ns = runs.map(shard_ns_each).fold(f64::INFINITY, f64::min);
+
+    for run in rows.iter_mut().flat_map(|row| &mut row.runs) {
+        if is_measured(run) {
+            run.extra
+                .extend(figures(&run.division.threads, run.ops, cheapest_ns));
+        }
+    }
+}
+
+/// The figures of a run of `ops` operations. `cheapest_ns` is the least time that shards have needed for one.
+fn figures(threads: &[ThreadTime], ops: u64, cheapest_ns: f64) -> Vec<(&'static str, f64)> {
+    let pools = pools(threads);
+    let all_ns = threads.iter().map(|thread| thread.ran_ns).sum::<u64>() as f64;
+    let shards_ns = pools.get(SHARD).map_or(0, |pool| pool.ran_ns) as f64;
+
+    let mut figures: Vec<(&'static str, f64)> = Vec::new();
+    let mut busiest = Pool::default();
+    let mut even_ns = 0.0_f64;
+    for (kind, pool) in &pools {
+        let mut add = |unit: &str, value: f64| figures.push((format!("threads_{kind}_{unit}").leak(), value));
+        add("percent", 100.0 * pool.ran_ns as f64 / all_ns);
+        add("count", pool.threads as f64);
+        if kind == SHARD {
+            continue;
+        }
+
+        add("ceiling_shards", shards_ns / pool.busiest_ns as f64);
+        even_ns = even_ns.max(pool.ran_ns as f64 / pool.threads as f64);
+        if pool.busiest_ns > busiest.busiest_ns {
+            busiest = *pool;
+        }
+    }
+
+    // If no shared thread has worked, the ceilings are infinite, and the report leaves them out.
+    figures.extend([
+        ("ceiling_shards", shards_ns / busiest.busiest_ns as f64),
+        (
+            "ceiling_low_shards",
+            cheapest_ns * ops as f64 / busiest.busiest_ns as f64,
+        ),
+        ("ceiling_even_shards", shards_ns / even_ns),
+        ("shared_cpu_us", busiest.ran_ns as f64 / ops as f64 / 1e3),
+    ]);
+    figures
+}
+
+/// Groups threads by their kind. An owner and a forwarder count as one node that does the work of both, as each node
+/// behind a load balancer does.
+fn pools(threads: &[ThreadTime]) -> BTreeMap<String, Pool> {
+    let mut of_each_node = BTreeMap::<_, Pool>::new();
+    for thread in threads {
+        let pool = of_each_node
+            .entry((kind(&thread.name), thread.process))
+            .or_default();
+        pool.threads += 1;
+        pool.ran_ns += thread.ran_ns;
+        pool.busiest_ns = pool.busiest_ns.max(thread.ran_ns);
+    }
+
+    let mut pools = BTreeMap::<_, Pool>::new();
+    for ((kind, _), of_node) in of_each_node {
+        let pool = pools.entry(kind).or_default();
+        pool.threads = pool.threads.max(of_node.threads);
+        pool.ran_ns += of_node.ran_ns;
+        pool.busiest_ns += of_node.busiest_ns;
+    }
+    pools
+}
+
+/// A thread's name without the program's name and its own number.
+fn kind(name: &str) -> String {
+    let name = name.trim_start_matches("drover-");
+    let name = name.trim_end_matches(|c: char| !c.is_ascii_alphabetic());
+    name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The figures of 100 operations, which have cost the shards of another run 4 ns each.
+    fn of(threads: &[(usize, &str, u64)]) -> BTreeMap<&'static str, f64> {
+        let threads = threads.iter().map(|&(process, name, ran_ns)| ThreadTime {
+            process,
+            name: name.into(),
+            ran_ns,
+        });
+        BTreeMap::from_iter(figures(&Vec::from_iter(threads), 100, 4.0))
+    }
+
+    #[test]
+    fn the_busiest_shared_thread_sets_the_ceiling_and_not_the_busiest_pool() {
+        let figures = of(&[
+            (0, "drover-shard-0", 500),
+            (0, "drover-shard-10", 300),
+            (0, "drover-read", 40),
+            (0, "drover-read", 40),
+            (0, "drover-read", 40),
+            (0, "drover-id-write", 80),
+            (0, "drover-id-write", 0),
+        ]);
+        assert_eq!(figures["threads_shard_percent"], 80.0);
+        assert_eq!(figures["threads_read_percent"], 12.0);
+        assert_eq!(figures["threads_id_write_ceiling_shards"], 10.0);
+        assert_eq!(figures["ceiling_shards"], 10.0);
+        assert_eq!(figures["ceiling_low_shards"], 5.0);
+        assert_eq!(figures["ceiling_even_shards"], 20.0);
+    }
+
+    #[test]
+    fn a_second_node_does_not_double_the_ceiling() {
+        let figures = of(&[
+            (0, "drover-shard-0", 400),
+            (0, "drover-link", 100),
+            (1, "drover-shard-0", 400),
+            (1, "drover-link", 100),
+        ]);
+        assert_eq!(figures["ceiling_shards"], 4.0);
+        assert_eq!(figures["ceiling_even_shards"], 4.0);
+    }
+}
