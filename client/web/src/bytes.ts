@@ -15,8 +15,8 @@ const BASE64URL = encoder.encode("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrst
 const scratchSpace = new Uint8Array(4096);
 
 /**
- * Space with arbitrary contents, which the next call may hand out again. An array that is passed to the platform needs
- * memory outside the JavaScript heap, and allocating and collecting that costs more than most short conversions.
+ * Returns a temporary buffer with arbitrary contents, which the next call may hand out again. Short conversions share
+ * one buffer, because allocating an array that can be passed to the platform costs more than they do.
  */
 function scratch(length: number): Bytes {
   return length <= scratchSpace.length ? scratchSpace.subarray(0, length) : new Uint8Array(length);
@@ -79,6 +79,7 @@ export function base64url(bytes: Bytes): string {
     symbols[to + 2] = BASE64URL[(triple >> 6) & 63] ?? 0;
     symbols[to + 3] = BASE64URL[triple & 63] ?? 0;
   }
+  // The last group was filled up with zeros, and the symbols that stand only for those are cut off.
   return takeText(symbols.subarray(0, Math.ceil((4 * length) / 3)));
 }
 

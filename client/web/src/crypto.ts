@@ -18,7 +18,7 @@ export const NONCE_BYTES = 12;
 let loadedSuite: Promise<CiphersuiteImpl> | undefined;
 const signers = new WeakMap<Bytes, Promise<Identity>>();
 
-/** Cipher suite 1 of MLS. */
+/** Returns cipher suite 1 of MLS, which is loaded on first use. */
 export function suite(): Promise<CiphersuiteImpl> {
   loadedSuite ??= loadSuite();
   return loadedSuite;
@@ -73,6 +73,7 @@ export class Identity {
   static async fromSeed(seed: Bytes): Promise<Identity> {
     const encoded = concat(unhex(PKCS8_PREFIX), seed);
     const privateKey = await crypto.subtle.importKey("pkcs8", unshared(encoded), "Ed25519", true, ["sign"]);
+    // WebCrypto reveals the public key only through an export, as the field `x` of the JWK.
     const { x = "" } = await crypto.subtle.exportKey("jwk", privateKey);
     return new Identity(seed, fromBase64url(x), privateKey);
   }

@@ -1,5 +1,5 @@
-// The bounds on what a device keeps, which ordinary use does not meet. They are no setting, and are in one object only so
-// that the model test can make them small enough to be reached.
+// The bounds on what a device keeps, which ordinary use does not meet. They are no setting, and are in one object only
+// so that the model test can make them small enough to be reached.
 
 export const limits = {
   /** For how many fully read epochs a device keeps the keys, so that it can decrypt envelopes that are stored late. */

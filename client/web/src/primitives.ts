@@ -25,7 +25,8 @@ const verifiers = new Map<string, Verifier>();
 export function expandSecret(secret: Bytes, info: Bytes, length: number): Bytes {
   if (!node || length > HASH_BYTES) return expand(sha256, secret, info, length);
 
-  // Node has no HKDF-Expand of its own. Up to the hash's length, that is one HMAC of `info` and the counter 1 (RFC 5869).
+  // Node has no HKDF-Expand of its own. Up to the hash's length, that is one HMAC of `info` and the counter 1 (RFC
+  // 5869).
   const block = node.createHmac("sha256", secret).update(info).update(Uint8Array.of(1)).digest();
   return new Uint8Array(block.subarray(0, length));
 }
@@ -41,6 +42,7 @@ export async function decryptOnce(key: Bytes, nonce: Bytes, aad: Bytes, cipherte
   const decipher = node.createDecipheriv("aes-128-gcm", key, nonce, { authTagLength: TAG_BYTES });
   decipher.setAAD(aad).setAuthTag(ciphertext.subarray(-TAG_BYTES));
   const plaintext = decipher.update(ciphertext.subarray(0, -TAG_BYTES));
+  // `final` throws if the authentication tag is wrong.
   decipher.final();
   return new Uint8Array(plaintext.buffer, plaintext.byteOffset, plaintext.length);
 }
@@ -49,6 +51,7 @@ export async function decryptOnce(key: Bytes, nonce: Bytes, aad: Bytes, cipherte
 export async function verify(publicKey: Bytes, message: Bytes, signature: Bytes): Promise<boolean> {
   const name = hex(publicKey);
   const verifier = verifiers.get(name) ?? verifierFor(publicKey);
+  // A full cache is simply emptied. The keys that are still in use are imported again.
   if (verifiers.size >= PUBLIC_KEYS_MAX) verifiers.clear();
   verifiers.set(name, verifier);
   return verifier(message, signature);

@@ -42,6 +42,7 @@ export class Conversation {
   /** The members, including this device. The relay has no say in this list. */
   get members(): Member[] {
     const { device, progress, session } = this.runtime;
+    // A device that is not online itself cannot know who is, and shows nobody as online.
     const isOnline = progress.status === "online";
     return this.channel.members.map((key) => ({
       ...this.channel.describe(key),
@@ -61,9 +62,11 @@ export class Conversation {
   /** Returns the last `limit` entries, or those before an entry, oldest first. All devices have them in this order. */
   async page({ before, limit = PAGE_ENTRIES }: { before?: Entry | undefined; limit?: number } = {}): Promise<Entry[]> {
     const { context, history } = this.channel;
+    // The negated test also refuses `NaN`.
     if (!(limit >= 1)) throw new RoomError("invalid", "A page must have at least one entry.");
 
     const reading = context.turns.read(async () => {
+      // Each conversation counts its ids from 0, so the time is compared too, to recognise an entry from another one.
       const [own] = before && Number.isInteger(before.id) ? await history.range(before.id, before.id + 1) : [];
       if (own?.at !== before?.at) throw new RoomError("invalid", "This entry is not from this conversation.");
       return history.page(own?.id, Math.floor(limit));
@@ -109,6 +112,8 @@ export class Conversation {
   /** Leaves the conversation for good, after the pending messages have been sent. */
   async leave(): Promise<void> {
     const subgroup = this.channel;
+    // `Room` overrides this method. A direct message exists only once for two members, and so could not be started
+    // again.
     if (!(subgroup instanceof Subgroup) || subgroup.isDirect)
       throw new RoomError("invalid", "A direct message cannot be left.");
     await this.runtime.progress.change(() => (subgroup.state.leaving ??= "wished"));
@@ -123,6 +128,7 @@ export class Conversation {
       throw new RoomError("invalid", "This device has left the conversation.");
 
     const message = await progress.during("its store", session.outboxOf(channel).add(content));
+    // A conversation that the relay refuses for good is left at once, and its unsent messages stay pending.
     const isGivenUp = () => channel instanceof Subgroup && channel.hasLeft;
     await progress.until("the relay to store a message", () => !message.pending || isGivenUp());
     if (message.pending)

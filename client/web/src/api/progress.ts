@@ -29,8 +29,10 @@ export class Progress {
   get status(): Status {
     const { device, session } = this;
     if (device.turns.failure) return device.turns.failure.code === "removed" ? "removed" : "closed";
+    // The relay shuts out a removed member, and also a guest whose invite has ended, which never was one.
     if (session.exclusion) return session.exclusion.code === "removed" ? "removed" : "waiting";
     if (!session.live || session.isStalled) return "connecting";
+    // A device is out of step while it awaits its readmission.
     return device.room.isJoined && !device.membership.rejoin.isOutOfStep ? "online" : "waiting";
   }
 
@@ -48,7 +50,9 @@ export class Progress {
     );
   }
 
-  /** Waits until `condition` holds or the time is over. Fails if the room stops, or if the relay shuts the device out. */
+  /**
+   * Waits until `condition` holds or the time is over. Fails if the room stops, or if the relay shuts the device out.
+   */
   async until(what: string, condition: () => boolean, timeoutMs?: number): Promise<void> {
     const { device, session } = this;
     await this.during(
@@ -64,6 +68,7 @@ export class Progress {
     const timer = setTimeout(() => {
       problem = waiting(`This device is waiting for ${what}.`);
       this.slowCalls.add(problem);
+      // The application is told only when the first call becomes slow, and when the last slow one ends.
       if (this.slowCalls.size === 1) this.device.turns.notify();
     }, WAIT_MS_QUIET);
 
@@ -101,6 +106,7 @@ export class Progress {
     // The obstacles below usually pass in a moment, so they are reported only while a call is taking long.
     if (this.slowCalls.size === 0) return undefined;
     if (mustPutBack(room)) return waiting("The relay has lost part of the room, and this device is putting it back.");
+    // `unwanted` are the members that await their removal. A host removes them itself, and so waits for nobody.
     if (roster.isHost || roster.unwanted.length === 0) return undefined;
     return waiting(
       "A removed device has the room's keys. Nothing is sent until a host is online and has replaced them.",

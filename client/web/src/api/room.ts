@@ -77,7 +77,9 @@ export interface Readmission {
   removes: string[];
 }
 
-/** An end-to-end encrypted room, which is the conversation of all its members. It stays connected until it is closed. */
+/**
+ * An end-to-end encrypted room, which is the conversation of all its members. It stays connected until it is closed.
+ */
 export class Room extends Conversation {
   private readonly self: Device;
   private readonly session: Session;
@@ -115,6 +117,8 @@ export class Room extends Conversation {
       if (enrolment && !equal(enrolment.token, link.token)) {
         throw new RoomError("invalid", "This store holds a device from another invite. Use a new store for this one.");
       }
+      // An interrupted attempt has not redeemed the invite yet. It goes on with this code, in case the saved one is
+      // wrong.
       if (enrolment?.seat) enrolment.seat.code = code;
       const application = { link, code, name, store: options.store, diagnostics };
       return saved ?? Connection.during(link.relay, options, (connection) => newDevice(connection, application));
@@ -144,6 +148,7 @@ export class Room extends Conversation {
     try {
       const device = await choose(saved, diagnostics);
       if (options.relay) device.state.relay = originOf(options.relay);
+      // The seat is set for as long as the invite has not been redeemed.
       if (device.state.enrolment.seat)
         await Connection.during(device.state.relay, options, (connection) => takeSeat(device, connection));
       if (options.keepHistory !== false) await device.room.history.keepAll();
@@ -165,12 +170,18 @@ export class Room extends Conversation {
     return this.progress.status;
   }
 
-  /** Why the room has stopped, or what it or a call is waiting for, or else a warning. Unless it has stopped, it keeps trying. */
+  /**
+   * Why the room has stopped, or what it or a call is waiting for, or else a warning. Unless it has stopped, it keeps
+   * trying.
+   */
   get problem(): RoomError | undefined {
     return this.progress.problem;
   }
 
-  /** The conversations among some of the members that this device is in, oldest first. */
+  /**
+   * This device's direct messages and group conversations, oldest first. The list has neither the room itself nor those
+   * that the device has left or is leaving.
+   */
   get conversations(): Conversation[] {
     return this.self.conversations.all
       .filter(({ state }) => !state.leaving)
@@ -197,7 +208,9 @@ export class Room extends Conversation {
     }));
   }
 
-  /** The room's entries since this device joined, in the order of their arrival. `page` has the order of all devices. */
+  /**
+   * The room's entries since this device joined, in the order of their arrival. `page` has the order of all devices.
+   */
   get history(): readonly Entry[] {
     return this.self.room.history.all ?? [];
   }
@@ -228,8 +241,8 @@ export class Room extends Conversation {
 
   /**
    * Yields the other members' messages in all conversations, from the first that this device has not handled, and then
-   * waits for more. A message counts as handled when the loop asks for the next one. The loop ends when the room is closed,
-   * and on the generator's `return()`, also while it waits. It throws `removed` once the device is shut out.
+   * waits for more. A message counts as handled when the loop asks for the next one. The loop ends when the room is
+   * closed, and on the generator's `return()`, also while it waits. It throws `removed` once the device is shut out.
    */
   unhandled(): AsyncGenerator<{ message: Message | Data; conversation: Conversation }, void, undefined> {
     let isCancelled = false;
@@ -262,7 +275,7 @@ export class Room extends Conversation {
   /** Cancels an invite, given its link or its id. Resolves when the relay has revoked it. */
   async cancelInvite(linkOrId: string): Promise<void> {
     const { invites } = this.self.membership;
-    // Another host may have let the guest in while this device was away.
+    // The room is read first, because another host may have let the guest in while this device was away.
     await this.runtime.writableConnection();
     await this.progress.change(() => {
       this.requireHost();
@@ -278,8 +291,8 @@ export class Room extends Conversation {
   }
 
   /**
-   * Removes a member. If that is a host, the open invites end too. Resolves when the room has new keys and the relay has
-   * shut the device out.
+   * Removes a member. If that is a host, the open invites end too. Resolves when the room has new keys and the relay
+   * has shut the device out.
    */
   async remove(device: string): Promise<void> {
     const { membership, roster } = this.self;
@@ -291,6 +304,7 @@ export class Room extends Conversation {
       roster.remove(device);
     });
 
+    // All decided removals must be committed, and the relay's access set and invites must reflect them.
     const isDone = () => roster.certainlyUnwanted.length === 0 && membership.isRelayInformed;
     await this.progress.until("the relay to carry out a removal", isDone);
   }
@@ -306,6 +320,7 @@ export class Room extends Conversation {
 
     const isDone = () => !membership.commits.isPromoting(device) && membership.isRelayInformed;
     await this.progress.until("the relay to carry out a promotion", isDone);
+    // A promotion also ends without effect if its member is removed, or if this host is readmitted meanwhile.
     this.requireMember(device);
     if (!roster.may(device, "host")) throw new RoomError("out-of-step", "This host was out of step. Try again.");
   }
@@ -316,6 +331,7 @@ export class Room extends Conversation {
     if (this.status === "removed") return;
     await this.progress.change(() => {
       if (!room.isJoined) throw notLetIn();
+      // A device cannot commit its own removal, so another host must be there to do that.
       if (!room.members.some((key) => key !== this.device && roster.may(key, "host"))) {
         throw new RoomError("invalid", "The only host cannot leave. Make another member a host first.");
       }
@@ -325,7 +341,9 @@ export class Room extends Conversation {
     await this.progress.until("a host to let it leave", () => this.status === "removed");
   }
 
-  /** Lets a device of `readmissions` back in. Resolves when its earlier key, and so any other copy of it, is shut out. */
+  /**
+   * Lets a device of `readmissions` back in. Resolves when its earlier key, and so any other copy of it, is shut out.
+   */
   async readmit(device: string): Promise<void> {
     const { membership, roster } = this.self;
     const { commits, readmissions, rejoin } = membership;
@@ -334,17 +352,22 @@ export class Room extends Conversation {
       readmissions.grant(device);
     });
 
+    // A commit adds the new key, or else the consent is dropped because the request is no longer valid.
     const isDecided = () => roster.has(device) || !readmissions.isGranted(device);
     await this.progress.until("the relay to carry out a readmission", isDecided);
     if (!roster.has(device)) {
       throw new RoomError("invalid", "This device has been removed meanwhile, or another copy of it has been let in.");
     }
+    // The old key must then be removed, the Welcome published, and the relay's access set updated. A host that readmits
+    // itself must also have joined with its new key.
     const isDone = () =>
       !rejoin.isOutOfStep && roster.unwanted.length === 0 && !commits.owesWelcome && membership.isRelayInformed;
     await this.progress.until("the relay to carry out a readmission", isDone);
   }
 
-  /** Replaces this device's encryption keys in the group, which starts a new epoch. The library also does so by itself. */
+  /**
+   * Replaces this device's encryption keys in the group, which starts a new epoch. The library also does so by itself.
+   */
   async refreshKeys(): Promise<void> {
     const { commits } = this.self.membership;
     await this.ready();
@@ -397,6 +420,7 @@ export class Room extends Conversation {
     await turns.settled();
     const connection = session.writable;
     if (connection && !turns.failure) {
+      // If the relay does not answer in time, closing the connection ends the wait for both farewells.
       const timer = setTimeout(() => session.disconnect(), FAREWELL_MS);
       await Promise.allSettled([session.calls.leave(), session.presence.leave(connection)]);
       clearTimeout(timer);

@@ -1,4 +1,5 @@
-// What a room and its conversations share while they are open: the device, its session, and the application's listeners.
+// What a room and its conversations share while they are open: the device, its session, and the application's
+// listeners.
 
 import type { Device } from "../device/device.js";
 import { removed } from "../device/enrol.js";
@@ -16,7 +17,9 @@ import { Progress } from "./progress.js";
 const OFFLINE_WAIT_MS = 10_000;
 
 export interface Events {
-  /** Another member's text or file has been saved. It is reported once, and in its author's order unless it is `late`. */
+  /**
+   * Another member's text or file has been saved. It is reported once, and in its author's order unless it is `late`.
+   */
   message: (message: Message) => unknown;
   /** Like `message`, for a message of an app's own kind. */
   data: (data: Data) => unknown;
@@ -73,10 +76,13 @@ export class Runtime {
   /** Waits a while until `usable` returns a connection, and otherwise throws the reason why there is none. */
   private async connection(usable: () => Connection | undefined): Promise<Connection> {
     const { device, progress, session } = this;
+    // A stalled connection may be dead, and so may one after a jump of the clock, as from a sleep. Either is used only
+    // when the wait is over.
     const isReady = () => usable() !== undefined && !session.isStalled && !device.clock.hasJumped;
     await progress.until("a connection", isReady, OFFLINE_WAIT_MS);
     const connection = usable();
     if (connection) return connection;
+    // Only a guest that still waits for a host gets an error of its own.
     if (progress.status !== "waiting" || device.room.isJoined)
       throw progress.problem ?? unreachable(device.state.relay);
     throw notLetIn();
@@ -95,6 +101,8 @@ export class Runtime {
   private handleChange(): void {
     const { device, files, listeners, session } = this;
     const { turns } = device;
+    // A commit that removes this device stops it for good. The relay's refusal to admit it (`exclusion`) may pass, and
+    // so only ends the transfers.
     if (device.room.state.isRemoved && !turns.failure) turns.stop(removed());
     if (turns.failure) session.disconnect();
 

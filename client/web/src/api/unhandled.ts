@@ -9,8 +9,8 @@ import type { Channel } from "../log/channel.js";
 const BATCH_ENTRIES = 100;
 
 /**
- * Yields the messages of the other members. Each counts as handled when the next is asked for. Returns once `isCancelled`,
- * and throws when the device stops, or when the relay shuts it out.
+ * Yields the messages of the other members. Each counts as handled when the next is asked for. Returns once
+ * `isCancelled`, and throws when the device stops, or when the relay shuts it out.
  */
 export async function* unhandledMessages(
   device: Device,
@@ -18,12 +18,13 @@ export async function* unhandledMessages(
   isCancelled: () => boolean,
 ): AsyncGenerator<{ channel: Channel; message: Post }> {
   const { self, turns } = device;
-  // A program could not answer in a conversation that it has left.
+  // Conversations that this device is leaving or has left are skipped, since a program could not answer there.
   const isOpen = ({ isRoom, state }: Channel) => isRoom || !state.leaving;
   const hasMore = (channel: Channel) => isOpen(channel) && channel.state.history.handled < channel.history.length;
   const hasWork = () => turns.failure === undefined && device.channels.some(hasMore);
 
   for (;;) {
+    // Unless the loop is cancelled, the condition is false on a stopped device, so that `until` throws the reason.
     await turns.until(() => isCancelled() || (!turns.failure && session.exclusion !== undefined) || hasWork());
     if (isCancelled()) return;
     if (session.exclusion) throw session.exclusion;
@@ -36,6 +37,7 @@ export async function* unhandledMessages(
         if (isCancelled()) return;
         if (!isOpen(channel)) break;
         if (!isPost(entry) || self.isOwn(entry.device)) {
+          // Skipping needs no save of its own: after a crash, the entry is only skipped again.
           progress.handled = entry.id + 1;
           continue;
         }

@@ -48,6 +48,7 @@ export class Conversations {
 
   /** What to tell the device's owner if a connection has no room for all its conversations. */
   get problem(): RoomError | undefined {
+    // The first test only spares most devices the work of finding the active conversations.
     if (this.all.length <= limits.conversationsFollowed || this.active.length <= limits.conversationsFollowed)
       return undefined;
     const message = `This device is in over ${limits.conversationsFollowed} conversations, and cannot follow the newest. Leave some.`;
@@ -67,6 +68,8 @@ export class Conversations {
   async start(keys: string[], name: string): Promise<Subgroup> {
     const { self } = this.room.context;
     const others = [...new Set(keys)].filter((key) => key !== self.key);
+    // Looking the keys up checks every member. Only a direct message, which has one partner and no name, uses the
+    // result.
     const [sealKey] = others.map((key) => this.sealKeyOf(key));
     const partner = name === "" && others.length === 1 ? others[0] : undefined;
     const existing = this.all.find((subgroup) => partner && subgroup.isDirect && subgroup.includes(partner));
@@ -83,7 +86,10 @@ export class Conversations {
     return this.add(deriveKey("conversation id", secret), name, [self.key, ...others], self.key);
   }
 
-  /** Whether a member has not been told of the conversation under its present key. A readmitted one is told again. */
+  /**
+   * Whether a member has not been told of the conversation under its present key. A readmitted one is told again. A
+   * device that has said that it leaves tells nobody.
+   */
   needsAnnouncing(subgroup: Subgroup): boolean {
     const { announced, leaving } = subgroup.state;
     return leaving !== "announced" && subgroup.members.some((member) => !announced.includes(member));
@@ -110,15 +116,18 @@ export class Conversations {
   async receiveAnnouncement(author: string, body: Bytes): Promise<void> {
     const { room } = this;
     const { roster, self } = room.context;
+    // Each encrypted copy costs a trial decryption, so their number is bounded, with a margin for members that have
+    // gone.
     const copiesMax = 2 * room.members.length;
     const announcement = await openAnnouncement(body, self.identity.sealSeed, copiesMax);
     if (!announcement) return;
 
     const { group, name, listed, told } = announcement;
     const listsSelf = listed.some((member) => roster.currentKey(member) === self.key);
+    // A conversation must not have the room's own id, or it would be handed the room's frames.
     if (!listsSelf || !listed.includes(author) || equal(group, room.state.group)) return;
 
-    // Nobody can add members to a conversation by announcing it again.
+    // A known conversation keeps its list, so nobody can add members by announcing it again.
     let subgroup = this.all.find(({ state }) => equal(state.group, group));
     if (
       !subgroup &&
@@ -128,6 +137,7 @@ export class Conversations {
     }
     subgroup ??= this.add(group, name, listed, author);
 
+    // Only a member of the conversation is believed about who has been told, which spares this device telling them.
     if (!subgroup.includes(author)) return;
     const { members, state } = subgroup;
     state.announced = members.filter((member) => state.announced.includes(member) || told.includes(member));
@@ -162,6 +172,7 @@ export class Conversations {
     }
   }
 
+  /** Creates and saves a conversation, whose history begins with the notice that this device has joined. */
   private add(group: Bytes, name: string, listed: string[], starter: string): Subgroup {
     const { self } = this.room.context;
     const state: SubgroupState = {

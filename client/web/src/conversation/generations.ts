@@ -1,4 +1,5 @@
-// Makes, joins and deletes a conversation's generations. Each travels as a Welcome in the conversation's handshake log.
+// Makes, joins and deletes a conversation's generations. A *generation* is an MLS group that one member, its maker,
+// creates for its own messages in one epoch of the room. Each travels as a Welcome in the conversation's handshake log.
 
 import { hex, type Bytes } from "../bytes.js";
 import { hash, Identity, random } from "../crypto.js";
@@ -27,6 +28,7 @@ export async function provideKeys(subgroup: Subgroup, packages: Packages, connec
     return subgroup.own;
   });
 
+  // The generation is saved before it is published, so after a crash the same Welcome is sent again.
   const message = generation?.unpublished;
   if (message) await connection.post({ tag: Tag.HANDSHAKE, fields: [state.group, 0, message] });
   await context.turns.change(() => {
@@ -100,7 +102,10 @@ export function forgetKeysBefore(subgroup: Subgroup, epoch: number): void {
   keepOnly(subgroup, (generation) => !isOver && !isBefore(subgroup, generation, epoch));
 }
 
-/** Whether a generation was out of use when `epoch` began. Its maker's removal ends it, whichever epoch that claims. */
+/**
+ * Whether a generation was out of use when `epoch` began: it belongs to an earlier epoch, or its maker had been
+ * removed. The second test is needed because the maker states the generation's epoch, and could name one far ahead.
+ */
 function isBefore({ context }: Subgroup, generation: Generation, epoch: number): boolean {
   const makerRemovedIn = context.roster.record.exits[generation.maker]?.epoch ?? Infinity;
   return generation.epoch < epoch || makerRemovedIn <= epoch;
@@ -116,6 +121,7 @@ function keepOnly({ context, state }: Subgroup, isKept: (generation: Generation,
 
 /** Reads a conversation's handshake log, and joins the generations in it. */
 export class GenerationReader extends HandshakeReader {
+  /** Set if a generation has been skipped because the room was not up to date. The log is then read again. */
   mustStartOver = false;
 
   /** `applyRoom` applies what has arrived for the room, and returns whether the room is then up to date. */
@@ -132,7 +138,8 @@ export class GenerationReader extends HandshakeReader {
   }
 
   /**
-   * Shows gaps for the messages that members have vouched for and that have not come, and drops surplus generations.
+   * Runs when the conversation is up to date. It shows gaps for the messages that members say they have written here
+   * and that have not come, and keeps only the latest generations of each maker.
    */
   settle(): Promise<void> {
     const { subgroup } = this;
@@ -156,6 +163,7 @@ export class GenerationReader extends HandshakeReader {
     this.mustStartOver = false;
   }
 
+  /** Whether to queue a message. A known one is wanted only if an earlier release may have deleted its generation. */
   protected isWanted(_: Item, isKnown: boolean): boolean {
     return !isKnown || !this.subgroup.state.hasAllGenerations;
   }
@@ -164,6 +172,7 @@ export class GenerationReader extends HandshakeReader {
   protected async applyOne(item: Item): Promise<void> {
     const { subgroup } = this;
     const { ledger, state } = subgroup;
+    // The message may have been queued twice, and have become known since.
     if (!this.isWanted(item, ledger.kindOf(item.hash) !== undefined)) return this.note(item, false);
 
     // The room's commits that arrived before the generation must be applied first. Otherwise it would get too early an
@@ -172,13 +181,15 @@ export class GenerationReader extends HandshakeReader {
     if (this.mustStartOver) return;
 
     const statement = await this.read(item);
+    // The ledger keeps a copy only of a valid message.
     this.note(item, statement !== undefined);
     if (!statement) return;
 
     const { id, welcome, maker } = statement;
     const held = state.generations.find((generation) => generation.id === hex(id));
     if (held) {
-      // The generations that are joined again must not count as newer than this one, so it keeps its place in the log.
+      // While deleted generations are being joined again, a held one moves to the list's end. That keeps the list in
+      // the log's order, by which `settle` chooses the latest.
       if (!state.hasAllGenerations) state.generations = [...state.generations.filter((other) => other !== held), held];
       return;
     }

@@ -1,8 +1,8 @@
 // A conversation among some of the room's members (docs/protocol/rooms.md).
 //
-// Its members are fixed when it starts, and the room says which of them are still there and which keys they have. Its MLS
-// groups never change. Instead, each member that writes in an epoch of the room makes a new one, a *generation*. So a
-// conversation needs no host and no agreement on commits, cannot split, and costs nothing while it is quiet.
+// Its members are fixed when it starts, and the room says which of them are still there and which keys they have. Its
+// MLS groups never change. Instead, each member that writes in an epoch of the room makes a new one, a *generation*. So
+// a conversation needs no host and no agreement on commits, cannot split, and costs nothing while it is quiet.
 
 import { hex, type Bytes } from "../bytes.js";
 import { malformed } from "../error.js";
@@ -26,7 +26,8 @@ export interface SubgroupState extends ChannelState {
   /** The generations whose messages can be read, in the order of their arrival. */
   generations: Generation[];
   /**
-   * By author, the last counter that it claims to have written here. It is checked when the conversation is up to date.
+   * For each author, the counter of its last payload in this conversation, as its attestations in the room state it.
+   * Once the conversation is up to date, a counter that has not arrived is shown as a gap, and the entries are cleared.
    */
   vouched: Record<string, number>;
   /**
@@ -104,16 +105,21 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.state.name === "" && this.state.listed.length === 2;
   }
 
+  /** Whether this device has said that it leaves, and has nothing left to send, including that announcement. */
   get hasLeft(): boolean {
     return this.state.leaving === "announced" && !this.hasUnsent;
   }
 
-  /** Whether nothing can happen here: this device has left, or it has read all that the others wrote before they went. */
+  /**
+   * Whether nothing can happen here: this device has left, or it has read all that the others wrote before they went.
+   */
   get isOver(): boolean {
     const { roster, self } = this.context;
     const { leaving, listed, readEpoch } = this.state;
+    // While this device has something to send, only its own completed leaving ends the conversation.
     if (leaving || this.hasUnsent || this.wantsKeys) return this.hasLeft;
     const mayStillWrite = (key: string) => key !== self.key && roster.may(key, "write", readEpoch);
+    // A conversation that this device has always had to itself stays open, and so does one that has not been read yet.
     return listed.length > 1 && readEpoch > 0 && !this.currentKeys.some(mayStillWrite);
   }
 
@@ -136,6 +142,9 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.room.mayWrite && !this.hasLeft;
   }
 
+  /**
+   * Whether this device attests here: not when alone, and in a large conversation only if it has a generation anyway.
+   */
   get mayAttest(): boolean {
     const { length } = this.members;
     return length > 1 && (length <= ATTESTING_READERS_MAX || this.own !== undefined);
@@ -155,11 +164,13 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.state.generations.findLast(({ madeFor }) => madeFor === audience);
   }
 
+  /** The group to encrypt for. There is none until the relay has its Welcome, without which nobody could decrypt. */
   get writingGroup(): Group | undefined {
     const { own } = this;
     return own && !own.unpublished ? groupOf(own) : undefined;
   }
 
+  /** The groups whose keys may open a signal: all members' generations of the current epoch. */
   get signalGroups(): Group[] {
     return this.state.generations.filter(({ epoch }) => epoch === this.epoch).map(groupOf);
   }
@@ -172,6 +183,7 @@ export class Subgroup extends Channel<SubgroupState> {
     Object.assign(this.state, { sealed: [], drafts: [], notes: [], reset: undefined, leaving: "announced" });
   }
 
+  /** Whether the device that has or had this key is listed and has not left. Nobody is, once this device has left. */
   includes(key: string): boolean {
     return !this.hasLeft && this.currentKeys.includes(this.context.roster.currentKey(key));
   }
@@ -186,6 +198,7 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.room.attests(member);
   }
 
+  /** Encrypts with this device's generation, and keeps that without the used key. `writingGroup` must exist. */
   async encrypt(plaintext: Bytes): Promise<Bytes> {
     const generation = this.own as Generation;
     const { group, ciphertext } = await groupOf(generation).encrypt(plaintext);
@@ -193,16 +206,19 @@ export class Subgroup extends Channel<SubgroupState> {
     return ciphertext;
   }
 
+  /** Whether this device has joined the generation that an envelope is encrypted for. */
   hasReached(envelope: Envelope): boolean {
     return this.generationOf(envelope) !== undefined;
   }
 
+  /** Decrypts an envelope. Its key is deleted only by `useKey`, which returns `false` if that has happened already. */
   async unseal(envelope: Envelope): Promise<Unsealed> {
     const generation = this.generationOf(envelope);
     if (!generation) throw malformed("a message for a generation that this device lacks");
+    // The envelope states the room's epoch. The generation's MLS group has an epoch of its own, which never changes.
     const decrypted = await groupOf(generation).decrypt(envelope.ct, groupOf(generation).epoch);
 
-    // A generation's maker can put any leaf into it, so it is each author that is checked.
+    // The author is checked for each message, because a generation's maker can put anybody's leaf into it.
     const author = decrypted.sender.device;
     if (!this.lists(author)) throw malformed("a message from somebody who is not in the conversation");
 
@@ -210,6 +226,7 @@ export class Subgroup extends Channel<SubgroupState> {
       const after = groupOf(generation).afterReading(decrypted);
       if (!after) return false;
       generation.mls = partsOf(after);
+      // Only the maker may say which epoch the generation belongs to, or another member could have it deleted early.
       if (author === generation.maker) generation.epoch = envelope.epoch;
       return true;
     };
@@ -231,6 +248,7 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.cachedParticipants;
   }
 
+  /** Finds the generation whose MLS group an envelope's ciphertext names in its unencrypted header. */
   private generationOf({ ct }: Envelope): Generation | undefined {
     const id = groupIdOf(ct);
     return id && this.state.generations.find((generation) => generation.id === hex(id));

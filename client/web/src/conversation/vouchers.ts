@@ -1,5 +1,6 @@
-// Lets a member's attestations in the room say how far it has written in each of its conversations. A relay that withholds
-// the end of a quiet conversation then causes a gap. Only those who know a conversation's id can recognise its voucher.
+// Lets a member's attestations in the room say how far it has written in each of its conversations. A relay that
+// withholds the end of a quiet conversation then causes a gap. Only those who know a conversation's id can recognise
+// its voucher.
 
 import { concat, unhex, utf8, type Bytes } from "../bytes.js";
 import { hash, random } from "../crypto.js";
@@ -12,7 +13,10 @@ const SALT_BYTES = 8;
 const TAG_BYTES = 8;
 const VOUCHER_BYTES = 12;
 
-/** Returns a salt, followed by a voucher for each conversation in which this device has written. */
+/**
+ * Returns a salt, followed by a voucher for each conversation in which the relay has acknowledged a payload of this
+ * device. Returns `undefined` if there is none.
+ */
 export function writeVouchers(subgroups: Subgroup[]): Bytes | undefined {
   const salt = random(SALT_BYTES);
   const vouchers = [];

@@ -56,6 +56,7 @@ export class Device implements Context {
       return device;
     } catch (error) {
       const failure = storeFailure(error);
+      // A store that is in use was never opened here, and closing it could release the lock of the room that has it.
       if (failure.code !== "store-in-use") await store.close();
       throw failure;
     }

@@ -1,4 +1,5 @@
-// The duties of a device: the background tasks that it runs on each connection, and the conditions under which they run.
+// The duties of a device: the background tasks that it runs on each connection, and the conditions under which they
+// run.
 
 import { forgetKeysBefore, hasKeysBefore, provideKeys } from "../conversation/generations.js";
 import type { Subgroup } from "../conversation/subgroup.js";
@@ -45,14 +46,19 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
   invites.chore.request();
   outbox.noteConnection();
 
+  // A device is out of step while it awaits its readmission.
   const isInStep = () => room.isJoined && !rejoin.isOutOfStep;
+  // An old key package can go once no conversation has an unread Welcome for it. The first test is only the cheaper
+  // one.
   const canForgetPackages = () =>
     isInStep() && packages.hasAnyBefore(room.oldestEpoch) && packages.hasAnyBefore(subscriptions.clearedEpoch);
+  // No generation is from before epoch 0, so this finds only the conversations that are over and still have keys.
   const endedWithKeys = () => conversations.all.filter((subgroup) => hasKeysBefore(subgroup, 0));
 
   // These duties wait until the room has been read, and until all that a restored relay has lost is back.
   const whenInSync: Duty[] = [
     {
+      // Publishes a guest's request to join, or a request for readmission: on each connection, and when it changes.
       name: "asking",
       isDue: () => !hasAsked || rejoin.mustAsk,
       work: async () => {
@@ -75,11 +81,13 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
     },
     { name: "reporting", isDue: () => splits.owesReport && isInStep(), work: () => splits.report(connection) },
     {
+      // Fetches the key packages of the guests that ask to join.
       name: "fetching",
       isDue: () => isInStep() && invites.awaitingKeyPackages.length > 0,
       work: () => invites.fetchKeyPackages(connection),
     },
     {
+      // Brings the relay's list of admitted keys in line with the members.
       name: "admitting",
       isDue: () => access.chore.isDue && access.mayPublish,
       work: () => access.chore.run(() => access.publish(connection)),
@@ -103,6 +111,7 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
       work: () => turns.change(() => endedWithKeys().forEach((subgroup) => forgetKeysBefore(subgroup, 0))),
     },
     {
+      // Frees the ledgers' older items from memory, unless a channel is catching up and needs them.
       name: "releasing",
       isDue: () => ledgers.isIdle && subscriptions.unread.length === 0,
       work: () => turns.change(() => subscription.isLive && subscriptions.unread.length === 0 && ledgers.release()),
@@ -126,6 +135,8 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
   const hasOldKeys = () => hasKeysBefore(subgroup, room.oldestEpoch) || packages.hasAnyBefore(room.oldestEpoch);
   const whenInSync: Duty[] = [
     {
+      // Announces the conversation to its members. Its retention chain is begun first, before they learn the group's
+      // id.
       name: "announcing",
       isDue: () => conversations.needsAnnouncing(subgroup),
       work: async () => {
@@ -134,6 +145,7 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
       },
     },
     {
+      // Makes the generation that a waiting payload or signal needs.
       name: "keying",
       isDue: () => (outbox.hasUnsealed || subgroup.wantsKeys) && subgroup.mayWrite && !subgroup.writingGroup,
       work: () => Promise.all([guard.run(), provideKeys(subgroup, packages, connection)]),
@@ -144,7 +156,8 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
       work: () => outbox.work(connection, readingOf(shift, subscription)),
     },
     {
-      // The relay may have skipped an envelope and not said so yet. Only an answer shows that nothing is left to read.
+      // Catches up once more before a removed member is refused or old keys are deleted. The relay may have skipped an
+      // envelope and not said so yet, and only its answer to a SUB shows that nothing is left to read.
       name: "checking",
       isDue: () => subgroup.needsBarrier || (subscription.clearedEpoch < room.oldestEpoch && hasOldKeys()),
       work: () => Promise.resolve(subscription.fallBehind()),
@@ -174,7 +187,9 @@ export function conversationDuties(shift: Shift, subgroup: Subgroup, subscriptio
  */
 async function giveUpIfHopeless(subgroup: Subgroup, error: unknown): Promise<void> {
   const { context, members, room, state } = subgroup;
+  // A group is taken for another workspace's if somebody else has named it, and this device has never got to read it.
   const isForeign = isRefusal(error, NOT_ADMITTED) && state.readEpoch === 0 && !context.self.isOwn(state.starter);
+  // A frozen conversation is given up only if this device is leaving anyway, or is alone. Otherwise its user decides.
   const isUnwanted = state.leaving !== undefined || room.state.leaving !== undefined || members.length === 1;
   if (!isForeign && !(isFrozenForGood(error) && isUnwanted)) throw error;
 
@@ -189,6 +204,8 @@ async function giveUpIfHopeless(subgroup: Subgroup, error: unknown): Promise<voi
 function shuttingOut({ device, connection }: Shift, isInSync: () => boolean): Duty {
   const { membership, roster } = device;
   let removal = { summary: "", since: 0, isDone: false };
+  // A set is published once for each list of members to remove, and again when the room gets in or out of sync, since
+  // `publish` may do nothing while it is not. The delay runs from when the list stopped being empty.
   const currentRemoval = () => {
     const summary = `${String(isInSync())} ${roster.certainlyUnwanted.join()}`;
     const since = removal.summary === "" ? performance.now() : removal.since;
@@ -231,10 +248,12 @@ function monitoring(channel: Channel): Duty {
   return { name: "monitoring", isDue, work: () => finishRound(channel) };
 }
 
+/** Returns a duty that is due only while `condition` holds too. */
 function onlyWhile(condition: () => boolean, duty: Duty): Duty {
   return { ...duty, isDue: () => duty.isDue() && condition() };
 }
 
+/** What an outbox needs to know of the reading. Commits are in the room's log, also for a conversation's outbox. */
 function readingOf({ subscriptions }: Shift, subscription: Subscription): Reading {
   return { knowsCommits: () => subscriptions.room.isLive, noteStored: (seq) => subscription.noteStored(seq) };
 }
@@ -249,6 +268,7 @@ function retentionGuardOf(channel: Channel, connection: Connection) {
     async run(): Promise<void> {
       if (guard.isDone) return;
       await beginChain(connection, channel.venue).catch((error: unknown) => {
+        // A lost connection is no refusal, and must not count as done.
         if (connection.failure) throw error;
         channel.diagnose("the relay has refused to begin the group's retention chain", error);
       });

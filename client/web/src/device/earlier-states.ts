@@ -36,7 +36,10 @@ export interface Report2 {
 
 export type Invite2 = Omit<OpenInvite, "knownTo"> & { sharedWith?: string[] };
 
-/** Format 2, of release 0.4.0. The room's channel and all the rest are one object. A field that is optional here is missing from format 1. */
+/**
+ * Format 2, of release 0.4.0. The room's channel and all the rest are one object. A field that is optional here is
+ * missing from format 1.
+ */
 export interface State2 extends Channel2 {
   format: 2;
   relay: string;

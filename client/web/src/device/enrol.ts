@@ -48,6 +48,7 @@ export async function newDevice(connection: Connection, { link, code, name, stor
   if (!secret && record.bundle) {
     throw new RoomError("bad-link", "The part of this link after # is missing. Ask for the whole link.");
   }
+  // A founder chooses the room's id. That is also the workspace's recovery key, so it is a key that nobody owns.
   const group = secret ? record.group : ownerlessKey(random(16));
   const retentionSeed = secret ? await openBundle(new InviteKeys(secret, group), record.bundle) : random(32);
 
@@ -91,6 +92,7 @@ export async function takeSeat(device: Device, connection: Connection): Promise<
   const { membership, self, state } = device;
   const { enrolment } = state;
   const { seat } = enrolment;
+  // The seat is cleared once the relay has admitted the device.
   if (!seat) return;
   const isGuest = membership.epochs.joining !== undefined;
 
@@ -107,15 +109,18 @@ export async function takeSeat(device: Device, connection: Connection): Promise<
     if (isGuest) {
       await commitSeat(device, connection, seat);
     } else {
+      // A founder uses its seat up by logging in and publishing the workspace's first access set.
       await connection.authenticate(self.identity, state.group);
       await membership.access.publish(connection);
     }
   } catch (error) {
+    // If the reservation was refused too, its explanation tells the user more than this error.
     const isFinal = error instanceof RoomError && error.code === "refused" && !error.retryable;
     throw isFinal && refusal ? refusal : error;
   }
   await device.turns.change(() => {
     enrolment.seat = undefined;
+    // `explainExclusion` asks for this seat again, to tell a removal from a restored relay.
     if (isGuest) enrolment.takenSeat = seat;
   });
 }
@@ -125,6 +130,7 @@ export async function takeSeat(device: Device, connection: Connection): Promise<
  */
 export async function askToJoin({ membership, self, state }: Device, connection: Connection): Promise<void> {
   const { joining } = membership.epochs;
+  // Only a guest that still waits for its Welcome has anything to ask.
   if (!joining) return;
   const keys = new InviteKeys(joining.secret, state.group);
 
@@ -145,6 +151,8 @@ export async function explainExclusion(device: Device, options: ConnectOptions):
   const { state } = device;
   const { joining } = device.membership.epochs;
   const seat = state.enrolment.takenSeat;
+  // Without an unexpired seat, the relay cannot be tested. A member then assumes its removal, and a guest stops for
+  // good.
   if (!seat || Date.now() + device.clock.skewMs >= (seat.expiresAt ?? 0)) {
     if (!joining) return removed();
     const expired = new RoomError(
@@ -161,9 +169,11 @@ export async function explainExclusion(device: Device, options: ConnectOptions):
       (error: unknown) => (isRefusal(error, JOIN_REFUSED) ? false : Promise.reject(asRoomError(error))),
     );
   return Connection.during(state.relay, options, async (connection) => {
+    // Committing a seat again succeeds only if the relay still has its reservation.
     const isRemembered = await succeeds(commitSeat(device, connection, seat));
     if (!joining) return isRemembered ? removed() : forgotten();
 
+    // A forgotten guest takes the seat again if the invite is open. The error is retryable, so it then reconnects.
     if (!isRemembered && (await succeeds(reserve(device, connection, seat)))) {
       await commitSeat(device, connection, seat);
       return forgotten();

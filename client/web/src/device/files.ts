@@ -53,6 +53,8 @@ export class Files {
     const ciphertext = await cipher.encrypt(NONCE, new Uint8Array(await file.arrayBuffer()));
     const address = hash(ciphertext);
 
+    // The relay keeps a file only if a group's retention key signs for it. If a member has taken over the room's key,
+    // the file goes to a group of this device's own, which the attachment then names.
     const { venue: shared } = this.room;
     const venue = (await holdsChain(connection, shared)) ? shared : await this.ownVenue(connection, options);
     const { form, fields } = await askBlob(connection, Request.PUT, [EMPTY, venue.group, address, ciphertext.length]);
@@ -71,6 +73,7 @@ export class Files {
     const address = unhex(file.hash);
     const group = file.group === undefined ? this.room.state.group : unhex(file.group);
     const { form, fields } = await askBlob(connection, Request.GET, [EMPTY, group, address]).catch((error: unknown) => {
+      // A restored relay may have forgotten the group in which the sender has stored the file.
       throw isRefusal(error, GROUP_UNKNOWN) ? lost() : error;
     });
     if (form !== Answer.DOWNLOAD) throw lost();
@@ -116,10 +119,12 @@ export class Files {
 
     try {
       const response = await fetch(url, { ...init, signal: transfer.signal, credentials: "omit", redirect: "error" });
+      // A request without a method is a download.
       if (response.status === 404 && !init.method) throw lost();
       if (!response.ok) throw new Error(`HTTP status ${response.status}`);
       return await read(response);
     } catch (cause) {
+      // A transfer that `abort` has ended fails with the reason given there. A timeout counts as a network failure.
       if (transfer.signal.reason instanceof RoomError) throw transfer.signal.reason;
       if (cause instanceof RoomError) throw cause;
       const message =

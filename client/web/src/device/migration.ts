@@ -27,6 +27,7 @@ import { FORMAT, type State } from "./state.js";
 export async function upgrade(saved: unknown, storage: Storage): Promise<State> {
   const state = await inCurrentFormat(saved, storage);
   for (const conversation of state.conversations) {
+    // Only conversations that releases up to 0.5.0 have saved lack this flag.
     if (conversation.hasAllGenerations) continue;
     readAgain(conversation, state.roster.epoch);
     storage.rewrite();
@@ -40,12 +41,17 @@ export async function upgrade(saved: unknown, storage: Storage): Promise<State> 
  */
 function readAgain(conversation: SubgroupState, epoch: number): void {
   conversation.lastHandshake = undefined;
+  // The saved epochs cannot be trusted, so each generation counts as current and is not deleted too soon.
   for (const generation of conversation.generations) generation.epoch = epoch;
 
+  // The envelopes are fetched again only if this device has warned of one that it could not decrypt.
   const hasMetUnreadable = conversation.warnedInEpoch !== undefined;
   if (hasMetUnreadable) conversation.cursor = 0;
 }
 
+/**
+ * Converts a state of format 1 or 2 step by step, and has the next save write all of it. Throws on an unknown format.
+ */
 async function inCurrentFormat(saved: unknown, storage: Storage): Promise<State> {
   const { format } = saved as { format: unknown };
   if (format === FORMAT) return saved as State;
@@ -66,12 +72,12 @@ async function fromFormat1(saved: State1, storage: Storage): Promise<State2> {
     format: 2 as const,
     mls: group?.toParts(),
     drafts: saved.drafts.map(({ id }) => id),
-    // A random token still names the invite among the hosts.
+    // Release 0.3.0 did not save an invite's token. A random one serves as the invite's id among the hosts.
     invites: saved.invites.map((invite) => ({ token: random(16), ...invite })),
     removed: { ...saved.removed },
     formerNames: {} as Record<string, string>,
     earlier: undefined,
-    // That release could leave a removed device able to follow the keys.
+    // Release 0.3.0 could leave a removed device able to follow the keys. Without a date, they are renewed at once.
     renewAt: undefined,
   };
 
@@ -79,19 +85,23 @@ async function fromFormat1(saved: State1, storage: Storage): Promise<State2> {
   const history = new History(storage, state.history, state.group);
   const { length } = storage;
   await storage.scan((record, position) => {
+    // Indexing appends its own pages to the journal. Those and the ledger's records are no entries of the history.
     if (position >= length || isLedgerRecord(record)) return;
     const entry = JSON.parse(record) as Entry;
     history.index(entry, position);
     if (entry.type !== "removed") return;
+    // Epoch 0 stands for a removal whose epoch is unknown.
     state.removed[entry.device] ??= 0;
     state.formerNames[entry.device] = entry.name;
   });
 
-  // A program has dealt with the earlier messages in its own way.
+  // All existing entries count as handled, so that `Room.unhandled` does not hand a program its old messages again.
   state.history.handled = history.length;
+  // A guest that still waits for its Welcome has no group, and has read nothing.
   if (!group) return state;
 
-  // That release has shown a readmission as a join and a removal.
+  // Release 0.3.0 took a readmission for a join and a removal. The members' earlier keys are marked as replaced, or
+  // their present ones would count as removed too.
   const replaced = group.members.flatMap(({ profile }) => profile?.predecessors.map(({ key }) => hex(key)) ?? []);
   return { ...state, readEpoch: group.epoch, unrecorded: { epoch: group.epoch }, replaced };
 }
@@ -118,8 +128,9 @@ async function fromFormat2(saved: State2): Promise<State> {
 }
 
 /**
- * Builds the roster from a state of 0.4.0. Keys that it admitted without their being members are dropped. Only a host
- * keeps its pending removals, because other members derive theirs from the reports again.
+ * Builds the roster from a state of 0.4.0. Its members are exactly those of the MLS group, although 0.4.0 could have
+ * the relay admit further keys. Only a host keeps its pending removals, because other members derive theirs from the
+ * reports again.
  */
 async function rosterOf(saved: State2, key: string, group: Group): Promise<RosterRecord> {
   const { replaced = [], formerNames = {}, successors = {}, joinedIn = {} } = saved;
@@ -143,6 +154,8 @@ async function rosterOf(saved: State2, key: string, group: Group): Promise<Roste
       exits,
       successors,
       lastAddition: Math.max(saved.firstEpoch, ...Object.values(joinedIn)),
+      // A removal whose epoch is unknown is saved with 0. It counts as 1 here, because 0 would mean that there was
+      // none.
       lastRemoval: Math.min(group.epoch, Math.max(0, ...Object.values(saved.removed).map((since) => since || 1))),
     },
   });
@@ -159,6 +172,7 @@ async function rosterOf(saved: State2, key: string, group: Group): Promise<Roste
 function membershipOf(saved: State2, roster: RosterRecord, group: Group | undefined): MembershipState {
   const { closedInvites = [], knocks = [], consents = [], promotions = [], conversationPackages = [] } = saved;
   const { owesReport = false, wantsNewKeys, welcomes } = saved;
+  // Without a record of the hosts' activity, a host knows only that it is active itself.
   const hostEpochs = saved.hostEpochs ?? (saved.hosts.includes(roster.self) ? { [roster.self]: roster.epoch } : {});
   const hosts = saved.hosts.filter((host) => group?.member(host));
 
@@ -169,6 +183,7 @@ function membershipOf(saved: State2, roster: RosterRecord, group: Group | undefi
     invites: {
       open: saved.invites.map(({ sharedWith = [], ...invite }) => ({
         ...invite,
+        // Any host may know the secret of another host's invite. For an own invite, the state lists who was told.
         knownTo: invite.issuer ? hosts : sharedWith,
       })),
       closed: closedInvites,
@@ -189,6 +204,7 @@ function rejoinOf({ rejoining }: State2): RejoinState {
   if (!rejoining) return { askedFor: [] };
   const { reason, canFollow, seed, keyPackage, cursor } = rejoining;
   const successor = ownerOf(keyPackage.message).device;
+  // Release 0.4.0 did not save who had won a split. With an empty list of those, only a readmission ends the wait.
   const cause = reason === "copy" ? { isCopied: true } : { isCopied: false, outrankedBy: [] };
   return { rejoining: { ...cause, canFollow, successor, seed, keyPackage, cursor }, askedFor: [successor] };
 }
@@ -211,9 +227,11 @@ function channelOf(saved: Channel2): ChannelState {
     ...(warnedInEpoch !== undefined && { warnedInEpoch }),
   };
 
+  // The state does not say whether an author has just reset its chain, so its next batch is checked for repeats.
   for (const [author, { next, seq, holes }] of Object.entries(saved.chains)) {
     channel.chains[author] = { next, seq, holes, repeatsMax: BATCH_MAX };
   }
+  // Nor does it say who has claimed that a missing payload exists, so the claim counts as the author's own.
   for (const [author, { last, ...search }] of Object.entries(saved.awaited)) {
     channel.awaited[author] = { ...search, claims: { [author]: last } };
   }

@@ -1,5 +1,5 @@
-// Takes what a channel has found to the part of the device that acts on it. All of this runs inside a change, except for
-// `noteLoss` and `noteSent`, which the next change saves.
+// Takes what a channel has found to the part of the device that acts on it. All of this runs inside a change, except
+// for `noteLoss` and `noteSent`, which the next change saves.
 
 import type { Bytes } from "../bytes.js";
 import type { Conversations } from "../conversation/conversations.js";
@@ -21,6 +21,7 @@ export class Routing implements Listener {
 
   /** Hands a control payload of the room to the part that deals with its kind. */
   async receiveNote(channel: Channel, author: string, { kind, body }: Body): Promise<void> {
+    // Invites, announcements and vouchers count only in the room.
     if (!channel.isRoom) return;
     const { conversations, membership } = this.device;
     if (kind === Kind.CONVERSATION) return conversations.receiveAnnouncement(author, body);
@@ -32,10 +33,14 @@ export class Routing implements Listener {
     if (kind === Kind.INVITE_CANCELLED) membership.invites.receiveCancellation(author, body);
   }
 
+  /**
+   * Records the epoch in which a member has written in the room. The hosts' epochs decide which side of a split wins.
+   */
   noteActivity(channel: Channel, author: string, epoch: number): void {
     if (channel.isRoom) this.device.membership.splits.noteActivity(author, epoch);
   }
 
+  /** Stops this device from writing until it is readmitted, because another copy of it is in use. */
   noteCopy(): Promise<void> {
     return this.device.membership.rejoin.noteCopy();
   }
@@ -58,7 +63,8 @@ export class Routing implements Listener {
     membership.invites.revokeAgain();
     membership.access.chore.request();
 
-    // The relay may have forgotten the seat too, so that no longer tells a restore from a removal.
+    // A device that is shut out asks whether the relay remembers its use of the invite, the seat, to tell a removal
+    // from a restore. This relay may have lost the seat, so that test would mislead from now on.
     state.enrolment.takenSeat = undefined;
   }
 
@@ -69,6 +75,9 @@ export class Routing implements Listener {
     if (!channel.isRoom) this.device.membership.room.state.owesAttestation = true;
   }
 
+  /**
+   * Returns the vouchers for an attestation. Only the room's has any: they say how far each conversation is written.
+   */
   vouchersFor(channel: Channel): Bytes | undefined {
     return channel.isRoom ? writeVouchers(this.device.conversations.active) : undefined;
   }

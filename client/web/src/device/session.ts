@@ -109,6 +109,7 @@ export class Session {
     return this.device.room.mayWrite ? this.live : undefined;
   }
 
+  /** The most serious problem: being shut out, then a failed or stalled connection, then the first duty that fails. */
   get problem(): RoomError | undefined {
     const stall = this.isStalled ? unreachable(this.device.state.relay) : undefined;
     return this.exclusion ?? this.problems.get("connection") ?? stall ?? [...this.problems.values()][0];
@@ -136,6 +137,7 @@ export class Session {
   /** Connects again and again, until the device stops. */
   async run(): Promise<void> {
     const { device } = this;
+    // After a change of the network, a ping tests the connection, and a wait for the next attempt ends at once.
     const stopListening = onNetworkChange(() => {
       this.current?.connection.check();
       this.endPause();
@@ -145,12 +147,14 @@ export class Session {
     for (let failures = 0; isRunning(); failures++) {
       const startedAt = performance.now();
       let failure = await this.serve().catch(asRoomError);
+      // An attempt that has outlasted the longest pause starts the backoff again.
       if (performance.now() - startedAt > RETRY_MS_MAX) failures = 0;
       if (isRefusal(failure, NOT_ADMITTED)) failure = await this.explainExclusion();
 
       this.isStalled = false;
       if (isRunning()) this.diagnose("a connection has ended", failure);
       this.report("connection", failure);
+      // There is no pause if a connection is open already to take over from a stalled one.
       if (this.exclusion) await this.pause(Math.min(RETRY_MS_MIN * 2 ** failures, RETRY_EXCLUDED_MS_MAX));
       else if (!this.replacement) await this.pause(this.reconnectPauseMs(failure, failures, startedAt));
     }
@@ -163,19 +167,27 @@ export class Session {
     return this.calls.isJoined && (this.current?.connection.quietMs ?? Infinity) < HURRY_MS_MAX;
   }
 
-  /** The pause after a connection, or an attempt at one, that began at `startedAt`. */
+  /**
+   * The pause after a connection, or an attempt at one, that began at `startedAt`. While a call waits for the network,
+   * attempts start a second apart at most. A refusal keeps its full pause.
+   */
   private reconnectPauseMs(failure: RoomError, failures: number, startedAt: number): number {
     const pauseMs = pauseAfter(failure, failures);
     if (!this.isHurried || failure.code !== "unreachable") return pauseMs;
     return Math.min(pauseMs, untilNextAttemptMs(startedAt));
   }
 
+  /** Opens a connection. While a call waits for the network, the attempt gets a short timeout. */
   private dial(options: ConnectOptions): Promise<Connection> {
     const roundTripMs = this.current?.connection.roundTripMs ?? 0;
     const timeoutMs = this.isHurried ? CALL_DIAL_MS + 4 * roundTripMs : undefined;
     return Connection.open(this.device.state.relay, options, timeoutMs);
   }
 
+  /**
+   * Finds out why the relay does not admit this device. A removal or an ended invite is kept as `exclusion`. Any other
+   * cause, such as a restored relay that has forgotten the device, is treated like a failed connection.
+   */
   private async explainExclusion(): Promise<RoomError> {
     const failure = await explainExclusion(this.device, this.options).catch(asRoomError);
     if (failure.code === "removed" || failure.code === "invite-used") this.exclusion = failure;
@@ -230,6 +242,7 @@ export class Session {
     let ticker = setTimeout(tickAndGoOn, TICK_MS);
 
     try {
+      // The device may have stopped while the connection was being opened.
       if (device.turns.failure) throw device.turns.failure;
       await connection.authenticate(identity, device.state.group);
       this.exclusion = undefined;
@@ -252,6 +265,8 @@ export class Session {
     const work = () => {
       for (const subgroup of subscriptions.missing) {
         const subscription = subscriptions.add(subgroup);
+        // `add` fails if the connection has all the subscriptions that a relay allows, and then closes it. That ends
+        // this duty's loop, and the next connection subscribes only to the conversations that are still followed.
         if (!subscription) break;
         const duties = conversationDuties(shift, subgroup, subscription, this.outboxOf(subgroup));
         for (const duty of duties) void this.repeat(duty, connection);
@@ -276,9 +291,11 @@ export class Session {
         await work();
         failures = 0;
         this.report(name, undefined);
+        // The work may have made other duties due.
         device.turns.recheck();
       } catch (error) {
         const failure = asRoomError(error);
+        // Work that fails because the connection has ended is no problem of its own. The next pass returns.
         if (hasEnded()) continue;
         this.diagnose(`the duty "${name}" has failed`, error);
         this.report(name, failure);
@@ -304,6 +321,7 @@ export class Session {
   /** Does the timed work: checks the clock and the connection, wakes the duties that are due, and sends signals. */
   private tick(connection: Connection): void {
     const { device } = this;
+    // The connection has not logged in yet.
     if (!connection.identity) return;
     if (device.clock.hasJumped && !this.isComparingClocks) void this.compareClocks(connection);
     this.watchForStall(connection);
@@ -327,6 +345,7 @@ export class Session {
   private async compareClocks(connection: Connection): Promise<void> {
     const { relay, group } = this.device.state;
     this.isComparingClocks = true;
+    // The clock may have jumped because the computer has slept, so a ping tests whether the connection has survived.
     connection.check();
     try {
       await Connection.during(relay, this.options, (second) => {
@@ -335,6 +354,7 @@ export class Session {
       });
     } catch (error) {
       this.diagnose("the relay has not told its time", error);
+      // The flag stays set during this wait, so that not every tick makes a new attempt.
       await this.pauseUntil(() => connection.failure !== undefined, RETRY_MS_MAX);
     }
     this.isComparingClocks = false;
@@ -351,13 +371,16 @@ export class Session {
    * the answer comes first.
    */
   private watchForStall(connection: Connection): void {
-    // A listener cannot otherwise tell an outage from a pause in speech.
+    // In a call, a quiet connection is pinged, because a listener cannot otherwise tell an outage from a pause in
+    // speech.
     if (this.calls.isJoined && connection.quietMs >= STALL_MS) connection.check();
 
     const isOverdue = () => connection.overdueMs >= this.stallMs && !connection.failure;
+    // With no open request and nothing to send, the doubled patience of `stallMs` is no longer needed.
     if (connection.overdueMs === 0 && this.live && !this.outboxOf(this.device.room).hasWork) this.stallMs = STALL_MS;
 
-    // The first tick after this program was busy can come before the answers that have arrived meanwhile.
+    // A stall is reported only from the second overdue tick on. The first tick after this program was busy can come
+    // before the answers that have arrived meanwhile.
     const isStalled = isOverdue() && (this.isReplacing || this.isStalled);
     if (isStalled !== this.isStalled) {
       this.isStalled = isStalled;
@@ -367,6 +390,7 @@ export class Session {
 
     // A path that is merely slow delays the second connection just as much, so the first one then answers before it.
     this.isReplacing = true;
+    // A device that is on WebSocket stays there, and loses no time on trying WebTransport first.
     const transport = connection.transport === "websocket" ? "websocket" : this.options.transport;
     const takeOver = (replacement: Connection) => {
       if (!isOverdue()) return replacement.close();
@@ -409,6 +433,9 @@ function untilNextAttemptMs(startedAt: number): number {
   return Math.max(0, startedAt + STALL_MS - performance.now());
 }
 
+/**
+ * The pause before the next attempt: a long one after a final refusal, else a backoff or the wait that the relay asks.
+ */
 function pauseAfter(failure: RoomError, failures: number): number {
   if (failure.code === "refused" && !failure.retryable) return RETRY_REFUSED_MS;
 

@@ -1,4 +1,5 @@
-// Everything that a device must remember besides its journal. Each part is defined, and changed, in the folder that owns it.
+// Everything that a device must remember besides its journal. Each part is defined, and changed, in the folder that
+// owns it.
 
 import type { Bytes } from "../bytes.js";
 import type { SubgroupState } from "../conversation/subgroup.js";

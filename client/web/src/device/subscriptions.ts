@@ -44,6 +44,7 @@ export class Subscriptions {
   /** The conversations that should have a subscription, and have none yet. */
   get missing(): Subgroup[] {
     const { conversations } = this.device;
+    // This shortcut spares the work of choosing the followed conversations when all have a subscription.
     if (conversations.all.length === this.conversations.size) return [];
     return conversations.followed.filter(({ id }) => !this.conversations.has(id));
   }
@@ -110,6 +111,8 @@ export class Subscriptions {
     const { turns, room } = this.device;
     const drained = turns.change(async () => {
       this.isDrainDue = false;
+      // Conversations wait while the room is behind. One without new frames is applied too if the room has brought
+      // vouchers for it, which say how far its members have written and may reveal a gap.
       if (!(await this.applyRoom())) return;
       for (const { subgroup, subscription } of this.conversations.values()) {
         if (subscription.isLive && (subscription.hasNews || subgroup.hasVouchers)) await subscription.applyAll();
@@ -117,6 +120,7 @@ export class Subscriptions {
     });
 
     drained.catch((error: unknown) => {
+      // A device that has stopped refuses every change, and is disconnected anyway.
       if (turns.failure) return;
       // What was taken from the queues may not have been applied, so it is fetched again.
       room.diagnose("what has arrived could not be applied", error);
@@ -127,6 +131,7 @@ export class Subscriptions {
   /** Applies the frames that have arrived for the room, and returns whether the room is up to date afterwards. */
   private async applyRoom(): Promise<boolean> {
     const { room } = this;
+    // A room that is not live is catching up, which applies its frames itself.
     if (room.isLive && room.hasNews) await room.applyAll();
     return room.isLive;
   }
@@ -167,6 +172,7 @@ export class Subscriptions {
       );
     if (await isKnown()) return;
 
+    // Claiming costs a second connection, so all subscribed groups are claimed at once.
     const groups = [...this.conversations.values()].map(({ subgroup }) => subgroup.state.group);
     await claimGroups(this.connection, this.device.state, this.options, groups);
     if (await isKnown()) return;

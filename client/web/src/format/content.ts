@@ -101,6 +101,7 @@ export function decodeContent({ kind, body }: Body): Ordering & { content: Conte
  * out, because release 0.3.0 saved messages without it.
  */
 export function messageIdOf(group: Bytes, origin: string, message: Content & { at: number }): string {
+  // A file is represented by its hash, since its message has no text.
   const mark = message.type === "data" ? [message.kind, message.data] : (message.file?.hash ?? message.text);
   const fields = [MESSAGE_ID_LABEL, group, unhex(origin), message.at, mark];
   return hex(withEncoding(fields, hash).slice(0, 16));

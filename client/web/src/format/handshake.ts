@@ -22,6 +22,7 @@ export function headerOf(message: Bytes): Header {
   if (kind === Handshake.WELCOME) return { is: "welcome" };
   if (kind === Handshake.REPORT) return { is: "report" };
   if (kind === Handshake.READMISSION) return { is: "readmission" };
+  // An oversized knock is junk too, because every member stores the knocks that it sees.
   return { is: "junk" };
 }
 

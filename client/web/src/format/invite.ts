@@ -29,6 +29,7 @@ export function formatLink(relay: string, token: Bytes, secret: Bytes): string {
 
 /** Finds the link in a text, which may be an app's address with the link after its `#`. */
 export function parseLink(text: string): InviteLink {
+  // A link inside another address may have its `#` escaped as `%23`. A secret of the wrong length has been miscopied.
   const [, relay, token, secret] =
     /(https?:\/\/[^/#\s]+)\/join\/([0-9a-f]{32})(?:(?:#|%23)([\w-]*))?/i.exec(text) ?? [];
   if (!relay || !token || (secret && secret.length !== SECRET_SYMBOLS)) {
@@ -53,7 +54,10 @@ export async function fetchRecord(connection: Connection, token: Bytes) {
   return bytes.length === 0 ? undefined : decodeInvite(bytes);
 }
 
-/** The key that a knock claims to be from. The message must be one according to `headerOf`. */
+/**
+ * Returns the key that a knock (a request to join) claims to be from, without checking its proof. `headerOf` must have
+ * classified the message as a knock.
+ */
 export function knockerOf(message: Bytes): string | undefined {
   const [, device] = asArray(decode(message));
   return device instanceof Uint8Array ? hex(device) : undefined;
@@ -116,7 +120,8 @@ export class InviteKeys {
   }
 
   /**
-   * Adds the hosts and a proof to an MLS Welcome. Without the proof, the relay could lure the guest into its own group.
+   * Wraps an MLS Welcome with the list of hosts and a proof of the invite's secret. Without the proof, the relay could
+   * lure the guest into its own group. `startingPoint` tells the guest where in the log to begin reading.
    */
   wrapWelcome(welcome: Bytes, hosts: readonly string[], startingPoint?: Value): Bytes {
     const body = encode([welcome, hosts.map(unhex), ...(startingPoint ? [startingPoint] : [])]);

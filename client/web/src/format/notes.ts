@@ -27,6 +27,7 @@ export function decodeAttestation(group: Bytes, body: Bytes): Map<string, Head> 
   );
 }
 
+/** Returns an attestation's vouchers, which say how far its author has written in its conversations, if it has any. */
 export function vouchersIn(attestation: Bytes): Bytes | undefined {
   const vouchers = asMap(decode(attestation)).get(2);
   return vouchers === undefined ? undefined : asBytes(vouchers);
@@ -38,8 +39,8 @@ export function encodeReset(last: Head, resumesAt: number): Body {
 }
 
 /**
- * Decodes a reset. `last` is missing if no payload remains. If `resumesAt` is 0, `last` is from the author's earlier
- * key.
+ * Decodes a reset. `last` is the author's last payload that still counts, and is missing if there is none, which is
+ * encoded as a hash of zeros. If `resumesAt` is 0, the author has a new key, and `last` ends the old key's chain.
  */
 export function decodeReset(body: Bytes): { last: Head | undefined; resumesAt: number } {
   const fields = asMap(decode(body));
@@ -76,7 +77,7 @@ export function encodeCancellation(token: Bytes): Body {
   return { kind: Kind.INVITE_CANCELLED, body: encode(numbered(token)) };
 }
 
-/** Returns the invite's token. */
+/** Decodes the cancellation of an invite, and returns that invite's token. */
 export function decodeCancellation(body: Bytes): Bytes {
   return asBytes(asMap(decode(body)).get(1), 16);
 }
@@ -85,6 +86,7 @@ export function decodeCancellation(body: Bytes): Bytes {
 export interface Announcement {
   group: Bytes;
   name: string;
+  /** The keys of the conversation's members. */
   listed: string[];
   /** Those of the listed members that the announcement is for. */
   told: string[];

@@ -124,6 +124,7 @@ export async function verifyPayload(bytes: Bytes, context: Context): Promise<Sig
     body: asBytes(fields.get(Field.BODY)),
   };
 
+  // Only the expected fields may be signed: the payload's own, with this envelope's group, epoch and author.
   fields.delete(Field.SIGNATURE);
   const signed = encode(fields);
   const matchesEnvelope = withEncoding(signedFields(payload, context), (expected) => equal(signed, expected));

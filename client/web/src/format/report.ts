@@ -107,10 +107,12 @@ export async function readReport(venue: Venue, message: Bytes): Promise<Report> 
     ...readExits(removed, replaced),
   };
 
+  // A report with a key package asks for readmission. One without may take an earlier request back.
   if (keyPackage !== null) return { ...report, request: await readRequest(venue, signer, asBytes(keyPackage)) };
   return withdraws === null ? report : { ...report, withdraws: hex(asBytes(withdraws, 32)) };
 }
 
+/** Encodes, signs and encrypts a host's readmission for the handshake log. */
 export function writeReadmission(venue: Venue, signer: Identity, readmission: Readmission): Promise<Bytes> {
   const fields = [readmission.welcome, readmission.hosts.map(unhex), ...writeExits(readmission), NO_DEVICES];
   return sealStatement(venue, signer, Handshake.READMISSION, fields);

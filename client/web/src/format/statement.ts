@@ -39,6 +39,7 @@ export async function openStatement(venue: Venue, kind: number, message: Bytes) 
   return { signer: hex(signer), fields: asArray(fields) };
 }
 
+/** Derives the cipher that hides a room's statements from the relay. `healing` is the protocol's label for it. */
 function cipherOf({ retentionSeed }: Venue): Promise<Cipher> {
   return Cipher.fromKey(deriveKey("healing", retentionSeed));
 }

@@ -17,6 +17,7 @@ export async function signOver(group: Bytes, earlier: Identity, successor: Bytes
 export async function provenEarlierKeys(group: Bytes, successor: string, claims: Predecessor[] = []) {
   const keys: string[] = [];
   for (const { key, signature } of claims.slice(0, EARLIER_KEYS_MAX)) {
+    // A malformed key can make `verify` throw, which counts as a wrong signature. No key may be its own predecessor.
     const [check] = await Promise.allSettled([verify(key, succession(group, unhex(successor)), signature)]);
     if (check.status === "fulfilled" && check.value && hex(key) !== successor) keys.push(hex(key));
   }

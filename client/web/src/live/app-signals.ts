@@ -83,6 +83,7 @@ export class AppSignals {
       for (const [name, signal] of this.waiting) {
         const now = performance.now();
         if (this.pacedUntil - now > (BURST_MAX - 1) * PAUSE_MS) return;
+        // A signal whose channel has no usable keys yet stays queued, and does not hold up the others.
         if (!signal.channel.mayWrite || !signal.channel.writingGroup) continue;
 
         this.waiting.delete(name);
@@ -109,12 +110,15 @@ export class AppSignals {
     const opened = attempts.find((attempt) => attempt.status === "fulfilled");
     if (!opened) throw new Error("the signal is not for this epoch");
 
+    // A forged or replayed signal opens to `undefined`, and so fails the test of its type. A member that awaits its
+    // removal still has the keys, but may not `read`.
     const { member = "", fields = [] } = opened.value ?? {};
     const [type, , kind, data] = fields;
     if (type !== APP_SIGNAL || !channel.includes(member) || !room.context.roster.may(member, "read")) return;
     this.onSignal(channel, { ...channel.describe(member), kind: asText(kind), data: asBytes(data) });
   }
 
+  /** Signs, encrypts and sends one signal. It is dropped if its channel has no group to encrypt for. */
   private async send(connection: Connection, { channel, kind, data }: Waiting): Promise<void> {
     const { identity } = this.room.context.self;
     const { epoch, state, writingGroup } = channel;

@@ -98,6 +98,7 @@ export class Calls {
     this.id = hash(utf8("drover room v1 call id"), room.state.group).slice(0, 16);
   }
 
+  /** Whether anybody is in the call, be it this device or another. */
   get isRunning(): boolean {
     return this.own !== undefined || this.participants.size > 0;
   }
@@ -115,9 +116,11 @@ export class Calls {
     if (this.own) throw new RoomError("invalid", "This device is in the call already.");
     const own: OwnParticipation = { onFrame, stream: random(4), nextSeq: 0, dropped: 0 };
     this.own = own;
+    // No frames arrive while this device is out of the call, and that time must not count as loss.
     for (const participant of this.participants.values()) participant.seen.clear();
 
     try {
+      // The protocol opens a call with an offer, and joins a running one with an answer.
       await this.signal(connection, own, this.participants.size === 0 ? Signal.OFFER : Signal.ANSWER);
     } catch (cause) {
       this.own = undefined;
@@ -150,6 +153,7 @@ export class Calls {
   async tick(connection: Connection): Promise<void> {
     const now = performance.now();
     for (const [member, { heardAt }] of this.participants) {
+      // A participant stays while it is heard from, and has neither been removed nor awaits its removal.
       if (now - heardAt < SILENCE_MS && this.room.context.roster.may(member, "read")) continue;
       this.participants.delete(member);
       this.room.context.turns.notify();
@@ -157,8 +161,10 @@ export class Calls {
 
     const { own } = this;
     if (!own) return;
+    // The signal comes early if somebody needs this device's key, or if a new key must be announced.
     let pauseMs = this.owesGreeting || !this.currentKey(own) ? SIGNAL_MS_MIN : SIGNAL_MS;
-    // The relay counts the signals of each connection apart, and a new one hears nothing before its first.
+    // A new connection signals at once: it gets no frames before that, and the relay's rate limit is for each
+    // connection.
     if (connection !== this.signalledOn) pauseMs = 0;
     if (now - this.signalledAt >= pauseMs) await this.signal(connection, own, Signal.ANSWER);
   }
@@ -167,6 +173,7 @@ export class Calls {
   async receiveSignal([, , , , sealed]: Value[]): Promise<void> {
     const { group } = this.room;
     const signal = group && (await this.signals.open(group, asBytes(sealed)));
+    // There is no signal if this device is no member yet, or if the signal is forged, old or replayed.
     if (!signal) return;
     const [kind, key, stream, salt] = signal.fields;
     const known = this.participants.get(signal.member);
@@ -196,6 +203,7 @@ export class Calls {
     const stream = asBytes(streamField, 4);
     const seq = asUint(seqField);
     const [member, from] = [...this.participants].find(([, other]) => equal(other.stream, stream)) ?? [];
+    // A stream that no signal has announced has no key, and a member that is being removed is no longer heard.
     if (!member || !from || !this.room.context.roster.may(member, "read")) return;
 
     const data = await from.cipher.decrypt(nonceOf(stream, seq), asBytes(ciphertext));
@@ -227,6 +235,7 @@ export class Calls {
     const { context, group, state } = this.room;
     const { identity } = context.self;
     if (!group) return;
+    // This keeps `tick` from sending another signal until this one is through.
     this.signalledAt = Infinity;
     this.signalledOn = connection;
     this.owesGreeting = false;
@@ -249,6 +258,7 @@ export class Calls {
     if (!ArrayBuffer.isView(data)) throw new RoomError("invalid", "A call's frame must be a Uint8Array.");
     if (data.length + TAG_BYTES > FRAME_BYTES_MAX)
       throw new RoomError("invalid", "A call's frame may have 1000 bytes.");
+    // The handle is from a call that this device has left.
     if (own !== this.own) return;
 
     // A dropped frame uses up its number, so that the listeners see the loss and keep their timing.
@@ -263,6 +273,9 @@ export class Calls {
     });
   }
 
+  /**
+   * Computes the call's figures. Of each participant, the frames up to its highest are expected, one window at most.
+   */
   private stats({ dropped }: OwnParticipation): CallStats {
     let expected = 0;
     let arrived = 0;

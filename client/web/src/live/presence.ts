@@ -46,6 +46,7 @@ export class Presence {
     const { epoch } = this.room;
     const last = this.lastBeat;
     const isNew = last?.connection !== connection;
+    // A new epoch brings the heartbeat forward too, since a new member could not decrypt the earlier ones.
     const pauseMs = this.owesGreeting || last?.epoch !== epoch ? BEAT_MS_MIN : BEAT_MS;
     if (!isNew && now - last.at < pauseMs) return;
 
@@ -66,6 +67,7 @@ export class Presence {
   async receive([, , sealed]: Value[]): Promise<void> {
     const { group } = this.room;
     const signal = group && (await this.signals.open(group, asBytes(sealed)));
+    // There is no signal if this device is no member yet, or if the signal is forged, old or replayed.
     if (!signal) return;
     const [kind, , claim, , , seconds] = signal.fields;
     if (kind !== PRESENCE) return;
@@ -84,6 +86,7 @@ export class Presence {
     const { context, group, state } = this.room;
     const { identity } = context.self;
     if (!group) return;
+    // The protocol's claim has fields for a channel and a certificate, which rooms leave empty.
     const channel = null;
     const certificate = null;
     const fields = [PRESENCE, identity.publicKey, claim, channel, this.signals.nextTime(), CLAIM_S, certificate];

@@ -50,7 +50,8 @@ export class Signals {
     const member = hex(key);
     if (!group.member(member) || !(await verify(key, encode(fields), signature))) return undefined;
 
-    // Either clock may be the wrong one. A relay that lies about the time in order to replay a signal causes a warning.
+    // The time may be recent by this device's clock or by the relay's, since either may be the wrong one. A relay that
+    // lies about the time in order to replay a signal causes the warning `clock-skew`.
     const at = asUint(fields[TIME]);
     const isNow = [0, this.clock.skewMs].some((skewMs) => Math.abs(at - Date.now() - skewMs) <= CLOCK_SKEW_MS_MAX);
     if (!isNow || at <= (this.lastSeenAt.get(member) ?? 0)) return undefined;

@@ -61,7 +61,10 @@ export class Monitor {
   /** When a member first wrote although nobody had attested for more than a round. */
   private unattestedAt: number | undefined;
 
-  /** Notes a payload of an expected attester that is no attestation. */
+  /**
+   * Notes that a member who is expected to attest has written a message. If nobody has attested for over a round, this
+   * starts the time after which `finishRound` warns of total silence.
+   */
   wrote(author: string, at: number): void {
     this.current.wrote.add(author);
     if (at - this.heardAt > ROUND_MS) this.unattestedAt ??= at;
@@ -79,6 +82,7 @@ export class Monitor {
     this.heard(attester, now);
     const before = this.pending.get(attester);
     const after = new Map<string, Pending>();
+    // A difference of the same kind that is still unresolved keeps the round in which it began. Any other starts now.
     const compare = (subject: string, ctr: number, difference: Difference | undefined) => {
       if (!difference) return;
       const old = before?.get(subject);
@@ -156,7 +160,9 @@ function differenceOf(theirs: Head, ours: Head | undefined): Difference | undefi
   return isSame ? undefined : { is: "ahead", head: theirs };
 }
 
-/** Whether an earlier difference is over, now that the attester has reached `ctr`. A new one may have taken its place. */
+/**
+ * Whether an earlier difference is over, now that the attester has reached `ctr`. A new one may have taken its place.
+ */
 function isResolved(difference: Difference, ctr: number, ours: Head | undefined): boolean {
   if (difference.is === "behind") return ctr >= difference.ours;
   return differenceOf(difference.head, ours)?.is !== "ahead";

@@ -92,6 +92,7 @@ export function observe(chains: Record<string, Chain>, author: string, link: Lin
   const { next, seq } = chain;
   chain.next = Object.freeze({ ctr: link.ctr + 1, previous: link.hash, beforeLast: link.previous });
   chain.seq = link.seq;
+  // A reset that goes back to the chain's end, or further, withdraws all counters that it skips, so none is missing.
   if (link.follows < link.ctr && link.follows <= next.ctr) return { is: "next" };
   if (link.ctr === next.ctr) return { is: equal(link.previous, next.previous) ? "next" : "detached" };
 
@@ -104,6 +105,7 @@ export function observe(chains: Record<string, Chain>, author: string, link: Lin
     epoch: link.epoch,
     entryId,
   };
+  // At the limit, the oldest hole is forgotten.
   chain.holes = [...chain.holes.slice(1 - limits.holesPerChain), hole];
   return { is: "after-gap", hole };
 }
@@ -130,7 +132,7 @@ function fill(chain: Chain, hole: Hole, link: Link): Verdict {
   return { is: "late", hole };
 }
 
-/** How many payloads are known to be missing. */
+/** How many payloads of a hole are known to be missing. Of an open hole, only one is certain to be for this device. */
 export function missingIn(hole: Hole): number {
   return hole.isOpen ? 1 : hole.last - hole.first + 1 - hole.filled.length;
 }
@@ -138,6 +140,7 @@ export function missingIn(hole: Hole): number {
 /** How many payloads of a tail are still missing. Without a chain, only the last is known to be for this device. */
 export function missingAfter(chain: Chain | undefined, { claims }: Tail): number {
   const last = Math.max(-1, ...Object.values(claims));
+  // No claim is left once all members that made one have been removed.
   if (last < 0) return 0;
   return chain ? Math.max(0, last + 1 - chain.next.ctr) : 1;
 }

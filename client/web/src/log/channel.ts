@@ -19,7 +19,9 @@ import { History } from "./history.js";
 import { Ledger, type Ledgers } from "./ledger.js";
 import { NO_ENTRY, type ChannelState } from "./state.js";
 
-/** The longest time for which an epoch's keys are kept after its last message was read. See also `limits.pastEpochs`. */
+/**
+ * The longest time for which an epoch's keys are kept after its last message was read. See also `limits.pastEpochs`.
+ */
 export const PAST_EPOCH_LIFE_MS = 14 * 24 * 3600 * 1000;
 
 /** What all channels of a device share. */
@@ -141,7 +143,10 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     return Object.values(this.state.chains).flatMap((chain) => chain.holes);
   }
 
-  /** The gaps that the relay has not been asked for yet, and whose payloads would still be accepted. */
+  /**
+   * The gaps that the relay has not been asked for yet, and whose payloads would still be accepted: this device has
+   * their epoch's keys, and their author has not been removed.
+   */
   get fetchableGaps(): Search[] {
     const { chains, awaited, readEpoch } = this.state;
     const holes = Object.entries(chains).flatMap(([author, chain]) => chain.holes.map((gap) => ({ author, gap })));
@@ -159,7 +164,9 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     return drafts.length > 0 || notes.length > 0 || reset !== undefined || sealed.length > 0;
   }
 
-  /** Notes that all envelopes have been read which the relay had stored when `epoch` began. This runs inside a change. */
+  /**
+   * Notes that all envelopes have been read which the relay had stored when `epoch` began. This runs inside a change.
+   */
   passBarrier(epoch: number): void {
     this.state.readEpoch = Math.max(this.state.readEpoch, Math.min(epoch, this.epoch));
   }
@@ -167,6 +174,7 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   /** Has this device's next attestation list an author. This runs inside a change. */
   includeInAttestation(author: string): void {
     const { unattested } = this.state;
+    // Without a list, the attestation names all authors anyway.
     if (unattested && !unattested.includes(author)) unattested.push(author);
   }
 
@@ -194,6 +202,7 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   /** Loads the pending messages, the open gaps and the items that the relay has lost from the journal. */
   async reopen(): Promise<void> {
     const { state } = this;
+    // Frozen lists are compared by identity, which keeps each save short.
     for (const list of [state.earlier, state.passedOver]) Object.freeze(list);
 
     const pending = [...state.drafts, ...state.sealed.map(({ id }) => id)].filter((id) => id !== NO_ENTRY);
@@ -203,6 +212,7 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     }
 
     await this.history.reopen(pending, missing);
+    // The state says only that something is lost. The journal says what, and has the copies.
     if (state.ledger.hasLost) await this.ledger.recall();
   }
 }

@@ -1,5 +1,6 @@
-// Reads a channel's handshake log on one connection. It goes on from the last message that the device has applied, if the
-// relay still has that message in that place. Otherwise it reads the whole log, and recognises known messages by their hashes.
+// Reads a channel's handshake log on one connection. It goes on from the last message that the device has applied, if
+// the relay still has that message in that place. Otherwise it reads the whole log, and recognises known messages by
+// their hashes.
 
 import { hex, type Bytes } from "../bytes.js";
 import { hash } from "../crypto.js";
@@ -32,7 +33,7 @@ export abstract class HandshakeReader {
    * still the same, and then this is cleared.
    */
   private anchor: Place | undefined;
-  /** The number from which the latest SUB has asked. A relay without the extension sends the earlier ones too. */
+  /** The number from which the latest SUB has asked. A relay that cannot resume the log sends the earlier ones too. */
   private first = 0;
   /** Set from a SUB that asks for the whole log until its answer begins. */
   private startsOver = false;
@@ -52,7 +53,9 @@ export abstract class HandshakeReader {
   /** Whether nothing more may be applied on this reading. Unless the device has stopped, both logs are read again. */
   abstract get mustStartOver(): boolean;
 
-  /** Whether messages have been passed over that will be needed later, so that the next connection must read them all. */
+  /**
+   * Whether messages have been passed over that will be needed later, so that the next connection must read them all.
+   */
   protected abstract get isHoldingBack(): boolean;
 
   /** Acts on all that has been read. This runs inside a change, when the channel is up to date. */
@@ -82,8 +85,10 @@ export abstract class HandshakeReader {
   /** Returns the number of the first message that the next SUB must ask for. */
   async prepare(): Promise<number> {
     const { ledger, state } = this.channel;
+    // The place from an earlier connection is of no use to a reader that needs messages from before it.
     if (this.mustStartOver || (this.anchor && this.isHoldingBack)) this.forgetPlace();
     this.startsOver = this.next === undefined;
+    // Recognising the known messages in the whole log takes all of the ledger, and not only its recent part.
     if (this.startsOver && state.ledger.hasHandshakes) await ledger.recall();
 
     this.first = this.next ?? 0;
@@ -138,6 +143,7 @@ export abstract class HandshakeReader {
     if (seq < this.first) return undefined;
     const item = { seq, hash: hex(hash(message)), message };
 
+    // Nothing is taken before the anchor has come, and the anchor itself has been applied already.
     if (this.anchor) {
       if (seq !== this.anchor.seq || item.hash !== this.anchor.hash) return undefined;
       this.anchor = undefined;
@@ -147,6 +153,7 @@ export abstract class HandshakeReader {
 
     this.advancePlace(item);
     const isKnown = ledger.kindOf(item.hash) !== undefined;
+    // A known message is recorded as still being at the relay, so that `noteLosses` does not take it for lost.
     if (isKnown) this.note(item, false);
     if (!hasRoom) this.forgetPlace();
     if (!hasRoom || !this.isWanted(item, isKnown)) return undefined;
@@ -164,6 +171,7 @@ export abstract class HandshakeReader {
       item.epochAfter ??= this.channel.epoch;
       this.savePlace(item);
     }
+    // With an empty queue, the place also moves past the messages that were not wanted.
     this.savePlace(this.queue.length === 0 ? this.last : undefined);
   }
 
@@ -212,6 +220,9 @@ export abstract class HandshakeReader {
    */
   private savePlace(place: Place | undefined): void {
     const { state } = this.channel;
+    // The whole log is needed if the place is lost, if a whole reading has not been checked for losses yet, or if
+    // skipped messages will be needed. Otherwise the place only moves forwards, and only within what has arrived in
+    // sequence.
     if (this.next === undefined || this.shown || this.isHoldingBack) {
       state.lastHandshake = undefined;
     } else if (place && place.seq < this.next && place.seq > (state.lastHandshake?.seq ?? -1)) {

@@ -1,5 +1,5 @@
-// Compares each author's latest payload, its *head*, with what other members attest. An attester can lie, so a difference
-// causes only a gap or a warning. The functions that change a channel must run inside `Turns.change`.
+// Compares each author's latest payload, its *head*, with what other members attest. An attester can lie, so a
+// difference causes only a gap or a warning. The functions that change a channel must run inside `Turns.change`.
 
 import { hex } from "../bytes.js";
 import type { Head } from "../format/payload.js";
@@ -44,6 +44,7 @@ export async function receiveAttestation(channel: Channel, attester: string, epo
     // An attester can name any key, so only the authors that this device knows of count.
     const isMember = members.has(author);
     const hasChain = author in state.chains;
+    // This device cannot lack its own payloads, so it shows no gap for them. Its former keys are not compared at all.
     if (self.isOwn(author)) {
       if (isMember) checkable.set(author, head);
       continue;
@@ -51,10 +52,11 @@ export async function receiveAttestation(channel: Channel, attester: string, epo
 
     // The chain of an author who has not written since this device joined cannot be compared.
     if (!hasChain && (!isMember || (await isEarlier(channel, hex(head.hash))))) continue;
+    // The payloads of an author who has left the conversation would be refused, so none are awaited.
     if (!channel.includes(author)) continue;
     await expectLink(channel, author, head, attester);
 
-    // An envelope that has come too late for its keys has been shown to this device, too.
+    // An envelope that has arrived but could not be decrypted was not withheld, so it must not lead to a warning.
     if (isMember && ledger.kindOf(hex(head.hash)) !== "unread") checkable.set(author, head);
   }
   channel.monitor.attested(attester, epoch, checkable, viewOf(channel), Date.now());
@@ -62,6 +64,8 @@ export async function receiveAttestation(channel: Channel, attester: string, epo
 
 /** Whether an envelope is from before this device joined. */
 export async function isEarlier({ ledger, state }: Channel, hash: string): Promise<boolean> {
+  // A first epoch of 0 means that this device has been there from the start. Otherwise memory and the saved list are
+  // asked first, because `lookUp` may read the whole journal.
   if (state.firstEpoch === 0) return false;
   const kind = ledger.kindOf(hash);
   if (!kind && state.earlier?.includes(hash)) return true;
@@ -76,14 +80,19 @@ export async function expectLink(channel: Channel, author: string, head: Head, w
   if (head.ctr < (state.chains[author]?.next.ctr ?? 0)) return;
 
   const hash = hex(head.hash);
+  // An envelope from before this device joined is not missing, and nor is one that it has read but put in no chain.
   if ((await isEarlier(channel, hash)) || (await ledger.lookUp(hash)) === "read") return;
   expectCounter(channel, author, head.ctr, witness);
 
+  // The hash is kept for guests, who must be told which envelopes the author's next payload may follow.
   const tail = state.awaited[author];
   if (tail) tail.hash = hash;
 }
 
-/** Shows a gap at the end of an author's chain, if that ends below `ctr`. */
+/**
+ * Shows a gap at the end of an author's chain, if that ends below `ctr`. `witness` is the member that says that this
+ * counter exists.
+ */
 export function expectCounter(channel: Channel, author: string, ctr: number, witness = author): void {
   const { state, history } = channel;
   const chain = state.chains[author];
@@ -95,6 +104,7 @@ export function expectCounter(channel: Channel, author: string, ctr: number, wit
     tail = state.awaited[author] = { claims: {}, afterSeq: chain?.seq ?? 0, epoch: channel.epoch, entryId: id };
   }
 
+  // A claim beyond all earlier ones is a reason to search the relay's log again.
   if (Object.values(tail.claims).every((known) => known < ctr)) tail.isFinal = false;
   tail.claims[witness] = Math.max(tail.claims[witness] ?? 0, ctr);
   updateTail(channel, author);
@@ -116,6 +126,7 @@ export function forgetDeparted(channel: Channel): void {
   const { roster } = context;
   for (const [author, { claims }] of Object.entries(state.awaited)) {
     for (const witness of Object.keys(claims)) {
+      // An author's claim about its own chain outlasts its removal.
       if (witness !== author && !roster.has(witness)) Reflect.deleteProperty(claims, witness);
     }
     updateTail(channel, author);
@@ -123,6 +134,7 @@ export function forgetDeparted(channel: Channel): void {
 
   for (const byKey of [state.chains, state.awaited, state.suspectedAt]) {
     for (const key of Object.keys(byKey)) {
+      // The empty key is no device. It dates the warning about all members.
       if (key !== "" && roster.nameOf(key) === undefined) Reflect.deleteProperty(byKey, key);
     }
   }
@@ -131,7 +143,8 @@ export function forgetDeparted(channel: Channel): void {
 /** Ends the monitor's round, and warns of what it has found. */
 export async function finishRound(channel: Channel): Promise<void> {
   const { turns } = channel.context;
-  // A change compares the whole state, which an idle device would otherwise do once for each of its conversations.
+  // The round ends in a read, and a change follows only for a warning. Each change compares the whole state, which an
+  // idle device would otherwise do once for each of its conversations.
   const suspects = await turns.read(() => Promise.resolve(channel.monitor.finishRound(viewOf(channel), Date.now())));
   if (suspects.length > 0) await turns.change(() => suspects.forEach((member) => suspect(channel, member)));
 }

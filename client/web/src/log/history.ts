@@ -1,5 +1,5 @@
-// A conversation's history. The entries lie in the journal, in the order of their arrival, and an index finds them there.
-// The index also has each entry's clock, which puts them into the one order that all devices share.
+// A conversation's history. The entries lie in the journal, in the order of their arrival, and an index finds them
+// there. The index also has each entry's clock, which puts them into the one order that all devices share.
 
 import type { Bytes } from "../bytes.js";
 import { messageIdOf } from "../format/content.js";
@@ -100,6 +100,7 @@ export class History {
   /** Adds an entry to the journal and the index. This runs inside a change. */
   append(fields: WithoutId<Entry>): Stored {
     const entry = { id: this.length, ...fields };
+    // Only `data` entries hold bytes, which need the slower `toJson`.
     this.index(entry, this.storage.add(entry.type === "data" ? toJson(entry) : JSON.stringify(entry)));
     if (entry.type === "gap" || (isPost(entry) && entry.pending)) this.hold(entry);
     this.all?.push(entry);
@@ -117,6 +118,7 @@ export class History {
     state.tail = Object.freeze([...state.tail, [position, clock] as const]);
     if (state.tail.length < PAGE_ENTRIES) return;
 
+    // The tail has filled a page. That moves to the journal, and the state keeps its position and its range of clocks.
     const clocks = state.tail.map(([, clock]) => clock);
     const pagePosition = this.storage.add(JSON.stringify({ type: "index", slots: state.tail }));
     state.pages = Object.freeze([...state.pages, [pagePosition, Math.min(...clocks), Math.max(...clocks)] as const]);
@@ -150,6 +152,7 @@ export class History {
 
   /** Whether the history has a message. One that is sent again keeps its clock, so only few entries are read. */
   async has({ clock, messageId }: { clock?: number; messageId: string }): Promise<boolean> {
+    // A message without a clock is from a release that sent none. The index cannot find it, so it counts as new.
     if (clock === undefined) return false;
     const { pages } = this.state;
     const numbers = [...pages.entries()].filter(([, [, low, high]]) => low <= clock && clock <= high).map(([at]) => at);
@@ -178,6 +181,7 @@ export class History {
       .sort((a, b) => a.clock - b.clock || compareAtOneClock(a.entry, b.entry))
       .map(({ entry }) => entry);
 
+    // The candidates include all entries with the same clock as `before`, so the list is cut at that entry.
     const earlier = bound
       ? sorted.slice(
           0,
@@ -201,6 +205,7 @@ export class History {
     let found = (await this.pageOfIndex(pages.length)).filter(({ clock }) => clock <= bound);
     let floor = floorOf(found, bound, count);
 
+    // Pages are read from the highest clock down, until one lies wholly below the clocks that have been chosen.
     for (const [number, [, low, high]] of byHighest) {
       if (high < floor) break;
       if (low > bound) continue;
@@ -240,7 +245,10 @@ export class History {
     return wanted.map(({ id }, at) => this.open.get(id) ?? this.parse(records[at] as string));
   }
 
-  /** Reads an entry that can no longer change. */
+  /**
+   * Reads an entry that can no longer change. The journal has it as it was first written, so a gap is now marked as
+   * filled, and a message as sent.
+   */
   private parse(record: string): Stored {
     const entry = fromJson(record) as Stored;
     if (entry.type === "gap") entry.missing = 0;

@@ -1,5 +1,5 @@
-// Receives envelopes: decrypts and verifies each, adds it to its author's chain, and shows it or acts on it. All of this
-// runs inside `Turns.change`.
+// Receives envelopes: decrypts and verifies each, adds it to its author's chain, and shows it or acts on it. All of
+// this runs inside `Turns.change`.
 //
 // The relay, and every device that it admits, can put anything into the log. So bad input is passed over, in the same
 // way by every member, and never stops the room.
@@ -40,6 +40,7 @@ const openings = new WeakMap<Envelope, Promise<Opened | Error>>();
 /** Starts to decrypt and verify an envelope early, so that the signatures of a whole page are checked in parallel. */
 export function openAhead(channel: Channel, envelope: Envelope): void {
   const isNew = !openings.has(envelope) && !channel.ledger.kindOf(hex(envelope.hash));
+  // Known envelopes are left to their turn, and this device never had the keys of those from before it joined.
   if (isNew && envelope.epoch >= channel.state.firstEpoch) openings.set(envelope, open(channel, envelope));
 }
 
@@ -48,14 +49,17 @@ export async function receiveEnvelope(channel: Channel, envelope: Envelope): Pro
   const { state, ledger } = channel;
   const hash = hex(envelope.hash);
 
-  // The outbox learns from the relay's answer that an own envelope is stored, and whether that was in time.
+  // An own envelope that awaits its acknowledgement is only noted as seen, since the outbox learns from the relay's
+  // answer whether it was stored in time. An envelope of another group is ignored.
   const sealed = state.sealed.find((own) => hashOf(own) === hash);
   if (sealed) noteEcho(channel, sealed, envelope.seq);
   if (sealed || !equal(envelope.group, state.group)) return true;
 
   if (ledger.kindOf(hash) === "read") {
+    // Only the number is updated, which a restored relay may have changed.
     ledger.note(hash, "read", envelope.seq);
   } else if (envelope.epoch < state.firstEpoch) {
+    // The envelope is from before this device joined. It cannot be decrypted, but a later payload may follow it.
     noteEarlier(channel, hash);
     ledger.note(hash, "earlier", envelope.seq);
   } else {
@@ -82,6 +86,7 @@ async function receiveNew(channel: Channel, envelope: Envelope, hash: string): P
   const { ledger } = channel;
   let opened = await openings.get(envelope);
   openings.delete(envelope);
+  // An early attempt may have failed only because its keys had not arrived, so it is repeated.
   if (!opened || opened instanceof Error) opened = await open(channel, envelope);
   if (opened instanceof Error || !opened.payload) return passOver(channel, envelope, opened);
 
@@ -89,6 +94,7 @@ async function receiveNew(channel: Channel, envelope: Envelope, hash: string): P
   // The author's real next message could not be decrypted otherwise.
   const arrival = { author: opened.author, payload: opened.payload, envelope };
   if (!isNewLink(channel, arrival)) return receiveRepeat(channel, arrival).then(() => true);
+  // Another envelope may have used the key up since this one was decrypted.
   if (!opened.useKey()) return passOver(channel, envelope, opened);
 
   ledger.note(hash, "read", envelope.seq, copyOf(channel, arrival), linkOf(arrival));
@@ -111,7 +117,7 @@ async function passOver(channel: Channel, envelope: Envelope, opened: Opened | E
   const hash = hex(envelope.hash);
   const kind = await ledger.lookUp(hash);
 
-  // Release 0.3.0 may have read or written this envelope without noting it.
+  // Release 0.3.0 kept no ledger. An envelope from its time counts as read if its key is used up or its epoch is over.
   const hasSpentKey = !(opened instanceof Error);
   const isUnrecorded = epoch <= (state.unrecorded?.epoch ?? -1) && (hasSpentKey || epoch < channel.epoch);
   const isRead = kind === "read" || isUnrecorded;
@@ -121,7 +127,7 @@ async function passOver(channel: Channel, envelope: Envelope, opened: Opened | E
   notePassedOver(channel, hash);
   channel.diagnose(`envelope ${seq} of epoch ${epoch} cannot be read`, hasSpentKey ? "its key is used up" : opened);
 
-  // An envelope that is stored after its keys' time is sent again by its author. If it is not, it leaves a gap.
+  // The keys of this epoch have been deleted. The author sends so late a message again, or else it leaves a gap.
   if (epoch < channel.oldestEpoch) return true;
 
   // This may be junk. It is also how it looks when the relay withholds a commit, or when the room has split.
@@ -134,6 +140,7 @@ async function passOver(channel: Channel, envelope: Envelope, opened: Opened | E
 /** Whether a payload's counter is still free in its author's chain. */
 function isNewLink({ context, state }: Channel, { author, payload }: Arrival): boolean {
   const { self } = context;
+  // A payload under a former key of this device is never new. One under its present key is new only from a copy.
   if (self.isOwn(author)) return author === self.key && payload.ctr >= state.ownChain.ctr;
   return lacks(state.chains[author], payload.ctr);
 }
@@ -148,6 +155,7 @@ async function receiveRepeat(channel: Channel, arrival: Arrival): Promise<void> 
   const hash = hex(envelope.hash);
   const isKnown = (await ledger.lookUp(hash)) === "read";
 
+  // A mark identifies a payload by its signature. An own payload has it in the outbox until the relay acknowledges it.
   const isOwn = author === context.self.key;
   const sealed = isOwn ? state.sealed.find(({ position }) => position?.ctr === payload.ctr) : undefined;
   const mark = sealed ? sealed.mark : await ledger.markOf(author, payload.ctr);
@@ -156,6 +164,7 @@ async function receiveRepeat(channel: Channel, arrival: Arrival): Promise<void> 
 
   if (!conflicts) return channel.diagnose(`envelope ${envelope.seq} repeats a payload, or has been withdrawn`);
   if (isOwn) return receiveFromCopy(channel, arrival).catch((error: unknown) => channel.diagnose(MALFORMED, error));
+  // A key that is out can still sign anything, so its conflicts cause no warning.
   if (!context.self.isOwn(author) && mayWrite(channel, author)) appendFork(channel, arrival);
 }
 
@@ -235,6 +244,7 @@ async function receiveNote(channel: Channel, { author, payload, envelope }: Arri
     // A readmitted device begins its new chain by saying where the chain of its earlier key has ended.
     const { last, resumesAt } = decodeReset(body);
     const [earlier = ""] = roster.record.members[author]?.earlierKeys ?? [];
+    // The claim counts only if the roster has seen the earlier key being replaced by this author's.
     const wasThere = roster.currentKey(earlier) === author;
     if (resumesAt === 0 && last && wasThere) await expectLink(channel, earlier, last, earlier);
   } else if (kind === Kind.LEAVING && !state.leavers.includes(author)) {
@@ -251,8 +261,11 @@ async function appendToChain(channel: Channel, { author, payload, envelope }: Ar
   const { ctr, previous } = payload;
   const reset = payload.kind === Kind.CHAIN_RESET ? decodeReset(payload.body) : undefined;
   const isReset = reset?.resumesAt === ctr;
+  // `follows` is the counter after the payload that this one builds on. A reset withdraws those from there to its own.
   const follows = isReset ? Math.min(ctr, (reset.last?.ctr ?? -1) + 1) : ctr;
 
+  // A device that has been there from the start expects every chain from counter 0. One that has joined later must find
+  // out whether this is the author's first payload since then, in which case those before it are not missing.
   if (state.firstEpoch === 0) state.chains[author] ??= emptyChain(0);
   const before = state.chains[author];
   const mayBeFirst = ctr > 0 && (!before || (ctr < before.next.ctr && before.holes.some(({ isOpen }) => isOpen)));
@@ -265,7 +278,8 @@ async function appendToChain(channel: Channel, { author, payload, envelope }: Ar
     history.append({ type: "gap", ...channel.describe(author), at: Date.now(), missing: missingIn(verdict.hole) });
   }
   if (verdict.is === "late") history.noteMissing(verdict.hole.entryId, missingIn(verdict.hole));
-  // The link before this one may only have been encrypted again by somebody else, so this is no proof of a fork.
+  // The payload has the next counter, but names another envelope before it than this device has read. Somebody else may
+  // only have encrypted that one again, so this warns of a split view and not of a fork.
   if (verdict.is === "detached") suspect(channel, author);
   updateTail(channel, author);
 
@@ -296,13 +310,15 @@ async function receiveFromCopy(channel: Channel, arrival: Arrival): Promise<void
   const { context, state, history } = channel;
   const { author, payload, envelope } = arrival;
   await context.listener.noteCopy();
+  // The own chain moves past the copy's payload, so that its end is known when this device gets a new key.
   if (payload.ctr >= state.ownChain.ctr) state.ownChain = { ctr: payload.ctr + 1, previous: envelope.hash };
 
   // If this store is a restored one, its later self may have started or left conversations.
   if (payload.kind === Kind.LEAVING) state.leaving = "announced";
   if (!isContent(payload.kind)) return context.listener.receiveNote(channel, author, payload);
 
-  // It may also have sent a draft, and has written messages that this store lacks.
+  // The copy may have sent a message that is still a draft here, which then counts as sent. Its other messages are
+  // added to the history.
   const message = messageIn(channel, arrival);
   const sent = state.drafts.find((id) => history.pending(id).messageId === message.messageId);
   if (sent !== undefined) {
@@ -318,7 +334,8 @@ function messageIn(channel: Channel, { author, payload }: Arrival) {
   const { roster } = channel.context;
   const { content, origin = author, clock } = decodeContent(payload);
 
-  // A message that was written before its author's readmission keeps the key and the id that it had then.
+  // A message that was written before its author's readmission keeps the key and the id that it had then. The claimed
+  // key is believed only if it has belonged to the same device.
   const isOrigin =
     roster.currentKey(origin) === roster.currentKey(author) ||
     roster.record.members[author]?.earlierKeys.includes(origin);

@@ -137,6 +137,7 @@ export class Ledgers {
     const byChannel = new Map<number, Recalled>();
     await this.storage.scan((line, position) => {
       if (!isLedgerRecord(line)) return;
+      // A record without a kind is from release 0.3.0, which noted only the envelopes from before the device joined.
       const { channel = 0, hash, kind = "earlier", seq, link, copy } = JSON.parse(line) as LedgerRecord;
       const { items, marks } = byChannel.get(channel) ?? {
         items: new Map<string, Item>(),
@@ -144,6 +145,7 @@ export class Ledgers {
       };
       byChannel.set(channel, { items, marks });
 
+      // The latest record of an item gives its kind and number, and the first with a copy gives that.
       items.set(hash, { hash, kind, seq, copyAt: items.get(hash)?.copyAt ?? (copy ? position : undefined) });
       if (link) marks.set(...(link.split(" ") as [string, string]));
     });
@@ -164,6 +166,7 @@ export class Ledger {
     private readonly ledgers: Ledgers,
     readonly state: LedgerState,
   ) {
+    // The journal knows a channel by the order in which the ledgers are made. The ring buffer is loaded oldest first.
     this.channel = ledgers.all.push(this) - 1;
     const oldest = state.noted % RECENT_MAX;
     for (const item of [...state.recent.slice(oldest), ...state.recent.slice(0, oldest)]) {
@@ -182,6 +185,7 @@ export class Ledger {
     return this.kindOf(hash);
   }
 
+  /** Loads all items from the journal into memory, for this ledger and the others. */
   recall(): Promise<void> {
     return this.ledgers.recall();
   }
@@ -206,16 +210,19 @@ export class Ledger {
   note(hash: string, kind: Kind, seq: number, bytes?: Bytes, link?: LinkMark): void {
     const known = this.items.get(hash);
     const copy = bytes && known?.copyAt === undefined ? base64url(bytes) : undefined;
+    // The journal gets no record that would say nothing new.
     if (known?.kind === kind && known.seq === seq && !copy) return;
     if (link && this.ledgers.isWhole) this.marks.set(linkKeyOf(link.author, link.ctr), link.mark);
 
-    // A copy needs no escapes, and `JSON.stringify` would spend most of its time on looking for them.
+    // The copy is spliced into the JSON by hand. It needs no escapes, and `JSON.stringify` would spend most of its time
+    // on looking for them.
     const record: LedgerRecord = { type: "ledger", hash, kind, seq };
     if (this.channel !== 0) record.channel = this.channel;
     if (link) record.link = `${linkKeyOf(link.author, link.ctr)} ${link.mark}`;
     const json = JSON.stringify(record);
     const position = this.ledgers.storage.add(copy ? `${json.slice(0, -1)},"copy":"${copy}"}` : json);
     const item = Object.freeze({ hash, kind, seq, copyAt: copy ? position : known?.copyAt });
+    // Deleting first moves the item to the map's end, since `forgetOldest` drops from its start.
     this.items.delete(hash);
     this.items.set(hash, item);
     this.updateFlags(item);
@@ -229,7 +236,10 @@ export class Ledger {
     if (kind) this.note(hash, kind, LOST);
   }
 
-  /** Notes an own envelope that may or may not have reached the relay, and that must not be sent again. */
+  /**
+   * Notes an own envelope that may or may not have reached the relay, and that must not be sent again. It is recorded
+   * as read, so that it is ignored if it turns up, and without a copy, so that it is never put back.
+   */
   noteWithdrawn(hash: string, link: LinkMark | undefined): void {
     this.note(hash, "read", LOST, undefined, link);
   }

@@ -1,8 +1,8 @@
 // Sends this device's payloads, in order, until the relay has acknowledged each.
 //
-// A message waits as a draft, and is sealed (signed and encrypted) only when the device is up to date. If the epoch ends
-// before the relay has acknowledged the envelope, that is withdrawn and the message is sealed again. So a removed device
-// cannot read it, and every member can.
+// A message waits as a draft, and is sealed (signed and encrypted) only when the device is up to date. If the epoch
+// ends before the relay has acknowledged the envelope, that is withdrawn and the message is sealed again. So a removed
+// device cannot read it, and every member can.
 
 import { EMPTY } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -62,6 +62,7 @@ export class Outbox {
   /** Whether `work` can seal or send something now. */
   get hasWork(): boolean {
     const { channel } = this;
+    // Sealed envelopes need no keys any more. Sealing needs a group to encrypt for, which may have to be waited for.
     if (channel.state.sealed.length > 0) return channel.mayWrite;
     return this.hasUnsealed && channel.mayWrite && channel.writingGroup !== undefined;
   }
@@ -99,36 +100,45 @@ export class Outbox {
     const { turns } = context;
     await turns.change(async () => {
       const [first] = state.sealed;
+      // An envelope is outdated if a former member has its keys, or a present one may lack them. The later ones build
+      // on it in the chain, so all are withdrawn.
       if (first && isOutdated(channel, first)) this.withdraw();
       if (state.sealed.length === 0) await this.seal();
     });
 
-    // Each waits for the one before it. Otherwise a rate limit could refuse one and let the next overtake it.
+    // Each envelope waits for the answer to the one before it. Otherwise a rate limit could refuse one and let the next
+    // overtake it. Sending stops if, meanwhile, an envelope has left the queue or is no longer safe to send.
     await turns.settled();
     for (const sealed of [...state.sealed]) {
       if (!state.sealed.includes(sealed) || !channel.mayWrite || isOutdated(channel, sealed)) break;
+      // From here on the envelope may reach the relay, so its counter must never be used again.
       if (!connection.failure) this.unsent.delete(sealed);
       const seq = await storeEnvelope(connection, channel.venue, sealed.envelope);
       reading.noteStored(seq);
 
-      // The commits that the relay has stored before the envelope have arrived before its answer.
+      // The commits that the relay has stored before the envelope have arrived before its answer. If those are not all
+      // applied, or may keep a member from reading it, the envelope stays for the next call to judge.
       await turns.settled();
       if (!reading.knowsCommits() || missesReaders(channel, sealed)) break;
       acknowledge(channel, sealed, seq);
       turns.notify();
     }
 
-    // A crash before this save only repeats the envelopes, which the relay recognises.
+    // The empty change saves the acknowledgements. A crash before it only repeats envelopes, which the relay
+    // recognises.
     await turns.change(() => undefined);
   }
 
-  /** Withdraws the sealed envelopes. An attestation among them is made again at once, or readers would miss it and warn. */
+  /**
+   * Withdraws the sealed envelopes. An attestation among them is made again at once, or readers would miss it and warn.
+   */
   private withdraw(): void {
     const { channel } = this;
     if (channel.state.sealed.some(({ attested }) => attested)) this.attestedAt = -Infinity;
     withdrawSealed(channel, (sealed) => !this.unsent.has(sealed));
   }
 
+  /** Whether to send an attestation now, which tells the others how far this device has read each author. */
   private get isAttestationDue(): boolean {
     const { channel } = this;
     // A clock that has been set back must not hold attestations up.
@@ -163,7 +173,8 @@ export class Outbox {
     const { context, history, state } = this.channel;
     const { self, clock: relayClock } = context;
     const at = this.nextTime();
-    // A clock that is far ahead would carry the clocks of all later messages with it.
+    // `clock` orders the messages, and each later one must exceed it. So a device whose time is wrong goes by the
+    // relay's.
     const clock = history.nextClock(relayClock.isWrong ? at + relayClock.skewMs : at);
     const message = { ...content, device: self.key, name: self.state.name, at, clock, pending: true };
 
@@ -175,6 +186,7 @@ export class Outbox {
   /** The time for a new message. It is later than the last one, so that two equal messages get different ids. */
   private nextTime(): number {
     const now = Date.now();
+    // After the clock has been set far back, the time follows it instead of staying in the future.
     const hasBeenSetBack = this.lastWrittenAt - now > TIME_AHEAD_MS_MAX;
     this.lastWrittenAt = hasBeenSetBack ? now : Math.max(now, this.lastWrittenAt + 1);
     return this.lastWrittenAt;
@@ -192,6 +204,7 @@ export class Outbox {
     if (this.isFarewellDue) {
       state.notes.push({ kind: Kind.LEAVING, body: EMPTY });
       state.leaving = "announced";
+      // A device that leaves owes no further attestation.
       state.owesAttestation = false;
     }
     for (const note of [...state.notes]) {
@@ -202,6 +215,7 @@ export class Outbox {
     if (this.isAttestationDue) await this.attest();
     for (const id of state.drafts.slice(0, BATCH_MAX)) {
       const draft = history.pending(id);
+      // A draft from before a readmission names the key that it was written with, so that it keeps its id.
       const ordering = draft.device === context.self.key ? draft : { ...draft, origin: draft.device };
       await this.sealOne(encodeContent(draft, ordering), { id }, draft.at);
       state.drafts.shift();
@@ -221,8 +235,10 @@ export class Outbox {
 
     const { heads } = viewOf(channel);
     const vouchers = context.listener.vouchersFor(channel);
+    // There is nothing to attest if nobody has written here, and this device has written in no conversation either.
     if (heads.size === 0 && !vouchers) return;
 
+    // Without the list `unattested`, all authors are due.
     const listed = new Map([...heads].filter(([author]) => !unattested || unattested.includes(author)));
     await this.sealOne(encodeAttestation(state.group, listed, vouchers), {
       id: NO_ENTRY,
@@ -255,6 +271,7 @@ export class Outbox {
   }
 }
 
+/** The size of a message's encoded body. It is cached, because each `add` sums up all drafts. */
 function sizeOf(content: Content): number {
   const size = sizes.get(content) ?? encodeContent(content).body.length;
   sizes.set(content, size);

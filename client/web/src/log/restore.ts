@@ -18,18 +18,21 @@ export function mustPutBack(channel: Channel): boolean {
  */
 export async function putBack(channel: Channel, connection: Connection): Promise<void> {
   const { context, ledger, state } = channel;
+  // The relay's access set and invites may be outdated too. An attestation of all authors shows others what they lack.
   context.listener.noteLoss(channel);
   channel.oweFullAttestation();
 
   for await (const { hash, kind, bytes } of ledger.lostItems()) {
     if (kind === "handshake") {
+      // The 0 stands for the message's number, which the relay assigns.
       await connection.post({ tag: Tag.HANDSHAKE, fields: [state.group, 0, bytes] });
       ledger.note(hash, kind, PRESENT);
     } else {
+      // The ledger takes the number 0 for "lost", so a relay that answers 0 would be sent the envelope for ever.
       ledger.note(hash, kind, Math.max(1, await storeEnvelope(connection, channel.venue, bytes)));
     }
   }
 
-  // A crash before this save only repeats what the relay has by now.
+  // The empty change saves the ledger. A crash before it only repeats what the relay has by now.
   await context.turns.change(() => undefined);
 }

@@ -38,7 +38,8 @@ export async function beginChain(connection: Connection, { group, retentionSeed 
   try {
     await askBlob(connection, Request.CONTROL, await signed(signer, [group, EPOCH, signer.publicKey, null]));
   } catch (error) {
-    // Safari's signatures are randomised, so the relay takes even the same record from there for another one.
+    // This refusal means that the chain has begun with another record. That may well have the shared key too, since
+    // Safari's signatures are randomised and so make each record differ.
     if (!isRefusal(error, DOES_NOT_FIT)) throw error;
   }
 }
@@ -48,6 +49,7 @@ export async function beginChain(connection: Connection, { group, retentionSeed 
  * its own. On the way, it begins a missing chain and ends a freeze.
  */
 export async function holdsChain(connection: Connection, venue: Venue): Promise<boolean> {
+  // `control` stands for the chain's latest record, and `epoch` rises whenever the chain moves on to another key.
   const [epoch, control] = (await askBlob(connection, Request.POSITION, [venue.group])).fields;
   if (control === null) await beginChain(connection, venue);
   return epoch === EPOCH && (await unfreeze(connection, venue));
@@ -66,6 +68,7 @@ export async function claim(connection: Connection, { group, retentionSeed }: Ve
       await askBlob(connection, Request.MANIFEST, manifest);
       return;
     } catch (error) {
+      // If another member's manifest has come first, the next attempt builds on that.
       if (!isRefusal(error, DOES_NOT_FIT) || attempt === CLAIM_ATTEMPTS_MAX) throw error;
     }
   }

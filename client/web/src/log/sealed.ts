@@ -1,4 +1,5 @@
-// Tracks this device's sealed (signed and encrypted) envelopes, until the relay acknowledges them or they are withdrawn.
+// Tracks this device's sealed (signed and encrypted) envelopes, until the relay acknowledges them or they are
+// withdrawn.
 
 import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -41,9 +42,11 @@ function linkOf({ context }: Channel, { position, mark }: Sealed): LinkMark | un
 /** Takes an envelope that the relay has stored out of the queue, and marks its message as sent. */
 export function acknowledge(channel: Channel, sealed: Sealed, seq: number): void {
   const { context, state, history, ledger } = channel;
+  // The envelope may have been withdrawn, or acknowledged by `noteEcho`, while its answer was awaited.
   if (!state.sealed.includes(sealed)) return;
   state.sealed = state.sealed.filter((other) => other !== sealed);
   ledger.note(hashOf(sealed), "read", seq, sealed.envelope, linkOf(channel, sealed));
+  // Notes, resets and attestations have no entry in the history.
   if (sealed.id === NO_ENTRY) return;
 
   history.noteSent(sealed.id);
@@ -59,6 +62,7 @@ export function noteEcho(channel: Channel, sealed: Sealed, seq: number): void {
   echoes.set(sealed, seq);
   for (const before of state.sealed.slice(0, state.sealed.indexOf(sealed))) {
     const storedAt = echoes.get(before);
+    // An envelope that has not been seen has no known number. It stays queued with those after it, and is sent again.
     if (storedAt === undefined) return;
     acknowledge(channel, before, storedAt);
   }
@@ -67,6 +71,7 @@ export function noteEcho(channel: Channel, sealed: Sealed, seq: number): void {
 /** The last link of the own chain that the relay has, and that has not been withdrawn. */
 export function acknowledgedHead({ state }: Channel): Head | undefined {
   const [first] = state.sealed;
+  // A pending reset names that link, or has a hash of zeros if there is none. Otherwise it precedes the queue.
   const reset = first?.reset ?? state.reset;
   if (reset) return reset.hash.some((byte) => byte !== 0) ? reset : undefined;
   return headOf(first?.position ?? state.ownChain);
@@ -97,6 +102,7 @@ export function withdrawSealed(channel: Channel, mayHaveBeenSent: (sealed: Seale
   // Release 0.3.0 did not save an envelope's position. The reset then names the right counter, but not its hash.
   const start = first.position ?? { ctr: state.ownChain.ctr - withdrawn.length, previous: envelopeOf(first).hash };
   state.ownChain = { ctr: start.ctr + spentCounters, previous: start.previous };
+  // A withdrawn reset is still owed, and names the right link already. Otherwise one is needed only to skip counters.
   state.reset = first.reset;
   if (spentCounters > 0) state.reset ??= headOf(start) ?? NO_LINK;
 }
@@ -104,13 +110,16 @@ export function withdrawSealed(channel: Channel, mayHaveBeenSent: (sealed: Seale
 /** Starts the chain of a device's new key, whose first payload says where the old one has ended. */
 export function restartChain(channel: Channel): void {
   const { state } = channel;
+  // A conversation that this device has left for good needs no new chain.
   if (!channel.isRoom && state.leaving === "announced" && !channel.hasUnsent) return;
   withdrawSealed(channel, () => true);
   const last = state.reset ?? headOf(state.ownChain);
 
   state.ownChain = { ctr: 0, previous: new Uint8Array(32) };
+  // The old key's unsent notes are dropped. A conversation in which it never wrote needs no reset.
   state.notes = last || channel.isRoom ? [encodeReset(last ?? NO_LINK, 0)] : [];
   state.reset = undefined;
+  // A device that was leaving must say so again under its new key.
   state.leaving &&= "wished";
 }
 
@@ -122,6 +131,7 @@ export function missesReaders(channel: Channel, sealed: Sealed): boolean {
   if (envelopeOf(sealed).epoch === channel.epoch) return false;
 
   // Release 0.3.0 and the Rust example, which do not attest, show a message that is sent again with a warning or twice.
+  // With such a member, a message is sent again only if somebody may be unable to read it.
   const allHandleRepeats = channel.members.every((member) => channel.attests(member));
   return allHandleRepeats || !isSurelyReadable(channel, sealed);
 }
@@ -130,15 +140,18 @@ export function missesReaders(channel: Channel, sealed: Sealed): boolean {
 function isSurelyReadable({ context, epoch }: Channel, sealed: Sealed): boolean {
   const sealedIn = envelopeOf(sealed).epoch;
 
-  // A newcomer needs no attestation or reset from before its time.
+  // A member that was added later never had the keys. That matters for messages and notes, but a newcomer needs no
+  // attestation or reset from before its time.
   const isForNewcomers = sealed.id !== NO_ENTRY || sealed.note !== undefined;
   if (isForNewcomers && sealedIn < context.roster.record.lastAddition) return false;
+  // Keys are deleted after a number of epochs, or after a time. The epoch cannot have ended before `connectedAt`.
   return epoch - sealedIn <= limits.pastEpochs / 2 && Date.now() - (sealed.connectedAt ?? 0) <= PAST_EPOCH_LIFE_MS / 2;
 }
 
 /** Whether an envelope must not be sent, because a former member has its keys or a current one may lack them. */
 export function isOutdated(channel: Channel, sealed: Sealed): boolean {
   const { context, isRoom, state } = channel;
+  // Leaving a conversation starts no epoch, so the leavers are counted. Leaving the room ends in a removal.
   const hasLeaver = !isRoom && state.leavers.length > (sealed.leavers ?? 0);
   const hasRemoval = envelopeOf(sealed).epoch < context.roster.record.lastRemoval;
   return hasLeaver || hasRemoval || missesReaders(channel, sealed);

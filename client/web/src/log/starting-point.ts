@@ -40,6 +40,8 @@ export async function writeStartingPoint(room: Channel): Promise<Value | undefin
   const last = (await ledger.envelopesFrom(state.cursor)).findLast(({ seq }) => seq <= state.cursor);
   if (!earlier || !last) return undefined;
 
+  // A payload may follow its author's last envelope, or after a reset the one before. It may also follow one that this
+  // device only knows from an attestation, could not read, or has sealed and not yet had acknowledged.
   const chains = others.flatMap((member) => state.chains[member] ?? []);
   const ends = chains.flatMap(({ next }) => [headOf(next)?.hash, next.beforeLast]);
   const heads = [...ends, acknowledgedHead(room)?.hash].flatMap((hash) => (hash ? [hex(hash)] : []));

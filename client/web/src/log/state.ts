@@ -25,7 +25,9 @@ export interface ChannelState {
   chains: Record<string, Chain>;
   /** By author, the payloads after the end of its chain that are said to exist. */
   awaited: Record<string, Tail>;
-  /** The latest envelopes since this device joined that are in no chain here. An author's next payload may follow one. */
+  /**
+   * The latest envelopes since this device joined that are in no chain here. An author's next payload may follow one.
+   */
   passedOver?: readonly string[];
   /**
    * The hashes of envelopes from before this device joined, which an author's next payload may follow. The list is

@@ -1,9 +1,10 @@
 // Reads a channel's two logs on one connection: first what this device has missed, a page at a time, and then what
 // arrives (docs/protocol/session.md). On the way it finds out what the relay has lost.
 //
-// A *barrier* is a point in this reading at which the device has all envelopes that were stored when an epoch began. The
-// end of a catch-up is one. In the room, so is a commit that arrives live, because the relay sends a group's frames in the
-// order in which it stores them. Keys are deleted, and a removed member's envelopes are refused, only behind a barrier.
+// A *barrier* is a point in this reading at which the device has all envelopes that were stored when an epoch began.
+// The end of a catch-up is one. In the room, so is a commit that arrives live, because the relay sends a group's frames
+// in the order in which it stores them. Keys are deleted, and a removed member's envelopes are refused, only behind a
+// barrier.
 
 import { hex, type Bytes } from "../bytes.js";
 import type { Envelope, Push } from "../relay/frames.js";
@@ -55,7 +56,9 @@ interface Arrived extends Push {
 export class Subscription {
   /** Whether the device has read all that the relay holds, and so knows the current keys. */
   isLive = false;
-  /** The channel's `oldestEpoch` when the last complete catch-up began. Nothing from before that is still to be read. */
+  /**
+   * The channel's `oldestEpoch` when the last complete catch-up began. Nothing from before that is still to be read.
+   */
   clearedEpoch = 0;
 
   private pushes: Arrived[] = [];
@@ -85,12 +88,16 @@ export class Subscription {
     return this.backlogBytes > 0 || this.handshakes.hasNews;
   }
 
-  /** Reads pages until the channel is up to date. If it has to start over, as after a Welcome, this must be called again. */
+  /**
+   * Reads pages until the channel is up to date. If it has to start over, as after a Welcome, this must be called
+   * again.
+   */
   async catchUp(): Promise<void> {
     const { channel, handshakes } = this;
     const { context, state } = channel;
     await context.turns.settled();
     const { epoch, oldestEpoch, fetchableGaps } = channel;
+    // Reading starts at the cursor, or before the earliest gap to search. A guest asks only for handshake messages.
     const wanted = Math.min(state.cursor, ...fetchableGaps.map(({ afterSeq }) => afterSeq));
     const { start, expected } = await this.requestFirstPage(channel.isJoined ? Math.max(1, wanted) : BEYOND_ALL);
     let from = start;
@@ -104,7 +111,8 @@ export class Subscription {
       const hasMore = this.head > Math.max(last, from) && emptyPages < EMPTY_PAGES_MAX;
       if (!hasMore && !this.hasSkipped) break;
 
-      // The next page is fetched while this one is applied. It is asked for again if that casts doubt on the handshakes.
+      // The next page is fetched while this one is applied. If applying shows that the whole handshake log must be
+      // read, the page is asked for again.
       from = Math.max(from, last);
       const { hasSkipped } = this;
       const mayPrefetch = !hasSkipped && handshakes.knowsPlace;
@@ -121,7 +129,9 @@ export class Subscription {
       if (!prefetched || !handshakes.knowsPlace) await this.requestPage(from);
     }
 
+    // The last page is applied together with what has arrived live behind it.
     await context.turns.change(async () => {
+      // The cursor goes back to where that page began, since a restored relay's log may end below the saved cursor.
       state.cursor = Math.min(state.cursor, from);
       this.noteLosses(expected, this.pushes, Infinity);
       handshakes.noteLosses();
@@ -129,6 +139,7 @@ export class Subscription {
       await this.applyAll();
       if (!this.isLive) return;
 
+      // The reading is complete. That is a barrier, and the gaps that it has searched for need no second search.
       channel.passBarrier(epoch);
       this.clearedEpoch = oldestEpoch;
       for (const gap of fetchableGaps) Object.assign(gap, { afterSeq: state.cursor, isFinal: true });
@@ -158,6 +169,7 @@ export class Subscription {
     // The first commit wins, so every member must apply the room's messages in the order of their numbers.
     if (this.channel.isRoom && this.handshakes.hasOvertaken(seq)) this.fallBehind();
     const item = this.handshakes.offer(seq, message, !this.hasSkipped);
+    // The reader limits the memory for commits of future epochs itself, so those do not count here.
     if (item) this.addToBacklog(item.hasOwnBound ? 0 : message.length + FRAME_OVERHEAD_BYTES);
   }
 
@@ -174,19 +186,24 @@ export class Subscription {
     this.moveCursor(this.channel.state.cursor);
   }
 
-  /** Applies all that has arrived. The channel is then live, unless it has to be read again. This runs inside a change. */
+  /**
+   * Applies all that has arrived. The channel is then live, unless it has to be read again. This runs inside a change.
+   */
   async applyAll(): Promise<void> {
     const { channel, handshakes } = this;
     this.backlogBytes = 0;
 
     // The envelopes are taken first, so that every commit of the room that has come before them is applied before them.
     const pushes = this.pushes.splice(0);
+    // A conversation cannot be applied while the room, from which its members follow, is not up to date.
     if (!(await this.feed.prepare())) return this.fallBehind();
     await this.apply(pushes, true);
     if (this.hasSkipped || handshakes.mustStartOver) return this.fallBehind();
 
-    // Commits that have arrived meanwhile may have been applied, but not the envelopes that came before them.
+    // The current epoch is a barrier only if no envelope waits. Commits that have arrived meanwhile may have been
+    // applied, but not the envelopes that came before them.
     if (channel.isRoom && this.pushes.length === 0) channel.passBarrier(channel.epoch);
+    // Settling a conversation shows gaps and drops surplus keys, so it waits until all that has arrived is applied.
     if (channel.isRoom || !this.hasNews) await handshakes.settle();
     this.becomeLive();
   }
@@ -206,6 +223,7 @@ export class Subscription {
       const isAnchor = ({ seq, envelope }: Push) => seq === start && envelope && hex(envelope.hash) === anchor?.hash;
       if (!anchor || this.pushes.some(isAnchor)) return { start, expected: known.filter(({ seq }) => seq >= start) };
 
+      // The relay lacks the envelope, so it has probably been restored, and its handshake log may have changed too.
       this.handshakes.doubtPlace();
       known = await ledger.envelopesFrom(0);
       anchor = known[known.findLastIndex(({ seq }) => seq <= start) - step];
@@ -260,6 +278,7 @@ export class Subscription {
    */
   private async apply(pushes: Arrived[], isEnd: boolean): Promise<void> {
     const { channel, handshakes } = this;
+    // A guest can decrypt nothing yet, and only looks for its Welcome.
     if (!channel.isJoined) return handshakes.apply(() => true);
 
     let opened = 0;
@@ -271,6 +290,7 @@ export class Subscription {
       if (envelope) {
         await this.receiveEarly();
         opened = await this.openAhead(pushes, Math.max(opened, at), at + OPEN_AHEAD);
+        // An unreadable envelope may depend on a handshake message that a restored relay has put in an earlier place.
         if (!(await receiveEnvelope(channel, envelope))) handshakes.doubtPlace();
         if (!channel.hasReached(envelope)) this.holdEarly(envelope);
       }
@@ -288,6 +308,7 @@ export class Subscription {
   private async passBarrier(item: Item): Promise<void> {
     const { channel, handshakes } = this;
     if (item.epochAfter === undefined) await handshakes.apply(() => item.epochAfter === undefined);
+    // The item has no epoch if the reader has stopped before it or dropped it. There is no barrier then.
     if (item.epochAfter !== undefined) channel.passBarrier(item.epochAfter);
   }
 

@@ -52,7 +52,11 @@ export class Access {
     return this.state.staleSince !== undefined;
   }
 
-  /** Whether this device is a host that knows the room's current members, or that has a removal to carry out. */
+  /**
+   * Whether this device may publish an access set. A host may after its own change of the members, and otherwise while
+   * it still applies the room's commits. On the losing side of a split (`isOutranked`), its list of members is not the
+   * room's, so it then publishes only to shut out a member whose removal is certain.
+   */
   get mayPublish(): boolean {
     const { rejoin } = this;
     const { roster } = this.room.context;
@@ -60,7 +64,10 @@ export class Access {
     return this.isStale || (rejoin.followsCommits && (!rejoin.isOutranked || roster.certainlyUnwanted.length > 0));
   }
 
-  /** Whether this device must replace its leaf, to tell the others that it no longer needs the room's id as recovery key. */
+  /**
+   * Whether this device must replace its leaf, to tell the others that it no longer needs the room's id as recovery
+   * key.
+   */
   get needsNewLeaf(): boolean {
     const { room } = this;
     const leaf = room.leafOf(room.context.self.key);
@@ -79,8 +86,8 @@ export class Access {
   }
 
   /**
-   * Makes the relay admit exactly the members that may read, and accept the next set from any host. A host that is not up
-   * to date replaces only a set of its own, since it could otherwise undo another host's removal.
+   * Makes the relay admit exactly the members that may read, and accept the next set from any host. A host that is not
+   * up to date replaces only a set of its own, since it could otherwise undo another host's removal.
    */
   async publish(connection: Connection, isUpToDate = true): Promise<void> {
     const signer = connection.identity as Identity;
@@ -97,12 +104,14 @@ export class Access {
       }
     }
 
-    // The relay demands that a set keeps one of the earlier authorizers, so an earlier key can only be dropped in a second
-    // step. The next connection takes it, with the device's present key.
+    // The connection is closed if it has logged in with another of this device's keys than the present one. That key
+    // had to stay in the set, which must keep one of the last set's authorizers. The next connection drops it.
     if (hex(signer.publicKey) !== this.room.context.self.key) connection.close();
   }
 
-  /** The recovery key that the access set should have. */
+  /**
+   * The recovery key that the access set should have: an ownerless one if all hosts support that, else the room's id.
+   */
   private get recoveryKey(): Bytes {
     const { room } = this;
     const hosts = room.members.filter((member) => room.context.roster.may(member, "host"));
@@ -114,6 +123,7 @@ export class Access {
   private async publishUnlessCurrent(connection: Connection, signer: Identity, isUpToDate: boolean): Promise<void> {
     const { state, room } = this;
     const { roster, turns } = room.context;
+    // An empty ACCESS asks for the workspace's salt, and for the version and digest of its newest set, if it has one.
     const [answer] = await connection.request({ tag: Tag.ACCESS, fields: [EMPTY] });
     const [salt, head] = asArray(decode(asBytes(answer)), 2);
     const [version, digest] = head === null ? [] : asArray(head, 2);
@@ -124,6 +134,7 @@ export class Access {
     await turns.settled();
     if (!this.mayPublish) return;
     const { published, staleSince } = state;
+    // The signer is always listed, because it may be the only one of this device's keys that the relay knows.
     const keysThatMay = (action: Action) => {
       const keys = room.members.filter((member) => roster.may(member, action));
       return [...new Set([...keys, hex(signer.publicKey)])].sort().map(unhex);
@@ -136,6 +147,7 @@ export class Access {
     const isOwn = published && previous && equal(published.digest, previous.digest);
     if (!isOwn && !isUpToDate) return;
     if (isOwn && equal(published.lists, lists) && staleSince === undefined) return;
+    // Another set whose version is not above this device's last shows a restore, which may have reopened invites too.
     const hasGoneBack = published && previous && !isOwn && previous.version <= published.version;
 
     const set = {
@@ -150,12 +162,14 @@ export class Access {
 
     await turns.change(() => {
       state.published = { ...stored, lists };
+      // A commit that was made meanwhile needs another set.
       if (state.staleSince === staleSince) state.staleSince = undefined;
       if (hasGoneBack) this.invites.revokeAgain();
     });
   }
 }
 
+/** Whether a member's release can publish access sets whose recovery key is not the room's id. */
 function knowsOwnerlessKey(leaf: Leaf | undefined): boolean {
   return leaf?.profile?.knowsOwnerlessKey ?? false;
 }
@@ -171,6 +185,7 @@ async function storeSet(connection: Connection, signer: Identity, set: Omit<Acce
   try {
     return await storeAfter(set.previous, [wanted]);
   } catch (error) {
+    // A room whose id is ownerless has only that one recovery key, so there is no other to try.
     if (!isRefusal(error, NOT_ADMITTED) || isOwnerless(set.workspace)) throw error;
   }
 

@@ -1,4 +1,5 @@
-// Makes this device's commits: it removes and promotes members, lets guests and readmitted devices in, and replaces its keys.
+// Makes this device's commits: it removes and promotes members, lets guests and readmitted devices in, and replaces its
+// keys.
 //
 // Each intended change is saved first, and the commit is made from the saved state. So the change survives a crash, a
 // lost connection, and a race that another member's commit wins.
@@ -63,7 +64,10 @@ export class Commits {
     this.diagnose = parts.room.context.diagnostics.of("commits");
   }
 
-  /** Whether a commit must be made or published. A host that is out of step makes only removals and readmissions. */
+  /**
+   * Whether a commit must be made or published. A host that is out of step, and so awaits its own readmission, makes
+   * only removals and granted readmissions, and only while it can still apply the room's commits.
+   */
   get hasWork(): boolean {
     const { room, rejoin, invites, readmissions } = this.parts;
     const { roster } = room.context;
@@ -111,7 +115,8 @@ export class Commits {
     state.ownCommit = undefined;
 
     // The commit that adds a member brings no new secret, and the key package has been lying on the relay. If the room
-    // has a host on release 0.3.0, a removed device may even know the keys, so they are replaced before the first message.
+    // has a host on release 0.3.0, a removed device may even know the keys, so they are replaced before the first
+    // message. An unset `renewAt` has that effect.
     state.renewAt = group.hasEarlierRelease ? undefined : randomTimeAfter(FIRST_RENEWAL_MS);
   }
 
@@ -124,6 +129,7 @@ export class Commits {
     const { room } = this.parts;
     const { roster } = room.context;
     room.state.ownCommit = undefined;
+    // A promotion is over once its member is a host, or has gone.
     state.promotions = state.promotions.filter((key) => roster.has(key) && !roster.record.hosts.includes(key));
     if (welcome) state.welcomes.push(welcome);
   }
@@ -135,12 +141,14 @@ export class Commits {
     const { turns } = room.context;
     const own = await turns.change(async () => {
       if (!this.hasWork) return undefined;
+      // A commit that is still pending, as after a lost connection, is published again as it is.
       if (!state.ownCommit && room.group && !state.isRemoved) await this.prepareNext();
       return state.ownCommit;
     });
     if (!own) return;
 
     await connection.post({ tag: Tag.HANDSHAKE, fields: [state.group, 0, own.message] });
+    // Without this wait, the caller would publish the commit again and again until its epoch is decided.
     await turns.until(() => state.ownCommit !== own || !this.hasWork || connection.failure !== undefined);
   }
 
@@ -157,7 +165,8 @@ export class Commits {
 
   /**
    * The members that this host should remove now. One that is out of step still makes the certain removals, because the
-   * member to be removed may have put it out of step with a false report.
+   * member to be removed may have put it out of step with a false report. It acts on other hosts' claims too once it
+   * has granted a readmission.
    */
   private get removals(): readonly string[] {
     const { room, rejoin, readmissions } = this.parts;
@@ -171,6 +180,8 @@ export class Commits {
     const { room } = this.parts;
     const { renewAt } = room.state;
     if (!room.isJoined) return false;
+    // A renewal is due at once if the user has asked, if the keys may be unsafe, or if the leaf is from an earlier
+    // release and must now state that this device supports a recovery key that nobody owns.
     if (this.state.wantsNewKeys || renewAt === undefined || this.parts.access.needsNewLeaf) return true;
 
     // New keys cost a call a moment of silence, so a regular renewal waits for its end, for a day at most.
@@ -205,7 +216,10 @@ export class Commits {
     if (promotions.length > 0 || this.isRenewalDue) await this.prepare("refresh", [...hosts, ...promotions]);
   }
 
-  /** Prepares the commit that adds a readmitted device's new key. `before` lists the hosts until then. */
+  /**
+   * Prepares the commit that adds a readmitted device's new key, or drops the consent if MLS refuses its key package.
+   * `before` lists the hosts until then. The Welcome also tells the device which keys are out for certain.
+   */
   private async prepareReadmission(consent: Consent, before: readonly string[]): Promise<void> {
     const { room, readmissions } = this.parts;
     const { roster, self } = room.context;
@@ -226,7 +240,8 @@ export class Commits {
     const guest = ownerOf(keyPackage);
     const hosts = invite.makesHost ? [...before, guest.device] : before;
 
-    // A guest without a profile would refuse a Welcome that has more than it expects.
+    // The starting point lets a guest skip the log from before its time. A guest without a profile runs a client that
+    // would refuse a Welcome with that field.
     const start = guest.profile && (await writeStartingPoint(room));
     const wrap = (welcome: Bytes) => invites.keysOf(invite.secret).wrapWelcome(welcome, hosts, start);
     await this.prepare({ add: keyPackage }, hosts, wrap).catch((error: unknown) => {

@@ -63,7 +63,9 @@ export class Epochs {
     commits.noteRenewed();
   }
 
-  /** Applies a commit for the current epoch, if it is valid. The first valid one wins, and all members see one order. */
+  /**
+   * Applies a commit for the current epoch, if it is valid. The first valid one wins, and all members see one order.
+   */
   async receiveCommit(group: Group, message: Bytes): Promise<void> {
     const { room, rejoin, splits } = this.parts;
     const { roster, self } = room.context;
@@ -74,6 +76,7 @@ export class Epochs {
     const applied = await apply(message).catch((error: unknown) =>
       this.diagnose(`a commit for epoch ${group.epoch} is refused`, error),
     );
+    // Other members may have accepted the commit, in which case the room splits here.
     if (!applied) return splits.noteRefusal();
 
     if (applied.sender === self.key) {
@@ -81,11 +84,14 @@ export class Epochs {
       // commit with this device's signature proves that a copy of the device exists.
       if (own && equal(applied.signature, (await apply(own.message)).signature)) return this.enterOwn(group, own);
       await rejoin.noteCopy();
+      // The group is missing if the copy has replaced this device's leaf. The hosts still tell whom to ask for
+      // readmission.
       if (!applied.group) roster.takeHosts(applied.hosts);
     }
 
     // On the losing side of a split, a commit may drop this key only because the winning side has replaced it. The
-    // device then waits for its Welcome, and does not take itself for removed.
+    // device then waits for its Welcome, and does not take itself for removed. So does one that lacks the new epoch's
+    // keys.
     const isDropped = rejoin.isOutranked && !applied.group?.member(self.key);
     if (!applied.group || isDropped) return rejoin.stopFollowing();
     await this.enter(group, applied.group, applied.hosts, applied.sender);
@@ -124,6 +130,7 @@ export class Epochs {
       const group = await Group.join(room.state.group, found.welcome, rejoining.keyPackage);
       const leaf = group.member(found.signer);
       if (!leaf) throw new Error("its signer is not in its group");
+      // This device may know the host only by a key from before that host's own readmission.
       const earlierKeys = await provenEarlierKeys(room.state.group, leaf.device, leaf.profile?.predecessors);
       return { ...found, earlierKeys, group };
     } catch (error) {
@@ -152,12 +159,16 @@ export class Epochs {
     roster.rejoin(epoch, self.key, offer.signer, offer);
 
     if (rejoining.conversationPackage) packages.keep(rejoining.conversationPackage);
+    // The new group may be in a lower epoch than the old. Reading resumes where this device fell out of step, and the
+    // lifetimes of past epochs' keys start again.
     room.state.firstEpoch = Math.min(room.state.firstEpoch, epoch.epoch);
     room.state.cursor = Math.min(room.state.cursor, rejoining.cursor);
     room.state.leftAt = {};
     this.beginWith(before.advanceTo(offer.group));
     noteChanges(channels(), recordBefore, undefined);
 
+    // What the old key had begun is dropped, and its invites end, because a copy of the device may know their secrets.
+    // A host then checks the relay's invites and access set, and reports which side it is on.
     rejoin.finish();
     readmissions.clear();
     invites.closeAll();
@@ -178,6 +189,7 @@ export class Epochs {
     room.group = group;
     room.monitor = new Monitor();
     room.state.owesAttestation = true;
+    // After a split the epoch may be lower than before, and no channel can have been read beyond it.
     for (const { state } of channels()) state.readEpoch = Math.min(state.readEpoch, group.epoch);
 
     packages.noteEpoch();
@@ -190,6 +202,8 @@ export class Epochs {
     const { room, access, commits, splits } = this.parts;
     const { roster, self } = room.context;
     const next = before.advanceTo(Group.decode(own.mls));
+    // Every commit that adds nobody replaces this device's keys. One that release 0.3.0 has prepared does not count as
+    // a renewal, because its leaf still lacks the profile.
     if (next.members.length <= before.members.length && next.member(self.key)?.profile) commits.noteRenewed();
 
     const changesHosts = own.hosts.join() !== roster.record.hosts.join();
@@ -208,8 +222,9 @@ export class Epochs {
     const epoch = await epochOf(room.state.group, next, hosts, recordBefore, before.member(committer));
     const newcomers = Object.keys(epoch.newcomers);
 
-    // If this host is removing the committer, it also removes the devices that this commit adds. Its user has decided
-    // without seeing them in the list of that host's guests.
+    // If this host is removing the committer, it also removes the devices that this commit adds, because its user has
+    // decided without seeing them among the committer's guests. That applies neither to a committer that leaves of its
+    // own accord, nor to a member's new key.
     const isBeingRemoved = roster.certainlyUnwanted.includes(committer) && !room.state.leavers.includes(committer);
     const strangers = newcomers.filter(
       (key) => !epoch.newcomers[key]?.earlierKeys.some((earlier) => roster.has(earlier)),
@@ -219,6 +234,7 @@ export class Epochs {
     if (isBeingRemoved && roster.isHost) for (const key of strangers) roster.remove(key);
     room.group = next;
     room.state.isRemoved = !roster.has(self.key);
+    // A newcomer's chain is expected from its start, so that a withheld first message shows as a gap.
     for (const key of newcomers) room.state.chains[key] ??= emptyChain(room.state.cursor);
 
     noteChanges(channels(), recordBefore, committer);
@@ -249,8 +265,11 @@ export class Epochs {
     const changesHosts = hosts.join() !== before.hosts.join();
     if (!changesHosts && lastAddition === before.lastAddition && lastRemoval === before.lastRemoval) return;
 
+    // All members attest after such a change, which shows if the relay has withheld the commit from one of them.
     room.state.owesAttestation = true;
     if (committer === self.key) room.oweFullAttestation();
+    // A former host's invites must be revoked. The committer publishes the access set at once, and the other hosts
+    // wait.
     const hasLostHost = before.hosts.some((host) => !roster.may(host, "host"));
     if (hasLostHost || lastRemoval !== before.lastRemoval) invites.chore.request();
     access.chore.request(committer === self.key ? 0 : ACCESS_DELAY_MS);

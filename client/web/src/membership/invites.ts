@@ -1,6 +1,7 @@
 // A host's side of invites: issuing them, sharing them with the other hosts, finding their guests, and ending them.
 //
-// An invite lasts only as long as everybody who knows its secret is a host.
+// An invite lasts only as long as everybody who knows its secret is a host. A guest *knocks* by publishing a request to
+// join, with a proof that it has that secret.
 
 import { equal, hex, unhex, type Bytes } from "../bytes.js";
 import { hpkeOpen, hpkeSeal, random } from "../crypto.js";
@@ -97,7 +98,10 @@ export class Invites {
     return this.usable.find(({ guest, keyPackage }) => guest && keyPackage && roster.may(guest, "join"));
   }
 
-  /** The invites whose guests have knocked, and whose key packages are now to be fetched. */
+  /**
+   * The invites whose guests have knocked, and whose key packages are now to be fetched. For another host's invite,
+   * that host gets a head start.
+   */
   get awaitingKeyPackages(): OpenInvite[] {
     return this.usable.filter((invite) => {
       const waitedMs = performance.now() - (this.knockedAt.get(invite) ?? Infinity);
@@ -143,6 +147,7 @@ export class Invites {
     const { state } = this;
     const link = linkOrId.includes("/") ? parseLink(linkOrId) : undefined;
     const id = link ? hex(link.token) : linkOrId;
+    // An invite from release 0.3.0 was saved without its real token, so only the link's secret finds it.
     const invite = state.open.find(
       ({ token, secret }) => hex(token) === id || (link?.secret && equal(link.secret, secret)),
     );
@@ -152,7 +157,8 @@ export class Invites {
     if (!invite && !closed && !link) throw new RoomError("invalid", "There is no open invite with this id.");
     if (invite) this.cancelForAll(invite);
 
-    // The link names the relay's token also for an invite of a host on release 0.3.0, which shares nothing.
+    // The link's token is revoked even if this device does not know the invite, since a host on release 0.3.0 shares
+    // none.
     if (link) this.close(link.token);
   }
 
@@ -160,10 +166,12 @@ export class Invites {
   async receiveShared(issuer: string, body: Bytes): Promise<void> {
     const { state, room } = this;
     const { roster, self } = room.context;
+    // Invites pass only from one host to another.
     if (!roster.isHost || !roster.may(issuer, "host") || issuer === self.key) return;
     const { token, expiresAt, makesHost, copies } = decodeSharedInvite(body);
 
-    // The issuer tells each host only once, so this note need not list all that know the secret.
+    // All present hosts are taken to know the secret, because the issuer tells each only once, and this note need not
+    // list them all. Keys that the roster has never had are ignored, and only the issuer can update a known invite.
     const hosts = [...roster.record.hosts.filter((host) => roster.has(host)), ...copies.keys()];
     const known = state.open.find((invite) => equal(invite.token, token));
     const knownTo = [...new Set([...(known?.knownTo ?? []), ...hosts])].filter(
@@ -172,6 +180,8 @@ export class Invites {
     if (known?.issuer === issuer) known.knownTo = knownTo;
 
     const sealed = copies.get(self.key);
+    // Nothing is added if the invite is known or closed already, or if the note has no copy of the secret for this
+    // host.
     if (known || !sealed || state.closed.some((invite) => equal(invite.token, token))) return;
     if (state.open.filter((invite) => invite.issuer === issuer).length >= limits.invites) {
       return this.diagnose("a host has more open invites than this device takes in");
@@ -202,7 +212,8 @@ export class Invites {
 
   /** Saves a guest's request to be added, and matches it against the open invites. */
   receiveKnock(hash: string, message: Bytes): void {
-    // Whoever knows a secret can knock in any name, and a cancellation would then remove that member.
+    // A knock in a member's name is ignored. Whoever knows a secret can knock in any name, and cancelling the invite
+    // would then remove that member.
     if (this.room.context.roster.knows(knockerOf(message) ?? "")) return;
     this.knocks.add(hash, message);
 
@@ -223,9 +234,11 @@ export class Invites {
       const { token, expiresAt } = invite;
       const guest = this.findGuest(invite);
       if (guest && roster.nameOf(guest) !== undefined) {
+        // The roster has a name only for a present or former member, so the invite has been used.
         state.open = state.open.filter((other) => other !== invite);
         state.closed.push({ token, expiresAt, guest, mustRevoke: false });
       } else if (!usable.has(invite)) {
+        // Somebody who knows the secret is no longer a host.
         this.cancelForAll(invite);
       }
     }
@@ -271,8 +284,8 @@ export class Invites {
   }
 
   /**
-   * Makes the relay's invites agree with the room's: it revokes those that are closed or whose issuer is no host, and
-   * puts back own ones that a restore has lost. `issuers` remembers who has issued the invites of others.
+   * Makes the relay's invites agree with the room's: it revokes those that are closed or whose issuer is not trusted as
+   * a host, and puts back own ones that a restore has lost. `issuers` caches the issuer of each token that it looks up.
    */
   async correctRelay(connection: Connection, issuers: Map<string, string>): Promise<void> {
     const { state } = this;
@@ -282,6 +295,8 @@ export class Invites {
     const [, summaries] = await connection.ask(Tag.INVITE, [Request.LIST]);
     const live = new Set(asArray(summaries).map((summary) => hex(asBytes(asArray(summary)[0]))));
 
+    // Each known invite is taken out of `live`. A closed one is revoked if the relay lists it, or if a revocation is
+    // owed.
     for (const invite of [...state.closed]) {
       if (!live.delete(hex(invite.token)) && !invite.mustRevoke) continue;
       await connection.ask(Tag.INVITE, [Request.REVOKE, invite.token]);
@@ -290,22 +305,28 @@ export class Invites {
 
     for (const { token, record } of this.usable) {
       const isListed = live.delete(hex(token));
+      // Only the issuer has the signed record with which an invite can be put back.
       if (isListed || !record) continue;
-      // The relay does not list an invite whose seat is taken, and may refuse to create that one again.
+      // The relay does not list an invite whose seat is taken, and may refuse to create that one again. Such a final
+      // refusal is ignored, unless it says that this device lacks the right to invite.
       await connection.ask(Tag.INVITE, [Request.CREATE, record]).catch((error: unknown) => {
         const isFinal = error instanceof RoomError && error.code === "refused" && !error.retryable;
         if (!isFinal || isRefusal(error, NOT_ADMITTED)) throw error;
       });
     }
 
-    // No host has shared the remaining invites. They may be a removed host's spares, which a relay without the request
-    // for orphans has left open, so their records are fetched to learn the issuers.
+    // No host has shared the remaining invites. They may be a removed host's spares, which a relay that does not know
+    // `revokeOrphans` has left open, so their records are fetched to learn the issuers. Without a removal, there are no
+    // such spares.
     if (roster.record.lastRemoval === 0) return;
     await turns.settled();
     for (const token of live) {
       const issuer = issuers.get(token) ?? (await fetchRecord(connection, unhex(token)))?.issuer;
+      // An invite without a record has ended since it was listed.
       if (issuer === undefined) continue;
       issuers.set(token, issuer);
+      // The keys that may `heal` are the room's hosts, and also the hosts that a trusted report names for a later epoch
+      // or for another side of a split. Testing for `host` would revoke the invites of the latter.
       if (!roster.may(issuer, "heal")) await connection.ask(Tag.INVITE, [Request.REVOKE, unhex(token)]);
     }
   }
@@ -320,9 +341,11 @@ export class Invites {
    */
   private async revokeOrphans(connection: Connection): Promise<void> {
     const { epoch } = this.room;
+    // Hosts change only with the epoch, so once for each epoch and connection is enough.
     if (this.orphansRevokedIn.get(connection) === epoch) return;
 
     try {
+      // The relay revokes a batch at a time, and answers how many are left.
       for (let left = 1; left > 0;) left = asUint((await connection.ask(Tag.INVITE, [Request.REVOKE_ORPHANS]))[1]);
     } catch (error) {
       if (!isRefusal(error, UNKNOWN_REQUEST)) throw error;
@@ -368,6 +391,8 @@ export class Invites {
       const copies = new Map<string, Bytes>();
       for (const host of roster.record.hosts) {
         const sealKey = room.leafOf(host)?.profile?.sealKey;
+        // A host whose client publishes no key to encrypt to cannot be told. One whose key is unusable is tried only
+        // once.
         if (!sealKey || host === self.key || !roster.may(host, "host") || invite.knownTo.includes(host)) continue;
         invite.knownTo.push(host);
 

@@ -23,12 +23,16 @@ export class Knocks {
     Object.freeze(state.knocks);
   }
 
+  /** Saves a knock unless it is known. At the limit, the oldest makes room. */
   add(hash: string, message: Bytes): void {
     const { state } = this;
     if (state.knocks.some((knock) => knock.hash === hash)) return;
     state.knocks = Object.freeze([...state.knocks.slice(1 - KNOCKS_MAX), { hash, message, at: Date.now() }]);
   }
 
+  /**
+   * Drops the expired knocks. The list is replaced only if its oldest has expired, so that it is not saved needlessly.
+   */
   expire(): void {
     const { state } = this;
     const isRecent = ({ at }: Knock) => Date.now() - at < KNOCK_LIFE_MS;

@@ -82,6 +82,7 @@ export class Membership {
     await this.invites.review();
     room.expireKeys();
 
+    // Only a host removes members, and not while it awaits its own readmission. Its own leaving is for another host.
     if (!roster.isHost || this.rejoin.isOutOfStep) return;
     for (const leaver of room.state.leavers) {
       if (leaver !== self.key && roster.may(leaver, "read")) roster.remove(leaver);

@@ -16,15 +16,18 @@ export function noteChanges(channels: Channel[], before: RosterRecord, committer
     if (key in before.members) continue;
     const [formerDevice] = earlierKeys;
     if (formerDevice) room.appendNotice("readmitted", key, committer, { formerDevice });
+    // The first admitter is the inviter, if that is known. Without having seen the commit, this device names nobody.
     else room.appendNotice("joined", key, committer && admittedBy[0]);
   }
 
+  // A key that a readmission has replaced is no departure, unless it is this device's: a copy has then taken its place.
   const hasSuccessor = (key: string) => Object.values(members).some(({ earlierKeys }) => earlierKeys.includes(key));
   for (const key of Object.keys(before.members)) {
     if (!roster.has(key) && (key === self.key || !hasSuccessor(key))) noteDeparture(channels, key, committer);
   }
   room.state.leavers = room.state.leavers.filter((key) => roster.has(key));
 
+  // Promotions are shown only for a commit, and only for those who were members before it.
   if (committer === undefined) return;
   for (const key of new Set(hosts)) {
     if (key in before.members && roster.has(key) && !before.hosts.includes(key))

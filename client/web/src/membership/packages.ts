@@ -1,5 +1,6 @@
 // The key package that each member offers in its leaf, so that others can put it into a conversation while it is away.
-// It is replaced whenever the member replaces its keys in the room. The methods that change the list run inside a change.
+// It is replaced whenever the member replaces its keys in the room. The methods that change the list run inside a
+// change.
 
 import { equal } from "../bytes.js";
 import type { Identity } from "../crypto.js";
@@ -7,7 +8,11 @@ import { newKeyPackage, type Claims, type KeyPackageSecrets } from "../mls/leaf.
 import type { RoomChannel } from "./room-channel.js";
 
 export interface PackagesState {
-  /** The packages that this device's leaf has, will have, or has had until the epoch `retiredIn`. */
+  /**
+   * This device's key packages for conversations, with their private keys, oldest first. The list has the one that its
+   * leaf offers, one from a pending commit, and earlier ones, for which a Welcome may still be unread. `retiredIn` is
+   * the first epoch in which the leaf did not offer the package.
+   */
   kept: (KeyPackageSecrets & { retiredIn?: number | undefined })[];
 }
 
@@ -17,6 +22,7 @@ export interface JoinPackages {
   conversationPackage: KeyPackageSecrets;
 }
 
+/** Makes a key package for conversations. `null` leaves out the profile, which only a leaf in the room has. */
 export function newConversationPackage(identity: Identity, name: string): Promise<KeyPackageSecrets> {
   return newKeyPackage(identity, name, null);
 }
@@ -52,6 +58,7 @@ export class Packages {
     const offered = this.room.leafOf(context.self.key)?.profile?.conversationPackage;
     for (const kept of this.state.kept) {
       const isOffered = offered !== undefined && equal(kept.message, offered);
+      // A retired package keeps its epoch, unless a readmission has taken this device back to a lower one.
       kept.retiredIn = isOffered ? undefined : Math.min(kept.retiredIn ?? epoch, epoch);
     }
   }
@@ -65,6 +72,7 @@ export class Packages {
   forgetBefore(epoch: number): void {
     if (!this.hasAnyBefore(epoch)) return;
     this.state.kept = this.state.kept.filter(({ retiredIn = Infinity }) => retiredIn > epoch);
+    // The whole state is written anew, so that the private keys leave the store.
     this.room.context.storage.rewrite();
   }
 }

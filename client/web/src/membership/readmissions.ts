@@ -44,10 +44,13 @@ export class Readmissions {
       const { request } = report;
       // The device accepts a Welcome only from a host that it knows.
       if (!request || !report.hosts.some((host) => self.isOwn(host)) || this.isGranted(request.successor)) return [];
+      // A device must come back under the name that it had, or it could pose as another member. `mayTakeOver` checks
+      // that it is a member, and that none of its keys has been removed.
       const keepsName = request.earlierKeys.every((key) => !roster.has(key) || roster.nameOf(key) === request.name);
       return keepsName && mayTakeOver(roster.record, request) ? { ...request, removes: this.removedBy(report) } : [];
     });
 
+    // A host that awaits its own readmission may grant no request but that one.
     const { rejoining } = this.rejoin;
     if (!rejoining) return requests;
     return this.mayReadmitItself ? requests.filter(({ successor }) => successor === rejoining.successor) : [];
@@ -69,6 +72,7 @@ export class Readmissions {
     if (!request) throw new RoomError("invalid", "This device is not asking to be let back in.");
 
     const { earlierKeys, keyPackage, removes } = request;
+    // A device that was a host stays one under its new key.
     const makesHost = earlierKeys.some((key) => roster.may(key, "host"));
     this.state.consents.push({ successor, earlierKeys, keyPackage, makesHost });
     for (const member of removes) roster.remove(member);
@@ -93,6 +97,7 @@ export class Readmissions {
   /** The members that a request's report lists as removed or replaced, apart from this device and the one that asks. */
   private removedBy({ removed, replaced, request }: Report): string[] {
     const { roster, self } = this.room.context;
+    // A replacement concerns one key. A removal concerns the device, whichever of its keys the report names.
     const isOut = (key: string) =>
       replaced.includes(key) ||
       [key, ...(roster.record.members[key]?.earlierKeys ?? [])].some((one) => removed.includes(one));
@@ -101,7 +106,8 @@ export class Readmissions {
 
   /**
    * Whether this host may grant its own request. It may if it is only behind another copy of itself, since it may be
-   * the only host. On the losing side of a split it waits for another host, unless all hosts are asking too.
+   * the only host. On the losing side of a split it waits for another host, unless all hosts are asking too. In either
+   * case it must still be able to apply commits, or it could not make one.
    */
   private get mayReadmitItself(): boolean {
     const { rejoin } = this;

@@ -104,6 +104,7 @@ export class Rejoin implements Step {
   get problem(): RoomError | undefined {
     const { rejoining } = this.state;
     if (!rejoining) return undefined;
+    // A split is named as the cause even if there is a copy too.
     const cause =
       this.isOutranked || !rejoining.isCopied
         ? "The room has gone on with other keys than this device has."
@@ -146,9 +147,12 @@ export class Rejoin implements Step {
     if (!rejoining || signers.length === 0 || signers.some(isTrusted)) return false;
 
     Reflect.deleteProperty(rejoining, "outrankedBy");
+    // The split no longer counts. But a copied device, or one that has stopped applying commits, still needs its new
+    // key.
     if (rejoining.isCopied || !this.followsCommits) return false;
     state.rejoining = undefined;
     state.withdrawn = rejoining;
+    // A request that was never written needs no withdrawal.
     state.owesWithdrawal = rejoining.request !== undefined;
     return true;
   }
@@ -165,6 +169,7 @@ export class Rejoin implements Step {
   noteEpoch(): void {
     const { state, room } = this;
     if (!state.withdrawn || !room.context.roster.has(state.withdrawn.successor)) return;
+    // The empty list keeps `recover` from withdrawing the request a second time.
     state.rejoining = { ...state.withdrawn, outrankedBy: [], cursor: room.state.cursor };
     state.withdrawn = undefined;
     state.owesWithdrawal = false;
@@ -184,6 +189,7 @@ export class Rejoin implements Step {
     const { withdrawn } = state;
     if (withdrawn && state.owesWithdrawal) {
       await post(await turns.change(() => this.writeReport({ withdraws: withdrawn.successor })));
+      // If another request has been withdrawn meanwhile, that withdrawal is still owed.
       await turns.change(() => (state.owesWithdrawal &&= state.withdrawn !== withdrawn));
     }
     if (!state.rejoining) return;
@@ -191,6 +197,8 @@ export class Rejoin implements Step {
     const request = await turns.change(async () => {
       const { rejoining } = state;
       const { summary } = this;
+      // The saved request is sent again unless it is outdated. It lists the hosts whose Welcome this device would
+      // accept.
       if (rejoining && rejoining.request?.summary !== summary) {
         const hosts = healers(room.context.roster.record);
         const message = await this.writeReport({ hosts, keyPackage: rejoining.keyPackage.message });
@@ -222,6 +230,7 @@ export class Rejoin implements Step {
     const { context, state } = this.room;
     const { roster, self } = context;
     const knowsOtherHost = healers(roster.record).some((host) => !self.isOwn(host));
+    // The only host could readmit itself, but not once it has lost the ability to apply commits.
     if (!knowsOtherHost && this.state.rejoining?.canFollow === false) return true;
 
     // The side that goes on has never heard of a device that has joined since the split.

@@ -78,11 +78,14 @@ export class RoomChannel extends Channel<RoomState> {
 
   /** Whether the current epoch's keys are fit to encrypt with: they are the room's, and no removed device has them. */
   get mayWrite(): boolean {
+    // `renewAt` is unset while this device's keys must be renewed first. `unwanted` are members that await their
+    // removal.
     const { renewAt, isRemoved } = this.state;
     const isSafe = renewAt !== undefined && this.context.roster.unwanted.length === 0;
     return this.isJoined && isSafe && !isRemoved && !this.step().isOutOfStep;
   }
 
+  /** Whether this device sends attestations, which is pointless while it is alone. */
   get mayAttest(): boolean {
     return this.members.length > 1;
   }
@@ -103,6 +106,7 @@ export class RoomChannel extends Channel<RoomState> {
     return this.state.ownCommit ? undefined : this.group;
   }
 
+  /** The groups whose keys open signals. Those are short-lived, so the current epoch is enough. */
   get signalGroups(): Group[] {
     return this.group ? [this.group] : [];
   }
@@ -132,6 +136,7 @@ export class RoomChannel extends Channel<RoomState> {
     return ciphertext;
   }
 
+  /** Whether this device has applied the commits up to an envelope's epoch. */
   hasReached({ epoch }: Envelope): boolean {
     return epoch <= this.epoch;
   }

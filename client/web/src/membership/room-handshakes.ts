@@ -47,6 +47,7 @@ export class RoomHandshakes extends HandshakeReader {
    */
   get mustStartOver(): boolean {
     const { room } = this.membership;
+    // The queue is worked off first, because it may still have a commit for this epoch.
     const needsDroppedCommit = this.missingFrom <= room.epoch;
     return this.hasJoined || room.state.isRemoved || (needsDroppedCommit && this.queue.length === 0);
   }
@@ -69,6 +70,7 @@ export class RoomHandshakes extends HandshakeReader {
     if (!this.hasJoined) await this.membership.settle();
   }
 
+  /** Forgets all that was held from the last reading, because the whole log is about to arrive again. */
   protected override restart(): void {
     super.restart();
     this.hasJoined = false;
@@ -104,6 +106,7 @@ export class RoomHandshakes extends HandshakeReader {
     const { room, epochs, invites } = this.membership;
     const { group, ledger } = room;
     const { hash, message } = item;
+    // A device without a group is a guest, for which only its Welcome has been queued.
     if (!group) {
       this.hasJoined = await epochs.receiveWelcome(message);
       return;
@@ -111,6 +114,7 @@ export class RoomHandshakes extends HandshakeReader {
 
     const header = headerOf(message);
     const isNew = !ledger.kindOf(hash);
+    // The second argument says whether to keep a copy, for a relay that loses the message.
     this.note(item, this.isSinceJoining(header));
 
     if (header.is === "commit") await this.applyCommit(group, item, header.epoch, isNew);
@@ -120,6 +124,7 @@ export class RoomHandshakes extends HandshakeReader {
     if (header.is === "junk") room.diagnose(`handshake message ${item.seq} is of no known kind`);
   }
 
+  /** Verifies a report, which is a device's signed view of the room, and passes it on. An invalid one is skipped. */
   private async applyReport({ seq, message }: Item): Promise<void> {
     const { room, splits } = this.membership;
     const report = await readReport(room.venue, message).catch((error: unknown) =>
@@ -154,18 +159,22 @@ export class RoomHandshakes extends HandshakeReader {
   private async applyCommit(group: Group, item: Item, epoch: number, isNew: boolean): Promise<void> {
     const { room, epochs, rejoin, splits } = this.membership;
     if (epoch > group.epoch) {
+      // A commit that is not in `later` has been dropped to save memory, and will be fetched again.
       if (this.later.has(item)) this.early.push({ item, epoch, isNew });
       return this.saveRevisitEpoch();
     }
     this.release(item);
 
     // A commit that has merely lost a race follows the winner at once. One that appears for an epoch that this device
-    // had left before it connected may have been made on a restored relay, where others have followed it.
+    // had left before it connected may have been made on a restored relay, where others have followed it. That can be
+    // found out only for the epochs whose ids this device still has.
     const isRemembered = group.epoch - epoch < room.context.roster.record.epochIds.length;
     if (isNew && epoch < this.epochAtStart && isRemembered) splits.noteSign();
+    // A device that has stopped following commits waits for the Welcome of its readmission instead.
     if (epoch < group.epoch || !rejoin.followsCommits) return;
 
     await epochs.receiveCommit(group, item.message);
+    // If the epoch has not advanced, the commit was refused or could not be followed, and is not tried again.
     if (room.epoch === epoch) return void this.refused.add(item.hash);
 
     this.refused.clear();
@@ -179,12 +188,14 @@ export class RoomHandshakes extends HandshakeReader {
    * limit is reached, the commits for the furthest epochs are dropped.
    */
   private holdFutureCommit(item: Item, epoch: number): boolean {
+    // The log will be read again for the epochs from `missingFrom` on, so holding their commits gains nothing.
     if (epoch >= this.missingFrom) return false;
     item.hasOwnBound = true;
     this.later.set(item, epoch);
     this.laterBytes += item.message.length + FRAME_OVERHEAD_BYTES;
     if (this.laterBytes <= LATER_COMMITS_BYTES_MAX) return true;
 
+    // Dropping goes on to half of the limit, and takes all commits of an epoch together, since their order decides.
     const dropped = new Set<Item>();
     for (const [held, heldEpoch] of [...this.later].sort(([, a], [, b]) => b - a)) {
       if (this.laterBytes <= LATER_COMMITS_BYTES_MAX / 2 && heldEpoch < this.missingFrom) break;
@@ -221,6 +232,8 @@ export class RoomHandshakes extends HandshakeReader {
    */
   private isSinceJoining(header: Header): boolean {
     const { ledger, firstEpoch } = this.membership.room.state;
+    // Copying never stops once it has begun, and the founder, whose first epoch is 0, copies all. A commit carries the
+    // epoch that it ends, so the one that added this device has the epoch before its first.
     return ledger.copiesHandshakes || firstEpoch === 0 || (header.is === "commit" && header.epoch >= firstEpoch - 1);
   }
 }

@@ -1,7 +1,8 @@
 // Recognises that a room has split, and decides which side goes on.
 //
 // A room splits if somebody commits on a restored relay before the lost commits are back. Neither side can read the
-// other, so the hosts publish signed reports, and the side that has come further goes on. No side's removals are undone.
+// other, so the hosts publish signed reports, and the side that has come further goes on. No side's removals are
+// undone.
 
 import type { Report } from "../format/report.js";
 import type { Connection } from "../relay/connection.js";
@@ -77,8 +78,10 @@ export class Splits {
   /** Stores a report, and notes what it shows: a host's activity, a copy of this device, or another side. */
   async receive(report: Report): Promise<void> {
     const { roster, self } = this.room.context;
+    // The roster refuses the report of a signer that is out or unknown, and the replay of a withdrawn request.
     if (!roster.hold(report)) return;
     const { epoch, id } = rankOf(report);
+    // A report whose latest epoch this device shares shows that its signer was on this side then.
     if (id === idOfEpoch(roster.record, epoch)) this.noteActivity(report.signer, epoch);
 
     // Only another copy can have signed a request for a key that this one has never asked for.
@@ -97,6 +100,7 @@ export class Splits {
     const { state, rejoin } = this;
     const { roster, self } = this.room.context;
     const { record, reports } = roster;
+    // A signer that asks for readmission has given its side up, and so is no rival.
     const asking = new Set(reports.filter(({ request }) => request).map(({ signer }) => signer));
     const conflicting = reports.filter((report) => forkEpoch(record, report) !== undefined);
     const rivals = conflicting.filter(({ signer }) => !asking.has(signer));
@@ -104,9 +108,11 @@ export class Splits {
     const own = this.ownRank(new Set([...asking, ...conflicting.map(({ signer }) => signer)]));
     const ahead = rivals.filter((rival) => outranks(rankOf(rival), own));
     if (ahead.length > 0) return rejoin.noteOutranked(ahead.map(({ signer }) => signer));
+    // If those who had outranked this device are no longer trusted, it is back in step, and checks the access set.
     if (rejoin.recover((signer) => reports.some((report) => report.signer === signer))) this.access.chore.request();
 
     if (!roster.isHost || rejoin.isOutOfStep) return;
+    // No side is ahead, so this host now counts itself as active in the current epoch.
     state.hostEpochs[self.key] = roster.epoch;
 
     // The other side gives way only to a report, so this host's must outrank each of theirs.
@@ -128,6 +134,7 @@ export class Splits {
     await turns.change(() => (state.owesReport &&= roster.epochId !== epochId));
   }
 
+  /** This device's latest report in the log, apart from its requests for readmission. */
   private get ownReport(): Report | undefined {
     const { roster, self } = this.room.context;
     return roster.reports.find(({ signer, request }) => signer === self.key && !request);

@@ -40,7 +40,9 @@ export function groupIdOf(bytes: Bytes): Bytes | undefined {
   }
 }
 
-/** Decrypts a message and checks its sender's signature. This uses up no key, so it can run for many messages at once. */
+/**
+ * Decrypts a message and checks its sender's signature. This uses up no key, so it can run for many messages at once.
+ */
 export async function openApplicationMessage(bytes: Bytes, keys: EpochKeys): Promise<OpenedMessage> {
   const { groupContext } = keys;
   const message = parse(bytes);
@@ -49,12 +51,14 @@ export async function openApplicationMessage(bytes: Bytes, keys: EpochKeys): Pro
   }
 
   const { sender, senderBytes, generation, reuseGuard } = await openSenderData(message, keys);
+  // Leaves are at the even positions of both trees.
   const node = keys.ratchetTree[2 * sender];
   const ratchet = keys.secretTree[2 * sender]?.application;
   if (node?.nodeType !== "leaf" || !ratchet) throw malformed("a message from an unknown sender");
   if (!hasKey(ratchet, generation)) return { sender, generation };
 
   const { key, nonce } = keyOf(ratchet, generation);
+  // The sender has mixed four random bytes into the nonce, in case it ever uses a key twice.
   for (const [at, byte] of reuseGuard.entries()) nonce[at] = byte ^ (nonce[at] ?? 0);
   const content = new Reader(await decryptOnce(key, nonce, message.contentAad, message.ciphertext));
   const plaintext = content.vector();
@@ -126,7 +130,7 @@ function widthOf(length: number): number {
   return length < 1 << 14 ? 2 : 4;
 }
 
-/** Encodes a vector's length in its shortest form. */
+/** Encodes a vector's length in its shortest form. The first two bits say whether that has 1, 2 or 4 bytes. */
 function lengthPrefix(length: number): Bytes {
   const width = widthOf(length);
   if (width === 1) return Uint8Array.of(length);

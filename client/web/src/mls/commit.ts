@@ -65,6 +65,7 @@ export async function createCommit(state: mls.ClientState, proposals: mls.Propos
   const { groupContext, signaturePrivateKey } = state;
   const makePath = (impl: mls.CiphersuiteImpl) =>
     createUpdatePath(tree, toLeafIndex(self), groupContext, signaturePrivateKey, impl);
+  // The second attempt is for a tree with an invalid key. It is slower, because it tries each key out first.
   const [newTree, path, pathSecrets, leafKey] = await makePath(cs).catch(() => makePath(toleratingUnusableKeys(cs)));
   const privateKeys = { ...state.privatePath.privateKeys, [2 * self]: await cs.hpke.exportPrivateKey(leafKey) };
 
@@ -185,6 +186,7 @@ export async function applyCommit(
     ? await openPath(state, tree, sender, path, addedLeaves(applied))
     : { tree, privateKeys: state.privatePath.privateKeys, commitSecret: ZEROS };
   const next = await nextEpoch(state, content, auth.signature, outcome);
+  // The tags are equal only if this device has derived the same new epoch as the committer.
   if (!equal(next.state.confirmationTag, auth.confirmationTag)) throw malformed("a commit that is not confirmed");
   return next.state;
 }
@@ -216,6 +218,7 @@ function addedBy(commit: mls.Commit): mls.KeyPackage[] {
 
 /** The positions in the tree of the leaves that a commit's proposals have added. */
 function addedLeaves({ additionalResult }: ApplyProposalsResult): NodeIndex[] {
+  // The other kinds, external commits and reinitialisations, do not occur in a room.
   if (additionalResult.kind !== "memberCommit") return [];
   return additionalResult.addedLeafNodes.map(([leaf]) => leafToNodeIndex(leaf));
 }
@@ -235,6 +238,7 @@ async function applyChecked(state: mls.ClientState, commit: mls.Commit, sender: 
     );
   }
 
+  // Lifetimes are not checked, because members whose clocks differ must agree on whether a commit is valid.
   const checksLifetimes = false;
   const proposals = proposalsOf(commit).map(byValue);
   const applied = await applyProposals(state, proposals, toLeafIndex(sender), mls.emptyPskIndex, checksLifetimes, cs);
@@ -261,6 +265,7 @@ async function openPath(
   const context = { ...groupContext, epoch: groupContext.epoch + 1n, treeHash };
   const found = await applyUpdatePathSecret(tree, privatePath, toLeafIndex(sender), context, path, added, cs);
 
+  // The secret is that of the lowest node above both the sender and this device. Only the keys from there up follow.
   const levels = filteredDirectPathAndCopathResolution(toLeafIndex(sender), tree);
   const nodes = levels.map(({ nodeIndex }) => nodeIndex);
   return derivePathKeys(tree, privatePath.privateKeys, nodes.slice(nodes.indexOf(found.nodeIndex)), found.pathSecret);
@@ -308,6 +313,7 @@ async function nextEpoch(
   const secrets = await initializeEpoch(state.keySchedule.initSecret, commitSecret, groupContext, ZEROS, cs.kdf);
   const { keySchedule } = secrets;
 
+  // The private keys of the nodes that the commit has blanked are dropped.
   const keysInUse = Object.entries(privateKeys).filter(([index]) => tree[Number(index)]);
   const next = {
     ...state,

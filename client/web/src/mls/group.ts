@@ -177,6 +177,7 @@ export class Group {
     hosts: readonly string[],
     claims: Claims = {},
   ): Promise<{ group: Group; message: Bytes; welcome?: Bytes }> {
+    // Only these two kinds of commit have an update path, which gives the committer a new leaf.
     const replacesLeaf = change === "refresh" || "remove" in change;
     const before = replacesLeaf ? await this.stateWithProfile(claims) : this.state;
     const { state, ...made } = await createCommit(before, proposalsFor(change), encode(hosts.map(unhex)));
@@ -188,7 +189,10 @@ export class Group {
     await checkAddition(this.state, decodeKeyPackage(keyPackage));
   }
 
-  /** Adds key packages that have been checked, to a group that never changes afterwards. Returns their Welcome. */
+  /**
+   * Returns one Welcome that adds the owners of all these key packages, each of which must have passed `checkAddition`.
+   * No commit is published and no successor returned, so all members join by the Welcome, and stay in its epoch.
+   */
   welcomeAll(keyPackages: Bytes[]): Promise<Bytes> {
     return welcomeTogether(this.state, keyPackages.map(decodeKeyPackage));
   }
@@ -196,6 +200,8 @@ export class Group {
   /** Returns `next` with the keys of this group's epochs before it, so that late messages can still be decrypted. */
   advanceTo(next: Group): Group {
     const all = new Map(this.state.historicalReceiverData).set(BigInt(this.epoch), keysOfEpoch(this.state));
+    // After a readmission, `next` may be in a lower epoch than this group. Keys for that epoch and later ones are
+    // dropped.
     const historicalReceiverData = new Map([...all].filter(([epoch]) => epoch < next.epoch));
     return new Group({ ...next.state, historicalReceiverData });
   }
@@ -208,7 +214,7 @@ export class Group {
   }
 
   /**
-   * Applies a commit that this device has not made. Throws unless it is for this epoch and keeps the room's rule. All
+   * Applies a commit that this device has not made. Throws unless it is for this epoch, and its sender may make it. All
    * members must judge a commit alike, so `hosts` is the last commit's list, whatever this device knows besides.
    */
   async applyCommit(bytes: Bytes, hosts: readonly string[]): Promise<Applied> {
@@ -229,6 +235,7 @@ export class Group {
     if (!isAllowed || !keepsIdentity) throw malformed("a commit that its sender may not make");
 
     const facts = { hosts: newHosts, sender, signature: content.auth.signature };
+    // A new leaf for this device has private keys that only the commit's maker has, so the group cannot be derived.
     if (commit.path && index === state.privatePath.leafIndex) return { ...facts, group: undefined };
     const next = new Group(await applyCommit(state, content, index));
     return { ...facts, group: this.advanceTo(next) };
@@ -244,6 +251,7 @@ export class Group {
     const { state } = this;
     const position = 2 * state.privatePath.leafIndex;
     const node = state.ratchetTree[position];
+    // The own leaf is missing only from the group of a device that has been removed.
     if (node?.nodeType !== "leaf") return state;
 
     const leaf = await withProfile(node.leaf, await Identity.fromSeed(state.signaturePrivateKey), claims);

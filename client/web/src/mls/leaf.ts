@@ -36,7 +36,9 @@ export interface Profile {
   conversationPackage?: Bytes | undefined;
   /** The host whose invite the device came with. The host that adds the device checks this. */
   inviter?: string | undefined;
-  /** Whether the device can publish access sets whose recovery key is not the room's id. Releases up to 0.5.0 cannot. */
+  /**
+   * Whether the device can publish access sets whose recovery key is not the room's id. Releases up to 0.5.0 cannot.
+   */
   knowsOwnerlessKey: boolean;
 }
 
@@ -57,7 +59,7 @@ export interface KeyPackageSecrets {
   privateKeys: mls.PrivateKeyPackage;
 }
 
-/** Makes a key package for the room, or with `null` one for conversations, whose leaves have no profile. */
+/** Makes a key package for the room. If `claims` is `null`, it is for conversations, whose leaves have no profile. */
 export async function newKeyPackage(
   device: Identity,
   name: string,
@@ -131,6 +133,7 @@ export function checkLeaf({ capabilities, credential, extensions }: mls.LeafNode
     capabilities.credentials.includes(credential.credentialType);
   if (!supportsGroup) throw malformed("a leaf that does not support its own group");
 
+  // ts-mls gives the RFC's own types as strings, and all others as numbers. The name must be exactly one vector.
   checkExtensions(extensions, (type) => type === NAME || typeof type === "number");
   const name = extensions.find(({ extensionType }) => extensionType === NAME)?.extensionData;
   if (name && !equal(encodeTls(varLenDataEncoder)(decodeVarLenData(name, 0)?.[0] ?? EMPTY), name)) {
@@ -141,6 +144,7 @@ export function checkLeaf({ capabilities, credential, extensions }: mls.LeafNode
 /** Like `checkLeaf`, for a key package (RFC 9420, section 10). */
 export function checkKeyPackage({ leafNode, extensions }: mls.KeyPackage, context: mls.GroupContext): void {
   checkLeaf(leafNode, context);
+  // A package may have only extensions that the RFC does not define, and that its leaf lists as supported.
   checkExtensions(extensions, (type) => typeof type === "number" && leafNode.capabilities.extensions.includes(type));
 }
 
@@ -162,6 +166,7 @@ export function decodePredecessors(list: Value[]): Predecessor[] {
   });
 }
 
+/** Encodes this device's profile as an extension for its leaf. `profileIn` decodes it. */
 async function profileExtension(device: Identity, claims: Claims): Promise<mls.Extension> {
   const { predecessors = [], conversationPackage = null, inviter } = claims;
   const sealKey = await hpkePublicKey(device.sealSeed);

@@ -31,6 +31,7 @@ export const KEY_RETENTION: mls.KeyRetentionConfig = {
 /** What it takes to read the messages of one epoch. */
 export type EpochKeys = mls.EpochReceiverData;
 
+/** Picks from a group's state what is needed to read its current epoch's messages. */
 export function keysOfEpoch(state: mls.GroupState): EpochKeys {
   const { secretTree, ratchetTree, groupContext, keySchedule } = state;
   const { senderDataSecret, resumptionPsk } = keySchedule;
@@ -84,6 +85,7 @@ export async function openCommit(
   const aad = encodeTls(privateContentAADEncoder)(message);
   const plaintext = await cs.hpke.decryptAead(key, nonce, aad, message.ciphertext);
 
+  // Encoding the content again checks that its lengths are in their shortest form, and that its padding is all zeros.
   const [decoded] = decodePrivateMessageContent(contentType)(plaintext, 0) ?? [];
   const padding = { kind: "padUntilLength", padUntilLength: plaintext.length } as const;
   if (!decoded || !equal(encodePrivateMessageContent(padding)(decoded), plaintext)) {

@@ -1,5 +1,5 @@
-// An MLS state in the parts in which it is saved. A message changes only its sender's ratchet, and every other part then
-// stays the same object, so it is neither encoded nor saved again.
+// An MLS state in the parts in which it is saved. A message changes only its sender's ratchet, and every other part
+// then stays the same object, so it is neither encoded nor saved again.
 
 import * as mls from "ts-mls";
 import { encode as encodeTls } from "ts-mls/codec/tlsEncoder.js";
@@ -78,6 +78,7 @@ function pastEpochOf(parts: EpochParts): EpochKeys {
       return decode().resumptionPsk;
     },
   };
+  // This lets `toParts` save the epoch again without decoding it.
   pastParts.set(keys, parts);
   return keys;
 }

@@ -1,5 +1,5 @@
-// The keys of one sender's application messages in one epoch (RFC 9420, section 9.1). Looking a key up and using it up are two
-// steps here, where ts-mls has one, so that many messages can be decrypted at once.
+// The keys of one sender's application messages in one epoch (RFC 9420, section 9.1). Looking a key up and using it up
+// are two steps here, where ts-mls has one, so that many messages can be decrypted at once.
 
 import type { SecretTree } from "ts-mls";
 import type { GenerationSecret } from "ts-mls/secretTree.js";
@@ -31,6 +31,7 @@ export function hasKey(ratchet: GenerationSecret, generation: number): boolean {
 
 /** Derives the key and the nonce of an unused generation, without advancing the ratchet. */
 export function keyOf(ratchet: GenerationSecret, generation: number): { key: Bytes; nonce: Bytes } {
+  // For a message that the ratchet has skipped, the finished key and nonce are stored, and not a secret.
   const skipped = ratchet.unusedGenerations[generation];
   if (skipped) return { key: skipped.slice(0, KEY_BYTES), nonce: skipped.slice(KEY_BYTES) };
 
@@ -98,6 +99,7 @@ function successorOf(secret: Bytes, generation: number): Bytes {
 /** `ExpandWithLabel` of section 8, for a label and a context of less than 64 bytes each. */
 function expandWithLabel(secret: Bytes, label: Bytes, context: Bytes | number, length: number): Bytes {
   const bytes = typeof context === "number" ? [context >>> 24, context >>> 16, context >>> 8, context] : context;
+  // `info` is the output's length in two bytes, and then the label and the context, each after its length in one.
   const info = new Uint8Array(4 + label.length + bytes.length);
   info[1] = length;
   info[2] = label.length;

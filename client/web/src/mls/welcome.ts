@@ -1,7 +1,8 @@
 // Joins a group from a Welcome (RFC 9420, section 12.4.3.1), by calling the steps that ts-mls exports.
 //
 // This file stands in for `joinGroup` of ts-mls 1.6.4. That function demands that all parents of a leaf list the same
-// unmerged leaves, which the RFC does not, and so refuses valid trees once a group has had a few additions and removals.
+// unmerged leaves, which the RFC does not, and so refuses valid trees once a group has had a few additions and
+// removals.
 
 import type { ClientConfig, ClientState, KeyPackage, PrivateKeyPackage, RatchetTree, Welcome } from "ts-mls";
 import { throwIfDefined, validateRatchetTree } from "ts-mls/clientState.js";

@@ -171,6 +171,7 @@ class Reader {
     if (widthOf(long) !== width) throw malformed("CBOR that is not in its shortest form");
     if (Number.isSafeInteger(long)) return long;
 
+    // The sum above has lost precision, so the same bytes are read again as a `bigint`.
     return this.bytes.subarray(this.at - width, this.at).reduce((sum, byte) => sum * 256n + BigInt(byte), 0n);
   }
 

@@ -2,28 +2,47 @@
 //
 // A check holds the frames back for a moment, the pause, and then sends them all at once. One ping goes before the
 // pause, one at its end, and one behind the burst. Only behind the sender's own queue is the second faster than both
-// others. This file follows media/src/unconfirmed/check.rs, which gives the reason for each constant.
+// others. This file follows media/src/unconfirmed/check.rs, which says more about the choice of each constant.
 
+/** An answer is late if it takes this much longer than the path's round trip. */
 const LATE_MS = 250;
+/** No check starts this soon after an answer, because more may be arriving in the same bunch. */
 const TOGETHER_MS = 20;
+/** How long the pause lasts, and after how long it is given up if the second ping has not been sent. */
 const PAUSE_MS = 80;
 const PAUSE_MS_MAX = 2 * PAUSE_MS;
+/** The time for the burst to leave, before the third ping. */
 const BURST_MS = 10;
+/** Behind an own queue, the second ping is faster than the first by the pause, less a margin for a delayed answer. */
 const FALL_MS_MIN = PAUSE_MS - 25;
+/** The third ping is then slower than the second by this much. A larger rise is more likely a lost packet. */
 const RISE_MS_MIN = 40;
 const RISE_MS_MAX = 500;
+/** Behind a long queue, the next check starts after this time, without waiting for the last one's result. */
 const OVERLAP_MS = 1500;
+/** The wait after a check that finds no own queue, and how many such checks in a row mean a longer path. */
 const RECHECK_MS = 1000;
 const CLEAR_CHECKS_MAX = 3;
+/** Jitter can imitate an own queue, so a second check must confirm the first within this time. */
 const SUSPECTED_MS = 5000;
+/** For this long after a check has found no own queue, a growing delay does not make up for that second check. */
 const DOUBTED_MS = 5000;
+/** One check is enough for this long after the path was last known to be too narrow. */
 const REMEMBERED_MS = 15_000;
+/** One check is also enough if the delay is this far above the round trip, and has risen `RISES_MIN` times in a row. */
 const RUNAWAY_MS = 500;
 const RISES_MIN = 4;
+/** The length of a span in `Floors`. The delay *creeps* if `FLOOR_RISES_MIN` floors in a row have risen. */
 const SPAN_MS = 1000;
 const FLOOR_RISES_MIN = 2;
+/** One check is enough for a delay that creeps beyond this. */
 const CREEPING_MS = 1500;
+/** A delay that grows beyond this needs no check, since hardly any path has such a queue on the way back. */
 const HOPELESS_MS = 3500;
+/**
+ * A rise is *steep* if the gap between two answers exceeds this percentage of the gap between their pings, which a
+ * download does not cause. Several in a row need no check, once the delay is `STEEP_DELAY_MS` above the round trip.
+ */
 const STEEP_PERCENT = 300;
 const STEEP_RISES_MIN = 3;
 const STEEP_DELAY_MS = 2000;
@@ -63,6 +82,10 @@ class Floors {
 }
 
 export class Checks {
+  /**
+   * How far the running check has come: its first ping is due (`starting`), has been sent (`pausing`), its second has
+   * been sent (`ending`), or the held frames may leave ahead of the third (`bursting`).
+   */
   private step: "idle" | "starting" | "pausing" | "ending" | "bursting" = "idle";
   private stepSince = 0;
   /** No check starts before this time. */
@@ -93,7 +116,9 @@ export class Checks {
     return this.step !== "idle";
   }
 
-  /** Starts a check if the latest answer was late, and the next, which has been awaited for `awaitedMs`, is late too. */
+  /**
+   * Starts a check if the latest answer was late, and the next, which has been awaited for `awaitedMs`, is late too.
+   */
   startIfLate(awaitedMs: number, roundTripMs: number, now: number): void {
     const staysLate = Math.min(this.delayMs, awaitedMs) > roundTripMs + LATE_MS;
     if (staysLate && !this.isRunning && now >= Math.max(this.nextAt, this.answeredAt + TOGETHER_MS)) {
@@ -106,16 +131,18 @@ export class Checks {
     this.step = "idle";
   }
 
-  /** Notes that the path is known to be too narrow. */
+  /** Notes that the path is known to be too narrow, so that for a while a single check is believed. */
   noteNarrow(now: number): void {
     this.suspectedUntil = now + REMEMBERED_MS;
   }
 
-  /** Ends the pause when its time has come. */
+  /** Ends the pause when its time has come, either by giving the check up or by starting the burst. */
   advance(now: number): void {
     if (this.step === "pausing" && now > this.stepSince + PAUSE_MS_MAX) {
+      // The second ping was not sent in time, as when the speaker has stopped. The check has no result.
       this.stop();
     } else if (this.step === "ending" && now > this.stepSince) {
+      // The burst waits for a later millisecond than the second ping, which it would delay if they shared a packet.
       this.step = "bursting";
       this.stepSince = now;
     }
@@ -152,6 +179,7 @@ export class Checks {
    * or too far to wait for one.
    */
   answered(mark: Mark | undefined, takenMs: number, roundTripMs: number, now: number): Finding | undefined {
+    // The pause is meant to make the second ping faster, so that ping must not end a run of rises.
     if (mark !== "after-pause") this.countRise(takenMs, now);
     this.delayMs = takenMs;
     this.answeredAt = now;

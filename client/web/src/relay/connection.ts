@@ -1,7 +1,7 @@
 // One connection to a relay: authentication, and the matching of answers to requests (docs/protocol/session.md).
 //
-// Answers come in the order of the requests, without an id. Some frames are answered only if they fail. Each of those is
-// followed by a ping, so that an error that arrives before the ping's answer is known to be theirs.
+// Answers come in the order of the requests, without an id. Some frames are answered only if they fail. Each of those
+// is followed by a ping, so that an error that arrives before the ping's answer is known to be theirs.
 
 import type { Bytes } from "../bytes.js";
 import type { Identity } from "../crypto.js";
@@ -29,7 +29,9 @@ const BYTES_PER_MS_MIN = 8;
 /** The frames that a relay sends without having been asked. */
 const EVENT_TAGS: number[] = [Tag.SUB_ACK, Tag.PUSH, Tag.HANDSHAKE, Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
-/** The events that are too short and too perishable for an answer to wait behind them. */
+/**
+ * The events of presence, signals and calls. They are too short to hold an answer up, so they do not excuse a late one.
+ */
 const LIVE_TAGS: number[] = [Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
 /** A connection has stalled if an answer is overdue for this long. */
@@ -75,7 +77,8 @@ export class Connection {
     connection.uplink = new Uplink({
       transport: connection.transport,
       sendFrame: (frame) => connection.writeMedia(frame),
-      // A refused frame has left the uplink too, and a call repeats its signals until the relay accepts it again.
+      // A refusal counts as an answer, because the refused frame has left the uplink too. It needs no other handling: a
+      // call repeats its signals until the relay accepts its frames again.
       ping: (answered) => void connection.pingBehindMedia().then(answered, answered),
     });
     connection.watchdog = setInterval(() => connection.checkSilence(), SILENCE_MS);
@@ -104,6 +107,7 @@ export class Connection {
   /** For how long the relay has owed an answer and been silent, beyond the time that the requests need to reach it. */
   get overdueMs(): number {
     if (this.requests.length === 0) return 0;
+    // Two round trips are allowed as a margin, and the time that the slowest uplink needs for the unanswered bytes.
     return this.quietMs - 2 * this.roundTripMs - this.unansweredBytes / BYTES_PER_MS_MIN;
   }
 
@@ -185,9 +189,11 @@ export class Connection {
     await this.request(PING);
 
     const sampleMs = performance.now() - sentAt;
+    // The first sample is taken as it is, and each later one moves the estimate by an eighth, as in TCP.
     this.roundTripMs = this.roundTripMs === 0 ? sampleMs : this.roundTripMs + (sampleMs - this.roundTripMs) / 8;
   }
 
+  /** Sends a MEDIA frame, and remembers that a ping must follow it before the next request. */
   private writeMedia(frame: Bytes): void {
     if (this.failure) return;
     this.channel.sendMedia(frame);
@@ -199,6 +205,7 @@ export class Connection {
     if (this.hasUnconfirmedMedia) this.pingBehindMedia().catch(() => undefined);
   }
 
+  /** Sends the ping that takes the relay's refusal of the MEDIA frames before it, should there be one. */
   private pingBehindMedia(): Promise<void> {
     this.hasUnconfirmedMedia = false;
     return this.ping();
@@ -218,7 +225,8 @@ export class Connection {
     if (this.failure) return;
     this.hasHeard = true;
     try {
-      // The two directions recover from an outage separately, so hearing the others does not end a stall.
+      // A frame ends the quiet time, unless it is a live event on a stalled connection. The two directions recover from
+      // an outage separately, so hearing the others does not show that this device's requests get through.
       const frame = decodeFrame(bytes);
       if (!LIVE_TAGS.includes(frame.tag) || this.overdueMs < STALL_MS) this.quietSince = performance.now();
 
@@ -236,11 +244,13 @@ export class Connection {
     if (EVENT_TAGS.includes(frame.tag)) {
       this.onEvent(frame);
     } else if (frame.tag === Tag.CONNECT_ACK) {
+      // This frame precedes the challenge, which is the answer that CONNECT waits for.
       if (frame.fields[0] !== PROTOCOL_VERSION) throw malformed("an older version of the protocol");
       this.onTime(asUint(frame.fields[1]));
     } else if (frame.tag === Tag.ERROR) {
       request?.reject(refusal(frame.fields));
-      // A ping's own answer is still to come, so the ping keeps its place.
+      // A ping never fails itself, so its error belongs to the frame before it. The ping's own answer is still to come,
+      // and so the ping stays in the queue.
       if (request?.answerTag !== PING.tag) this.requests.shift();
     } else if (frame.tag === request?.answerTag) {
       this.requests.shift();

@@ -101,9 +101,11 @@ export function decodeEnvelope(bytes: Bytes): Push {
 /** The error that an ERROR frame stands for. */
 export function refusal([errorClass, code, retryAfterS]: Value[]): RoomError {
   const relayCode = `${fromUtf8(asBytes(errorClass))}/${fromUtf8(asBytes(code))}`;
+  // The code ends up in a message for the user, so the relay must not be able to put any text there.
   if (!/^[a-z]{1,16}\/[a-z_]{1,40}$/.test(relayCode)) return malformed("an unknown error");
 
   const retryAfterMs = 1000 * Math.min(asUint(retryAfterS), RETRY_AFTER_S_MAX);
+  // A request may be repeated if the relay names a wait, or if the error is of the class `retry`.
   const retryable = retryAfterMs > 0 || relayCode.startsWith("retry/");
   const advice = retryable ? "Try again in a moment." : "Ask the relay's operator about it.";
   const message = `The relay refused the request (${relayCode}). ${advice}`;

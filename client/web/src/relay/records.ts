@@ -44,6 +44,7 @@ export async function encodeAccessSet(set: AccessSet, signer: Identity): Promise
   return encode(await signed(signer, fields));
 }
 
+/** Sorts keys and drops the repeated ones, as the relay demands of an access set's lists. */
 function sorted(keys: Bytes[]): Bytes[] {
   return [...new Set(keys.map(hex))].sort().map(unhex);
 }
@@ -60,6 +61,7 @@ export interface InviteRecord {
   bundle: Bytes;
 }
 
+/** Encodes and signs an invite. The group is named as its workspace, as its only scope, and with its bundle. */
 export async function encodeInvite(invite: InviteRecord, issuer: Identity): Promise<Bytes> {
   const fields = [
     invite.token,
@@ -93,12 +95,14 @@ export function decodeInvite(bytes: Bytes) {
   };
 }
 
+/** Makes an invite's random code. The alphabet has 32 symbols, which divides 256, so each is equally likely. */
 export function newCode(): string {
   return Array.from(random(CODE_SYMBOLS), (byte) => CODE_ALPHABET.charAt(byte % CODE_ALPHABET.length)).join("");
 }
 
 /** The twelve symbols of a code as a person typed it, or `undefined` if the text cannot be a code. */
 export function parseCode(text: string): string | undefined {
+  // The alphabet has no I, L or O, so those are taken for the digits that they resemble.
   const symbols = text
     .toUpperCase()
     .replace(/[\s\p{Dash}]/gu, "")

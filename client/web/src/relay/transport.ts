@@ -33,8 +33,10 @@ const CONNECT_TIMEOUT_MS = 10_000;
 /** A network that blocks UDP drops it silently, so WebTransport gets only this long if WebSocket may follow. */
 const FALLBACK_AFTER_MS = 2000;
 
+/** The hello that each side sends first: the version of the mapping to QUIC, and the feature bit for datagrams. */
 const MAPPING_VERSION = 1;
 const MEDIA_IN_DATAGRAMS = 2;
+/** The browser drops a datagram that has waited this long to be sent, since late audio is useless. */
 const DATAGRAM_AGE_MS_MAX = 100;
 
 /** Connects to the relay with this origin, such as `https://relay.example`. */
@@ -56,6 +58,7 @@ export async function dial(
         const quicTimeoutMs = transport ? timeoutMs : FALLBACK_AFTER_MS;
         return await openWebTransport(webTransport ?? { url: `${relay}/v1` }, quicTimeoutMs, receiver);
       } catch (error) {
+        // Unless the caller has forced WebTransport, WebSocket is tried next.
         if (transport) throw error;
       }
     }
@@ -84,6 +87,7 @@ async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver)
   });
   await within(timeoutMs, opened, () => socket.close());
 
+  // The protocol has no text messages. One is passed on as an empty frame, which fails to decode.
   socket.onmessage = ({ data }) => receiver.receive(data instanceof ArrayBuffer ? new Uint8Array(data) : EMPTY);
   socket.onclose = () => receiver.ended();
   const send = (frame: Bytes) => socket.send(unshared(frame));
@@ -113,13 +117,14 @@ async function openWebTransport(
   const datagramWriter = writableOf(session.datagrams).getWriter();
   session.datagrams.outgoingMaxAge = DATAGRAM_AGE_MS_MAX;
 
-  // Group streams are not requested: a room has one group, and its frames must stay in order with the answers.
+  // The hello asks for datagrams, but not for a separate stream for each group. The client relies on one order of all
+  // frames: a commit that the relay sends before an answer, or before a conversation's envelope, must arrive first.
   const ended = () => receiver.ended();
   const receive = (frame: Bytes) => receiver.receive(frame);
   controlWriter.write(Uint8Array.of(MAPPING_VERSION, MEDIA_IN_DATAGRAMS)).catch(ended);
   readControlStream(new StreamReader(control.readable as ReadableStream<Bytes>), receive).catch(ended);
   session.datagrams.readable.pipeTo(new WritableStream({ write: receive })).catch(() => {
-    // The control stream may still hold an ERROR frame, so its end is the one that counts.
+    // A failure of the datagrams is ignored. The control stream reports the end, after any ERROR frame that it holds.
   });
 
   return {

@@ -1,22 +1,33 @@
 // Limits how many bytes of a call may be on their way to the relay, once a check has shown that they queue.
 //
 // A page cannot see the queues in the kernel and the network. But a ping waits in them too, so its answer confirms the
-// bytes before it. This file follows media/src/unconfirmed.rs, which explains the states and gives the reason for each
-// constant. Both are tested against media/tests/uplink-cases.txt. Times are whole milliseconds.
+// bytes before it. A *check* (check.ts) pauses the frames briefly, to see whether they are the cause of late answers.
+//
+// This file follows media/src/unconfirmed.rs, which says more about the choice of each constant. Both are tested
+// against media/tests/uplink-cases.txt. Times are whole milliseconds.
 
 import { Checks, type Mark } from "./check.js";
 
+/** The time between pings without a window, and the longest with one while bytes are being sent. */
 const PING_MS = 200;
 const WINDOW_PING_MS = 100;
+/** A ping that is sent sooner follows at least this many bytes, so that pings take little of a slow path. */
 const PING_GAP_BYTES_MIN = 450;
+/** The most pings that may be unanswered at once. */
 const PINGS_MAX = 64;
 const QUEUE_MS_MIN = 100;
 const QUEUE_MS_MAX = 250;
+/** The smallest window. Below it, packet headers would take too much of a slow path. */
 const WINDOW_BYTES_MIN = 600;
+/** With so few bytes unconfirmed, even a long delay does not show that the path is too narrow. */
 const HARMLESS_BYTES = 2048;
+/** How long a window lasts, besides five round trips. The path is then measured again, since its delay can change. */
 const WINDOW_FOR_MS = 5000;
+/** An expired window is not renewed if it has held nothing back for this long. */
 const QUIET_MS = 2000;
+/** The path counts as down if an answer is overdue for this long, and nothing else has arrived either. */
 const SILENCE_MS = 4000;
+/** All limits end if an answer is overdue for this long, so that missing answers cannot mute a call for good. */
 const ANSWER_TIMEOUT_MS = 8000;
 
 /**
@@ -26,7 +37,7 @@ const ANSWER_TIMEOUT_MS = 8000;
  * - `silent`: all are held back, because the relay has stopped answering.
  * - `draining`: all are held back until the path's queue is empty.
  * - `probing`: a ping has just been sent on the empty path, to measure its round trip.
- * - `windowed`: only a window of bytes may be unconfirmed.
+ * - `windowed`: only a window of bytes may be unconfirmed. It expires at `until`, and was last full at `fullAt`.
  */
 type State =
   | { name: "free" | "silent" | "draining" }
@@ -99,10 +110,12 @@ export class Unconfirmed {
   /** Starts, continues or ends checks and the limit. It is called for each frame, before anything is sent. */
   advance(now: number): void {
     const { roundTripMs } = this;
+    // Nothing is limited before the first answer, because there is no round trip to compare with.
     if (roundTripMs === undefined) return;
     this.state = this.nextState(roundTripMs, now);
 
     if (this.isNarrow) this.checks.noteNarrow(now);
+    // A check is needed only while frames are not limited, and is possible only while it may send its pings.
     if (this.state.name !== "free" || this.pings.length >= PINGS_MAX) {
       this.checks.stop();
       return;
@@ -125,10 +138,13 @@ export class Unconfirmed {
       case "silent":
         return now >= this.lastPing.at + PING_MS;
       case "draining":
+        // One ping confirms the last bytes. When all are answered, another follows as the probe.
         return newBytes > 0 || this.pings.length === 0;
       case "probing":
         return false;
       case "windowed":
+        // A full window opens only by an answer, so one ping must be under way. Otherwise a ping follows each quarter
+        // of the window, which frees it gradually.
         if (this.isHolding) return this.pings.length === 0;
         return (
           newBytes >= Math.max(Math.floor(this.windowBytes / 4), PING_GAP_BYTES_MIN) ||
@@ -159,6 +175,7 @@ export class Unconfirmed {
     this.measure(ping, takenMs, now);
 
     const finding = this.checks.answered(ping.mark, takenMs, this.roundTripMs ?? takenMs, now);
+    // A check that overlapped an earlier one has nothing to add once the frames are limited.
     if (this.isNarrow) return;
     if (finding === "own-queue") this.state = { name: "draining" };
     if (finding === "longer-path") this.roundTripMs = takenMs;
@@ -168,6 +185,7 @@ export class Unconfirmed {
   private nextState(roundTripMs: number, now: number): State {
     const { state } = this;
     const [oldest] = this.pings;
+    // A full window is meant to cause one queueing delay, so an answer is overdue only after twice that.
     const dueAt = oldest ? oldest.at + roundTripMs + 2 * queueMs(roundTripMs) : now;
     const unansweredMs = now - Math.max(dueAt, this.confirmed.at);
     if (unansweredMs > ANSWER_TIMEOUT_MS) return { name: "free" };
@@ -176,8 +194,10 @@ export class Unconfirmed {
       const isSilent = unansweredMs > SILENCE_MS && now > this.heardAt + SILENCE_MS;
       return { name: isSilent && this.bytes > HARMLESS_BYTES ? "silent" : "free" };
     }
+    // On a narrow path, an overdue answer means that a queue has built up again.
     if (now > dueAt) return { name: "draining" };
 
+    // Frames follow the probe in a later millisecond, since sharing its packet would lengthen the measured round trip.
     if (state.name === "probing" && now > state.at) {
       return { name: "windowed", until: now + WINDOW_FOR_MS + 5 * roundTripMs, fullAt: now };
     }
@@ -193,7 +213,8 @@ export class Unconfirmed {
     const knownMs = this.roundTripMs ?? takenMs;
     const deliveredBytes = ping.bytes - ping.confirmedBefore.bytes;
     if (deliveredBytes === 0) {
-      // The ping travelled alone. One slow probe may have been lost and sent again, so it is repeated.
+      // The ping travelled alone, so it has measured the path's own round trip. One slow probe may have been lost and
+      // sent again, so on a narrow path it is repeated once before it is believed.
       const hasSlowed = takenMs > knownMs + Math.floor(queueMs(knownMs) / 2);
       this.isProbeRepeated = hasSlowed && this.isNarrow && !this.isProbeRepeated;
       if (this.isProbeRepeated) {

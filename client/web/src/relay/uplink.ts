@@ -41,11 +41,13 @@ export class Uplink {
     const now = this.clock();
     unconfirmed.advance(now);
     if (unconfirmed.wantsPing(now)) {
+      // The ping's answer confirms all that counts as sent, so the gathered frames must leave before it.
       this.sendGathered();
       unconfirmed.pinged(now);
       this.outlet.ping(() => unconfirmed.answered(this.clock()));
     }
 
+    // A check's pause only delays frames, as many as fit. Any other hold means a full or dead path, and drops them.
     const isDropped = unconfirmed.isPausing ? this.held.length >= HELD_FRAMES_MAX : unconfirmed.isHolding;
     if (!isDropped) this.held.push(frame);
     if (unconfirmed.isPausing) {
@@ -53,7 +55,8 @@ export class Uplink {
       return !isDropped;
     }
 
-    // On a narrow path, frames leave together with the next ping. In packets of their own, a third of the bytes are headers.
+    // On a narrow path, a WebSocket's frames leave together with the next ping. In packets of their own, a third of the
+    // bytes would be headers. A dropped frame ends the gathering, since nothing more can join it for now.
     if (unconfirmed.isNarrow && !isDropped && this.outlet.transport === "websocket") {
       this.gatherHeld();
       this.timer ??= setTimeout(() => this.flush(), GATHER_MS_MAX);

@@ -64,6 +64,7 @@ export function speaksForHost(record: RosterRecord, { signer, earlierKeys }: Pic
 export function mayTakeOver(record: RosterRecord, request: Pick<Request, "successor" | "earlierKeys">): boolean {
   const { successor, earlierKeys } = request;
   const [signer = ""] = earlierKeys;
+  // The key that signs must still be its device's latest: once a copy has been readmitted, the other copies stay out.
   if (!may(record, successor, "join") || whyOut(record, signer) || signer in record.successors) return false;
   if (earlierKeys.some((key) => whyOut(record, key) === "removed")) return false;
   return earlierKeys.some((key) => may(record, key, "read"));
@@ -95,6 +96,7 @@ function standingOf(record: RosterRecord): Standing {
 function computeStanding(record: RosterRecord): Standing {
   const out = new Map<string, Reason>();
   const exclude = (key: string, reason: Reason) => {
+    // This device never counts itself as out, and a removal is never weakened to a replacement.
     if (key !== record.self && out.get(key) !== "removed") out.set(key, reason);
   };
   // A removal applies to the device, and so also to the keys that have replaced a removed one.
@@ -120,7 +122,8 @@ function computeStanding(record: RosterRecord): Standing {
     if (by !== undefined && trustedHosts.has(by)) exclude(key, isReplaced ? "replaced" : "removed");
   }
 
-  // Of two hosts that report each other's removal, the one that has reported first is believed.
+  // Reports are taken in the order of their arrival, and one whose signer is out by then is skipped. So of two hosts
+  // that report each other's removal, the one that has reported first is believed.
   for (const report of record.reports) {
     const isTrusted = [report.signer, ...report.earlierKeys].some((key) => trustedHosts.has(key) && !out.has(key));
     if (!isTrusted || out.has(report.signer)) continue;
@@ -128,7 +131,8 @@ function computeStanding(record: RosterRecord): Standing {
     for (const key of report.replaced) exclude(key, "replaced");
     for (const key of report.removed) exclude(key, "removed");
 
-    // The commits say who the hosts are, so a report adds to them only for epochs that this device has not been in.
+    // The commits say who the hosts are, so a report adds to them only for epochs that this device has not been in. A
+    // request adds none, since it lists whom its signer would trust, and not the hosts of a side.
     const isAheadOrForked = report.epoch > record.epoch || forkEpoch(record, report) !== undefined;
     if (isAheadOrForked && !report.request) for (const host of report.hosts) trustedHosts.add(host);
   }

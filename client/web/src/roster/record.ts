@@ -1,4 +1,5 @@
-// The one record from which `may` decides what a key may do. It is frozen, and only `Roster` replaces it. Keys are in hex.
+// The one record from which `may` decides what a key may do. It is frozen, and only `Roster` replaces it. Keys are in
+// hex.
 
 import type { Report } from "../format/report.js";
 

@@ -1,4 +1,8 @@
 // Keeps the record of who is in the room, and is the only writer of it. The methods that change it run inside a change.
+//
+// A key is *out* if it must not be a member: its device has been *removed*, or has *replaced* it in a readmission. An
+// exit with `by` is only that host's claim, and one without is *certain*. A *report* is a device's signed view of the
+// room, and a *request* is a report that asks for readmission. may.ts derives each key's rights from all this.
 
 import { EPOCH_IDS_MAX, type Exits, type Report, type Standpoint } from "../format/report.js";
 import { limits } from "../limits.js";
@@ -57,7 +61,7 @@ export class Roster {
    */
   get certainExits(): Exits {
     const { exits, self, successors } = this.record;
-    // Own earlier keys are left out, because the other side may know no later one.
+    // This device's earlier keys are left out. The other side of a split may know the device only by one of those.
     const keys = Object.keys(exits).filter((key) => !exits[key]?.by && key !== self && successors[key] !== self);
     return {
       removed: keys.filter((key) => !exits[key]?.isReplaced),
@@ -69,6 +73,7 @@ export class Roster {
   get standpoint(): Standpoint {
     const { record } = this;
     const { epoch, epochIds } = record;
+    // `fork` is the first epoch on which a stored report disagrees with this device, or else the next epoch.
     const forks = record.reports.flatMap((report) => forkEpoch(record, report) ?? []);
     const hosts = record.hosts.filter((host) => host in record.members);
     return { epoch, epochIds, fork: Math.min(epoch + 1, ...forks), hosts, ...this.certainExits };
@@ -80,6 +85,7 @@ export class Roster {
     return record.reports.filter((report) => (report.request ? !report.isWithdrawn : speaksForHost(record, report)));
   }
 
+  /** Whether a key has the right to an action. For `write`, `asOf` is the epoch up to which the log has been read. */
   may(key: string, action: Action, asOf?: number): boolean {
     return may(this.record, key, action, asOf);
   }
@@ -110,6 +116,7 @@ export class Roster {
   /** The members that a host has admitted, itself or through others whom it has admitted. */
   admittedBy(host: string): string[] {
     const found = new Set([host]);
+    // The loop also visits the keys that it adds. The host itself is the first, and is cut from the result.
     for (const admitter of found) {
       for (const [key, { admittedBy }] of Object.entries(this.record.members)) {
         if (admittedBy.some((other) => this.currentKey(other) === admitter)) found.add(key);
@@ -118,7 +125,9 @@ export class Roster {
     return [...found].slice(1);
   }
 
-  /** Notes that a device must never be a member again. `by` is the host that says so, unless this device has decided it. */
+  /**
+   * Notes that a device must never be a member again. `by` is the host that says so, unless this device has decided it.
+   */
   remove(key: string, by?: string): void {
     this.update({ exits: withExit(this.record.exits, key, { isReplaced: false, ...(by && { by }) }) });
   }
@@ -195,13 +204,17 @@ export class Roster {
   /**
    * Stores a report in place of its signer's older one, and marks the request that it withdraws. Returns `false` if the
    * report is refused, because its signer is out or unknown, or because it repeats a withdrawn request.
+   *
+   * A report from an earlier epoch than the stored one may be a replay, and does not replace that. It is still genuine,
+   * so its withdrawal counts and the result is `true`.
    */
   hold(report: Report): boolean {
     const { record } = this;
     const held = record.reports.find((other) => isSameSlot(other, report));
     if (!this.isWorthKeeping(report) || held?.isWithdrawn) return false;
-    // Earlier places in the list win. So a signer that is reported as removed must not update its entry, or it could
-    // remove its accuser in return.
+    // If two hosts report each other as removed, may.ts believes the one that is earlier in the list, and an updated
+    // report keeps its place. So a signer that is reported as out must not update its report, or it could remove its
+    // accuser in return. Its requests are still stored, in places of their own.
     if (!report.request && whyOut(record, report.signer)) return false;
 
     const isWithdrawn = ({ signer, request }: Report) =>
@@ -222,6 +235,7 @@ export class Roster {
     const successors = { ...before.successors };
     for (const key of readmitted) {
       const { earlierKeys } = newcomers[key] as Membership;
+      // The keys from the device's previous readmissions are pointed to the new key too, so that one lookup is enough.
       const older = Object.keys(successors).filter((earlier) => earlierKeys.includes(successors[earlier] ?? ""));
       for (const earlier of [...older, ...earlierKeys]) successors[earlier] = key;
       for (const earlier of earlierKeys) exits = withExit(exits, earlier, { isReplaced: true });
@@ -236,6 +250,7 @@ export class Roster {
       const inherited = [...member.admittedBy, ...member.earlierKeys].flatMap(admittersOfDeparted);
       const isStillMember = (admitter: string) => keys.includes(successors[admitter] ?? admitter);
       const admittedBy = [...new Set([...member.admittedBy, ...inherited])].filter(isStillMember);
+      // An unchanged member keeps its object, so that the next save need not compare it.
       members[key] = admittedBy.join() === member.admittedBy.join() ? member : { ...member, admittedBy };
     }
     this.update({ epoch, hosts, members, exits, successors });
@@ -269,8 +284,10 @@ export class Roster {
   private withRoomFor(report: Report, reports: HeldReport[]): HeldReport[] {
     const memberOf = ({ request }: Report) => request?.earlierKeys.find((key) => this.has(key));
     const member = memberOf(report);
+    // A member's plain report needs no quota, because only one is kept for each signer.
     if (member === undefined && this.has(report.signer)) return reports;
 
+    // The same quota holds this member's other requests or, without a member, the reports that non-members have signed.
     const peers = reports.filter((other) => memberOf(other) === member && (member ?? !this.has(other.signer)));
     const isFull = peers.length >= (member === undefined ? limits.outsideReports : limits.requestsPerMember);
     return isFull ? reports.filter((other) => other !== peers[0]) : reports;

@@ -84,7 +84,8 @@ export function browserStore(name: string, { takeOver = false }: { takeOver?: bo
       unlock = await lock(database.name, takeOver);
       database.open();
 
-      // The tab that has lost the lock may be frozen, and go on with a write when it wakes up.
+      // A new stamp makes the writes of the tab that has lost the lock fail. That tab may be frozen, and try one when
+      // it wakes up.
       if (takeOver) await database.transact("readwrite", ({ stamps }) => stamps.put(crypto.randomUUID(), STAMP));
       stamp = (await database.transact("readonly", ({ stamps }) => stamps.get(STAMP))).result;
 
@@ -99,6 +100,7 @@ export function browserStore(name: string, { takeOver = false }: { takeOver?: bo
     },
 
     async read(first, end) {
+      // The first key is not known yet if the journal was empty when the store was opened or cleared.
       firstKey ??= await keyAt("next");
       if (first >= end) return [];
       if (firstKey === undefined) throw new RoomError("store-failed", TAKEN_OR_ERASED);
@@ -178,7 +180,7 @@ class Database {
       try {
         return await this.attempt(mode, work);
       } catch (cause) {
-        // An error from the frame is no instance of this page's classes.
+        // Errors are told apart by name, because one from the iframe is no instance of this page's classes.
         const { name, message: reason } = cause as Error;
         if (!CONNECTION_ERRORS.includes(name)) throw cause;
         const pauseMs = RECONNECT_PAUSES_MS[failures];
@@ -222,6 +224,7 @@ class Database {
    * document that was created afterwards can connect.
    */
   private useNewFrame(): void {
+    // A worker has no document to put an iframe in, and a store that was closed meanwhile must not leave one behind.
     if (typeof document === "undefined" || !this.isOpen) return;
     this.frame?.remove();
     this.frame = document.createElement("iframe");
@@ -242,7 +245,8 @@ async function lock(name: string, steal: boolean): Promise<() => void> {
   const giveUp = () => waiting.abort();
   let timer = setTimeout(giveUp, LOCK_WAIT_MS);
 
-  // Waiting for a page that stays open would be in vain. The short delay is for one that is closing its room.
+  // This page asks who has the store. An answer shows that the holder is alive and will probably keep the lock, so the
+  // wait is cut to the short time that a holder needs if it is just closing its room.
   channel.onmessage = ({ data }) => {
     if (data !== ANSWER) return;
     clearTimeout(timer);
@@ -251,6 +255,7 @@ async function lock(name: string, steal: boolean): Promise<() => void> {
   channel.postMessage(QUESTION);
 
   const release = await new Promise<() => void>((resolve, reject) => {
+    // The browser holds the lock until this promise resolves, so its resolver is the function that releases the lock.
     const hold = () => new Promise<void>((release) => resolve(release));
     navigator.locks.request(name, steal ? { steal } : { signal: waiting.signal }, hold).catch((cause: unknown) => {
       channel.close();
@@ -259,6 +264,7 @@ async function lock(name: string, steal: boolean): Promise<() => void> {
     });
   }).finally(() => clearTimeout(timer));
 
+  // Now this page answers such questions. It stops when it is unloaded, so that its successor waits the full time.
   const stopAnswering = () => channel.close();
   channel.onmessage = ({ data }) => {
     if (data === QUESTION) channel.postMessage(ANSWER);
@@ -276,6 +282,7 @@ function connect(factory: IDBFactory, name: string): Promise<IDBDatabase> {
   return new Promise((resolve, reject) => {
     const request = factory.open(name, VERSION);
     request.onupgradeneeded = ({ oldVersion }) => {
+      // Version 0 means a new database. One of version 1 lacks only the stamps.
       if (oldVersion === 0) {
         request.result.createObjectStore(STATE);
         request.result.createObjectStore(JOURNAL, { autoIncrement: true });
@@ -283,12 +290,14 @@ function connect(factory: IDBFactory, name: string): Promise<IDBDatabase> {
       request.result.createObjectStore(STAMP).put(crypto.randomUUID(), STAMP);
     };
     request.onsuccess = () => {
+      // An open connection would block the database's deletion or upgrade.
       request.result.onversionchange = () => request.result.close();
       resolve(request.result);
     };
     request.onerror = () => reject(request.error ?? new Error("the database could not be opened"));
 
-    // A tab with an earlier release ignores the stamps. It cannot be taken over, since it holds the upgrade up.
+    // The upgrade is blocked by a tab with an earlier release, which keeps its connection open. That tab ignores the
+    // stamps, and so cannot be taken over. Opening fails unless it closes in time.
     request.onblocked = () => {
       const message = "This device is open in a tab with an earlier version of the app. Close that, and try again.";
       setTimeout(() => reject(new RoomError("store-failed", message)), LOCK_WAIT_MS);

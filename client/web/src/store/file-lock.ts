@@ -27,6 +27,7 @@ export async function lock(path: string): Promise<() => Promise<unknown>> {
     await once(server.listen(process.platform === "linux" ? `\0${name}` : `\\\\.\\pipe\\${name}`), "listening");
     return () => once(server.close(), "close");
   } catch (cause) {
+    // These two codes mean that another process has the name or the file lock.
     if (!["EADDRINUSE", "EAGAIN"].includes((cause as NodeJS.ErrnoException).code ?? "")) throw cause;
     const message = `${path} is open in another program. Stop that one, or use another file.`;
     throw new RoomError("store-in-use", message, { cause, retryable: true });

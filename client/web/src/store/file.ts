@@ -38,7 +38,9 @@ class FileStore implements PagedStore {
   private end: JournalOffset = [0, 0];
   /** Where the journal's blocks begin. */
   private blocks: JournalOffset[] = [];
-  /** Set while PATH is missing, as it is halfway through a restore. A journal is then left alone until the first save. */
+  /**
+   * Set while PATH is missing, as it is halfway through a restore. A journal is then left alone until the first save.
+   */
   private isUnsaved = false;
   private unlock: (() => Promise<unknown>) | undefined;
 
@@ -53,6 +55,7 @@ class FileStore implements PagedStore {
     this.blocks = [];
 
     const text = await readIfPresent(path);
+    // A file without the heading is from release 0.3.0.
     const isEarlier = text !== undefined && !text.startsWith(HEADING);
     const state = text === undefined ? undefined : isEarlier ? this.parseEarlier(text) : this.parse(text);
     const [, validBytes] = this.end;
@@ -66,7 +69,10 @@ class FileStore implements PagedStore {
     return { state, length: this.end[0] };
   }
 
-  /** Returns the journal's records from `first` up to, but without, `end`. It reads only the blocks that hold them. */
+  /**
+   * Returns the journal's records from `first` up to, but without, `end`. It reads only the blocks that hold them. If
+   * the journal is too short, fewer records are returned, which the caller must check.
+   */
   async read(first: number, end: number): Promise<string[]> {
     const { journal } = this;
     if (!journal) throw new Error("the store is not open");
@@ -91,6 +97,7 @@ class FileStore implements PagedStore {
 
   /** Appends to the journal, and then replaces PATH. Only that second step makes the new records valid. */
   async save(state: string, records: string[]): Promise<void> {
+    // A journal that was found without PATH does not belong to the state that is saved now.
     if (this.isUnsaved) await this.journal?.truncate(0);
     this.isUnsaved = false;
     await this.append(records);
@@ -106,6 +113,7 @@ class FileStore implements PagedStore {
     await this.append(records);
     if (!this.file) {
       this.file = await open(this.path, "a");
+      // A crash may have left a damaged last line, which must not end up in the middle.
       await this.file.truncate(this.fileBytes);
     }
 
@@ -145,7 +153,7 @@ class FileStore implements PagedStore {
     for (const record of records) this.count(Buffer.byteLength(record) + 1);
   }
 
-  /** Moves the journal's end past one record of this size. */
+  /** Moves the journal's end past one record of this size. The record begins a new block if the last one is full. */
   private count(recordBytes: number): void {
     const [records, bytes] = this.end;
     if (bytes - (this.blocks.at(-1)?.[1] ?? -Infinity) >= BLOCK_BYTES) this.blocks.push(this.end);
@@ -161,6 +169,7 @@ class FileStore implements PagedStore {
     for (const [at, line] of lines.entries()) {
       const [, checksum, content = "", offsets = "", part = ""] = /^(\d+) ((\S+) (.*))\n$/s.exec(line) ?? [];
       if (checksum !== String(crc32(content))) {
+        // A crash can damage only an appended last line, which is ignored. The first line is written atomically.
         if (at > 0 && at === lines.length - 1) break;
         throw new Error(`${this.path} is damaged`);
       }

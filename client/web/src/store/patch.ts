@@ -10,7 +10,10 @@ export type Patch = [path: string[], value?: unknown];
 
 type Branch = Record<string, unknown>;
 
-/** Keys, hashes and signatures are saved in hex, as they appear everywhere else. Longer bytes take a third less in base64. */
+/**
+ * Keys, hashes and signatures are saved in hex, as they appear everywhere else. Longer bytes take a third less in
+ * base64.
+ */
 const HEX_BYTES_MAX = 64;
 
 /** Like `JSON.stringify`, but bytes become `{ hex }` or `{ base64url }`. */
@@ -45,6 +48,7 @@ export function compare(copy: unknown, tree: unknown): { patches: Patch[]; copy:
   return { patches, copy: compareAt([], copy, tree, patches) };
 }
 
+/** Changes a tree in place: sets the value at the patch's path, or deletes it if the patch has none. */
 export function applyPatch(tree: unknown, [path, value]: Patch): void {
   const parent = path.slice(0, -1).reduce((branch, key) => branch[key] as Branch, tree as Branch);
   const key = path.at(-1) ?? "";
@@ -84,12 +88,14 @@ function compareAt(path: string[], copy: unknown, tree: unknown, patches: Patch[
   if (patches.length - firstPatch > 1 && isShorterAsOne(tree, patches.slice(firstPatch), path.length)) {
     patches.splice(firstPatch, Infinity, [[...path], tree]);
   }
+  // A frozen branch cannot change, so it serves as its own copy.
   return Object.isFrozen(tree) ? tree : (changed ?? copy);
 }
 
 /**
- * Whether a branch at this depth is better saved whole than as these patches, each of which repeats its path. That is so
- * if they replace at least half of its fields, and the other fields hold next to nothing. The root has no path to save.
+ * Whether a branch at this depth is better saved whole than as these patches, each of which repeats its path. That is
+ * so if they replace at least half of its fields, and the other fields hold next to nothing. The root has no path to
+ * save.
  */
 function isShorterAsOne(branch: Branch, patches: Patch[], depth: number): boolean {
   const keys = Object.keys(branch);

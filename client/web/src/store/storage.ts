@@ -11,8 +11,8 @@ import type { Store } from "./store.js";
 const SEPARATOR = "\t";
 
 /**
- * A new snapshot is written once the patches are twice as long as the last one, and longer than this. Snapshots then add
- * at most half to the bytes that are saved.
+ * A new snapshot is written once the patches are twice as long as the last one, and longer than this. Snapshots then
+ * add at most half to the bytes that are saved.
  */
 const PATCHES_LENGTH_MIN = 64 * 1024;
 
@@ -33,7 +33,7 @@ export class Storage {
   private snapshotLength = 0;
   private patchesLength = 0;
 
-  /** Without a call of `open`, the store must be open and empty. */
+  /** Wraps a store. Call `open` next, unless the store is open already and empty. */
   constructor(store: Store) {
     this.store = pagedStore(store);
   }
@@ -74,7 +74,10 @@ export class Storage {
     return this.savedRecords + this.unsaved.push(record) - 1;
   }
 
-  /** Returns the records at these positions, which must ascend. */
+  /**
+   * Returns the records at these positions, which must ascend. Positions that lie close together are fetched in one
+   * read, a *run*.
+   */
   async read(positions: number[]): Promise<string[]> {
     const records: string[] = [];
     let run = { first: 0, records: [] as string[] };
@@ -105,6 +108,8 @@ export class Storage {
 
     const isLong = this.patchesLength > Math.max(2 * this.snapshotLength, PATCHES_LENGTH_MIN);
     await this.guard(async () => {
+      // The whole state is written if there is none to patch, if the patches have grown long, or if the store cannot
+      // append.
       if (isFirst || isLong || !this.store.extend) return this.saveSnapshot(records);
       const suffix = SEPARATOR + toJson(patches);
       this.patchesLength += suffix.length;
@@ -117,6 +122,7 @@ export class Storage {
 
   /** Replaces the snapshot and its patches with a new snapshot, so that deleted keys leave the store. */
   async compact(): Promise<void> {
+    // Without `savedState` there is nothing to write, and the next save makes a snapshot anyway.
     if (!this.hasPatches || this.savedState === undefined) return;
     await this.guard(() => this.saveSnapshot([]));
   }

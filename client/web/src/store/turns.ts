@@ -45,7 +45,10 @@ export class Turns {
     });
   }
 
-  /** Runs `work` between two changes, so that it sees only what is saved. A removed device can still do that. */
+  /**
+   * Runs `work` between two changes, so that it sees only what is saved. This works on a stopped device too, such as a
+   * removed one, until the store is released.
+   */
   read<T>(work: () => Promise<T>): Promise<T> {
     return this.enqueue(() => (this.isReleased ? Promise.reject(closed()) : work()));
   }
@@ -121,6 +124,7 @@ export class Turns {
       this.compaction = undefined;
       void this.enqueue(async () => (this.isReleased ? undefined : this.compact()));
     }, COMPACTION_MS);
+    // In Node, the timer must not keep the program alive.
     (this.compaction as { unref?: () => void }).unref?.();
   }
 
