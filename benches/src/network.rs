@@ -28,6 +28,7 @@ use crate::error::{Doing, Error};
 use crate::options::Options;
 use crate::options::network::{CONGESTION, has_link, quic_settings};
 use carrier::Carrier;
+use model::Phase;
 pub(crate) use model::competitor_port;
 use namespace::Namespace;
 use recording::{Recorder, Recording};
@@ -233,23 +234,33 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
         args,
         args.seed,
     )?;
-    link.carrier.set_lossy(true);
+    link.carrier.enter(Phase::Measurement);
     writeln!(out, "ready").and_then(|()| out.flush()).doing("print")?;
     loop {
         std::thread::park();
     }
 }
 
-/// Starts to record the emulated link during the warm-up before a measurement, so that the time series shows slow
-/// start. It also moves the bandwidth traces to this run's starting point. `None` if there is no emulated link.
-pub(crate) fn ramp_begins() -> Option<Recorder> {
+/// Tells the emulated link that the load begins, some time before it is measured. That turns random loss on, without
+/// which the congestion windows would enter the measurement far too large. It also moves the bandwidth traces to this
+/// run's starting point.
+pub(crate) fn ramp_begins() {
+    if let Some(link) = current() {
+        link.carrier.restart(*lock(&link.trace_share));
+        link.carrier.enter(Phase::Ramp);
+    }
+}
+
+/// As [`ramp_begins`], and records the ramp, so that the time series shows slow start. `None` if there is no emulated
+/// link.
+pub(crate) fn record_ramp() -> Option<Recorder> {
     let link = current()?;
-    link.carrier.restart(*lock(&link.trace_share));
+    ramp_begins();
     let interval = round_trip().clamp(RAMP_INTERVAL_MIN, link.sample_interval);
     Some(link.record(interval, Duration::MAX))
 }
 
-/// Tells the emulated link that a measurement begins: turns loss on, and samples the link's throughput, queues and
+/// Tells the emulated link that a measurement begins: turns all impairments on, and samples the link's throughput, queues and
 /// losses for at most `length`. The samples of `ramp`, the recording of the warm-up, are put before the new ones.
 ///
 /// With `restarts`, the bandwidth traces return to this run's starting point and the cycle of outages begins again, so
@@ -259,7 +270,7 @@ pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Record
     if restarts {
         link.carrier.restart(*lock(&link.trace_share));
     }
-    link.carrier.set_lossy(true);
+    link.carrier.enter(Phase::Measurement);
     // Only the start of the first measurement is kept, so later calls fail harmlessly.
     let _ = link.measured_from.set(Instant::now());
 
@@ -269,11 +280,11 @@ pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Record
     Some(recorder)
 }
 
-/// Turns the emulated link's loss off until the next window opens, so that clients connect without it. A handshake
+/// Turns the emulated link's loss off until the next ramp or window, so that clients connect without it. A handshake
 /// doubles its timeout with each lost packet, so one burst of losses can make it miss the relay's deadline.
 pub(crate) fn end_loss() {
     if let Some(link) = current() {
-        link.carrier.set_lossy(false);
+        link.carrier.enter(Phase::Setup);
     }
 }
 
@@ -308,6 +319,11 @@ pub(crate) fn is_emulated() -> bool {
 pub(crate) fn round_trip() -> Duration {
     let ms = current().map_or(0.0, |link| link.shapes.up.delay_ms + link.shapes.down.delay_ms);
     Duration::from_secs_f64(ms / 1e3)
+}
+
+/// How long a new connection takes to reach its steady state on the emulated link. Zero if there is no such link.
+pub(crate) fn settling_time() -> Duration {
+    current().map_or(Duration::ZERO, |link| link.shapes.settling_time())
 }
 
 /// Whether every packet that was sent before `time` has left the emulated link.

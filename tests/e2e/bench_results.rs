@@ -37,6 +37,29 @@ fn a_replay_over_a_long_path_fetches_each_envelope_once() {
     assert_eq!((figure(row, "stalls"), figure(row, "duplicates")), (0.0, 0.0));
 }
 
+#[test]
+#[ignore = "needs the emulated link"]
+fn a_download_meets_loss_in_its_ramp_and_its_writer_does_not_cross_the_link() {
+    let load = "fanout --spawn --connections 1 --size 1024 --seconds 0.3 --runs 1";
+    let report = report(&format!("{load} --link delay=10,down.loss=10"));
+    let samples = rows(&report, "fanout")[0]["link_series"][0].as_array().unwrap();
+
+    let mut ramp = samples
+        .iter()
+        .filter(|sample| sample["at_s"].as_f64() <= Some(0.0));
+    assert!(
+        ramp.any(|sample| sample["down_lost_percent"].as_f64() > Some(0.0)),
+        "{samples:?}"
+    );
+    let sum = |name: &str| {
+        samples
+            .iter()
+            .filter_map(|sample| sample[name].as_f64())
+            .sum::<f64>()
+    };
+    assert!(sum("down_kbit_per_s") > 3.0 * sum("up_kbit_per_s"), "{samples:?}");
+}
+
 /// Starts a long run, calls `disturb` with the bench's process after its first second, and returns the exit code and report.
 fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
     let files = Files::new();

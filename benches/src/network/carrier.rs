@@ -1,7 +1,7 @@
 //! The thread that carries packets between the two TUN devices, as the [`Model`] of each direction says.
 
 use super::capture;
-use super::model::{Counts, Model, Packet};
+use super::model::{Counts, Model, Packet, Phase};
 use super::shape::Shapes;
 use crate::inflight::{Latencies, latencies, record};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -52,8 +52,6 @@ struct Shared {
     records_lateness: AtomicBool,
     /// The latest time at which no packet was in transit.
     last_empty_ns: AtomicU64,
-    /// Whether loss, outages and reordering apply. The thread copies it to [`Model::is_lossy`] for each packet.
-    is_lossy: AtomicBool,
     is_stopped: AtomicBool,
 }
 
@@ -77,7 +75,6 @@ impl Carrier {
             models: Mutex::new(models),
             records_lateness: AtomicBool::new(false),
             last_empty_ns: AtomicU64::new(0),
-            is_lossy: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
         let theirs = shared.clone();
@@ -121,9 +118,11 @@ impl Carrier {
             .map(|model| model.take_counts(self.shared.now_ns()))
     }
 
-    /// Turns loss, outages and reordering on or off. They are off at first. See [`Model::is_lossy`].
-    pub(super) fn set_lossy(&self, is_lossy: bool) {
-        self.shared.is_lossy.store(is_lossy, Relaxed);
+    /// Chooses the impairments that apply. A link begins in [`Phase::Setup`].
+    pub(super) fn enter(&self, phase: Phase) {
+        for model in self.shared.models().iter_mut() {
+            model.phase = phase;
+        }
     }
 
     /// Whether every packet that was sent before `time` has arrived or is lost.
@@ -196,8 +195,6 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                 };
 
                 let mut models = shared.models();
-                // Loss is off while clients connect.
-                models[from].is_lossy = shared.is_lossy.load(Relaxed);
                 // The capture shows what the client would see: its own packets before loss, and the relay's after it.
                 if from == CLIENT {
                     capture::packet(packet);

@@ -125,11 +125,21 @@ impl Counts {
     }
 }
 
+/// What a run is doing, which decides the impairments that apply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Clients connect or drain. Only the delay and the bottleneck apply, and no random numbers are used.
+    Setup,
+    /// The load approaches its steady state, so the random impairments apply too.
+    Ramp,
+    /// The periodic impairments apply as well.
+    Measurement,
+}
+
 /// The model of one direction of the link.
 pub(super) struct Model {
     pub(super) shape: Shape,
-    /// Whether loss, outages and reordering apply. While they do not, no random numbers are used.
-    pub(super) is_lossy: bool,
+    pub(super) phase: Phase,
     /// Provides the seed of each connection's random numbers, in the order of the connections' first packets.
     seeds: Rng,
     flows: HashMap<u32, Flow>,
@@ -165,7 +175,7 @@ impl Model {
     pub(super) fn new(shape: Shape, seeds: Rng) -> Self {
         Self {
             shape,
-            is_lossy: true,
+            phase: Phase::Setup,
             seeds,
             flows: HashMap::new(),
             origin_ns: 0,
@@ -238,8 +248,7 @@ impl Model {
             let is_bad = rng.f64() < shape.bad_share();
             Flow { rng, is_bad }
         });
-        // Loss, outages and reordering are off outside measurements, so that they do not disturb connecting clients.
-        if !self.is_lossy {
+        if self.phase == Phase::Setup {
             return self.pass(now_ns, packet, self.shape.delay_ms);
         }
 
@@ -260,9 +269,7 @@ impl Model {
             };
         }
 
-        // Each period ends with an outage. Without outages `outage_ms` is 0, and the period is still above 0.
-        let phase_ms = (now_ns.saturating_sub(self.origin_ns) as f64 / 1e6) % shape.period_ms;
-        let is_in_outage = phase_ms >= shape.period_ms - shape.outage_ms;
+        let is_in_outage = self.after_interruption(now_ns, shape.outage_ms) > now_ns;
         if loss * 100.0 < loss_percent || is_in_outage {
             if is_counted {
                 self.counts.lost += 1;
@@ -272,6 +279,17 @@ impl Model {
 
         let delay_ms = (shape.delay_ms + (2.0 * reorder - 1.0) * shape.reorder_ms).max(0.0);
         self.pass(now_ns, packet, delay_ms)
+    }
+
+    /// The first time from `at_ns` on that does not lie in the last `length_ms` of a period.
+    fn after_interruption(&self, at_ns: u64, length_ms: f64) -> u64 {
+        let period_ns = (self.shape.period_ms * 1e6) as u64;
+        let left_ns = period_ns - at_ns.saturating_sub(self.origin_ns) % period_ns;
+        if self.phase == Phase::Measurement && left_ns <= (length_ms * 1e6) as u64 {
+            at_ns + left_ns
+        } else {
+            at_ns
+        }
     }
 
     /// Takes a packet through the bottleneck and the delay; `None` if the queue drops it.
@@ -397,7 +415,10 @@ mod tests {
     }
 
     fn model(list: &str, seed: u64) -> Model {
-        Model::new(parse(list).expect(list).up, Rng::with_seed(seed))
+        Model {
+            phase: Phase::Measurement,
+            ..Model::new(parse(list).expect(list).up, Rng::with_seed(seed))
+        }
     }
 
     /// Which of a connection's packets are lost, at one per ms.

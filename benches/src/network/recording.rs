@@ -18,10 +18,34 @@ struct Way {
     link: Counts,
     sent: u64,
     retransmitted: u64,
-    /// The senders' round-trip times, summed over the packets sent, so that an idle connection does not affect the
-    /// mean. `window_bytes` sums their congestion windows in the same way.
-    rtt_us: f64,
-    window_bytes: f64,
+    /// The time for which the senders' state is known.
+    observed_s: f64,
+    /// The senders' mean round-trip time, integrated over `observed_s`.
+    rtt_us_s: f64,
+    /// The senders' mean congestion window, integrated over `observed_s`.
+    window_byte_s: f64,
+}
+
+/// What a recording remembers of one sender.
+#[derive(Default)]
+struct Known {
+    /// The packets that it had sent before the recording began.
+    sent_earlier: u64,
+    /// Its state at the last sample.
+    last: Sender,
+}
+
+impl Known {
+    fn all(senders: Vec<(Id, Sender)>) -> HashMap<Id, Self> {
+        let known = |last: Sender| Self {
+            sent_earlier: last.sent,
+            last,
+        };
+        senders
+            .into_iter()
+            .map(|(id, sender)| (id, known(sender)))
+            .collect()
+    }
 }
 
 /// Expands to two arrays of figure names: the given names with the prefix `up_`, and with the prefix `down_`.
@@ -83,19 +107,36 @@ impl Way {
         self.link.add(&other.link);
         self.sent += other.sent;
         self.retransmitted += other.retransmitted;
-        self.rtt_us += other.rtt_us;
-        self.window_bytes += other.window_bytes;
+        self.observed_s += other.observed_s;
+        self.rtt_us_s += other.rtt_us_s;
+        self.window_byte_s += other.window_byte_s;
     }
 
-    /// Adds what these senders did since their state in `known`.
-    fn add_senders(&mut self, senders: Vec<(Id, Sender)>, known: &mut HashMap<Id, Sender>) {
+    /// Adds what these senders did in the `seconds` since their state in `known`.
+    ///
+    /// Intervals are weighted by their length, because a large window sends more packets and would dominate a mean over
+    /// packets. Senders are weighted by their packets in the whole recording, so that an idle one does not count, and
+    /// one that waits for a timeout does.
+    fn add_senders(&mut self, senders: Vec<(Id, Sender)>, known: &mut HashMap<Id, Known>, seconds: f64) {
+        let mut weights = 0.0;
+        let mut rtt_us = 0.0;
+        let mut window_bytes = 0.0;
         for (id, now) in senders {
-            let before = known.insert(id, now).unwrap_or_default();
-            let sent = now.sent.saturating_sub(before.sent);
-            self.sent += sent;
+            let known = known.entry(id).or_default();
+            let before = std::mem::replace(&mut known.last, now);
+            self.sent += now.sent.saturating_sub(before.sent);
             self.retransmitted += now.retransmitted.saturating_sub(before.retransmitted);
-            self.rtt_us += now.rtt_us as f64 * sent as f64;
-            self.window_bytes += now.window_bytes as f64 * sent as f64;
+
+            let weight = now.sent.saturating_sub(known.sent_earlier) as f64;
+            weights += weight;
+            rtt_us += now.rtt_us as f64 * weight;
+            window_bytes += now.window_bytes as f64 * weight;
+        }
+
+        if weights > 0.0 {
+            self.observed_s += seconds;
+            self.rtt_us_s += rtt_us / weights * seconds;
+            self.window_byte_s += window_bytes / weights * seconds;
         }
     }
 
@@ -130,9 +171,8 @@ impl Way {
         let lost_percent = percent_of_packets(link.lost);
 
         let retransmitted_percent = 100.0 * self.retransmitted as f64 / sent;
-        // Both fields are sums over the packets sent, so these are the means for one packet.
-        let rtt_ms = self.rtt_us / 1e3 / sent;
-        let window_kib = self.window_bytes / 1024.0 / sent;
+        let rtt_ms = self.rtt_us_s / 1e3 / self.observed_s;
+        let window_kib = self.window_byte_s / 1024.0 / self.observed_s;
 
         [
             own_kbit_per_s,
@@ -257,7 +297,7 @@ impl Recorder {
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
             // The senders' counters are totals, so each sample subtracts those that are known from the one before.
-            let mut known = [0, 1].map(|way| HashMap::from_iter(senders(way)));
+            let mut known = [0, 1].map(|way| Known::all(senders(way)));
             let mut at = Duration::ZERO;
             let mut is_open = true;
             while is_open && at < length {
@@ -269,10 +309,10 @@ impl Recorder {
                 });
 
                 let before = std::mem::replace(&mut at, began.elapsed());
-                for (way, known) in known.iter_mut().enumerate() {
-                    ways[way].add_senders(senders(way), known);
-                }
                 let seconds = (at - before).as_secs_f64();
+                for (way, known) in known.iter_mut().enumerate() {
+                    ways[way].add_senders(senders(way), known, seconds);
+                }
                 recording.add(&ways, seconds);
 
                 // The last interval may be short, and its rates would be noise. Below half the usual length it counts
@@ -307,5 +347,32 @@ impl Recorder {
             recording.prepend(ramp);
         }
         recording
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::shape::tests::parse;
+    use super::*;
+
+    #[test]
+    fn the_window_is_a_mean_over_time_without_idle_connections() {
+        let sender = |id, sent, window_kib: u64| {
+            let state = Sender {
+                sent,
+                window_bytes: window_kib << 10,
+                ..Sender::default()
+            };
+            (Id::Tcp(id), state)
+        };
+        let idle = sender(1, 50, 999);
+        let mut known = Known::all(vec![idle]);
+        let mut recording = Recording::new(&parse("delay=1").expect("a link"), 0.0);
+
+        // In the last interval, the sender waits for a timeout.
+        for (sent, window_kib, seconds) in [(900, 90, 1.0), (980, 8, 1.0), (980, 1, 2.0)] {
+            recording.ways[0].add_senders(vec![idle, sender(2, sent, window_kib)], &mut known, seconds);
+        }
+        assert!(recording.figures().contains(&("up_window_kib", 25.0)));
     }
 }

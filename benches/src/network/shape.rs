@@ -15,6 +15,15 @@ pub(crate) const COMPETITORS_MAX: usize = 8;
 /// The latest start of a competing flow: a day.
 const START_S_MAX: f64 = 86_400.0;
 
+/// The round trips in which slow start fills a path.
+const SLOW_START_ROUND_TRIPS: f64 = 8.0;
+/// The longest queue that slow start is given time to fill, in round trips of the empty path.
+const FILLED_QUEUE_ROUND_TRIPS_MAX: f64 = 5.0;
+/// The losses after which a congestion window no longer shows the overshoot of slow start.
+const SETTLING_LOSSES: f64 = 5.0;
+/// The longest wait for those losses, however rare they are.
+const SETTLING_LOSSES_MS_MAX: f64 = 20_000.0;
+
 /// A link parameter whose value is a number.
 struct NumericParameter {
     name: &'static str,
@@ -252,6 +261,22 @@ impl Shapes {
         }
     }
 
+    /// How long a new connection takes to reach its steady state on this link.
+    pub(super) fn settling_time(&self) -> Duration {
+        let round_trip_ms = self.up.delay_ms + self.down.delay_ms;
+        let queue_ms = self.up.full_queue_ms().max(self.down.full_queue_ms());
+        let queue_ms = queue_ms.min(FILLED_QUEUE_ROUND_TRIPS_MAX * round_trip_ms);
+        let slow_start_ms = SLOW_START_ROUND_TRIPS * (round_trip_ms + queue_ms);
+
+        // At a loss rate of p, Reno loses a packet every sqrt(2 / 3p) round trips. Either direction may carry the load.
+        let losses_ms = [&self.up, &self.down]
+            .into_iter()
+            .filter(|shape| shape.loss_percent > 0.0)
+            .map(|shape| SETTLING_LOSSES * round_trip_ms * (2.0 / (3.0 * shape.loss_percent / 100.0)).sqrt())
+            .fold(0.0, f64::max);
+        Duration::from_secs_f64((slow_start_ms + losses_ms.min(SETTLING_LOSSES_MS_MAX)) / 1e3)
+    }
+
     pub(crate) fn has_competitors(&self) -> bool {
         !self.up.competitors.is_empty() || !self.down.competitors.is_empty()
     }
@@ -306,6 +331,15 @@ impl Shape {
 
     pub(super) fn has_bottleneck(&self) -> bool {
         self.rate_kbit > 0.0 || self.trace.is_some()
+    }
+
+    /// The wait in a full queue; 0 without a fixed rate.
+    fn full_queue_ms(&self) -> f64 {
+        if self.rate_kbit > 0.0 {
+            self.queue_kib * 1024.0 * 8.0 / self.rate_kbit
+        } else {
+            0.0
+        }
     }
 
     /// Whether the queue sets ECN marks.
@@ -429,6 +463,23 @@ pub(super) mod tests {
             [(false, Controller::Cubic, None), (true, Controller::Bbr, late)]
         );
         assert!(up.competitors.is_empty());
+    }
+
+    #[test]
+    fn queues_and_rare_losses_lengthen_the_way_to_the_steady_state() {
+        for (list, expected_ms) in [
+            ("loss=1", 0),
+            ("delay=50", 800),
+            ("delay=50,up.rate=8192,queue=100", 1600),
+            ("delay=50,down.loss=1", 4882),
+            ("delay=50,loss=1e-9", 20_800),
+        ] {
+            assert_eq!(
+                parse(list).expect(list).settling_time().as_millis(),
+                expected_ms,
+                "{list}"
+            );
+        }
     }
 
     #[test]

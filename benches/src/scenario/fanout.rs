@@ -114,8 +114,14 @@ fn run_in(args: &Options, bench: &Bench, workspaces: &[&Workspace], shape: Shape
     // The first `groups` connections are the writers, one for each group.
     let peers = peer::open_all(groups + subscribers, |number| {
         let group = ids[number % groups];
-        let mut peer = workspaces[number % groups].connect(&bench.target, number, group)?;
+        let workspace = workspaces[number % groups];
         let is_subscriber = number >= groups;
+        if !is_subscriber && network::is_emulated() {
+            // A writer stays beside the relay, or the uplink would limit what the downlink gets to carry.
+            return network::at_relay(|| workspace.connect(&bench.target.websocket(), number, group));
+        }
+
+        let mut peer = workspace.connect(&bench.target, number, group)?;
         if is_subscriber {
             let from_seq = 0;
             peer.subscribe(group, from_seq)?;
@@ -145,7 +151,7 @@ fn run_in(args: &Options, bench: &Bench, workspaces: &[&Workspace], shape: Shape
 
 fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> Result<MeasuredRun, Error> {
     // An emulated link is recorded from the warm-up on, so that its time series shows slow start.
-    let warm_up_recorder = network::ramp_begins();
+    let warm_up_recorder = network::record_ramp();
     let mut pace = Schedule::new(args.rate, net.now_ns());
     load.closed_loop = args.rate.is_none();
     let started = Instant::now();

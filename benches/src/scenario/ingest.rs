@@ -154,7 +154,7 @@ pub(super) fn measure(
     load: &mut Ingest,
 ) -> Result<MeasuredRun, Error> {
     // An emulated link is recorded from the start of the ramp-up, so that the run's time series shows slow start.
-    let recorded_ramp = network::ramp_begins();
+    let recorded_ramp = network::record_ramp();
     load.start(net)?;
     let started = Instant::now();
     while started.elapsed() < ramp() {

@@ -276,10 +276,9 @@ pub(crate) fn with_presets(args: &Options) -> Options {
     args
 }
 
-/// How long a load that keeps a fixed number of requests in flight runs before it is measured. Over the emulated
-/// network link this is several round trips longer than [`RAMP`], to get through slow start.
+/// How long a load runs before it is measured. Over the emulated link, congestion control needs longer than [`RAMP`].
 fn ramp() -> Duration {
-    RAMP + 8 * crate::network::round_trip()
+    RAMP + crate::network::settling_time()
 }
 
 /// Returns the items that `work` collects, keeping partial results. If `work` fails after the first item, the items so

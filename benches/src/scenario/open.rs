@@ -6,6 +6,7 @@ use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies, record};
 use crate::link::ByteStream;
 use crate::measure::{Row, Window};
+use crate::network;
 use crate::options::Options;
 use crate::peer::{self, auth_frame, connect_frame, upgrade_request, upgraded};
 use crate::wsframe::{self, Inbound};
@@ -28,6 +29,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
     let mut opener = Opener::new(&bench, connections)?;
 
     let runs = super::repeat(args, |args| {
+        network::ramp_begins();
         opener.work(ramp())?;
         opener.opened = 0;
         opener.latencies.reset();

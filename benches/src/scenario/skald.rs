@@ -1,7 +1,7 @@
 //! Measures the Skald protocol: live and store-and-forward messages from agents to their phones, presence, and idle
 //! connections.
 
-use super::{DRAIN_TIMEOUT, RAMP, TICK, fanout, row, turn_until};
+use super::{DRAIN_TIMEOUT, TICK, fanout, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies, record};
 use crate::link::Target;
@@ -342,7 +342,8 @@ struct Traffic {
 impl Traffic {
     fn measure(&mut self, args: &Options, site: &Site, net: &mut Net) -> Result<MeasuredRun, Error> {
         self.window = args.window.max(1);
-        self.drive(net, RAMP)?;
+        crate::network::ramp_begins();
+        self.drive(net, ramp())?;
         self.finished = 0;
         self.latencies = latencies();
 

@@ -160,21 +160,38 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
         net.add(peer)?;
     }
     let writer = net.add(writer)?;
+
+    // The ramp lasts whole seconds, so that the measurement begins with a cycle of the disturbance.
+    network::ramp_begins();
+    let ramp_ns = (network::settling_time().as_nanos() as u64).next_multiple_of(2 * HALF_SECOND_NS);
+    // Opening a window may take a request to another machine, which must not make the first SENDs late.
+    let mut window = (ramp_ns == 0)
+        .then(|| Window::open(bench.server.as_ref()))
+        .transpose()?;
+    let start_ns = net.now_ns();
     let mut load = Pushes {
+        measured_from_ns: start_ns + ramp_ns,
         measured: groups[0],
         unrecorded_sent_ns: Vec::new(),
         latencies: latencies(),
     };
 
     let mut rng = fastrand::Rng::with_seed(args.run_seed());
-    let window = Window::open(bench.server.as_ref())?;
-    let start_ns = net.now_ns();
     let mut late = latencies();
     let mut send_ns = 0;
     // The disturbance begins at each odd multiple of half a second, and a stall ends at the next even one.
     let mut next_half_second = 1;
     let mut expected = 0;
-    while send_ns < (args.seconds * 1e9) as u64 {
+    let window = loop {
+        if window.is_none() && net.now_ns() >= load.measured_from_ns {
+            window = Some(Window::open(bench.server.as_ref())?);
+        }
+        if send_ns >= ramp_ns + (args.seconds * 1e9) as u64
+            && let Some(window) = window.take()
+        {
+            break window;
+        }
+
         net.turn_until(
             start_ns + send_ns.min(next_half_second * HALF_SECOND_NS),
             &mut load,
@@ -204,16 +221,19 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
 
         if start_ns + send_ns <= net.now_ns() {
             let due_ns = start_ns + send_ns;
-            record(&mut late, net.now_ns() - due_ns, 1);
+            let is_measured = send_ns >= ramp_ns;
+            if is_measured {
+                record(&mut late, net.now_ns() - due_ns, 1);
+            }
             let rate_of_both_groups = 2.0 * args.rate.unwrap_or(RATE);
             send_ns += stamped::interval_ns(&mut rng, rate_of_both_groups);
             let group = groups[rng.usize(..2)];
-            if group == load.measured {
+            if is_measured && group == load.measured {
                 expected += subscribers as u64;
             }
             net.send(writer, &stamped::send(group, SIZE_BYTES, due_ns))?;
         }
-    }
+    };
     let no_stalled_group = None;
     for number in 0..subscribers {
         net.stall(number, no_stalled_group, &mut load)?;
@@ -231,6 +251,8 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
 
 struct Pushes {
     measured: GroupId,
+    /// PUSHes that were sent earlier belong to the ramp.
+    measured_from_ns: u64,
     /// The send times of the measured group's PUSHes from the current socket read. `settle` turns them into latencies.
     unrecorded_sent_ns: Vec<u64>,
     latencies: Latencies,
@@ -242,6 +264,7 @@ impl Load for Pushes {
             Frame::Push { envelope } => {
                 if let Ok(envelope) = Envelope::decode(envelope)
                     && envelope.group == self.measured
+                    && stamped::sent_ns(envelope.ct) >= self.measured_from_ns
                 {
                     self.unrecorded_sent_ns.push(stamped::sent_ns(envelope.ct));
                 }

@@ -21,7 +21,7 @@ use crate::options::{Latency, Options, Side};
 use crate::peer::Peer;
 use crate::process::{self, Process};
 use crate::scenario::drain::{ServerKind, drain};
-use crate::scenario::{RAMP, TICK, joined};
+use crate::scenario::{TICK, joined, ramp};
 use drover_wire::id::CallId;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -286,7 +286,7 @@ struct Watched<'a> {
     measured_ns: u64,
 }
 
-/// Starts the measurement once the load has run for [`RAMP`], and sums the workers' reports of each second until all
+/// Starts the measurement once the load has run for its [`ramp`], and sums the workers' reports of each second until all
 /// workers have ended.
 fn watch<'a>(
     server: Option<&'a Process>,
@@ -294,7 +294,12 @@ fn watch<'a>(
     signals: &Signals,
     reports: &[Receiver<Second>],
 ) -> Result<Watched<'a>, Error> {
-    thread::sleep(RAMP);
+    crate::network::ramp_begins();
+    let began = std::time::Instant::now();
+    while signals.goes_on() && began.elapsed() < ramp() {
+        thread::sleep(TICK);
+    }
+
     let mut window = Window::open_for(server, length)?;
     signals.begin_measuring();
 
