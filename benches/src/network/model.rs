@@ -2,7 +2,7 @@
 //!
 //! Each connection has its own random numbers and loss state, as clients on separate access networks do. With one state
 //! for all, a burst would be spread over many connections, and each would see independent losses. The bottleneck and the
-//! outages are shared.
+//! outages and pauses are shared.
 //!
 //! The queue is first in, first out, so the time at which a packet will reach its head is known when the packet
 //! arrives, and CoDel's decision for that time is taken at once. Only the length that the queue will have then is not
@@ -169,6 +169,8 @@ struct Flow {
     rng: Rng,
     /// Whether the connection is in the bad state of the Gilbert-Elliott model.
     is_bad: bool,
+    /// When the connection's latest packet arrives.
+    last_arrival_ns: u64,
 }
 
 impl Model {
@@ -237,6 +239,21 @@ impl Model {
 
     /// Sends a packet into the link, and returns when it arrives; `None` if it is lost. `now_ns` must not decrease.
     pub(super) fn send(&mut self, now_ns: u64, packet: Packet) -> Option<Passage> {
+        let delay_ms = self.draw_delay_ms(now_ns, packet)?;
+        let mut passage = self.pass(now_ns, packet, delay_ms)?;
+
+        // Only `reorder` lets a packet overtake another of its connection.
+        if self.shape.reorder_ms == 0.0
+            && let Some(flow) = self.flows.get_mut(&packet.connection)
+        {
+            passage.at_ns = passage.at_ns.max(flow.last_arrival_ns);
+            flow.last_arrival_ns = passage.at_ns;
+        }
+        Some(passage)
+    }
+
+    /// Counts a packet and chooses its delay; `None` if random loss or an outage takes it.
+    fn draw_delay_ms(&mut self, now_ns: u64, packet: Packet) -> Option<f64> {
         let is_counted = packet.competitor().is_none();
         if is_counted {
             self.counts.packets += 1;
@@ -246,15 +263,19 @@ impl Model {
         let flow = self.flows.entry(packet.connection).or_insert_with(|| {
             let mut rng = self.seeds.fork();
             let is_bad = rng.f64() < shape.bad_share();
-            Flow { rng, is_bad }
+            Flow {
+                rng,
+                is_bad,
+                last_arrival_ns: 0,
+            }
         });
         if self.phase == Phase::Setup {
-            return self.pass(now_ns, packet, self.shape.delay_ms);
+            return Some(shape.delay_ms);
         }
 
         // Every packet draws all three random numbers, even those that it does not need. So setting a parameter such as
         // `reorder` does not change which later packets are lost.
-        let [transition, loss, reorder] = [(); 3].map(|()| flow.rng.f64());
+        let [transition, loss, variation] = [(); 3].map(|()| flow.rng.f64());
         let mut loss_percent = shape.loss_percent;
         if shape.burst_packets > 0.0 {
             let (enter, leave) = shape.transitions();
@@ -277,8 +298,8 @@ impl Model {
             return None;
         }
 
-        let delay_ms = (shape.delay_ms + (2.0 * reorder - 1.0) * shape.reorder_ms).max(0.0);
-        self.pass(now_ns, packet, delay_ms)
+        let variation_ms = (2.0 * variation - 1.0) * shape.reorder_ms.max(shape.jitter_ms);
+        Some((shape.delay_ms + variation_ms).max(0.0))
     }
 
     /// The first time from `at_ns` on that does not lie in the last `length_ms` of a period.
@@ -299,7 +320,7 @@ impl Model {
             // A packet that goes through the queue is counted by `release` instead, when it leaves.
             self.counts.carry(packet);
             return Some(Passage {
-                at_ns: now_ns + delay_ns,
+                at_ns: self.after_interruption(now_ns, self.shape.pause_ms) + delay_ns,
                 is_marked: false,
             });
         }
@@ -314,6 +335,7 @@ impl Model {
         }
 
         let head_ns = self.queue.back().map_or(now_ns, |last| last.leaves_ns);
+        let head_ns = self.after_interruption(head_ns, self.shape.pause_ms);
         let is_signal =
             self.shape.has_codel && self.codel.signals(head_ns, head_ns - now_ns, self.queued_bytes);
         let is_marked = is_signal && self.shape.has_ecn && packet.is_ecn_capable;
@@ -445,6 +467,26 @@ mod tests {
             (tenths(delays.iter().min()), tenths(delays.iter().max())),
             (Some(60), Some(139))
         );
+    }
+
+    #[test]
+    fn jitter_varies_the_delay_and_keeps_the_order() {
+        let mut model = model("delay=10,jitter=4", 1);
+        let arrivals = Vec::from_iter((0..5000).filter_map(|at| model.arrival(at * 3 * MS, 0, 100)));
+        assert!(arrivals.len() == 5000 && arrivals.is_sorted());
+
+        let delays_ms = || (0..).zip(&arrivals).map(|(at, ns)| ns / MS - at * 3);
+        assert_eq!((delays_ms().min(), delays_ms().max()), (Some(6), Some(13)));
+    }
+
+    #[test]
+    fn a_pause_holds_packets_until_its_period_ends() {
+        // At the bottleneck, a packet takes 1 ms.
+        for (rate, expected_ms) in [(0, [74, 105, 105, 106, 205]), (8192, [75, 106, 107, 108, 206])] {
+            let mut model = model(&format!("delay=5,pause=30,period=100,rate={rate}"), 1);
+            let arrivals = [69, 70, 99, 101, 170].map(|ms| model.arrival(ms * MS, 0, 1024));
+            assert_eq!(arrivals, expected_ms.map(|ms| Some(ms * MS)));
+        }
     }
 
     #[test]

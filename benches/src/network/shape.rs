@@ -50,14 +50,16 @@ const fn numeric(
     }
 }
 
-const NUMBERS: [NumericParameter; 10] = [
+const NUMBERS: [NumericParameter; 12] = [
     numeric("delay", "ms", 0.0, 10_000.0, |shape| &mut shape.delay_ms),
     numeric("reorder", "ms", 0.0, 10_000.0, |shape| &mut shape.reorder_ms),
+    numeric("jitter", "ms", 0.0, 10_000.0, |shape| &mut shape.jitter_ms),
     numeric("loss", "%", 0.0, 100.0, |shape| &mut shape.loss_percent),
     numeric("burst", "packets", 1.0, 1e6, |shape| &mut shape.burst_packets),
     numeric("bad-loss", "%", 0.0, 100.0, |shape| &mut shape.bad_percent),
     numeric("good-loss", "%", 0.0, 100.0, |shape| &mut shape.good_percent),
     numeric("outage", "ms", 0.0, 3.6e6, |shape| &mut shape.outage_ms),
+    numeric("pause", "ms", 0.0, 10_000.0, |shape| &mut shape.pause_ms),
     numeric("period", "ms", 1.0, 3.6e6, |shape| &mut shape.period_ms),
     numeric("rate", "kbit/s", 0.0, 1e8, |shape| &mut shape.rate_kbit),
     numeric("queue", "KiB", 2.0, 65_536.0, |shape| &mut shape.queue_kib),
@@ -69,6 +71,8 @@ pub(crate) struct Shape {
     pub(crate) delay_ms: f64,
     /// Each packet's delay varies at random by up to this much either way, which reorders packets.
     pub(super) reorder_ms: f64,
+    /// As `reorder_ms`, but a packet waits for the earlier ones of its connection.
+    pub(super) jitter_ms: f64,
     /// The mean percentage of packets that are lost. With `burst_packets`, it is the mean over the good and the bad
     /// state.
     pub(super) loss_percent: f64,
@@ -81,6 +85,8 @@ pub(crate) struct Shape {
     pub(super) good_percent: f64,
     /// The length of an outage, during which every packet is lost. There is one at the end of each `period_ms`.
     pub(super) outage_ms: f64,
+    /// The length of a pause, during which packets wait. There is one at the end of each `period_ms`.
+    pub(super) pause_ms: f64,
     pub(super) period_ms: f64,
     /// The bottleneck's rate, or 0 for no limit.
     pub(super) rate_kbit: f64,
@@ -172,15 +178,18 @@ impl Shapes {
     /// Parses `NAME=VALUE` pairs. A later one overrides an earlier one.
     pub(crate) fn parse(pairs: &[String]) -> Result<Self, Error> {
         // By default a direction has no delay, no loss and no limit on its rate. `bad_percent` and `good_percent`, the
-        // loss in the two states of the burst model, apply only with `burst`, and `period_ms` only with `outage`.
+        // loss in the two states of the burst model, apply only with `burst`, and `period_ms` only with `outage`
+        // or `pause`.
         let clean = Shape {
             delay_ms: 0.0,
             reorder_ms: 0.0,
+            jitter_ms: 0.0,
             loss_percent: 0.0,
             burst_packets: 0.0,
             bad_percent: 100.0,
             good_percent: 0.0,
             outage_ms: 0.0,
+            pause_ms: 0.0,
             period_ms: 2000.0,
             rate_kbit: 0.0,
             trace: None,
@@ -320,6 +329,10 @@ impl Shape {
             Err("so much loss needs a longer burst")
         } else if self.outage_ms >= self.period_ms {
             Err("outage has to be shorter than period, which is 2000 ms by default")
+        } else if self.pause_ms >= self.period_ms {
+            Err("pause has to be shorter than period, which is 2000 ms by default")
+        } else if self.jitter_ms > 0.0 && self.reorder_ms > 0.0 {
+            Err("a direction takes either jitter or reorder")
         } else if self.rate_kbit > 0.0 && self.rate_kbit < 1.0 {
             Err("rate has to be at least 1, or 0 for no limit")
         } else if self.rate_kbit > 0.0 && self.trace.is_some() {
@@ -495,6 +508,8 @@ pub(super) mod tests {
             ("loss=2,burst=3,good-loss=5", "good-loss"),
             ("loss=2,bad-loss=50", "need burst"),
             ("down.outage=2000", "period"),
+            ("pause=2000", "period"),
+            ("jitter=1,up.reorder=1", "either jitter or reorder"),
             ("tcp=a b", "congestion controller"),
             ("rate=100,compete=udp", "tcp or quic"),
             ("rate=100,compete=tcp:vegas", "new_reno or bbr"),
