@@ -41,7 +41,7 @@ pub(crate) enum Transport {
     QuicStreams,
     /// QUIC with one stream per group, and MEDIA and LIVE in datagrams.
     QuicDatagrams,
-    /// WebTransport as a browser uses it, with MEDIA in datagrams; only for call-paths.
+    /// WebTransport as a browser uses it, with MEDIA in datagrams; only for calls.
     Webtransport,
 }
 
@@ -53,6 +53,16 @@ impl Transport {
         Self::QuicControl,
         Self::QuicStreams,
         Self::QuicDatagrams,
+    ];
+
+    /// The transports that the scenarios of calls take.
+    pub(crate) const FOR_CALLS: &[Self] = &[
+        Self::Ws,
+        Self::Wss,
+        Self::QuicControl,
+        Self::QuicStreams,
+        Self::QuicDatagrams,
+        Self::Webtransport,
     ];
 
     /// The name on the command line and in reports.

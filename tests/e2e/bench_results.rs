@@ -60,6 +60,19 @@ fn a_download_meets_loss_in_its_ramp_and_its_writer_does_not_cross_the_link() {
     assert!(sum("down_kbit_per_s") > 3.0 * sum("up_kbit_per_s"), "{samples:?}");
 }
 
+/// The smaller frames travel in datagrams, and the larger ones on a stream.
+#[test]
+fn calls_run_over_webtransport() {
+    let report = report(&format!(
+        "{CALL} --transports webtransport --size 160,1500 --seconds 0.3 --runs 1"
+    ));
+    let rows = rows(&report, "media");
+    assert_eq!(rows.len(), 2);
+    for row in rows {
+        assert!(figure(row, "ops") > 0.0, "{row:#}");
+    }
+}
+
 /// Starts a long run, calls `disturb` with the bench's process after its first second, and returns the exit code and report.
 fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
     let files = Files::new();

@@ -93,6 +93,8 @@ pub(crate) struct Quic {
 /// The receiving side of one stream.
 struct Stream {
     id: StreamId,
+    /// What has yet to be read before the preamble. A stream that begins otherwise is HTTP/3's own, and has no frames.
+    prefix: &'static [u8],
     /// Whether the stream's preamble has been read: the relay's hello on the control stream, or the header on any other
     /// stream.
     has_begun: bool,
@@ -303,11 +305,12 @@ impl Quic {
             };
             self.streams.extend(control.map(Stream::new));
         }
-        // A WebTransport session has no group streams, and its frames fit into datagrams. So the relay's only stream is
-        // that of its HTTP/3 settings.
-        let is_web = self.web_authority.is_some();
-        while !is_web && let Some(id) = self.connection.streams().accept(Dir::Uni) {
-            self.streams.push(Stream::new(id));
+        while let Some(id) = self.connection.streams().accept(Dir::Uni) {
+            let mut stream = Stream::new(id);
+            if self.web_authority.is_some() {
+                stream.prefix = webtransport::UNI_STREAM_PREFIX;
+            }
+            self.streams.push(stream);
         }
 
         let mut result = Ok(());
@@ -372,6 +375,7 @@ impl Stream {
     fn new(id: StreamId) -> Self {
         Self {
             id,
+            prefix: &[],
             has_begun: false,
             group: None,
             partial: Vec::new(),
@@ -403,6 +407,12 @@ impl Stream {
 
     /// Moves the complete frames to `inbound`.
     fn move_complete_frames(&mut self, requested: Features, inbound: &mut Vec<u8>) -> io::Result<()> {
+        if !self.partial.starts_with(self.prefix) {
+            self.partial.truncate(self.prefix.len());
+            return Ok(());
+        }
+        self.partial.drain(..std::mem::take(&mut self.prefix).len());
+
         let mut at = 0;
         if !self.has_begun {
             (self.group, at) = match self.id.dir() {

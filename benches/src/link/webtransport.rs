@@ -13,6 +13,8 @@ pub(super) const ALPN: &[u8] = b"h3";
 /// The request is on the connection's first stream, whose number is the session's id. As a varint, that is this byte.
 pub(super) const SESSION: u8 = 0;
 const BIDI_STREAM: u64 = 0x41;
+/// What the session's unidirectional streams begin with: their type 0x54 as a varint, and the session's id.
+pub(super) const UNI_STREAM_PREFIX: &[u8] = &[0x40, 0x54, SESSION];
 
 /// Asks the relay at `authority` for a session, and opens the control stream in it.
 pub(super) fn open(connection: &mut Connection, authority: &str) -> io::Result<StreamId> {

@@ -18,16 +18,6 @@ use proxy::Proxy;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// The transports that the scenario takes.
-pub(super) const TRANSPORTS: &[Transport] = &[
-    Transport::Ws,
-    Transport::Wss,
-    Transport::QuicControl,
-    Transport::QuicStreams,
-    Transport::QuicDatagrams,
-    Transport::Webtransport,
-];
-
 const FRAME_GAP: Duration = Duration::from_millis(20);
 /// With its header, a MEDIA frame then has 191 bytes.
 const AUDIO: [u8; 160] = [0; 160];

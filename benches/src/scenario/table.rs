@@ -320,7 +320,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
                 ("media", "raw-quinn-tokio"),
             ],
         )
-        .over(Transport::ALL, &[Transport::Ws, Transport::Wss]),
+        .over(Transport::FOR_CALLS, &[Transport::Ws, Transport::Wss]),
     Scenario::new(
         "capacity",
         "How many voice calls a relay carries with a p99 of 20 ms, beside coturn",
@@ -328,7 +328,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     )
     .needing(media::needs)
     .beside(media::coturn_capacity, &[("media-saturated", "coturn-saturated")])
-    .over(Transport::ALL, &[Transport::Wss]),
+    .over(Transport::FOR_CALLS, &[Transport::Wss]),
     Scenario::new(
         "trueseal",
         "TrueSeal push, delivery and idle sessions, beside Weald (needs --spawn)",
@@ -480,7 +480,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         super::downlink::run,
     )
     .over(
-        Transport::ALL,
+        Transport::FOR_CALLS,
         &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
     ),
     Scenario::new(
@@ -488,14 +488,14 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         "What is heard of a call, and how late, on narrow paths and on busy ones",
         nothing,
     )
-    .over(paths::TRANSPORTS, &[]),
+    .over(Transport::FOR_CALLS, &[]),
     Scenario::new(
         "call-beside-stall",
         "A call whose listeners stop reading another group",
         super::stall::run,
     )
     .over(
-        Transport::ALL,
+        Transport::FOR_CALLS,
         &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
     ),
     Scenario::new(
