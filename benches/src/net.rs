@@ -149,6 +149,28 @@ impl Net {
         Ok(number)
     }
 
+    /// Puts `peer` in the place of the connection with this number, and closes that.
+    pub(crate) fn replace(&mut self, number: usize, peer: Peer) -> Result<(), Error> {
+        let (mut link, carry) = peer.into_parts();
+        link.register(&self.poll, number)?;
+        self.conns[number] = Conn::new(link, carry);
+        self.flush(number)
+    }
+
+    /// Moves a connection that was [added](Self::add) to the source address of `target`. Returns `false` if its
+    /// transport cannot do that.
+    pub(crate) fn migrate(&mut self, number: usize, target: &Target) -> Result<bool, Error> {
+        let link = &mut self.conns[number].link;
+        let ByteStream::Quic(quic) = link else {
+            return Ok(false);
+        };
+
+        quic.migrate(target).doing("move to another address")?;
+        link.register(&self.poll, number)?;
+        self.flush(number)?;
+        Ok(true)
+    }
+
     /// Makes a new connection, whose handshake begins with the first frame that is sent on it. Over QUIC it shares a socket.
     /// `number` is the next free one, or that of a connection to replace. The replaced link is returned, and closes when
     /// it is dropped.

@@ -7,6 +7,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`shape`] | a link's parameters, and Mahimahi traces |
+//! | [`handover`] | the parameters of a change of network |
 //! | [`model`] | whether and when a packet arrives, without I/O or a clock |
 //! | [`codel`] | when a managed queue drops or marks a packet |
 //! | [`namespace`] | namespaces, TUN devices, and the privileges for them |
@@ -18,6 +19,7 @@
 pub(crate) mod capture;
 mod carrier;
 mod codel;
+pub(crate) mod handover;
 mod model;
 pub(crate) mod namespace;
 pub(crate) mod recording;
@@ -37,12 +39,15 @@ use senders::{Id, TcpSockets};
 use shape::Shapes;
 use std::env;
 use std::io::Write;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::SetOnce;
 
 /// The IP address of the client's end of the emulated link.
 pub(crate) const CLIENT: &str = "10.77.0.1";
+/// The IP address of the client's end after a handover.
+pub(crate) const NEXT_CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 3);
 /// The IP address of the relay's end of the emulated link.
 const RELAY: &str = "10.77.0.2";
 
@@ -96,9 +101,11 @@ impl Emulated {
     fn between(client: Namespace, relay: Namespace, args: &Options, seed: u64) -> Result<Self, Error> {
         let shapes = Shapes::parse(&args.network.link)?;
         let tcp = tcp_congestion(args, &shapes);
+        let next_client = NEXT_CLIENT.to_string();
+        let clients = [CLIENT, &next_client];
         let devices = [
-            client.device(CLIENT, RELAY, &tcp, shapes.marks_ecn())?,
-            relay.device(RELAY, CLIENT, &tcp, shapes.marks_ecn())?,
+            client.device(&clients, &[RELAY], &tcp, shapes.marks_ecn())?,
+            relay.device(&[RELAY], &clients, &tcp, shapes.marks_ecn())?,
         ];
         let sockets = |end: &Namespace| end.within(|| Ok(Mutex::new(TcpSockets::open().ok())));
         Ok(Self {
@@ -234,6 +241,7 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
         args,
         args.seed,
     )?;
+    crate::options::network::check_handover(args, &link.shapes)?;
     link.carrier.enter(Phase::Measurement);
     writeln!(out, "ready").and_then(|()| out.flush()).doing("print")?;
     loop {
@@ -295,6 +303,28 @@ pub(crate) fn reshape(pairs: &[String]) -> Result<(), Error> {
         link.carrier.reshape(Shapes::parse(pairs)?);
     }
     Ok(())
+}
+
+/// The parameters with which the emulated link was created, if there is one.
+pub(crate) fn shapes() -> Option<Shapes> {
+    Some(current()?.shapes.clone())
+}
+
+/// Moves the emulated link to the second path of its handover. From then on it carries only the packets of
+/// [`NEXT_CLIENT`], and those under way are lost.
+pub(crate) fn hand_over() {
+    if let Some(link) = current()
+        && let Some(handover) = &link.shapes.handover
+    {
+        link.carrier.change_path(true, &handover.next);
+    }
+}
+
+/// Undoes [`hand_over`], for the clients of the next measurement.
+pub(crate) fn hand_back() {
+    if let Some(link) = current() {
+        link.carrier.change_path(false, &link.shapes);
+    }
 }
 
 /// Whether the emulated link sets ECN marks. Only then do the clients use ECN.

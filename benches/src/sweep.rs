@@ -5,7 +5,7 @@ use crate::network::shape::{self, Shapes};
 use crate::network::{self, namespace};
 use crate::options::Options;
 use crate::options::env::varied_settings;
-use crate::options::network::{CONGESTION, has_link};
+use crate::options::network::{CONGESTION, check_handover, has_link};
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
@@ -86,7 +86,9 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let mut checked = BTreeSet::new();
     let mut controllers = Vec::new();
     for variant in &variants {
-        let tcp = network::tcp_congestion(variant, &Shapes::parse(&variant.network.link)?);
+        let shapes = Shapes::parse(&variant.network.link)?;
+        check_handover(variant, &shapes)?;
+        let tcp = network::tcp_congestion(variant, &shapes);
         if controllers.iter().all(|(known, _)| *known != tcp) {
             controllers.push((tcp, variant));
         }

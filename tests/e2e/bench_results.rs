@@ -73,6 +73,34 @@ fn calls_run_over_webtransport() {
     }
 }
 
+#[test]
+#[ignore = "needs the emulated link"]
+fn a_call_goes_on_over_the_second_path_after_a_handover() {
+    // A busy machine makes no frame too late for so long a playout buffer.
+    let load = "--transports wss,quic-datagrams --playout-ms 5000 --seconds 3 --runs 1";
+    let report = report(&format!(
+        "{CALL} {load} --link handover=0,offline=300,next.delay=20"
+    ));
+    let rows = rows(&report, "media");
+    assert_eq!(rows.len(), 2);
+
+    for row in &rows {
+        assert!(
+            figure(row, "gap_ms") < 2950.0 && figure(row, "p50_ms") >= 20.0,
+            "{row:#}"
+        );
+        let samples = row["link_series"][0].as_array().unwrap();
+        assert!(
+            samples
+                .iter()
+                .any(|sample| sample["played_percent"].as_f64() > Some(0.0)),
+            "{row:#}"
+        );
+    }
+    // Over wss, a login of five round trips follows the time offline.
+    assert!(figure(rows[0], "gap_from_phone_ms") >= 450.0, "{:#}", rows[0]);
+}
+
 /// Starts a long run, calls `disturb` with the bench's process after its first second, and returns the exit code and report.
 fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
     let files = Files::new();

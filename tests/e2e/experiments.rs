@@ -107,6 +107,7 @@ fn a_wrong_value_is_refused_before_the_first_run() {
         ("--vary DROVER_SHRADS=1,2".to_owned(), "DROVER_SHARDS"),
         ("--vary congestion=cubic,vegas".to_owned(), "cubic, new_reno, bbr"),
         ("--vary loss=1,200".to_owned(), "loss=200"),
+        ("--vary handover=100,300".to_owned(), "--seconds"),
         (format!("--link down.trace={}", trace.path().display()), "line 5"),
     ] {
         let done = bench(&format!("{CALL} {options}"), 64);

@@ -14,9 +14,10 @@ use drover_client::Tls;
 use rustls::ClientConfig;
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
+use socket2::{Domain, Socket, Type};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -41,6 +42,8 @@ pub(crate) struct Target {
     quic_client: Option<Arc<dyn quic_client::QuicClient>>,
     /// The client address to claim in `X-Forwarded-For`, as a proxy in front of the relay would.
     forwarded_for: Option<String>,
+    /// The local address to connect from. `None` leaves the choice to the kernel.
+    source: Option<IpAddr>,
 }
 
 impl Target {
@@ -77,6 +80,7 @@ impl Target {
             quic_client: None,
             tls,
             forwarded_for: None,
+            source: None,
         })
     }
 
@@ -157,6 +161,14 @@ impl Target {
         }
     }
 
+    /// This target as it is reached from one of this machine's addresses.
+    pub(crate) fn reached_from(&self, source: IpAddr) -> Self {
+        Self {
+            source: Some(source),
+            ..self.clone()
+        }
+    }
+
     /// The `X-Forwarded-For` line of the upgrade request, or an empty string if this target claims no client address.
     pub(crate) fn forwarded_line(&self) -> String {
         let line = |source| format!("X-Forwarded-For: {source}\r\n");
@@ -201,7 +213,18 @@ impl Target {
             let link = quic::Quic::connect(self, address, features, None).doing("connect")?;
             return Ok(ByteStream::Quic(Box::new(link)));
         }
-        self.secure(TcpStream::connect_timeout(&address, SETUP_TIMEOUT).doing("connect")?)
+        self.secure(self.connect_tcp(address).doing("connect")?)
+    }
+
+    fn connect_tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let Some(source) = self.source else {
+            return TcpStream::connect_timeout(&address, SETUP_TIMEOUT);
+        };
+
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        socket.bind(&SocketAddr::new(source, 0).into())?;
+        socket.connect_timeout(&address.into(), SETUP_TIMEOUT)?;
+        Ok(socket.into())
     }
 
     /// As [`Self::connect`], but a QUIC connection is non-blocking and uses a UDP socket that it shares with other

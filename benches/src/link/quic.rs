@@ -115,7 +115,10 @@ fn own_socket(target: &Target, address: SocketAddr) -> io::Result<Udp> {
         (IpAddr::V4(relay), Some([a, _, c, d])) if relay.is_loopback() => {
             Udp::bind(([127, a, c, d], 0).into())?
         }
-        _ => Udp::bind_for(address)?,
+        _ => match target.source {
+            Some(local) => Udp::bind((local, 0).into())?,
+            None => Udp::bind_for(address)?,
+        },
     };
     udp.socket.connect(address)?;
     Ok(udp)
@@ -221,6 +224,13 @@ impl Quic {
     pub(crate) fn stall(&mut self, group: Option<GroupId>) -> bool {
         self.stalled = group;
         self.features.contains(Features::GROUP_STREAMS)
+    }
+
+    /// Continues the connection on a new socket at the source address of `target`, as quinn's `Endpoint::rebind` does.
+    pub(crate) fn migrate(&mut self, target: &Target) -> io::Result<()> {
+        self.udp = Arc::new(own_socket(target, self.connection.remote_address())?);
+        self.connection.local_address_changed();
+        Ok(())
     }
 
     /// Whether the TLS handshake is still in progress.

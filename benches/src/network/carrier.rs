@@ -1,8 +1,8 @@
 //! The thread that carries packets between the two TUN devices, as the [`Model`] of each direction says.
 
-use super::capture;
 use super::model::{Counts, Model, Packet, Phase};
 use super::shape::Shapes;
+use super::{NEXT_CLIENT, capture};
 use crate::inflight::{Latencies, latencies, record};
 use rustix::event::{PollFd, PollFlags, poll};
 use std::cmp::Reverse;
@@ -35,6 +35,8 @@ const ECN_AT: usize = 1;
 const ECN_BITS: u8 = 0b11;
 const CHECKSUM_AT: usize = 10;
 const PROTOCOL_AT: usize = 9;
+const SOURCE_AT: usize = 12;
+const DESTINATION_AT: usize = 16;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
@@ -52,12 +54,20 @@ struct Shared {
     records_lateness: AtomicBool,
     /// The latest time at which no packet was in transit.
     last_empty_ns: AtomicU64,
+    /// Whether the clients are on the second path of a handover.
+    is_handed_over: AtomicBool,
     is_stopped: AtomicBool,
 }
 
 impl Shared {
     fn models(&self) -> MutexGuard<'_, [Model; 2]> {
         self.models.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether an IPv4 packet from the device `from` has a client's address that a handover has taken away.
+    fn is_stranded(&self, packet: &[u8], from: usize) -> bool {
+        let at = if from == CLIENT { SOURCE_AT } else { DESTINATION_AT };
+        self.is_handed_over.load(Relaxed) && packet.get(at..at + 4) != Some(&NEXT_CLIENT.octets()[..])
     }
 
     fn now_ns(&self) -> u64 {
@@ -75,6 +85,7 @@ impl Carrier {
             models: Mutex::new(models),
             records_lateness: AtomicBool::new(false),
             last_empty_ns: AtomicU64::new(0),
+            is_handed_over: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
         let theirs = shared.clone();
@@ -107,6 +118,18 @@ impl Carrier {
     pub(super) fn reshape(&self, shapes: Shapes) {
         for (model, shape) in self.shared.models().iter_mut().zip([shapes.up, shapes.down]) {
             model.shape = shape;
+        }
+    }
+
+    /// Moves to the second path of a handover, or back to the first. `shapes` describes the path that is taken. Nothing
+    /// happens if the link is on it already.
+    pub(super) fn change_path(&self, is_handed_over: bool, shapes: &Shapes) {
+        let mut models = self.shared.models();
+        if self.shared.is_handed_over.swap(is_handed_over, Relaxed) == is_handed_over {
+            return;
+        }
+        for (model, shape) in models.iter_mut().zip([&shapes.up, &shapes.down]) {
+            model.change_path(self.shared.now_ns(), shape.clone());
         }
     }
 
@@ -195,6 +218,9 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                 };
 
                 let mut models = shared.models();
+                if shared.is_stranded(packet, from) {
+                    continue;
+                }
                 // The capture shows what the client would see: its own packets before loss, and the relay's after it.
                 if from == CLIENT {
                     capture::packet(packet);
@@ -238,6 +264,9 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
                 record(&mut late, shared.now_ns() - at_ns, 1);
             }
             held_bytes -= packet.len();
+            if shared.is_stranded(&packet, 1 - to) {
+                continue;
+            }
             if to == CLIENT {
                 capture::packet(&packet);
             }

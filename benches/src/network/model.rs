@@ -203,6 +203,17 @@ impl Model {
         self.inherited_until_ns = self.queue.back().map_or(0, |last| last.leaves_ns);
     }
 
+    /// Becomes another path, whose queue is empty and whose trace and periods begin now.
+    pub(super) fn change_path(&mut self, now_ns: u64, shape: Shape) {
+        *self = Self {
+            phase: self.phase,
+            origin_ns: now_ns,
+            counts: self.take_counts(now_ns),
+            counted_ns: now_ns,
+            ..Self::new(shape, self.seeds.fork())
+        };
+    }
+
     /// Returns what this direction has carried, dropped and lost since the last call, and resets the counts.
     pub(super) fn take_counts(&mut self, now_ns: u64) -> Counts {
         self.release(now_ns);

@@ -44,17 +44,26 @@ impl Namespace {
         })
     }
 
-    /// Adds a non-blocking TUN device with this address. TCP uses the controller `tcp` on the route to `peer`, and asks for
-    /// ECN there if `uses_ecn`.
-    pub(super) fn device(&self, address: &str, peer: &str, tcp: &str, uses_ecn: bool) -> Result<File, Error> {
+    /// Adds a non-blocking TUN device with these addresses, of which the first is the default. TCP uses the controller
+    /// `tcp` on the routes to `peers`, and asks for ECN there if `uses_ecn`.
+    pub(super) fn device(
+        &self,
+        addresses: &[&str],
+        peers: &[&str],
+        tcp: &str,
+        uses_ecn: bool,
+    ) -> Result<File, Error> {
         let features = if uses_ecn { " features ecn" } else { "" };
         self.within(|| {
             let device = tun().doing("create a TUN device with /dev/net/tun")?;
-            let script = format!(
-                "link set lo up\nlink set {DEVICE} txqueuelen {DEVICE_QUEUE} up\naddress add {address}/32 dev {DEVICE}\n"
-            );
+            let mut script = format!("link set lo up\nlink set {DEVICE} txqueuelen {DEVICE_QUEUE} up\n");
+            for address in addresses {
+                script += &format!("address add {address}/32 dev {DEVICE}\n");
+            }
             ip(&script).doing("configure the link with ip, of the package iproute2")?;
-            ip(&format!("route add {peer}/32 dev {DEVICE} congctl {tcp}{features}\n")).map_err(|error| {
+
+            let route = |peer| format!("route add {peer}/32 dev {DEVICE} congctl {tcp}{features}\n");
+            ip(&String::from_iter(peers.iter().map(route))).map_err(|error| {
                 Error::Usage(format!(
                     "TCP cannot use the congestion controller {tcp} (try modprobe tcp_{tcp}, or --link tcp=NAME): {error}"
                 ))

@@ -158,8 +158,10 @@ impl Way {
 
         let own_kbit_per_s = kbit_per_s(own, seconds);
         let capacity_kbit_per_s = only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes, seconds));
-        // Without a bottleneck the capacity is 0, so this figure is not finite.
-        let used_percent = 100.0 * (own + competing) / link.capacity_bytes;
+        let used_percent = only(
+            parts.has_bottleneck,
+            100.0 * (own + competing) / link.capacity_bytes,
+        );
         let competing_kbit_per_s = only(has_competitor, kbit_per_s(competing, seconds));
         let share_percent = only(has_competitor, 100.0 * own / (own + competing));
 
@@ -206,9 +208,16 @@ pub(crate) struct Recording {
 impl Recording {
     /// An empty recording of a run that begins at the point `trace_share` of the traces, from 0 to 1.
     pub(super) fn new(shapes: &Shapes, trace_share: f64) -> Self {
+        let mut parts = [&shapes.up, &shapes.down].map(Parts::of);
+        if let Some(handover) = &shapes.handover {
+            // A run has a capacity only if both of its paths have one.
+            parts[0].has_bottleneck &= handover.next.up.has_bottleneck();
+            parts[1].has_bottleneck &= handover.next.down.has_bottleneck();
+        }
+
         let shapes = [&shapes.up, &shapes.down];
         Self {
-            parts: shapes.map(Parts::of),
+            parts,
             trace_from_ms: shapes.map(|shape| shape.trace_ms(trace_share)),
             seconds: 0.0,
             ways: Default::default(),

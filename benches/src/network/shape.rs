@@ -1,5 +1,6 @@
 //! The parameters of the emulated link, as `--link` states them.
 
+use super::handover::{self, Handover};
 use crate::columns::{self, Column};
 use crate::error::Error;
 use std::collections::BTreeMap;
@@ -172,11 +173,21 @@ pub(crate) struct Shapes {
     pub(crate) down: Shape,
     /// The kernel's name for TCP's congestion controller, if `--link tcp=NAME` gives one.
     pub(super) tcp: Option<String>,
+    pub(crate) handover: Option<Box<Handover>>,
 }
 
 impl Shapes {
     /// Parses `NAME=VALUE` pairs. A later one overrides an earlier one.
     pub(crate) fn parse(pairs: &[String]) -> Result<Self, Error> {
+        let (of_handover, of_path): (Vec<_>, Vec<_>) =
+            pairs.iter().cloned().partition(|pair| Handover::takes(pair));
+        let mut shapes = Self::parse_path(&of_path)?;
+        shapes.handover = Handover::parse(&of_handover, &of_path)?.map(Box::new);
+        Ok(shapes)
+    }
+
+    /// Parses the pairs that describe a single path.
+    pub(super) fn parse_path(pairs: &[String]) -> Result<Self, Error> {
         // By default a direction has no delay, no loss and no limit on its rate. `bad_percent` and `good_percent`, the
         // loss in the two states of the burst model, apply only with `burst`, and `period_ms` only with `outage`
         // or `pause`.
@@ -239,7 +250,12 @@ impl Shapes {
             }
         }
 
-        let mut shapes = Self { up, down, tcp };
+        let mut shapes = Self {
+            up,
+            down,
+            tcp,
+            handover: None,
+        };
         // A bare `compete` or `aqm` sets both directions, so it is refused only if neither can use it.
         let checked = shapes
             .remove_competitors_and_codel_without_bottleneck()
@@ -308,7 +324,7 @@ impl Shape {
         else {
             let names = NUMBERS.map(|number| number.name).join(", ");
             return Err(format!(
-                "unknown; the link has {names}, trace, aqm, ecn, compete and tcp"
+                "unknown; the link has {names}, trace, aqm, ecn, compete, tcp, handover, offline and migration"
             ));
         };
         let number = value.strip_suffix(unit).unwrap_or(value).trim().parse().ok();
@@ -382,6 +398,10 @@ impl Shape {
 
 /// The unit of a link parameter, if it is a number.
 pub(crate) fn unit(name: &str) -> Option<&'static str> {
+    if handover::TIMES.contains(&name) {
+        return Some("ms");
+    }
+
     let found = NUMBERS
         .iter()
         .find(|number| name.rsplit('.').next() == Some(number.name));
@@ -510,6 +530,11 @@ pub(super) mod tests {
             ("down.outage=2000", "period"),
             ("pause=2000", "period"),
             ("jitter=1,up.reorder=1", "either jitter or reorder"),
+            ("next.delay=5", "needs handover"),
+            ("handover=2s", "in ms"),
+            ("handover=1,next.loss=101", "0 to 100"),
+            ("handover=1,next.tcp=bbr", "cannot change"),
+            ("handover=1,rate=100,compete=tcp", "either handover or compete"),
             ("tcp=a b", "congestion controller"),
             ("rate=100,compete=udp", "tcp or quic"),
             ("rate=100,compete=tcp:vegas", "new_reno or bbr"),

@@ -1,9 +1,10 @@
 //! The options for the emulated link and for traces.
 
 use crate::error::Error;
-use crate::options::Options;
+use crate::network::shape::Shapes;
 use crate::options::heading::{LINK, TRANSPORTS};
 use crate::options::usage::Usage;
+use crate::options::{Latency, Options};
 use clap::Args;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,10 +18,11 @@ pub(crate) const QLOG_DIR: &str = "DROVER_QUIC_QLOG_DIR";
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = LINK)]
 pub(crate) struct NetworkOptions {
-    /// Put an emulated link before the spawned relay; a list of delay=MS, reorder=MS, loss=PERCENT, burst=PACKETS,
-    /// bad-loss=PERCENT, good-loss=PERCENT, outage=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB, aqm=codel, ecn=off,
-    /// tcp=CONTROLLER, compete=tcp or quic (a competing flow; tcp:bbr chooses its controller, tcp@2 starts it 2 s into the
-    /// measurement, and + joins several).
+    /// Put an emulated link before the spawned relay; a list of delay=MS, jitter=MS, reorder=MS, loss=PERCENT,
+    /// burst=PACKETS, bad-loss=PERCENT, good-loss=PERCENT, outage=MS, pause=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB,
+    /// aqm=codel, ecn=off, tcp=CONTROLLER, compete=tcp or quic (a competing flow; tcp:bbr chooses its controller, tcp@2
+    /// starts it 2 s into the measurement, and + joins several). For media, handover=MS changes a caller's network at that
+    /// time, with offline=MS, migration=off, and next. before the parameters of the new path.
     /// With up. or down. in front, a parameter is for one direction
     #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) link: Vec<String>,
@@ -93,4 +95,23 @@ pub(crate) fn check(args: &Options) -> Result<(), Error> {
             "--link, --congestion and --pcap need --spawn".into(),
         )),
     }
+}
+
+/// Checks that the measurement can follow the link's handover, if it has one.
+pub(crate) fn check_handover(args: &Options, shapes: &Shapes) -> Result<(), Error> {
+    let Some(handover) = &shapes.handover else {
+        return Ok(());
+    };
+    let usage = |what: &str| Err(Error::Usage(what.into()));
+
+    if args.scenario.name != "media" || !args.call.traffic.unwrap_or_default().is_audio() {
+        return usage("a handover is for media, with steady or voice traffic");
+    }
+    if args.until_p99.or(args.replay_mb).is_some() || args.latency != Latency::OneWay {
+        return usage("a handover takes no --until-p99, --replay-mb or --latency");
+    }
+    if (handover.at + handover.offline).as_secs_f64() >= args.seconds {
+        return usage("--seconds has to be longer than handover and offline together, which are in ms");
+    }
+    Ok(())
 }

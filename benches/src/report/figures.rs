@@ -281,6 +281,13 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
 static KINDS: &[&[Figure]] = &[
     &[key!("kib_per_connection", "memory per connection", "KiB", 2)],
     &[
+        key!("gap_ms", "gap in speech", "ms", 0),
+        key!("gap_to_phone_ms", "gap to the phone", "ms", 0),
+        key!("gap_from_phone_ms", "gap from the phone", "ms", 0),
+        P99,
+        LOST,
+    ],
+    &[
         key!("times_idle", "p99 / without the attack", 2),
         P99,
         key!("attack_cores", "cost of the attack", "cores", 2),
@@ -300,6 +307,12 @@ pub(super) static MIXED: [Figure; 6] = [
     key!("reconnect_p99_ms", "reconnect p99", "ms", 1),
     key!("catch_up_p99_ms", "catch-up p99", "ms", 1),
     MEMORY,
+];
+
+/// The figures of calls in the emulated link's time series.
+pub(super) static CALLS_OVER_TIME: [Figure; 2] = [
+    key!("played_percent", "frames played", "%", 0),
+    key!("latency_max_ms", "highest latency", "ms", 1),
 ];
 
 /// The figures that show whether a long run was steady.

@@ -127,6 +127,7 @@ fn body(xml: &mut Xml, document: &Document) {
         }
     }
 
+    shown.calls_over_time(xml);
     for way in Direction::busy(&document.rows) {
         shown.link(xml, way);
     }

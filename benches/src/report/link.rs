@@ -1,8 +1,8 @@
-//! The part of a page that shows one direction of the emulated link.
+//! The part of a page that shows the emulated link.
 
 use super::chart::{Axis, Series, Tone};
 use super::document::RowDocument;
-use super::figures::{Direction, Figure};
+use super::figures::{CALLS_OVER_TIME, Direction, Figure};
 use super::html::{Shown, axis, section};
 use super::text::Column;
 use super::xml::Xml;
@@ -11,6 +11,14 @@ use crate::network::shape::COMPETITORS_MAX;
 const TIME_TITLE: &str = "time in the first run, s (the measurement begins at 0)";
 
 impl Shown<'_> {
+    /// Plots what became of the frames of calls, by the time at which they were spoken.
+    pub(super) fn calls_over_time(&self, xml: &mut Xml) {
+        for figure in &CALLS_OVER_TIME {
+            let title = format!("Calls over time: {}", figure.title);
+            plot_over_time(xml, &title, &self.lines_over_time(figure));
+        }
+    }
+
     /// The table and the plots of one direction.
     pub(super) fn link(&self, xml: &mut Xml, way: &Direction) {
         let columns = way.figures().map(Column::of);

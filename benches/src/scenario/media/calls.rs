@@ -7,9 +7,12 @@ use super::frames::{Kind, Label, Masking, Template};
 use super::listener::{Heard, Stream};
 use super::plan::Plan;
 use super::replay::Replay;
+use super::roaming::{PHONE, Roaming};
+use super::timeline::Timeline;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::net::{Load, Net};
+use crate::network;
 use crate::options::{Latency, Side};
 use crate::peer;
 use crate::traffic::{FRAME_BYTES_MAX, Schedule, pieces};
@@ -102,6 +105,9 @@ pub(super) struct Calls {
     /// How late each frame was sent.
     pub(super) late: Latencies,
     pub(super) replay: Option<Replay>,
+    pub(super) roaming: Option<Roaming>,
+    /// It is kept only on the emulated link, and if latencies are one-way.
+    pub(super) timeline: Option<Timeline>,
 }
 
 impl Calls {
@@ -127,6 +133,8 @@ impl Calls {
             replayer_latencies: latencies(),
             late: latencies(),
             replay: None,
+            roaming: None,
+            timeline: None,
         }
     }
 
@@ -192,6 +200,35 @@ impl Calls {
     pub(super) fn open_window(&mut self, now_ns: u64, length_ns: u64) {
         self.opens_ns = now_ns + 1;
         self.ends_ns = self.opens_ns.saturating_add(length_ns);
+        if network::is_emulated() && self.plan.is_one_way() {
+            self.timeline = Some(Timeline::new(self.opens_ns, length_ns));
+        }
+    }
+
+    /// The connection of each call's [`PHONE`], with the number and the id of that call.
+    pub(super) fn phones(&self) -> impl Iterator<Item = (usize, usize, CallId)> {
+        let phones = self
+            .seats
+            .iter()
+            .enumerate()
+            .filter(|(_, seat)| seat.place == PHONE);
+        phones.map(|(connection, seat)| (connection, seat.call, seat.call_id))
+    }
+
+    /// The most frames in a row that were lost or too late, between the places of a sender and a listener that
+    /// `is_chosen` accepts. `None` if no frame was sent between such places.
+    pub(super) fn longest_gap(&self, is_chosen: impl Fn(usize, usize) -> bool) -> Option<u64> {
+        let mut longest = None;
+        for (connection, streams) in self.streams.chunks(self.plan.senders).enumerate() {
+            let to = self.seats[connection].place;
+            for (from, stream) in streams.iter().enumerate() {
+                let sent = self.seats[connection - to + from].measured_frames;
+                if from != to && sent > 0 && is_chosen(from, to) {
+                    longest = longest.max(Some(stream.close(sent).burst_max));
+                }
+            }
+        }
+        longest
     }
 
     /// Whether every frame of the window was sent.
@@ -258,7 +295,11 @@ impl Calls {
     }
 
     /// Sends what is due, then waits for what arrives, until the next frame is due or at most until `until_ns`.
-    pub(super) fn turn(&mut self, net: &mut Net, until_ns: u64) -> Result<(), Error> {
+    pub(super) fn turn(&mut self, net: &mut Net, mut until_ns: u64) -> Result<(), Error> {
+        if let Some(roaming) = &mut self.roaming {
+            until_ns = until_ns.min(roaming.advance(net, self.opens_ns)?);
+        }
+
         let now_ns = net.now_ns();
         // The loop is bounded, so that a generator that cannot keep up still reads and ends its run.
         for _ in 0..self.queue.len() {
@@ -282,8 +323,15 @@ impl Calls {
         net.turn_until(wake_ns, self)
     }
 
+    /// Whether this is the connection of a phone in the middle of its handover.
+    fn is_cut_off(&self, connection: usize) -> bool {
+        let roaming = self.roaming.as_ref();
+        roaming.is_some_and(|roaming| roaming.is_cut_off(connection, self.seats[connection].place))
+    }
+
     /// Appends one frame of a participant.
     fn put(&mut self, connection: usize, due_ns: u64, number: u64, size_bytes: usize, out: &mut Vec<u8>) {
+        let is_cut_off = self.is_cut_off(connection);
         let seat = &mut self.seats[connection];
         let label = Label {
             kind: self.plan.kind(seat.place),
@@ -293,7 +341,7 @@ impl Calls {
         };
 
         let template = self.templates[size_bytes].get_or_insert_with(|| Template::new(size_bytes));
-        if out.len() < BACKLOG_BYTES_MAX {
+        if out.len() < BACKLOG_BYTES_MAX && !is_cut_off {
             template.put(seat.call_id, label, (seat.sent % self.plan.streams) as u8, out);
         }
         seat.sent += 1;
@@ -303,6 +351,9 @@ impl Calls {
             seat.measured_frames += 1;
             self.counts.expected += recipients_here;
             self.counts.missing += recipients_here;
+            if let Some(timeline) = &mut self.timeline {
+                timeline.speak(due_ns, recipients_here);
+            }
             if label.kind == Kind::Probe {
                 self.counts.unanswered += 1;
             }
@@ -371,8 +422,17 @@ impl Calls {
             let sender = &self.seats[first_of_call + from];
             // The label holds only the low bits of the frame's number.
             let number = label.whole_number(sender.measured_frames);
-            // The playout buffer has to absorb only the delay beyond the shortest latency.
-            let is_in_time = latency_ns - self.fastest_ns <= self.plan.playout_ms * 1_000_000;
+
+            // The playout buffer has to absorb only the delay beyond the shortest latency. After a handover it adapts to
+            // the new path, which would otherwise seem silent for good if it is longer.
+            let shortest_ns = match &self.roaming {
+                Some(roaming) => roaming.delay_ns(from, place),
+                None => self.fastest_ns,
+            };
+            let is_in_time = latency_ns.saturating_sub(shortest_ns) <= self.plan.playout_ms * 1_000_000;
+            if let Some(timeline) = &mut self.timeline {
+                timeline.arrive(label.due_ns, latency_ns, is_in_time);
+            }
             self.streams[connection * self.plan.senders + from].arrive(number, latency_ns, is_in_time);
         }
     }

@@ -388,6 +388,11 @@ impl Worker {
             while goes_on() && !load.has_sent_all() && net.now_ns() < given_up_ns {
                 load.turn(net, net.now_ns() + TICK_NS)?;
             }
+            if goes_on()
+                && let Some(roaming) = &load.roaming
+            {
+                roaming.check_complete()?;
+            }
             // Unlike a forwarder or coturn, a relay can be probed to learn that no more frames will come.
             drain(net, load, server_kind, |load| {
                 if goes_on() { load.outstanding() } else { 0 }

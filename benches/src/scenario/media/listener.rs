@@ -70,7 +70,7 @@ pub(super) struct Heard {
     arrived: u64,
     too_late: u64,
     bursts: u64,
-    burst_max: u64,
+    pub(super) burst_max: u64,
     jitter_sum_ns: f64,
 }
 

@@ -21,6 +21,8 @@
 //! | [`others`] | the same calls through forwarders and coturn |
 //! | [`far`] | the process that echoes frames |
 //! | [`replay`] | a participant that reads a log during its call |
+//! | [`roaming`] | participants that change their network |
+//! | [`timeline`] | the frames that were played, over time |
 
 mod calls;
 mod crew;
@@ -32,10 +34,12 @@ mod listener;
 mod others;
 mod plan;
 mod replay;
+mod roaming;
 mod room;
 mod saturate;
 pub(super) mod serve;
 mod tally;
+mod timeline;
 
 use super::ingest::Ingest;
 use super::spread::{self, Spread};

@@ -5,11 +5,15 @@ use super::frames::{Masking, Template, call_id};
 use super::generators::Share;
 use super::generators::remote::Remote;
 use super::plan::Plan;
+use super::roaming::{PHONE, Phone, Roaming};
 use super::saturate::{NotPrepared, Venue};
+use super::timeline;
 use crate::baseline::forward::{self, Forwarder};
 use crate::cores::Split;
 use crate::error::Error;
+use crate::link::Target;
 use crate::measure::MeasuredRun;
+use crate::network;
 use crate::operator::limits::Needs;
 use crate::options::tools::ForwarderArgs;
 use crate::options::{Options, Side};
@@ -23,6 +27,7 @@ use crate::wsframe::encoded;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
+use ed25519_dalek::SigningKey;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -158,18 +163,65 @@ impl<'a> Room<'a> {
         let workspace_of = |own: usize| workspaces[share.call(own) % workspaces.len()];
         let id_of = |own: usize| call_id(workspace_of(own).root(), session, share.call(own));
 
+        let has_handover = network::shapes().is_some_and(|link| link.handover.is_some());
         let peers = open_all(count, |number| {
             let (own, place) = plan.seat(first + number);
-            let group = workspace_of(own).root();
-            // A participant uses the same device whichever process runs it.
-            let device =
-                workspace_of(own).device(share.call(own) / workspaces.len() * plan.participants + place);
+            let (group, device) = member(workspaces, plan, share.call(own), place);
+            let enter = |target: &Target| {
+                let mut peer = Peer::authenticated(target, device, &[group])?;
+                join_and_wait(&mut peer, group, id_of(own))?;
+                Ok(peer)
+            };
 
-            let mut peer = Peer::authenticated(&bench.target, device, &[group])?;
-            join_and_wait(&mut peer, group, id_of(own))?;
-            Ok(peer)
+            // A handover takes the network from everybody behind the link, so those who stay are beside the relay.
+            if has_handover && place != PHONE {
+                return network::at_relay(|| enter(&bench.target.websocket()));
+            }
+            enter(&bench.target)
         })?;
         self.crew.add(peers, id_of)
+    }
+
+    /// Lets the workers follow the emulated link's handover, if it has one.
+    fn prepare_handover(&mut self) {
+        for Worker { load, .. } in &mut self.crew.workers {
+            let phones = load.phones().map(|(connection, call, call_id)| {
+                let (group, device) = member(&self.workspaces, load.plan, call, PHONE);
+                Phone {
+                    connection,
+                    device: device.clone(),
+                    group,
+                    call_id,
+                }
+            });
+            load.roaming = Roaming::new(&self.bench.target, phones);
+        }
+    }
+
+    /// Adds what the calls met on the emulated link to a complete run: their course over time, and a handover's gaps.
+    fn add_link_figures(&self, run: &mut MeasuredRun) {
+        let loads = || self.crew.workers.iter().map(|worker| &worker.load);
+        if let Some(link) = &mut run.link {
+            let timelines = Vec::from_iter(loads().filter_map(|load| load.timeline.as_ref()));
+            timeline::add_to(&mut link.samples, &timelines);
+        }
+
+        let roaming = || loads().filter(|load| load.roaming.is_some());
+        let to_phone = roaming()
+            .filter_map(|load| load.longest_gap(|_, to| to == PHONE))
+            .max();
+        let from_phone = roaming()
+            .filter_map(|load| load.longest_gap(|from, _| from == PHONE))
+            .max();
+        let frame_ms = 1e3 / self.crew.plan.frames_per_s;
+        for (name, frames) in [
+            ("gap_ms", to_phone.max(from_phone)),
+            ("gap_to_phone_ms", to_phone),
+            ("gap_from_phone_ms", from_phone),
+        ] {
+            run.extra
+                .extend(frames.map(|frames| (name, frames as f64 * frame_ms)));
+        }
     }
 
     /// Keeps this machine's participants in their calls between runs. Connecting a large load can take minutes, in which
@@ -223,6 +275,7 @@ impl Venue for Room<'_> {
     }
 
     fn measure(&mut self, args: &Options, calls: usize) -> Result<MeasuredRun, Error> {
+        self.prepare_handover();
         let before = self.bench.metrics().and_then(|page| Counters::of(&page));
         let mut run = self.crew.measure(args, calls, self.bench.server.as_ref())?;
         let after = self.bench.metrics().and_then(|page| Counters::of(&page));
@@ -230,8 +283,25 @@ impl Venue for Room<'_> {
             run.extra.extend(after.since(&before));
         }
         self.bench.add_relay_figures(&mut run);
+
+        network::hand_back();
+        if run.cut_short.is_none() {
+            self.add_link_figures(&mut run);
+        }
         Ok(run)
     }
+}
+
+/// The group of a call, and the device at one of its places. They are the same whichever process runs the participant.
+fn member<'a>(
+    workspaces: &[&'a Workspace],
+    plan: Plan,
+    call: usize,
+    place: usize,
+) -> (GroupId, &'a SigningKey) {
+    let workspace = workspaces[call % workspaces.len()];
+    let device = workspace.device(call / workspaces.len() * plan.participants + place);
+    (workspace.root(), device)
 }
 
 /// Builds the CALL frame with which a participant joins this call.
