@@ -28,6 +28,7 @@ pub use filter::Filter;
 pub use jobs::{Added, Addition, Fault, Job, Output};
 pub use summary::{Probe, Summary};
 
+use crate::internal::pools::Pools;
 use crossbeam::channel::{self, Sender};
 use drover_wire::id::Hash;
 use jobs::Files;
@@ -36,10 +37,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io, thread};
 
-/// The threads that read. They mostly wait, if the files are not in the page cache.
-const READERS: usize = 4;
-/// The fewest threads that write, so that one long merge does not hold up all other streams.
-const WRITERS_MIN: usize = 2;
 /// The niceness of the threads that write, which keeps a merge from delaying a shard on the same core.
 const WRITER_NICENESS: i32 = 10;
 
@@ -98,10 +95,10 @@ impl IdFiles {
     /// If the system provides no thread or no randomness.
     pub fn start(folder: PathBuf, shards: usize) -> io::Result<Self> {
         let seed = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        let writers = crate::internal::pools::threads_for(shards).max(WRITERS_MIN);
+        let pools = Pools::for_shards(shards);
         let queues = Queues {
-            reads: start_threads("drover-id-read", READERS, || {})?,
-            writes: start_threads("drover-id-write", writers, lower_priority)?,
+            reads: start_threads("drover-id-read", pools.id_readers, || {})?,
+            writes: start_threads("drover-id-write", pools.id_writers, lower_priority)?,
         };
         Ok(Self {
             queues: Some(queues),

@@ -12,6 +12,7 @@
 //! | `index` | in-memory indexes, index files and lookups |
 //! | `ranges` | sets of sequence numbers |
 //! | `disk` | the file system interface |
+//! | `files` | the names of the files, and a cache of open ones |
 //! | `direct` | direct I/O during a flood of writes |
 //! | `synced` | each writer's last durable commit, recorded outside the segments |
 //! | `manifest` | the list of sealed segments, in the control store |
@@ -21,7 +22,8 @@
 //! | `view` | the segments that readers see |
 //! | `catalog` | where each stream lies in the sealed segments |
 //! | `requests` | queueing the store's requests for the writers and the readers |
-//! | `writers` | the writers' queues, and the choice of a writer for each batch |
+//! | `writers` | the writers' queues |
+//! | `assignments` | the choice of a writer for each batch |
 //! | `committer` | the writer threads: group commit |
 //! | `gathering` | the wait for further requests before a commit |
 //! | `reader` | reading records |
@@ -29,7 +31,8 @@
 //! | `cursor` | merging one stream's index entries, and fetching their records |
 //! | `ahead` | reading ahead of a replay |
 //! | `listing` | heads and listings of streams |
-//! | `maintenance` | the thread that preallocates and seals segments |
+//! | `maintenance` | the threads that preallocate and seal segments |
+//! | `seal` | sealing one segment |
 //! | `compactor` | the thread that rewrites segments |
 //! | `dead` | counting each segment's deleted bytes |
 //! | `candidates` | choosing the segments to rewrite |
@@ -47,6 +50,7 @@
 //! | `import` | filling a log from another store |
 
 mod ahead;
+mod assignments;
 mod candidates;
 mod catalog;
 mod committer;
@@ -57,6 +61,7 @@ mod dead;
 mod direct;
 pub(crate) mod disk;
 mod erase;
+mod files;
 mod format;
 pub(crate) mod frozen;
 mod gathering;
@@ -78,6 +83,7 @@ mod requests;
 mod rewrite;
 pub(crate) mod salvage;
 mod scan;
+mod seal;
 pub(crate) mod snapshot;
 mod synced;
 #[cfg(test)]
@@ -86,20 +92,23 @@ pub(crate) mod verify;
 mod view;
 mod writers;
 
+use self::assignments::Assignments;
 use self::committer::{Committer, Open};
 use self::compactor::{Compactor, Waiters};
 use self::direct::Bypass;
 use self::disk::{Disk, DiskFile};
 pub(crate) use self::erase::LogEraser;
+use self::files::Files;
 use self::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use self::index::SegmentVersion;
-use self::maintenance::{Maintenance, Task};
+use self::maintenance::{Ended, Maintenance, Task};
 pub(crate) use self::manifest::{PARTITION, mark_copied};
 pub(crate) use self::manifest_store::ManifestStore;
 use self::reader::Reader;
 use self::synced::Synced;
-use self::view::{Files, Sealed};
-use self::writers::{Assignments, Writer};
+pub(crate) use self::synced::WRITERS_MAX;
+use self::view::{HotSegment, Sealed};
+use self::writers::Writer;
 use crate::RealmId;
 use crate::answer::guarded;
 use crate::health::Health;
@@ -120,11 +129,6 @@ pub(crate) const REQUESTS_MAX: usize = 4096;
 /// One preallocation takes at most 1/`PREALLOCATION_DIVISOR` of the free space above the reserve, unless the commit
 /// needs more.
 const PREALLOCATION_DIVISOR: u64 = 4;
-/// The log starts one writer thread per `CORES_PER_WRITER` cores. Going by CPU time alone, a writer could serve more
-/// than `2 * CORES_PER_WRITER` shards, but it also spends time waiting for the disk.
-const CORES_PER_WRITER: usize = 2;
-/// The most writer threads. A single maintenance thread has to seal (index) the full segments of all of them.
-const WRITER_THREADS_MAX: usize = 16;
 
 /// Settings of a log.
 #[derive(Clone, Copy, Debug)]
@@ -135,8 +139,6 @@ pub(crate) struct Options {
     /// free space.
     pub(crate) reserve_bytes: u64,
     pub(crate) pools: Pools,
-    /// Number of writer threads.
-    pub(crate) writers: usize,
     /// While more than this many bytes are queued for a writer thread, new batches go to the next writer instead.
     pub(crate) spill_bytes: usize,
     pub(crate) direct: direct::Limits,
@@ -148,11 +150,15 @@ impl Options {
     /// The settings for this machine.
     pub(crate) fn new(segment_bytes: u64, reserve_bytes: u64) -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from);
+        let for_cores = Pools::for_shards(cores);
         Self {
             segment_bytes,
             reserve_bytes,
-            pools: Pools::smallest(),
-            writers: cores.div_ceil(CORES_PER_WRITER).min(WRITER_THREADS_MAX),
+            pools: Pools {
+                log_writers: for_cores.log_writers,
+                log_sealers: for_cores.log_sealers,
+                ..Pools::smallest()
+            },
             // Three saturated shards together have roughly this many bytes in flight, so a smaller load stays with the
             // first writer and shares its syncs.
             spill_bytes: 2 << 20,
@@ -210,11 +216,13 @@ struct Core {
     view: Arc<view::Shared>,
     synced: Synced,
     writers: Vec<Writer>,
-    assignments: Mutex<Assignments>,
+    assignments: Assignments,
     /// Whether any writer thread but the first has been given a batch, in this process or before a restart.
     has_spilled: AtomicBool,
     bypass: Arc<Bypass>,
     maintenance: Maintenance,
+    /// Locked while a sealing writes to the manifest, so that an older usage never replaces a newer one there.
+    listing: Mutex<()>,
     compactor: Compactor,
     jobs: WakeQueue<Job, Parked>,
     reader: Reader,
@@ -231,7 +239,7 @@ struct Core {
     first_seq: u64,
     /// Tells the writer threads to end.
     closed: AtomicBool,
-    /// Tells the maintenance thread and the compactor to end.
+    /// Tells the maintenance threads and the compactor to end.
     tasks_closed: AtomicBool,
     /// Tells the reader threads to end.
     jobs_closed: AtomicBool,
@@ -362,7 +370,7 @@ impl Core {
 pub(crate) struct SegmentLog {
     core: Arc<Core>,
     committers: Vec<JoinHandle<()>>,
-    /// The maintenance thread and the compactor.
+    /// The maintenance threads and the compactor.
     background: Vec<JoinHandle<()>>,
     readers: Vec<JoinHandle<()>>,
 }
@@ -405,11 +413,12 @@ impl SegmentLog {
             reader: Reader::new(view.clone(), recovered.catalog),
             view,
             synced: recovered.synced,
-            writers: (0..options.writers).map(|_| Writer::new()).collect(),
-            assignments: Mutex::default(),
+            writers: (0..options.pools.log_writers).map(|_| Writer::new()).collect(),
+            assignments: Assignments::new(options.pools.log_writers),
             has_spilled: AtomicBool::new(has_spilled),
             bypass: Arc::new(Bypass::new(options.direct)),
-            maintenance: Maintenance::new(options.writers),
+            maintenance: Maintenance::new(options.pools),
+            listing: Mutex::default(),
             compactor: Compactor::default(),
             jobs: WakeQueue::new(
                 options.pools.store_requests,
@@ -430,22 +439,18 @@ impl SegmentLog {
 
         // Each writer resumes its last segment if it can. All other unsealed segments are queued for sealing now.
         let mut last_segments = recovered.open;
-        let mut resumed = Vec::with_capacity(options.writers);
-        for writer in 0..options.writers {
+        let mut resumed = Vec::with_capacity(options.pools.log_writers);
+        for writer in 0..options.pools.log_writers {
             resumed.push(
                 last_segments
                     .remove(&writer)
                     .and_then(|number| reopen(&core, number)),
             );
         }
-        let resumed_numbers: Vec<u64> = resumed
-            .iter()
-            .flatten()
-            .map(|segment| segment.of.number)
-            .collect();
+        let resumed_numbers = Vec::from_iter(resumed.iter().flatten().map(|(open, _)| open.of.number));
         for hot in &core.view.read().hot {
-            if !resumed_numbers.contains(&hot.of.number) {
-                core.maintenance.request(Task::Seal(hot.of.number));
+            if !resumed_numbers.contains(&hot.number) {
+                core.maintenance.request(Task::Seal(Ended::of(hot)));
             }
         }
 
@@ -469,22 +474,24 @@ impl SegmentLog {
                 .push(spawn("drover-read", Box::new(move || read(&core, reader)))?);
         }
 
-        let shared = core.clone();
-        log.background.push(spawn(
-            "drover-maintain",
-            Box::new(move || maintenance::run(&shared)),
-        )?);
+        for sealer in 0..options.pools.log_sealers {
+            let core = core.clone();
+            let run = Box::new(move || maintenance::run(&core, sealer));
+            log.background.push(spawn("drover-maintain", run)?);
+        }
         let shared = core.clone();
         log.background.push(spawn(
             "drover-compact",
             Box::new(move || compactor::run(&shared)),
         )?);
 
-        for (writer, open) in resumed.into_iter().enumerate() {
+        for (writer, segment) in resumed.into_iter().enumerate() {
+            let (open, hot) = segment.unzip();
             let committer = Committer {
                 core: core.clone(),
                 writer,
                 open,
+                hot,
                 last_lsn: recovered.found[writer],
                 encoder: Encoder::default(),
                 last_sync: None,
@@ -570,9 +577,10 @@ impl SegmentLog {
 }
 
 /// Reopens a recovered segment for appending, unless it is more than three quarters full.
-fn reopen(core: &Core, number: u64) -> Option<Open> {
+fn reopen(core: &Core, number: u64) -> Option<(Open, Arc<HotSegment>)> {
     let view = core.view.read();
-    let hot = view.hot.iter().find(|hot| hot.of.number == number)?;
+    let segment = view.hot.iter().find(|hot| hot.number == number)?;
+    let hot = segment.read();
     let room = core.options.segment_bytes;
     if hot.of.length * 4 > room * 3 {
         return None;
@@ -585,7 +593,7 @@ fn reopen(core: &Core, number: u64) -> Option<Open> {
             return None;
         }
     };
-    Some(Open {
+    let open = Open {
         of: hot.of,
         file: hot.file.clone(),
         direct: None,
@@ -593,7 +601,8 @@ fn reopen(core: &Core, number: u64) -> Option<Open> {
         reserved,
         entries: hot.held.entries,
         is_torn: false,
-    })
+    };
+    Some((open, segment.clone()))
 }
 
 /// The main loop of a reader thread.
@@ -627,7 +636,7 @@ impl Drop for SegmentLog {
 
         // Maintenance ends after the writers, which may wait for it to seal segments.
         core.tasks_closed.store(true, Ordering::Release);
-        core.maintenance.tasks.wake_all();
+        core.maintenance.wake_all();
         core.compactor.wake(Waiters::default());
         for thread in self.background.drain(..) {
             join(thread);

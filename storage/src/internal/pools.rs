@@ -13,6 +13,15 @@ pub fn threads_for(shards: usize) -> usize {
 /// The sizes for one number of shards.
 #[derive(Clone, Copy, Debug)]
 pub struct Pools {
+    /// The threads that commit to the embedded store's log. By CPU time alone, one could serve more than four shards,
+    /// but it also waits for the disk.
+    pub(crate) log_writers: usize,
+    /// The threads that seal the writers' full segments. Without its pauses, one keeps up with about twenty shards.
+    pub(crate) log_sealers: usize,
+    /// The threads that search the id files. They mostly wait, if those are not in the page cache.
+    pub(crate) id_readers: usize,
+    /// The threads that write the id files. With two, one long merge does not hold up all other streams.
+    pub(crate) id_writers: usize,
     /// The threads that read the embedded store's log. One keeps about two replaying shards busy.
     pub(crate) log_readers: usize,
     /// The threads that read its control store.
@@ -34,6 +43,10 @@ impl Pools {
     /// The sizes for a relay with this many shards.
     pub fn for_shards(shards: usize) -> Self {
         Self {
+            log_writers: shards.div_ceil(2).clamp(1, crate::segments::WRITERS_MAX),
+            log_sealers: shards.div_ceil(8).max(1),
+            id_readers: (shards / 2).max(4),
+            id_writers: (shards / 2).max(2),
             log_readers: (shards / 2).max(2),
             control_readers: (shards / 4).max(2),
             store_requests: 1024 * shards.max(4),

@@ -179,8 +179,8 @@ impl Routes {
 
 /// The [`Routes`] as the log's threads share them.
 ///
-/// It has a lock of its own, because an update can take long, and commits wait for the lock of the
-/// [view](super::view::View). A thread that needs both takes this one first.
+/// It has a lock of its own, because an update can take long, and a writer needs the lock of the
+/// [view](super::view::View) to begin a segment. A thread that needs both takes this one first.
 #[derive(Default)]
 pub(super) struct Catalog(RwLock<Routes>);
 

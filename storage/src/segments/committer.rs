@@ -13,8 +13,8 @@ use super::disk::DiskFile;
 use super::format::{COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD};
 use super::gathering::{Commit, Gathering};
 use super::index::SegmentVersion;
-use super::maintenance::{self, Task};
-use super::view::Hot;
+use super::maintenance::{self, Ended, Task};
+use super::view::{Hot, HotSegment, Usages};
 use super::writers::{Request, refuse};
 use super::{Core, Purpose};
 use crate::StoreError;
@@ -41,7 +41,7 @@ const IMPORTED_ENTRIES_MAX: usize = 1 << 15;
 /// On a full disk, a deletion ends the open segment if that holds records and has reached 1/`EARLY_END_DIVISOR` of the
 /// segment size, because only sealed segments can be compacted.
 const EARLY_END_DIVISOR: u64 = 16;
-/// With this many segments waiting to be sealed, a writer waits before it starts another.
+/// With this many segments waiting for its sealer, a writer waits before it starts another.
 const SEALING_BACKLOG_MAX: usize = 6;
 /// How long a commit waits for sealing to catch up before it fails.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,6 +76,8 @@ pub(super) struct Committer {
     pub(super) core: Arc<Core>,
     pub(super) writer: usize,
     pub(super) open: Option<Open>,
+    /// The open segment as readers see it.
+    pub(super) hot: Option<Arc<HotSegment>>,
     /// The number of this writer's last commit.
     pub(super) last_lsn: u64,
     pub(super) encoder: Encoder,
@@ -208,12 +210,11 @@ impl Committer {
             core.note_write_failure(&error);
             return Err(StoreError::NotCommitted);
         }
-        let Some(open) = &mut self.open else {
+        let (Some(open), Some(hot)) = (&mut self.open, &self.hot) else {
             return Err(StoreError::NotCommitted);
         };
 
         let at = open.of.length;
-        let number = open.of.number;
         // Commit numbers are never reused, even after a failure.
         let lsn = core.next_lsn();
         let batches: Vec<&Batch> = batches.iter().collect();
@@ -254,7 +255,7 @@ impl Committer {
         self.last_lsn = lsn;
         open.of.length = length;
         open.entries += contents.entries.len();
-        core.view.write().add(number, length, &contents);
+        hot.write().add(length, &contents);
         // Recovery uses `SYNCED` to detect lost commits, so even a durable commit is acknowledged only once it is
         // recorded there.
         if let Err(error) = core.synced.advance(self.writer, lsn) {
@@ -317,11 +318,11 @@ impl Committer {
         if !self.core.is_importing.load(Ordering::Relaxed) {
             return false;
         }
-        let view = self.core.view.read();
-        let Some(Hot { held, .. }) = view.hot.last() else {
+        let Some(hot) = &self.hot else {
             return false;
         };
 
+        let held = &hot.read().held;
         let is_large = held.record_bytes * super::placement::SMALL_DIVISOR >= self.core.options.segment_bytes;
         held.order.len() >= IMPORTED_STREAMS_MAX || (is_large && held.entries >= IMPORTED_ENTRIES_MAX)
     }
@@ -360,14 +361,17 @@ impl Committer {
         };
 
         // The segment's in-memory index, `held`, starts empty. It reuses a sealed segment's allocation if possible.
-        core.view.write().hot.push(Hot {
+        let hot = HotSegment::new(Hot {
             of: new.of,
             writer: self.writer,
             file: new.file.clone(),
             held: Arc::new(core.maintenance.take_memory_index()),
+            usage: Usages::new(),
         });
-        if let Some(old) = self.open.replace(new) {
-            core.maintenance.request(Task::Seal(old.of.number));
+        core.view.write().hot.push(hot.clone());
+        self.open = Some(new);
+        if let Some(old) = self.hot.replace(hot) {
+            core.maintenance.request(Task::Seal(Ended::of(&old)));
         }
         Ok(())
     }
@@ -380,7 +384,7 @@ impl Committer {
         // Only a failure during this wait counts. Another waiting writer may miss one this way, but still times out.
         core.maintenance.seal_failed.store(false, Ordering::Relaxed);
         loop {
-            let ready_to_seal = maintenance::complete(core);
+            let ready_to_seal = maintenance::backlog(core, self.writer);
             // To save memory, an import waits until all earlier segments are sealed, so that only one in-memory index
             // waits for sealing at a time. It stops insisting on that if sealing fails or is very slow.
             let is_frugal = core.is_importing.load(Ordering::Relaxed)
@@ -398,8 +402,8 @@ impl Committer {
             }
 
             // Request the sealing again, in case an earlier attempt has failed.
-            for number in &ready_to_seal {
-                core.maintenance.request(Task::Seal(*number));
+            for ended in ready_to_seal {
+                core.maintenance.request(Task::Seal(ended));
             }
             core.maintenance.wait_for_sealing();
         }

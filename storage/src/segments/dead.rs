@@ -52,7 +52,7 @@ pub(super) fn count_all(core: &Core, steps: &Steps<'_>) -> Result<(), Stopped> {
     // The hot segments come first, because a sealing moves their deletions to the catalog.
     let mut streams = Vec::new();
     for hot in &core.view.read().hot {
-        streams.extend(hot.held.deletes.keys());
+        streams.extend(hot.read().held.deletes.keys());
     }
     streams.extend(core.reader.catalog.partly_deleted());
 

@@ -8,7 +8,7 @@ use super::disk::DiskFile;
 use super::format::COMMIT_END;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::Instant;
 
 /// The memory of a direct write begins at a multiple of this many bytes, which suits every block size in use.
@@ -46,12 +46,6 @@ impl Default for Limits {
 /// A file's second descriptor, for direct writes. It is opened by the first of them.
 pub(super) type Descriptor = Option<Arc<dyn DiskFile>>;
 
-/// The level of the leaky bucket in [`Bypass`].
-struct Level {
-    bytes: u64,
-    measured_at: Instant,
-}
-
 /// Decides whether each write goes through the page cache or uses direct I/O. A leaky bucket detects a *flood*, a
 /// sustained high rate of writes, during which large writes bypass the cache.
 pub(super) struct Bypass {
@@ -59,7 +53,11 @@ pub(super) struct Bypass {
     /// The highest sustained write rate that still goes through the page cache. Writes fill the leaky bucket in
     /// `level`, and it leaks at this rate.
     cached_bytes_per_s: AtomicU64,
-    level: Mutex<Level>,
+    /// The bytes in the bucket.
+    level: AtomicU64,
+    created: Instant,
+    /// When the bucket last leaked, in microseconds since `created`.
+    leaked_at_us: AtomicU64,
     direct_bytes: AtomicU64,
 }
 
@@ -68,10 +66,9 @@ impl Bypass {
         Self {
             limits,
             cached_bytes_per_s: AtomicU64::new(CACHED_BYTES_PER_S),
-            level: Mutex::new(Level {
-                bytes: 0,
-                measured_at: Instant::now(),
-            }),
+            level: AtomicU64::new(0),
+            created: Instant::now(),
+            leaked_at_us: AtomicU64::new(0),
             direct_bytes: AtomicU64::new(0),
         }
     }
@@ -90,23 +87,24 @@ impl Bypass {
     /// Notes that this many bytes of records were read. Reads drain the leaky bucket, so that writes stay in the page
     /// cache as long as readers keep up with them.
     pub(super) fn was_read(&self, bytes: usize) {
-        let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        level.bytes = level.bytes.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ);
+        let drained =
+            |level: u64| (level > 0).then(|| level.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ));
+        let _ = self.level.fetch_update(Relaxed, Relaxed, drained);
     }
 
     /// Adds a write to the leaky bucket. Returns whether writes have exceeded the allowed rate by so much that this one
     /// should bypass the cache.
     fn is_flood(&self, bytes: usize, now: Instant) -> bool {
-        let mut level = self.level.lock().unwrap_or_else(PoisonError::into_inner);
-        let seconds = now.saturating_duration_since(level.measured_at).as_secs_f64();
+        let now_us = now.saturating_duration_since(self.created).as_micros() as u64;
+        let seconds = now_us.saturating_sub(self.leaked_at_us.fetch_max(now_us, Relaxed)) as f64 / 1e6;
         let rate = self.cached_bytes_per_s.load(Relaxed);
         let leaked = (seconds * rate as f64) as u64;
-        let filled = level.bytes.saturating_sub(leaked) + bytes as u64;
+        let filled = |level: u64| level.saturating_sub(leaked) + bytes as u64;
 
         // The bucket's level is capped, so that writes return to the cache soon after even a long flood has ended.
-        level.bytes = filled.min(2 * self.limits.burst_bytes);
-        level.measured_at = now;
-        filled > self.limits.burst_bytes && rate != u64::MAX
+        let capped = |level| Some(filled(level).min(2 * self.limits.burst_bytes));
+        let (Ok(level) | Err(level)) = self.level.fetch_update(Relaxed, Relaxed, capped);
+        filled(level) > self.limits.burst_bytes && rate != u64::MAX
     }
 
     /// Like [`DiskFile::write_at`]. The write goes through the page cache, even in a flood, unless the memory address

@@ -50,11 +50,11 @@ impl LogEraser {
         // with deletions. With several writers (`has_spilled`), the record may be in another writer's open segment, so
         // every unsealed segment with records must end.
         let has_spilled = core.has_spilled.load(Ordering::Relaxed);
-        let ends = |hot: &&Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
+        let ends = |hot: &Hot| !hot.held.deletes.is_empty() || (has_spilled && hot.held.entries > 0);
         let ending: Vec<(u64, usize)> = {
             let view = core.view.read();
-            let hot = view.hot.iter().filter(ends);
-            hot.map(|hot| (hot.of.number, hot.writer)).collect()
+            let hot = view.hot.iter().filter(|hot| ends(&hot.read()));
+            hot.map(|hot| (hot.number, hot.writer)).collect()
         };
 
         for &(number, writer) in &ending {
@@ -108,7 +108,7 @@ impl LogEraser {
 
 /// Runs an erasure pass, and answers these callers.
 pub(super) fn serve(core: &Core, steps: &Steps<'_>, waiters: Vec<Waiter>) {
-    let unsealed: Vec<u64> = core.view.read().hot.iter().map(|hot| hot.of.number).collect();
+    let unsealed: Vec<u64> = core.view.read().hot.iter().map(|hot| hot.number).collect();
     let result = pass(core, steps).map_err(|stopped| {
         maintenance::report(&stopped, "deleted records could not be erased from the log");
         match stopped {

@@ -5,7 +5,7 @@
 
 use super::catalog::Catalog;
 use super::reader::Reader;
-use super::view::Shared;
+use super::view::{HotSegment, Shared, View};
 use super::{Core, SegmentLog, manifest};
 use crate::log::internal::Outline;
 use crate::log::{IndexEntry, Record};
@@ -53,8 +53,13 @@ impl SegmentLog {
         let routes = self.core.reader.catalog.read();
         let catalog = Catalog::new(routes.clone());
         let view = self.core.view.read();
+        let unsealed = view.lock_hot();
+        let copy = View {
+            hot: unsealed.iter().cloned().map(HotSegment::new).collect(),
+            sealed: view.sealed.clone(),
+        };
         let frozen = FrozenLog {
-            reader: Reader::new(Arc::new(Shared::new(view.clone())), catalog),
+            reader: Reader::new(Arc::new(Shared::new(copy)), catalog),
             origin: self.origin(),
             _kept_free: kept_free,
         };
@@ -121,7 +126,7 @@ impl FrozenLog {
         realm: &RealmId,
         scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
     ) -> Result<u64, StoreError> {
-        match self.reader.view.read().usage.get(realm) {
+        match self.reader.view.read().lock_hot().usage(realm) {
             Some(usage) => Ok(usage.bytes),
             None => manifest::scanned_usage(scan, realm),
         }
@@ -135,8 +140,8 @@ impl FrozenLog {
         scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
     ) -> Result<Vec<(RealmId, u64)>, StoreError> {
         let view = self.reader.view.read();
-        let later = view.usage.iter().filter(|(realm, _)| Some(*realm) > after);
-        let recent = later.map(|(realm, usage)| (realm.clone(), usage.bytes));
+        let unsealed = view.lock_hot();
+        let recent = unsealed.usages(after).map(|(realm, usage)| (realm, usage.bytes));
         manifest::usages(scan, recent.collect(), after, max)
     }
 }

@@ -3,10 +3,10 @@
 //! resumes after the last one. The realms' usage is written last.
 
 use super::disk::Disk;
+use super::files::Files;
 use super::manifest::{self, Change, State};
 use super::recover::{damaged, io_error, number_of};
 use super::rewrite::{Finished, Rewriter};
-use super::view::Files;
 use crate::RealmId;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;

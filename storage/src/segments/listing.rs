@@ -67,10 +67,10 @@ impl Reader {
         let rest = (from, Bound::Unbounded);
         let routes = self.catalog.read();
         let view = self.view.read();
+        let unsealed = view.lock_hot();
 
         let sealed = routes.range(from).next().map(|(stream, _)| stream);
-        let hot = view
-            .hot
+        let hot = unsealed
             .iter()
             .filter_map(|hot| hot.held.order.range(rest).next());
         hot.chain(sealed).min().copied()

@@ -4,14 +4,14 @@ use super::catalog::{Extent, Route};
 use super::cursor::{Cursor, Source};
 use super::format::Entry;
 use super::ranges::Ranges;
-use super::view::{Hot, View};
+use super::view::{Hot, HotView};
 use crate::stream::Stream;
 
 /// One stream at one point in time. The catalog and the view stay locked while this exists.
 pub(super) struct StreamView<'a> {
     pub(super) stream: Stream,
     pub(super) route: &'a Route,
-    pub(super) view: &'a View,
+    pub(super) unsealed: &'a HotView<'a>,
 }
 
 impl StreamView<'_> {
@@ -135,7 +135,7 @@ impl StreamView<'_> {
     /// Like [`Route::extents_from`], without a segment that is being sealed. That is in the catalog while it is still
     /// hot, and its records must not be found twice.
     pub(super) fn extents_from(&self, from: u64) -> impl Iterator<Item = &Extent> {
-        let is_hot = |number| self.view.hot.iter().any(|hot| hot.of.number == number);
+        let is_hot = |number| self.unsealed.iter().any(|hot| hot.of.number == number);
         self.route
             .extents_from(from)
             .filter(move |extent| !is_hot(extent.segment.of.number))
@@ -143,13 +143,13 @@ impl StreamView<'_> {
 
     /// The stream's entries in each hot segment.
     pub(super) fn hot(&self) -> impl Iterator<Item = (&Hot, &[Entry])> {
-        let segments = self.view.hot.iter();
+        let segments = self.unsealed.iter();
         segments.filter_map(|hot| Some((hot, &hot.held.streams.get(&self.stream)?[..])))
     }
 
     /// The stream's deletions in the sealed segments, and in each hot one.
     fn deletions(&self) -> impl Iterator<Item = &Ranges> {
-        let segments = self.view.hot.iter();
+        let segments = self.unsealed.iter();
         let hot = segments.filter_map(|hot| hot.held.deletes.get(&self.stream));
         self.route.deleted().into_iter().chain(hot)
     }

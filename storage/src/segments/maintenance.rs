@@ -1,20 +1,17 @@
-//! The thread that does the writers' slow work for them. It preallocates a writer's next segment, and seals full ones: it
-//! writes the index file, and lists the segment in the manifest and the catalog. It has a low priority and pauses between
-//! steps. Writers wait when too many segments are unsealed, so compactions have [their own thread](super::compactor).
+//! The *sealers*: the threads that do the writers' slow work for them. Each serves a few writers, for which it
+//! preallocates the next segment and [seals](super::seal) full ones. It has a low priority and pauses between steps.
+//! Writers wait when too many segments are unsealed, so compactions have [their own thread](super::compactor).
 
 use super::committer::Open;
 use super::compactor::Waiters;
-use super::index::{self, MemoryIndex, SegmentVersion, Summary};
-use super::manifest::{Change, State};
-use super::view::{Hot, Sealed};
-use super::{Core, Purpose};
-use super::{compact, dead, direct};
+use super::index::MemoryIndex;
+use super::view::HotSegment;
+use super::{Core, Purpose, compact, seal};
 use crate::StoreError;
 use crate::internal::pace::Pace;
+use crate::internal::pools::Pools;
 use crate::wake_queue::{Parked, WakeQueue};
-use std::cell::Cell;
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,21 +23,19 @@ const NICENESS: i32 = 10;
 /// Minimum preallocation of a spare segment. After a failed write, the log creates a spare segment to test whether
 /// writes work again, and that test must fail on a disk that is still full.
 const PROBE_BYTES: u64 = 1 << 20;
-/// An index encoding buffer larger than this is freed after use.
-const INDEX_BYTES_KEPT: usize = 32 << 20;
 /// Index buffers are kept for reuse by the next segment only while segments fill up in less than this time.
 const BUSY_SEGMENT: Duration = Duration::from_secs(20);
 /// Sealing normally pauses between its steps, to leave the CPU to other threads. It stops pausing while more than this
-/// many segments wait to be sealed.
+/// many segments wait for the sealer.
 const THROTTLED_BACKLOG_MAX: usize = 2;
 /// Sealing pauses as long as each step took, up to 5 ms, so that it works about half of the time.
 const PACE: Pace = Pace::pausing(1).at_most_ms(5);
 
-/// A task for the maintenance thread.
+/// A task for a sealer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
-    /// Seal the full segment with this number.
-    Seal(u64),
+    /// Seal this segment, and its writer's earlier ones.
+    Seal(Ended),
     /// Create a spare segment, to be used next, for the writer with this number. It is requested when the writer's open
     /// segment is half full, and after a failed write, to test whether writes work again.
     NextSegment(usize),
@@ -49,9 +44,33 @@ pub(super) enum Task {
     Compact,
 }
 
-/// The maintenance thread's task queue and shared state.
+/// Names a hot segment that gets no further commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ended {
+    writer: usize,
+    number: u64,
+}
+
+impl Ended {
+    pub(super) fn of(segment: &HotSegment) -> Self {
+        Self {
+            writer: segment.writer,
+            number: segment.number,
+        }
+    }
+}
+
+/// One sealer's queue and memory.
+struct Sealer {
+    tasks: WakeQueue<Task, Parked>,
+    /// The buffer in which index files are encoded. Whichever thread seals a segment of this sealer's writers holds the
+    /// lock throughout, so that none is sealed twice.
+    buffer: Mutex<Vec<u8>>,
+}
+
+/// The sealers' queues and shared state.
 pub(super) struct Maintenance {
-    pub(super) tasks: WakeQueue<Task, Parked>,
+    sealers: Vec<Sealer>,
     /// Per writer: its spare segment, once that is ready.
     next_segments: Mutex<HashMap<usize, Open>>,
     /// Per writer: whether a spare segment has been requested.
@@ -67,8 +86,6 @@ pub(super) struct Maintenance {
     seal_wait: Mutex<()>,
     /// Emptied in-memory indexes of sealed segments, for reuse by new ones.
     held: Mutex<Vec<MemoryIndex>>,
-    /// The buffer in which index files are encoded.
-    index: Mutex<Vec<u8>>,
     last_sealed: Mutex<Instant>,
 }
 
@@ -78,11 +95,17 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Maintenance {
-    pub(super) fn new(writers: usize) -> Self {
-        Self {
+    pub(super) fn new(pools: Pools) -> Self {
+        let writers = pools.log_writers;
+        let sealer = |_| Sealer {
             // The queue needs little room. Each writer has about two tasks in it at a time, one to create a spare
-            // segment and one to seal a segment. `Compact` is queued only once.
-            tasks: WakeQueue::new(64 + 16 * writers, [Parked::default()]),
+            // segment and one to seal a segment. `Compact` is queued only once. A start may find the segments of more
+            // writers than it has itself.
+            tasks: WakeQueue::new(16 * super::WRITERS_MAX, [Parked::default()]),
+            buffer: Mutex::default(),
+        };
+        Self {
+            sealers: (0..pools.log_sealers).map(sealer).collect(),
             next_segments: Mutex::default(),
             next_segment_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
             compaction_wanted: AtomicBool::new(false),
@@ -91,18 +114,29 @@ impl Maintenance {
             seal_attempted: Condvar::new(),
             seal_wait: Mutex::default(),
             held: Mutex::default(),
-            index: Mutex::default(),
             last_sealed: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// The number of a writer's sealer. The first writers are the busiest, so neighbours have different ones.
+    fn sealer_of(&self, writer: usize) -> usize {
+        writer % self.sealers.len()
+    }
+
+    /// Wakes all sealers, so that they see that the log is closing.
+    pub(super) fn wake_all(&self) {
+        for sealer in &self.sealers {
+            sealer.tasks.wake_all();
         }
     }
 
     /// Queues a task. If the queue is full the task is dropped: a later commit or the next start requests it again.
     pub(super) fn request(&self, task: Task) {
         // `NextSegment` and `Compact` have a flag that keeps them from being queued twice.
-        let flag = match task {
-            Task::Seal(_) => None,
-            Task::NextSegment(writer) => self.next_segment_wanted.get(writer),
-            Task::Compact => Some(&self.compaction_wanted),
+        let (sealer, flag) = match task {
+            Task::Seal(ended) => (self.sealer_of(ended.writer), None),
+            Task::NextSegment(writer) => (self.sealer_of(writer), self.next_segment_wanted.get(writer)),
+            Task::Compact => (0, Some(&self.compaction_wanted)),
         };
         if let Some(flag) = flag
             && (flag.load(Ordering::Relaxed) || flag.swap(true, Ordering::Relaxed))
@@ -110,7 +144,7 @@ impl Maintenance {
             return;
         }
 
-        if self.tasks.push(task).is_err()
+        if self.sealers[sealer].tasks.push(task).is_err()
             && let Some(flag) = flag
         {
             flag.store(false, Ordering::Relaxed);
@@ -145,12 +179,11 @@ impl Maintenance {
     }
 
     /// Keeps a sealed segment's in-memory index for reuse by a new segment, if nothing else refers to it. A log whose
-    /// segments take longer than `BUSY_SEGMENT` to fill frees that memory instead.
-    fn recycle_memory_index(&self, held: Arc<MemoryIndex>) {
-        let mut last_sealed = lock(&self.last_sealed);
-        let previous_sealing = std::mem::replace(&mut *last_sealed, Instant::now());
+    /// segments take longer than `BUSY_SEGMENT` to fill frees that memory instead, and the sealer's `buffer` too.
+    fn recycle_memory_index(&self, held: Arc<MemoryIndex>, buffer: &mut Vec<u8>) {
+        let previous_sealing = std::mem::replace(&mut *lock(&self.last_sealed), Instant::now());
         if previous_sealing.elapsed() > BUSY_SEGMENT {
-            *lock(&self.index) = Vec::new();
+            *buffer = Vec::new();
             return;
         }
 
@@ -174,9 +207,9 @@ impl Maintenance {
     }
 }
 
-/// The thread's main loop.
-pub(super) fn run(core: &Arc<Core>) {
-    let tasks = &core.maintenance.tasks;
+/// The main loop of the sealer with this number.
+pub(super) fn run(core: &Core, sealer: usize) {
+    let tasks = &core.maintenance.sealers[sealer].tasks;
     tasks.waker(0).register();
     lower_priority(core);
 
@@ -203,18 +236,24 @@ pub(super) fn lower_priority(core: &Core) {
     }
 }
 
-fn perform(core: &Arc<Core>, task: Task) {
+fn perform(core: &Core, task: Task) {
     let maintenance = &core.maintenance;
     match task {
-        // Also seal the other full segments, whose requests may have been dropped by a full queue.
-        Task::Seal(number) => note_sealing(core, seal_up_to(core, number).and_then(|()| seal_complete(core))),
+        Task::Seal(ended) => {
+            // Also seal the other full segments, for which an earlier attempt may have failed.
+            let sealed = seal_up_to(core, ended);
+            note_sealing(
+                core,
+                sealed.and_then(|()| seal_each(core, backlog(core, ended.writer))),
+            );
+        }
         Task::NextSegment(writer) => create_spare_segment(core, writer),
         Task::Compact => {
             maintenance.compaction_wanted.store(false, Ordering::Relaxed);
             let waiters = std::mem::take(&mut *lock(&maintenance.waiters));
 
             maintenance.seal_failed.store(false, Ordering::Relaxed);
-            note_sealing(core, seal_complete(core));
+            note_sealing(core, seal_each(core, complete(core)));
             core.compactor.wake(waiters);
         }
     }
@@ -252,25 +291,29 @@ fn create_spare_segment(core: &Core, writer: usize) {
     }
 }
 
-/// The numbers of the segments that are ready to be sealed: each writer's unsealed segments, except the newest, which
-/// it is still writing.
-pub(super) fn complete(core: &Core) -> Vec<u64> {
+/// The segments that are ready to be sealed: each writer's unsealed segments, except the newest, which it is still
+/// writing.
+fn complete(core: &Core) -> Vec<Ended> {
     let view = core.view.read();
-    let has_later = |hot: &&Hot| {
-        let mut others = view.hot.iter();
-        others.any(|other| other.writer == hot.writer && other.of.number > hot.of.number)
-    };
-    view.hot
-        .iter()
-        .filter(has_later)
-        .map(|hot| hot.of.number)
-        .collect()
+    let mut newest = [0; super::WRITERS_MAX];
+    for hot in &view.hot {
+        newest[hot.writer] = newest[hot.writer].max(hot.number);
+    }
+
+    let ended = view.hot.iter().filter(|hot| hot.number < newest[hot.writer]);
+    ended.map(|hot| Ended::of(hot)).collect()
 }
 
-fn seal_complete(core: &Arc<Core>) -> Result<(), StoreError> {
-    complete(core)
-        .into_iter()
-        .try_for_each(|number| seal_up_to(core, number))
+/// The segments that wait for this writer's sealer.
+pub(super) fn backlog(core: &Core, writer: usize) -> Vec<Ended> {
+    let sealer = core.maintenance.sealer_of(writer);
+    let mut waiting = complete(core);
+    waiting.retain(|ended| core.maintenance.sealer_of(ended.writer) == sealer);
+    waiting
+}
+
+fn seal_each(core: &Core, segments: Vec<Ended>) -> Result<(), StoreError> {
+    segments.into_iter().try_for_each(|ended| seal_up_to(core, ended))
 }
 
 /// Logs why a compaction stopped, unless the reason is that the log is closing.
@@ -282,135 +325,23 @@ pub(super) fn report(stopped: &compact::Stopped, what: &str) {
 
 /// Seals a segment, and first any earlier unsealed segments of its writer. The order matters because the manifest
 /// records only each writer's newest sealed segment, which implies that all earlier ones are sealed.
-fn seal_up_to(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
-    let mut numbers: Vec<u64> = {
-        let view = core.view.read();
-        let Some(last) = view.hot.iter().find(|hot| hot.of.number == number) else {
-            return Ok(());
-        };
-        let earlier = |hot: &&Hot| hot.writer == last.writer && hot.of.number <= number;
-        view.hot.iter().filter(earlier).map(|hot| hot.of.number).collect()
-    };
-    numbers.sort_unstable();
-    numbers.into_iter().try_for_each(|number| seal(core, number))
-}
+fn seal_up_to(core: &Core, last: Ended) -> Result<(), StoreError> {
+    let maintenance = &core.maintenance;
+    let mut buffer = lock(&maintenance.sealers[maintenance.sealer_of(last.writer)].buffer);
 
-/// Truncates a full segment, writes its index file, and lists it in the manifest.
-fn seal(core: &Arc<Core>, number: u64) -> Result<(), StoreError> {
-    let io = |error: std::io::Error| {
-        tracing::error!(%error, number, "sealing a segment failed");
-        StoreError::Unknown
-    };
-    let found = {
-        let view = core.view.read();
-        let hot = view.hot.iter().find(|hot| hot.of.number == number);
-        hot.map(|hot| (hot.of, hot.writer, hot.file.clone(), hot.held.clone()))
-    };
-    let Some((version, writer, file, memory_index)) = found else {
-        return Ok(());
-    };
-    if core.health.has_failed() {
-        return Err(StoreError::NotCommitted);
-    }
+    let mut segments = core.view.read().hot.clone();
+    segments.retain(|hot| hot.writer == last.writer && hot.number <= last.number);
+    segments.sort_unstable_by_key(|hot| hot.number);
 
-    file.set_length(version.length).map_err(io)?;
-    // A failed sync is fatal: a retry could succeed although the data was lost.
-    if let Err(error) = file.sync() {
-        core.health.fail();
-        return Err(io(error));
-    }
-
-    let path = core.files.index_path(number);
-    write_index(core, &path, &memory_index, &version).map_err(io)?;
-    let index = core.files.disk.open(&path).map_err(io)?;
-    let summary = Summary::read(&*index, &version)
-        .map_err(io)?
-        .ok_or(StoreError::Damaged)?;
-    let table = summary.table(&*index)?;
-
-    // Recovery does not read sealed segments, so the usages that this segment's commits have set must be saved in the
-    // manifest. All unsaved usages are saved with them.
-    let mut change = Change::default();
-    let usage: Vec<_> = {
-        let view = core.view.read();
-        view.usage
-            .iter()
-            .map(|(realm, usage)| (realm.clone(), *usage))
-            .collect()
-    };
-    for (realm, saved) in &usage {
-        change.usage(realm, saved.lsn, saved.bytes);
-    }
-    let state = State::Sealed {
-        writer: writer as u64,
-        salt: version.salt,
-        length: version.length,
-        last_lsn: summary.last_lsn,
-    };
-    change.set(number, state);
-
-    // Recovery needs the writer's last commit number even after a compaction has removed this segment's entry.
-    let has_commits = summary.last_lsn > 0;
-    if has_commits {
-        change.wrote(writer as u32, number, summary.last_lsn);
-    }
-    change.commit(&*core.control)?;
-
-    let mut sealed = Sealed::new(version, summary, &table, core.files.clone());
-    // Reads and snapshots may still hold this handle, and `release` must not shrink the file while they do.
-    sealed.hot_file = Some(Arc::downgrade(&file));
-    let sealed = Arc::new(sealed);
-    let began = Cell::new(Instant::now());
-    core.reader.catalog.add(&sealed, &table, &|| {
-        throttle(core, began.get());
-        began.set(Instant::now());
-    });
-    dead::count_at_sealing(&core.reader, &sealed, &memory_index);
-
-    let mut view = core.view.write();
-    view.switch(&[number], [sealed]);
-    // The manifest now has these usages, so they are dropped from memory, except those that a later commit has changed
-    // meanwhile.
-    for (realm, saved) in usage {
-        if view
-            .usage
-            .get(&realm)
-            .is_some_and(|newest| newest.lsn == saved.lsn)
-        {
-            view.usage.remove(&realm);
+    for segment in segments {
+        let index = seal::seal(core, segment, &mut buffer, &|began| {
+            throttle(core, last.writer, began)
+        })?;
+        // Recycling keeps each stream's allocation for the next segment. That is of no use in an import, which writes
+        // different streams to each segment.
+        if !core.is_importing.load(Ordering::Relaxed) {
+            maintenance.recycle_memory_index(index, &mut buffer);
         }
-    }
-    core.compactor.was_sealed(table.records.len());
-    drop(view);
-
-    // Recycling keeps each stream's allocation for the next segment. That is of no use in an import, which writes
-    // different streams to each segment.
-    if !core.is_importing.load(Ordering::Relaxed) {
-        core.maintenance.recycle_memory_index(memory_index);
-    }
-    Ok(())
-}
-
-/// Encodes a segment's index and writes it to `path`, in synced pieces with pauses between them.
-fn write_index(core: &Core, path: &Path, held: &MemoryIndex, of: &SegmentVersion) -> std::io::Result<()> {
-    let pause = |began| throttle(core, began);
-    let mut bytes = lock(&core.maintenance.index);
-    index::encode_into(&mut bytes, held, of, &pause);
-
-    index::write_with(&*core.files.disk, path, |file| {
-        let mut descriptor = None;
-        for (n, piece) in direct::align(&mut bytes).chunks(index::SYNC_BYTES).enumerate() {
-            let began = Instant::now();
-            let at = (n * index::SYNC_BYTES) as u64;
-            core.bypass.write_at(file, &mut descriptor, piece, at)?;
-            file.sync()?;
-            pause(began);
-        }
-        Ok(())
-    })?;
-
-    if bytes.capacity() > INDEX_BYTES_KEPT {
-        *bytes = Vec::new();
     }
     Ok(())
 }
@@ -418,11 +349,11 @@ fn write_index(core: &Core, path: &Path, held: &MemoryIndex, of: &SegmentVersion
 /// Pauses after the step that started at `began`, unless sealing is falling behind or the
 /// log is closing. When all cores are busy, a thread that never sleeps keeps its core for milliseconds and delays the
 /// others.
-fn throttle(core: &Core, began: Instant) {
+fn throttle(core: &Core, writer: usize, began: Instant) {
     if !core.options.is_paced {
         return;
     }
-    let is_behind = complete(core).len() > THROTTLED_BACKLOG_MAX;
+    let is_behind = backlog(core, writer).len() > THROTTLED_BACKLOG_MAX;
     if !is_behind && !core.closed() && !core.is_importing.load(Ordering::Relaxed) {
         PACE.pause_after(began.elapsed());
     }

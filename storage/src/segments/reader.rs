@@ -12,7 +12,7 @@ use crate::StoreError;
 use crate::log::{IndexEntry, Record};
 use crate::stream::Stream;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Which records a read returns if some of them are damaged.
@@ -29,12 +29,14 @@ enum OnDamage {
 pub(super) struct Reader {
     pub(super) view: Arc<Shared>,
     pub(super) catalog: Catalog,
-    /// Number of indexes rebuilt so far. Locked during a rebuild.
-    mended: Mutex<u64>,
+    /// Number of indexes rebuilt so far.
+    mended: AtomicU64,
+    /// Locked during a rebuild.
+    mending: Mutex<()>,
     is_damaged: AtomicBool,
     /// How often a stream has been looked up.
     #[cfg(test)]
-    pub(super) visited: std::sync::atomic::AtomicU64,
+    pub(super) visited: AtomicU64,
 }
 
 impl Reader {
@@ -53,7 +55,7 @@ impl Reader {
 
     /// Runs a read. If it meets a damaged index, rebuilds the index and retries.
     pub(super) fn ask<T>(&self, read: impl Fn(&Self) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        let mut before = *self.mended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = self.mended.load(Ordering::Acquire);
         let mut result = read(self);
         while matches!(result, Err(StoreError::Damaged)) {
             let mended = self.rebuild_indexes();
@@ -72,14 +74,14 @@ impl Reader {
 
     /// Rebuilds the indexes that reads found damaged. Returns the number rebuilt since the start, by any thread.
     fn rebuild_indexes(&self) -> u64 {
-        let mut mended = self.mended.lock().unwrap_or_else(PoisonError::into_inner);
+        let _mending = self.mending.lock().unwrap_or_else(PoisonError::into_inner);
         let sealed = self.view.read().sealed.clone();
         for segment in sealed.iter().filter(|segment| segment.wants_index()) {
             if segment.rebuild_index() {
-                *mended += 1;
+                self.mended.fetch_add(1, Ordering::Release);
             }
         }
-        *mended
+        self.mended.load(Ordering::Acquire)
     }
 
     /// Removes the damaged records, which are `None`. With `ReturnPrefix`, it also removes all records after the first
@@ -173,10 +175,11 @@ impl Reader {
         let routes = self.catalog.read();
         let empty = Route::default();
         let route = routes.get(&stream).unwrap_or(&empty);
+        let view = self.view.read();
         look(StreamView {
             stream,
             route,
-            view: &self.view.read(),
+            unsealed: &view.lock_hot(),
         })
     }
 }

@@ -5,12 +5,13 @@
 
 use super::catalog::Catalog;
 use super::disk::DiskFile;
+use super::files::Files;
 use super::format::{Commit, Contents, SEGMENT_HEAD, SegmentHead};
 use super::index::{self, MemoryIndex, SegmentVersion, Summary, Table};
 use super::manifest;
 use super::scan::{ListedSegment, Scanned, Unacknowledged, scan_log};
 use super::synced::{Synced, WRITERS_MAX};
-use super::view::{Files, Sealed, View};
+use super::view::{Sealed, View};
 use crate::RealmId;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;

@@ -9,7 +9,6 @@ use crate::log::{IndexEntry, Record};
 use crate::stream::{Kind, Listed, Part, Stream};
 use crate::{Done, RealmId, StoreError};
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// These methods follow the contracts of [`crate::Store`].
@@ -69,20 +68,19 @@ impl SegmentLog {
             // The usages in memory are read before those in the manifest. Sealing moves them from memory to the
             // manifest, so the other order could miss one.
             let view = reader.view.read();
-            let rest = (after.clone().map_or(Unbounded, Excluded), Unbounded);
 
             // A usage of 0 is not listed, so it does not count towards `max`. It is still kept, to override an older
             // value in the manifest.
             let mut recent = BTreeMap::new();
             let mut non_zero = 0;
-            for (realm, usage) in view.usage.range(rest) {
+            for (realm, usage) in view.lock_hot().usages(after.as_ref()) {
                 if usage.bytes > 0 {
                     non_zero += 1;
                 }
                 if non_zero > max {
                     break;
                 }
-                recent.insert(realm.clone(), usage.bytes);
+                recent.insert(realm, usage.bytes);
             }
             drop(view);
 
@@ -119,9 +117,9 @@ impl SegmentLog {
     }
 
     pub(crate) fn usage(&self, realm: RealmId, done: Done<u64>) {
-        let known = self.core.view.read().usage.get(&realm).map(|usage| usage.bytes);
+        let known = self.core.view.read().lock_hot().usage(&realm);
         match known {
-            Some(bytes) => self.ask(move |_| Ok(bytes), done),
+            Some(usage) => self.ask(move |_| Ok(usage.bytes), done),
             None => manifest::usage(&*self.core.control, &realm, done),
         }
     }

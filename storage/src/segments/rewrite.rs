@@ -2,11 +2,12 @@
 //! are removed.
 
 use super::disk::{DiskFile, write_paced};
+use super::files::Files;
 use super::format::{Encoder, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::index::{self, MemoryIndex, SegmentVersion, Summary, Table};
 use super::manifest::{REWRITTEN, State};
 use super::ranges::Ranges;
-use super::view::{Files, Sealed};
+use super::view::Sealed;
 use crate::segments::Batch;
 use crate::stream::{Append, Stream};
 use std::io;

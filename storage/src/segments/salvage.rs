@@ -5,12 +5,12 @@
 //! in memory, and each workspace's usage is recomputed from them.
 
 use super::disk::Disk;
+use super::files::Files;
 use super::format::{ALIGN, Commit, Entry, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::import::{Origin, Records};
 use super::manifest::{self, Manifest, State, Usage};
 use super::ranges::Ranges;
 use super::recover::{io_error, read_all, segment_paths};
-use super::view::Files;
 use crate::RealmId;
 use crate::control::DirectoryKind;
 use crate::report::OpenError;

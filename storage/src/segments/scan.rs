@@ -7,12 +7,13 @@
 //! damage, and the log does not open.
 
 use super::disk::DiskFile;
+use super::files::Files;
 use super::format::{SEGMENT_HEAD, SegmentKind};
 use super::index::{SegmentVersion, Summary};
 use super::manifest::{self, Change, State};
 use super::recover::{damaged, head_of, io_error, number_of, read_all, scan};
 use super::synced::{Synced, WRITERS_MAX};
-use super::view::{Files, Hot, View};
+use super::view::{Hot, HotSegment, Usages, View};
 use crate::RealmId;
 use crate::report::OpenError;
 use crate::segments::ManifestStore;
@@ -189,10 +190,11 @@ pub(super) fn scan_log(
     // A realm's usage (its total stored bytes) is read from the manifest unless the view has one. So the view may keep
     // only those usages that are from a later commit than the manifest's.
     let is_newer = |realm: &RealmId, lsn: u64| listed.usage.get(realm).is_none_or(|saved| saved.lsn < lsn);
-    scanned
-        .view
-        .usage
-        .retain(|realm, usage| is_newer(realm, usage.lsn));
+    for hot in &scanned.view.hot {
+        hot.write()
+            .usage
+            .retain(|realm, usage| is_newer(realm, usage.lsn));
+    }
     let saved = listed.usage.values().map(|usage| usage.lsn).max();
     scanned.last_lsn = scanned.last_lsn.max(saved.unwrap_or_default());
 
@@ -339,9 +341,9 @@ impl Scanned {
                     torn_at,
                 },
             );
+            let mut usage = Usages::new();
             for (lsn, realm, bytes) in scan.usage {
-                let known = self.view.usage.entry(realm).or_default();
-                known.update(lsn, bytes);
+                usage.entry(realm).or_default().update(lsn, bytes);
             }
 
             let of = SegmentVersion {
@@ -350,12 +352,13 @@ impl Scanned {
                 salt: head.salt,
                 length: at as u64,
             };
-            self.view.hot.push(Hot {
+            self.view.hot.push(HotSegment::new(Hot {
                 of,
                 writer,
                 file,
                 held: Arc::new(scan.held),
-            });
+                usage,
+            }));
         }
 
         // Only a writer's last commit can be torn, so no later segment of that writer, sealed or not, may hold commits.
@@ -376,11 +379,12 @@ impl Scanned {
     /// Lists each writer's last segment as open for further commits, or for truncation if its tail is torn.
     fn resume_or_truncate(&mut self, last: LastSegments) {
         for (writer, segment) in last {
-            let Some(hot) = self.view.hot.iter().find(|hot| hot.of.number == segment.number) else {
+            let Some(hot) = self.view.hot.iter().find(|hot| hot.number == segment.number) else {
                 continue;
             };
             if let Some(at) = segment.torn_at {
-                self.torn_tails.push((segment.path, hot.file.clone(), at as u64));
+                self.torn_tails
+                    .push((segment.path, hot.read().file.clone(), at as u64));
             } else {
                 self.open.insert(writer, segment.number);
             }

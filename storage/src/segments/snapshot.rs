@@ -7,12 +7,13 @@
 
 use super::SegmentLog;
 use super::disk::{Disk, DiskFile};
+use super::files::Files;
 use super::format::SEGMENT_HEAD;
 use super::index::SegmentVersion;
 use super::manifest::{self, Change, REWRITTEN, State, Usage};
 use super::recover::io_error;
 use super::synced::Synced;
-use super::view::{Files, Sealed};
+use super::view::Sealed;
 use crate::RealmId;
 use crate::internal::pace::Pace;
 use crate::report::OpenError;
@@ -54,7 +55,8 @@ impl SegmentLog {
     /// it must be quick.
     pub(crate) fn snapshot<T>(&self, also: impl FnOnce() -> T) -> (LogSnapshot, T) {
         let view = self.core.view.read();
-        let prefixes = view.hot.iter().filter(|hot| hot.of.length > SEGMENT_HEAD as u64);
+        let unsealed = view.lock_hot();
+        let prefixes = unsealed.iter().filter(|hot| hot.of.length > SEGMENT_HEAD as u64);
         let snapshot = LogSnapshot {
             store: self.core.store,
             files: self.core.files.clone(),
@@ -67,7 +69,7 @@ impl SegmentLog {
                     file: hot.file.clone(),
                 })
                 .collect(),
-            usage: view.usage.clone(),
+            usage: unsealed.usages(None).collect(),
         };
         (snapshot, also())
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 const NAME: &str = "SYNCED";
 /// Number of entries in the file, and so the most writers.
-pub(super) const WRITERS_MAX: usize = 64;
+pub(crate) const WRITERS_MAX: usize = 64;
 const ENTRY_BYTES: usize = 16;
 const BYTES: usize = WRITERS_MAX * ENTRY_BYTES;
 

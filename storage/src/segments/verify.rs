@@ -3,12 +3,12 @@
 //! relay repairs by itself, such as a torn tail or a bad index.
 
 use super::disk::Disk;
+use super::files::Files;
 use super::format::{Commit, SEGMENT_HEAD, SegmentHead, SegmentKind};
 use super::index::{self, SegmentVersion};
 use super::manifest::{self, Manifest, State};
 use super::recover::{Scan, read_all, scan, segment_paths, without_advice};
 use super::scan::scan_log;
-use super::view::Files;
 use crate::report::{Damage, Findings, OpenError};
 use crate::segments::ManifestStore;
 use crate::zeros::is_zero;

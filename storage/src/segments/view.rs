@@ -1,8 +1,9 @@
 //! The [`View`]: the segments that readers see, both hot (indexed in memory) and sealed (indexed in a file). It holds
-//! only durable data, and changes under one lock when a commit completes or segments are sealed or compacted. A replaced
-//! segment's files stay until its last reader lets go. [`Files`] names the log's files and caches the open ones.
+//! only durable data. The list of segments changes under one lock, when one is begun, sealed or compacted. A commit locks
+//! only its own segment. A replaced segment's files stay until its last reader lets go.
 
-use super::disk::{Disk, DiskFile};
+use super::disk::DiskFile;
+use super::files::Files;
 use super::format::Contents;
 use super::index::{MemoryIndex, SegmentVersion, Summary, Table};
 use super::manifest::Usage;
@@ -12,19 +13,38 @@ use crate::report::OpenError;
 use crate::stream::Stream;
 use crate::{RealmId, StoreError};
 use std::collections::{BTreeMap, HashMap};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
-/// The most files of sealed segments that are kept open. The transport leaves up to 512 descriptors unused by client
-/// sockets, and fjall keeps up to 128 of those open for its own files.
-///
-/// The cache is not divided between workspaces, because a segment holds the records of all of them, and a miss only
-/// means opening the file again.
-const OPEN_FILES_MAX: usize = 128;
-
 /// A segment whose index is in memory: it is being written, or waits to be sealed.
+pub(super) struct HotSegment {
+    pub(super) number: u64,
+    /// The writer's number.
+    pub(super) writer: usize,
+    /// A thread that also needs the view's lock takes that first.
+    content: RwLock<Hot>,
+}
+
+impl HotSegment {
+    pub(super) fn new(content: Hot) -> Arc<Self> {
+        Arc::new(Self {
+            number: content.of.number,
+            writer: content.writer,
+            content: RwLock::new(content),
+        })
+    }
+
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Hot> {
+        self.content.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Hot> {
+        self.content.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a [`HotSegment`] holds as of its last commit.
 #[derive(Clone)]
 pub(super) struct Hot {
     pub(super) of: SegmentVersion,
@@ -34,6 +54,51 @@ pub(super) struct Hot {
     /// The segment's in-memory index. The `Arc` is shared while the index file is written, and with a frozen log,
     /// which makes the next commit copy it.
     pub(super) held: Arc<MemoryIndex>,
+    /// The usages that its commits have set, except those for which the manifest has a later one.
+    pub(super) usage: Usages,
+}
+
+/// Each realm's usage, which is the total of its stored bytes.
+pub(super) type Usages = BTreeMap<RealmId, Usage>;
+
+impl Hot {
+    /// Makes a durable commit visible. `length` is the segment's new length.
+    pub(super) fn add(&mut self, length: u64, contents: &Contents) {
+        Arc::make_mut(&mut self.held).add(contents);
+        self.of.length = length;
+        for (realm, bytes) in &contents.usage {
+            let known = self.usage.entry(realm.clone()).or_default();
+            known.update(contents.lsn, *bytes);
+        }
+    }
+}
+
+/// All hot segments at one moment. No commit becomes visible while this exists.
+pub(super) struct HotView<'a>(Vec<RwLockReadGuard<'a, Hot>>);
+
+impl HotView<'_> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Hot> {
+        self.0.iter().map(|hot| &**hot)
+    }
+
+    /// A realm's usage, unless the manifest has the latest.
+    pub(super) fn usage(&self, realm: &RealmId) -> Option<Usage> {
+        let known = self.iter().filter_map(|hot| hot.usage.get(realm));
+        known.max_by_key(|usage| usage.lsn).copied()
+    }
+
+    /// The usages that are not yet saved in the manifest, in the order of their realms, beginning behind `after`.
+    pub(super) fn usages(&self, after: Option<&RealmId>) -> impl Iterator<Item = (RealmId, Usage)> {
+        let next = |after: Option<&RealmId>| {
+            let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+            let firsts = self
+                .iter()
+                .filter_map(|hot| hot.usage.range::<RealmId, _>(rest).next());
+            let realm = firsts.map(|(realm, _)| realm).min()?;
+            Some((realm.clone(), self.usage(realm)?))
+        };
+        std::iter::successors(next(after), move |(realm, _)| next(Some(realm)))
+    }
 }
 
 /// Index state: no known damage.
@@ -191,106 +256,25 @@ impl Drop for Sealed {
     }
 }
 
-/// The log's file paths, and an LRU cache of open files.
-pub(super) struct Files {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) folder: PathBuf,
-    open: Mutex<FileCache>,
-}
-
+/// The segments that readers see.
 #[derive(Default)]
-struct FileCache {
-    /// Each open file, with the value of `clock` at its last use.
-    files: HashMap<PathBuf, (Arc<dyn DiskFile>, u64)>,
-    /// A counter that orders the uses.
-    clock: u64,
-}
-
-impl Files {
-    pub(super) fn new(disk: Arc<dyn Disk>, folder: &Path) -> Self {
-        Self {
-            disk,
-            folder: folder.into(),
-            open: Mutex::default(),
-        }
-    }
-
-    pub(super) fn segment_path(&self, number: u64) -> PathBuf {
-        self.folder.join(format!("{number:016x}.seg"))
-    }
-
-    pub(super) fn index_path(&self, number: u64) -> PathBuf {
-        self.folder.join(format!("{number:016x}.idx"))
-    }
-
-    /// Opens a file through the cache.
-    pub(super) fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.clock += 1;
-        let clock = open.clock;
-        if let Some((file, used)) = open.files.get_mut(path) {
-            *used = clock;
-            return Ok(file.clone());
-        }
-
-        let file = self.disk.open(path)?;
-        if open.files.len() >= OPEN_FILES_MAX {
-            // Evict half at once, so that the search for the oldest is rare.
-            let mut uses: Vec<u64> = open.files.values().map(|(_, used)| *used).collect();
-            uses.sort_unstable();
-            let keep_from = uses[uses.len() / 2];
-            open.files.retain(|_, (_, used)| *used >= keep_from);
-        }
-        open.files.insert(path.into(), (file.clone(), clock));
-        Ok(file)
-    }
-
-    /// Evicts a file from the cache, so that its next use reopens it.
-    fn close(&self, path: &Path) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.files.remove(path);
-    }
-
-    /// Removes a segment's index and data files. A failure is only logged.
-    pub(super) fn remove(&self, number: u64) {
-        for path in [self.index_path(number), self.segment_path(number)] {
-            self.close(&path);
-            if let Err(error) = self.disk.remove(&path)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                tracing::warn!(%error, file = %path.display(), "a segment that is not needed any more could not be removed");
-            }
-        }
-    }
-}
-
-/// The state of the log that readers see: its segments, and the realms' recent usages (their total stored bytes).
-#[derive(Clone, Default)]
 pub(super) struct View {
-    /// The segments that are not sealed yet, and so are indexed in memory. There are only a few.
-    pub(super) hot: Vec<Hot>,
+    /// The segments that are not sealed yet, and so are indexed in memory. Each writer has only a few.
+    pub(super) hot: Vec<Arc<HotSegment>>,
     /// The sealed segments, in ascending order of their numbers.
     pub(super) sealed: Arc<Vec<Arc<Sealed>>>,
-    /// The usages that are not yet saved in the manifest.
-    pub(super) usage: BTreeMap<RealmId, Usage>,
 }
 
 impl View {
-    /// Makes a durable commit visible. `length` is the new length of segment `number`.
-    pub(super) fn add(&mut self, number: u64, length: u64, contents: &Contents) {
-        if let Some(hot) = self.hot.iter_mut().find(|hot| hot.of.number == number) {
-            Arc::make_mut(&mut hot.held).add(contents);
-            hot.of.length = length;
-        }
-        for (realm, bytes) in &contents.usage {
-            let known = self.usage.entry(realm.clone()).or_default();
-            known.update(contents.lsn, *bytes);
-        }
+    /// Locks all hot segments for reading. Writers may take turns on a stream, so a read that looked at one segment
+    /// after the other could find a record without its predecessor.
+    pub(super) fn lock_hot(&self) -> HotView<'_> {
+        HotView(self.hot.iter().map(|hot| hot.read()).collect())
     }
 
     /// Replaces the segments in `gone`, hot or sealed, with new sealed ones.
     pub(super) fn switch(&mut self, gone: &[u64], new: impl IntoIterator<Item = Arc<Sealed>>) {
-        self.hot.retain(|hot| !gone.contains(&hot.of.number));
+        self.hot.retain(|hot| !gone.contains(&hot.number));
 
         let sealed = Arc::make_mut(&mut self.sealed);
         for number in gone {

@@ -5,6 +5,7 @@ use super::{FOLDER, STORE, open};
 use crate::StoreError;
 use crate::contract::{realm, sample, wait};
 use crate::control::{ControlBatch, Write};
+use crate::internal::pools::Pools;
 use crate::report::{Findings, OpenError};
 use crate::segments::Batch;
 use crate::segments::import::{Origin, import};
@@ -24,7 +25,7 @@ fn streams() -> [Stream; 2] {
 
 fn options() -> Options {
     Options {
-        writers: 1,
+        pools: Pools::smallest(),
         is_paced: false,
         ..Options::new(2_500, 0)
     }

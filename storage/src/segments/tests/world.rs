@@ -4,6 +4,7 @@ use super::sabotage::Sabotage;
 use super::sim::{Random, SECTOR, Sim, Work};
 use super::{FOLDER, STORE, open};
 use crate::contract::{realm, sample, wait};
+use crate::internal::pools::Pools;
 use crate::log::IndexEntry;
 use crate::segments::Batch;
 use crate::segments::direct::Limits;
@@ -27,7 +28,7 @@ pub(super) fn streams() -> Vec<Stream> {
 
 pub(super) fn small() -> Options {
     Options {
-        writers: 1,
+        pools: Pools::smallest(),
         is_paced: false,
         // Every write that fills a sector is direct, if the disk allows it.
         direct: Limits {

@@ -5,6 +5,7 @@ use super::sim::{Direct, Random, Sim};
 use super::world::{open_intact, seeds, small};
 use super::{FOLDER, STORE, open, stream};
 use crate::contract::{part, realm, sample, wait};
+use crate::internal::pools::Pools;
 use crate::segments::writers::Request;
 use crate::segments::{Options, SegmentLog};
 use crate::stream::{Delete, Kind, Part, Stream};
@@ -20,7 +21,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn options() -> Options {
     Options {
-        writers: WRITERS,
+        pools: Pools {
+            log_writers: WRITERS,
+            log_sealers: 2,
+            ..Pools::smallest()
+        },
         spill_bytes: 1000,
         ..small()
     }
@@ -228,4 +233,86 @@ fn sealing_goes_on_during_a_compaction_which_keeps_the_deletions_of_the_sealed_r
     assert!(!is_on_disk(&sim, &sample(group(0), 2, 2000).bytes));
     assert!(is_on_disk(&sim, &sample(group(0), 1, 100).bytes));
     assert_eq!(seqs(&log, 0), [3]);
+}
+
+#[test]
+fn a_commit_waits_neither_for_the_view_nor_for_another_writers_segment() {
+    let log = new_log(&Sim::new(1), options());
+    commit(&log, 1, vec![record(1, 1, 100)]);
+    commit(&log, 0, vec![record(0, 1, 100)]);
+
+    let view = log.core.view.write();
+    let _other = view.hot[0].write();
+    let (answer, answers) = mpsc::channel();
+    log.append_parts(
+        vec![record(0, 2, 100)],
+        Box::new(move |result| _ = answer.send(result)),
+    );
+    assert_eq!(answers.recv_timeout(TIMEOUT), Ok(Ok(())));
+}
+
+#[test]
+fn the_latest_usage_counts_in_whichever_order_its_segments_are_sealed() {
+    let usage = |log: &SegmentLog| wait(|done| log.usage(realm("ws:0"), done));
+    for order in [[0, 1], [1, 0]] {
+        let sim = Sim::new(1);
+        let log = new_log(&sim, options());
+        commit(&log, 0, vec![record(0, 1, 100)]);
+        commit(&log, 1, vec![record(0, 2, 100)]);
+
+        for writer in order {
+            assert_eq!(usage(&log), Ok(2));
+            end_segment(&log, writer);
+            log.reclaim();
+            assert_eq!(usage(&open_intact(&sim.killed(), "with one writer")), Ok(2));
+        }
+        assert_eq!(usage(&log), Ok(2));
+    }
+}
+
+#[test]
+fn batches_that_many_threads_send_without_waiting_stay_in_order() {
+    const THREADS: u8 = 4;
+    const BATCHES: usize = 200;
+    let log = new_log(&Sim::new(1), options());
+
+    // Each thread has three realms, and a batch covers any of them.
+    let send = |thread: u8| {
+        let mut random = Random(thread.into());
+        let (answer, answers) = mpsc::channel();
+        let mut sent = [0; 3];
+        for _ in 0..BATCHES {
+            let mut numbers = Vec::new();
+            for n in (0..3).filter(|_| random.below(2) == 0) {
+                sent[usize::from(n)] += 1;
+                numbers.push((3 * thread + n, sent[usize::from(n)]));
+            }
+            let parts = numbers.iter().map(|(n, seq)| record(*n, *seq, 300)).collect();
+            let answer = answer.clone();
+            log.append_parts(
+                parts,
+                Box::new(move |result| _ = answer.send(result.map(|()| numbers))),
+            );
+        }
+
+        let mut answered = [0; 3];
+        for _ in 0..BATCHES {
+            for (n, seq) in answers
+                .recv_timeout(TIMEOUT)
+                .expect("an answer")
+                .expect("commits")
+            {
+                answered[usize::from(n % 3)] += 1;
+                assert_eq!(seq, answered[usize::from(n % 3)]);
+            }
+            let visible = seqs(&log, 3 * thread);
+            assert_eq!(visible, Vec::from_iter(1..=visible.len() as u64));
+        }
+        assert_eq!(answered, sent);
+    };
+    std::thread::scope(|scope| {
+        for thread in 0..THREADS {
+            scope.spawn(move || send(thread));
+        }
+    });
 }
