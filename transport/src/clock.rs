@@ -1,6 +1,7 @@
 //! The clocks, which a shard reads once per turn, and the batching delay between turns.
 
 use drover_engine::Now;
+use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -65,6 +66,11 @@ impl TurnCpu {
         }
     }
 
+    /// The thread's CPU time at the last reading.
+    pub(crate) fn used(&self) -> Duration {
+        self.used
+    }
+
     /// Notes the end of a turn, and returns its CPU time if it was long.
     pub(crate) fn of_long_turn(&mut self, began: Instant, ended: Instant) -> Option<Duration> {
         if ended - self.read_at < LONG_TURN {
@@ -80,12 +86,11 @@ impl TurnCpu {
     }
 }
 
-/// Messages per second up to which a shard does not batch.
-const LOW_LOAD_PER_S: u64 = 10_000;
-/// The message rate, per second, from which a shard batches for the longest allowed turn. Between [`LOW_LOAD_PER_S`]
-/// and this rate the turn's length grows linearly, so that a few clients with one request in flight each are not slowed
-/// to one request per full-length turn.
-const HIGH_LOAD_PER_S: u64 = 50_000;
+/// The messages per second between which a shard's turns grow linearly, from nothing to their full length. A few clients
+/// with one request in flight each are thus not slowed to one request per full-length turn.
+pub(crate) const MESSAGES_PER_S: Range<u64> = 10_000..50_000;
+/// The same for outgoing MEDIA frames. Twenty calls of five stay below it, even if everybody speaks.
+pub(crate) const FRAMES_PER_S: Range<u64> = 25_000..40_000;
 /// Sampling interval of the message rate.
 const WINDOW: Duration = Duration::from_millis(20);
 
@@ -95,6 +100,8 @@ const WINDOW: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct Batching {
     turn_max: Duration,
+    /// The rates at which batching begins and reaches `turn_max`.
+    per_s: Range<u64>,
     window_began: Instant,
     messages: u64,
     turn: Duration,
@@ -102,9 +109,10 @@ pub(crate) struct Batching {
 
 impl Batching {
     /// Creates a batching policy whose turns last at most `turn_max`. Zero disables batching.
-    pub(crate) fn new(turn_max: Duration) -> Self {
+    pub(crate) fn new(turn_max: Duration, per_s: Range<u64>) -> Self {
         Self {
             turn_max,
+            per_s,
             window_began: Instant::now(),
             messages: 0,
             turn: Duration::ZERO,
@@ -130,10 +138,8 @@ impl Batching {
     }
 
     fn turn_length_at(&self, per_s: u64) -> Duration {
-        let over = per_s
-            .saturating_sub(LOW_LOAD_PER_S)
-            .min(HIGH_LOAD_PER_S - LOW_LOAD_PER_S);
-        self.turn_max * over as u32 / (HIGH_LOAD_PER_S - LOW_LOAD_PER_S) as u32
+        let Range { start, end } = self.per_s;
+        self.turn_max * (per_s.clamp(start, end) - start) as u32 / (end - start) as u32
     }
 }
 
@@ -143,7 +149,7 @@ mod tests {
 
     #[test]
     fn an_idle_shard_never_waits_and_a_busy_one_fills_the_turn() {
-        let mut batching = Batching::new(Duration::from_micros(500));
+        let mut batching = Batching::new(Duration::from_micros(500), MESSAGES_PER_S);
         let start = batching.window_began;
         assert_eq!(
             batching.next_delay(start, start + Duration::from_micros(30), 1),
@@ -185,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_turn_grows_with_the_rate() {
-        let batching = Batching::new(Duration::from_micros(500));
+        let batching = Batching::new(Duration::from_micros(500), MESSAGES_PER_S);
         assert_eq!(batching.turn_length_at(10_000), Duration::ZERO);
         assert_eq!(batching.turn_length_at(30_000), Duration::from_micros(250));
         assert_eq!(batching.turn_length_at(u64::MAX), Duration::from_micros(500));

@@ -10,7 +10,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The rate of outgoing MEDIA frames, per second, from which a shard briefly delays them so that several leave in one
+/// The rate of outgoing MEDIA frames, per second, from which a shard may briefly delay them so that several leave in one
 /// write. This rate takes about 40 % of a core if each frame has a write of its own. The shard stops delaying frames
 /// when the rate falls below three quarters of this value.
 pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;

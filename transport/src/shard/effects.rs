@@ -294,6 +294,7 @@ impl<D: Driver> Effects for ShardIo<D> {
         let mailbox = self.shared.mailboxes[self.me].clone();
         let commit =
             matches!(request, Request::Append(_)).then(|| (self.shared.commits.clone(), Instant::now()));
+        self.commits_in_flight += usize::from(commit.is_some());
 
         request.submit(&*self.shared.store, move |answer| {
             if let Some((commits, began)) = commit {

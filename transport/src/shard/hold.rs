@@ -9,6 +9,7 @@ use drover_engine::ConnId;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::mem;
+use std::time::Duration;
 
 /// The interval over which the rate of outgoing frames is measured. It is long enough that the burst from one video
 /// key frame in a large call does not count as load.
@@ -25,18 +26,37 @@ const RELEASES_MAX: usize = 64;
 /// A frame that is this far past its deadline is sent even if the turn has reached [`RELEASES_MAX`]. Otherwise calls
 /// would starve when other work makes the turns long.
 const OVERDUE_MS: u64 = 4;
+/// The rate of frames for a [`Load::High`], in percent of that for a [`Load::Medium`].
+const HIGH_RATE_PERCENT: u64 = 175;
+/// A [`Load::Medium`] is a high one if the shard needs this percentage of a core, as on a slow machine.
+const HIGH_CPU_PERCENT: u64 = 80;
+
+/// How busy a shard is with MEDIA frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Load {
+    /// No frame is held.
+    Light,
+    /// Frames for QUIC clients are held, because their packets cost the most. For TCP, longer turns save about as much,
+    /// with a fraction of the delay.
+    Medium,
+    /// Frames for all clients are held, so that the shard carries as many calls as it can.
+    High,
+}
 
 /// The MEDIA frames that one shard holds back, so that several for one recipient leave in one write. Times are
 /// monotonic milliseconds.
 pub(crate) struct MediaHold {
     /// The longest time for which a frame is held.
     budget_ms: u64,
-    /// The shard counts as loaded once it sends at least this many frames per second. Frames are held only while it is
-    /// loaded.
+    /// The frames per second from which the load is medium.
     from_per_s: u64,
     window_began_ms: u64,
     window_frames: u64,
-    is_loaded: bool,
+    /// The CPU time that the shard had used when the window began.
+    window_began_cpu: Duration,
+    /// The CPU time that it has used by now.
+    cpu: Duration,
+    load: Load,
     /// The connections for which a frame was offered recently while the shard was loaded, whether or not it was held.
     recipients: HashMap<ConnId, Recipient>,
     /// When each recipient's held frames are due, earliest first. An entry is not removed if its frames are sent early,
@@ -64,17 +84,24 @@ impl MediaHold {
             from_per_s,
             window_began_ms: 0,
             window_frames: 0,
-            is_loaded: from_per_s == 0,
+            window_began_cpu: Duration::ZERO,
+            cpu: Duration::ZERO,
+            load: if from_per_s == 0 { Load::High } else { Load::Light },
             recipients: HashMap::new(),
             deadlines: VecDeque::new(),
         }
     }
 
-    /// Offers a frame for recipient `id`, and returns whether it is held. If not, the caller must first send the frames
-    /// that [`Self::take`] returns, and then this one.
-    pub(crate) fn offer(&mut self, id: ConnId, frame: &Bytes, now_ms: u64) -> bool {
+    /// Notes the CPU time that the shard's thread has used so far.
+    pub(crate) fn note_cpu(&mut self, used: Duration) {
+        self.cpu = used;
+    }
+
+    /// Offers a frame for recipient `id`, whose frames may be held from this `load` on. Returns whether it is held. If
+    /// not, the caller must first send the frames that [`Self::take`] returns, and then this one.
+    pub(crate) fn offer(&mut self, id: ConnId, load: Load, frame: &Bytes, now_ms: u64) -> bool {
         self.count(now_ms);
-        if !self.is_loaded || self.budget_ms == 0 {
+        if self.load < load || self.budget_ms == 0 {
             return false;
         }
 
@@ -96,14 +123,13 @@ impl MediaHold {
         true
     }
 
-    /// Counts a frame. At the end of a window, decides whether the shard is loaded and forgets the idle recipients.
+    /// Counts a frame. At the end of a window, judges the load and forgets the idle recipients.
     fn count(&mut self, now_ms: u64) {
         let elapsed_ms = now_ms - self.window_began_ms;
         if elapsed_ms >= WINDOW_MS {
             let per_s = mem::take(&mut self.window_frames) * 1_000 / elapsed_ms;
-            // Hysteresis: a loaded shard counts as loaded until the rate falls below three quarters of `from_per_s`.
-            let quarters = if self.is_loaded { 3 } else { 4 };
-            self.is_loaded = per_s >= self.from_per_s / 4 * quarters;
+            let used = self.cpu - mem::replace(&mut self.window_began_cpu, self.cpu);
+            self.load = self.load_at(per_s, used.as_millis() as u64 * 100 / elapsed_ms);
 
             let began_ms = mem::replace(&mut self.window_began_ms, now_ms);
             self.recipients.retain(|_, recipient| {
@@ -111,6 +137,24 @@ impl MediaHold {
             });
         }
         self.window_frames += 1;
+    }
+
+    /// The load after a window with this rate of frames and this use of a core.
+    fn load_at(&self, per_s: u64, cpu_percent: u64) -> Load {
+        // Hysteresis: a load lasts until the value falls below three quarters of its threshold.
+        let reaches = |load: Load, value: u64, threshold: u64| {
+            let quarters = if self.load >= load { 3 } else { 4 };
+            value >= threshold / 4 * quarters
+        };
+        if !reaches(Load::Medium, per_s, self.from_per_s) {
+            return Load::Light;
+        }
+
+        let high_per_s = self.from_per_s * HIGH_RATE_PERCENT / 100;
+        if reaches(Load::High, per_s, high_per_s) || reaches(Load::High, cpu_percent, HIGH_CPU_PERCENT) {
+            return Load::High;
+        }
+        Load::Medium
     }
 
     /// Takes a recipient's frames, oldest first.
@@ -184,7 +228,7 @@ mod tests {
                 let sender = (now_ms + call) / (20 / size) % size;
                 for place in (0..size).filter(|place| *place != sender) {
                     let id = conn(call * size + place);
-                    if !hold.offer(id, &frame, now_ms) {
+                    if !hold.offer(id, Load::Medium, &frame, now_ms) {
                         write(id, [hold.take(id), vec![frame.clone()]].concat());
                     }
                 }
@@ -220,6 +264,30 @@ mod tests {
     }
 
     #[test]
+    fn the_load_is_high_at_a_high_rate_or_on_a_core_that_is_nearly_full() {
+        let mut hold = MediaHold::new(BUDGET_MS, HOLD_FROM_PER_S);
+        let (mut now_ms, mut cpu) = (0, Duration::ZERO);
+        for (calls, cpu_percent, load) in [
+            (20, 100, Load::Light),
+            (50, 70, Load::Medium),
+            (50, 90, Load::High),
+            (50, 70, Load::High),
+            (50, 50, Load::Medium),
+            (80, 50, Load::High),
+            (50, 50, Load::Medium),
+        ] {
+            for _ in 0..2 * WINDOW_MS {
+                cpu += Duration::from_micros(10 * cpu_percent);
+                hold.note_cpu(cpu);
+                run(&mut hold, calls, 5, now_ms..now_ms + 1);
+                now_ms += 1;
+            }
+            assert_eq!(hold.load, load, "{calls} calls at {cpu_percent} %");
+        }
+        assert!(!hold.offer(conn(1), Load::High, &Bytes::new(), now_ms));
+    }
+
+    #[test]
     fn holding_ends_with_the_load_and_its_recipients_are_forgotten() {
         let mut hold = loaded(BUDGET_MS);
         assert_eq!(
@@ -239,11 +307,14 @@ mod tests {
     #[test]
     fn frames_that_leave_early_take_their_deadline_along() {
         let (mut hold, id, frame) = (MediaHold::new(BUDGET_MS, 0), conn(1), Bytes::new());
-        assert!(!hold.offer(id, &frame, 10), "nothing is known of its frames yet");
-        assert!((0..FRAMES_MAX).all(|_| hold.offer(id, &frame, 10)));
-        assert!(!hold.offer(id, &frame, 11));
+        assert!(
+            !hold.offer(id, Load::Medium, &frame, 10),
+            "nothing is known of its frames yet"
+        );
+        assert!((0..FRAMES_MAX).all(|_| hold.offer(id, Load::Medium, &frame, 10)));
+        assert!(!hold.offer(id, Load::Medium, &frame, 11));
         assert_eq!(hold.take(id).len(), FRAMES_MAX);
-        assert!(hold.offer(id, &frame, 12));
+        assert!(hold.offer(id, Load::Medium, &frame, 12));
         assert_eq!((hold.take_due(16, 0), hold.next_ms()), (None, Some(17)));
         assert_eq!(hold.take_due(17, 0), Some((id, vec![frame])));
     }
@@ -252,7 +323,7 @@ mod tests {
     fn a_turn_releases_a_limited_number_unless_they_are_overdue() {
         let mut hold = MediaHold::new(BUDGET_MS, 0);
         for slot in (0..200).flat_map(|slot| [slot; 2]) {
-            hold.offer(conn(slot), &Bytes::new(), 10);
+            hold.offer(conn(slot), Load::Medium, &Bytes::new(), 10);
         }
         let mut turn = |now_ms| (0..).map_while(|n| hold.take_due(now_ms, n)).count();
         let due_ms = 10 + BUDGET_MS;

@@ -49,6 +49,8 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) turn_messages: u64,
     /// MEDIA frames that the engine has sent in this turn, including those that are still held back for batching.
     pub(crate) turn_media: u64,
+    /// The batches of records that the store has yet to answer.
+    pub(crate) commits_in_flight: usize,
     /// The relay is stopping, and the engine has been told.
     pub(crate) draining: bool,
     /// The node takes no clients at present. See [`drover_storage::cluster::View::has_clients`].
@@ -109,6 +111,7 @@ impl<D: Driver> ShardIo<D> {
             me,
             turn_messages: 0,
             turn_media: 0,
+            commits_in_flight: 0,
             draining: false,
             refuses_clients: false,
             peer_effects: VecDeque::new(),

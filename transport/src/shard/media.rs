@@ -2,6 +2,7 @@
 //! the shard's [`MediaHold`](super::hold::MediaHold). If anything else is sent to the recipient meanwhile, the held
 //! frames are sent too, ahead of it.
 
+use super::hold::Load;
 use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
@@ -21,7 +22,11 @@ impl<D: Driver> ShardIo<D> {
         // The only open connections without a permit are those that another node has forwarded here. That node holds
         // the frames back to batch them, so this node does not.
         let is_from_other_node = conn.permit.is_none();
-        if is_from_other_node || !self.hold.offer(id, message, self.now.mono_ms) {
+        let hold_from = match conn.socket {
+            Socket::Channel(_) => Load::Medium,
+            _ => Load::High,
+        };
+        if is_from_other_node || !self.hold.offer(id, hold_from, message, self.now.mono_ms) {
             self.release_media(id);
             self.queue_media(id, message.clone());
         }

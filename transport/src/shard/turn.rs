@@ -11,7 +11,7 @@
 //! The mailbox, the timers and a multiplexer's packets each get a bounded part of a turn, and the rest waits for the next.
 //! So a turn stays short when thousands of connections do the same thing at once.
 
-use crate::clock::{self, Batching, TurnCpu};
+use crate::clock::{self, Batching, FRAMES_PER_S, MESSAGES_PER_S, TurnCpu};
 use crate::driver::{Driver, Ready};
 use crate::front_end::accept::Listener;
 use crate::front_end::bound::FrontEnds;
@@ -28,16 +28,15 @@ use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
 use drover_engine::Event;
 use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_engine::core::store::Answer;
 use drover_engine::internal::{Cause, Effects};
 use std::io;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// This many outgoing MEDIA frames count as one incoming message when the batching delay is computed. That delay is a
-/// short wait before a turn, in which more input can collect. With this weight, 80 calls of five participants (20,000
-/// frames in and 80,000 out per second) count as 36,000 messages per second, at which a turn begins about every 0.3 ms.
-/// 20 such calls stay below the rate at which batching starts. At low load, waiting costs more than it saves.
+/// This many outgoing MEDIA frames count as one incoming message. That matters while [`Turn::media_batching`] does not
+/// apply.
 const MEDIA_PER_MESSAGE: u64 = 5;
 /// A long turn flushes after this many messages, so that the disk and the clients work while it handles the rest.
 const FLUSH_MESSAGES: u64 = 1024;
@@ -90,10 +89,12 @@ pub(crate) struct Turn<D: Driver> {
     events: Vec<ShardEvent>,
     batching: Batching,
     /// Computes a second batching delay (the wait before a turn, in which input collects) from the work of the
-    /// multiplexers. The longer of the two delays applies. A multiplexer does in the shard loop what the kernel does
+    /// multiplexers. The longest delay applies. A multiplexer does in the shard loop what the kernel does
     /// for TCP, so waking for a single packet is expensive. Its turns may therefore be twice as long as `batching`
     /// allows.
     multiplexer_batching: Batching,
+    /// The same for MEDIA frames, which arrive one at a time, so that waking for each is much of their cost.
+    media_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
     pub(crate) accept_suspended_until_ms: u64,
@@ -120,8 +121,9 @@ impl<D: Driver> Turn<D> {
             schedule: Schedule::new(),
             used: Share::default(),
             events: Vec::new(),
-            batching: Batching::new(turn_max),
-            multiplexer_batching: Batching::new(2 * turn_max),
+            batching: Batching::new(turn_max, MESSAGES_PER_S),
+            multiplexer_batching: Batching::new(2 * turn_max, MESSAGES_PER_S),
+            media_batching: Batching::new(2 * turn_max, FRAMES_PER_S),
             spare: SpareDescriptor::new(),
             accept_suspended_until_ms: 0,
             drained: false,
@@ -145,7 +147,6 @@ impl<D: Driver> Turn<D> {
             let began = Instant::now();
             self.io.now = clock::now(began);
             self.turn();
-            let messages = self.take_turn_messages();
             self.io.metrics.turns.add(1);
             self.io.metrics.count_buffers(self.io.sockets.driver.buffers());
 
@@ -154,31 +155,37 @@ impl<D: Driver> Turn<D> {
             if let Some(used) = cpu.of_long_turn(began, ended) {
                 LONG_TURN_SCALE.observe(&self.io.metrics.long_turn_cpu_us, used.as_micros() as u64);
             }
-
-            // A multiplexer does in this loop what the kernel does for TCP, so waking for one packet is expensive. The
-            // multiplexers' work, counted in messages, can therefore call for a longer delay than other input does.
-            let multiplexers = self.io.sockets.multiplexers.iter_mut();
-            let work_done = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
-            let multiplexer_delay = self.multiplexer_batching.next_delay(began, ended, work_done);
-            delay = self
-                .batching
-                .next_delay(began, ended, messages)
-                .max(multiplexer_delay);
+            self.io.hold.note_cpu(cpu.used());
+            delay = self.next_delay(began, ended);
         }
 
         self.shut_down();
         Ok(())
     }
 
-    /// Returns how much work the turn that has just ended did, as a number of messages, and resets the counts. The
-    /// result determines how long the shard lets input collect before its next turn.
-    fn take_turn_messages(&mut self) -> u64 {
+    /// Returns how long input may collect after the turn that has just ended, and resets the counts of its work.
+    fn next_delay(&mut self, began: Instant, ended: Instant) -> Duration {
         let media = mem::take(&mut self.io.turn_media);
         let forwarded = match &mut self.forwarder {
             Some(forwarder) => forwarder.take_work(),
             None => 0,
         };
-        mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE + forwarded
+        let messages = mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE + forwarded;
+        let multiplexers = self.io.sockets.multiplexers.iter_mut();
+        let multiplexer_work = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
+
+        let for_messages = self.batching.next_delay(began, ended, messages);
+        let for_multiplexers = self
+            .multiplexer_batching
+            .next_delay(began, ended, multiplexer_work);
+        let for_media = self.media_batching.next_delay(began, ended, media);
+
+        // A chat message has waited for the calls once, before it was read. Its answer does not wait for them again.
+        let delay = for_messages.max(for_multiplexers);
+        if self.io.commits_in_flight > 0 {
+            return delay;
+        }
+        delay.max(for_media)
     }
 
     /// Evicts the connections that remain, and shuts the multiplexers down.
@@ -390,6 +397,7 @@ impl<D: Driver> Turn<D> {
         while let Some(event) = self.events.pop() {
             match event {
                 ShardEvent::Stored(ticket, answer) => {
+                    self.io.commits_in_flight -= usize::from(matches!(answer, Answer::Append(_)));
                     self.shard.stored(now, ticket, answer, &mut self.io);
                 }
                 // An invite code has been hashed on another thread and compared with the stored hash.
