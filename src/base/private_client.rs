@@ -13,6 +13,28 @@ pub(crate) const STEP: Duration = Duration::from_secs(10);
 /// few hundred thousand entries.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 32 << 20;
 
+/// The header for [`Credentials::store`].
+pub(crate) const STORE_HEADER: &str = "x-drover-store";
+
+/// What authorises a request.
+pub(crate) struct Credentials {
+    /// A token, or the operator key.
+    pub(crate) bearer: Option<String>,
+    /// The store that the request is meant for. Two relays on one data folder have the same operator key, so each
+    /// accepts it only for its own store.
+    pub(crate) store: Option<String>,
+}
+
+impl Credentials {
+    /// Credentials for a relay on any store.
+    pub(crate) fn of(bearer: Option<&str>) -> Self {
+        Self {
+            bearer: bearer.map(str::to_owned),
+            store: None,
+        }
+    }
+}
+
 /// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Response {
@@ -41,12 +63,17 @@ pub(crate) fn ask(
     listener: &HostPort,
     method: &str,
     path: &str,
-    bearer: Option<&str>,
+    credentials: &Credentials,
     body: &(impl Payload + ?Sized),
     timeout: Duration,
 ) -> io::Result<Response> {
     let mut stream = connect(listener, timeout)?;
-    send(&mut stream, &format!("{method} {path} HTTP/1.1"), bearer, body)?;
+    send(
+        &mut stream,
+        &format!("{method} {path} HTTP/1.1"),
+        credentials,
+        body,
+    )?;
     receive(stream)
 }
 
@@ -58,14 +85,14 @@ pub(crate) fn ask(
 pub(crate) fn download(
     listener: &HostPort,
     path: &str,
-    bearer: &str,
+    credentials: &Credentials,
     body: &str,
     content_type: &str,
     timeout: Duration,
 ) -> io::Result<Option<BufReader<TcpStream>>> {
     let mut stream = connect(listener, timeout)?;
     // HTTP/1.0 has no chunked encoding.
-    send(&mut stream, &format!("POST {path} HTTP/1.0"), Some(bearer), body)?;
+    send(&mut stream, &format!("POST {path} HTTP/1.0"), credentials, body)?;
 
     let mut response = BufReader::new(stream);
     let mut head = String::new();
@@ -109,14 +136,18 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
 fn send<P: Payload + ?Sized>(
     stream: &mut TcpStream,
     request_line: &str,
-    bearer: Option<&str>,
+    credentials: &Credentials,
     body: &P,
 ) -> io::Result<()> {
     stream.set_write_timeout(Some(STEP))?;
 
-    let authorization = bearer
-        .map(|token| format!("Authorization: Bearer {token}\r\n"))
-        .unwrap_or_default();
+    let mut authorization = String::new();
+    if let Some(token) = &credentials.bearer {
+        authorization += &format!("Authorization: Bearer {token}\r\n");
+    }
+    if let Some(store) = &credentials.store {
+        authorization += &format!("{STORE_HEADER}: {store}\r\n");
+    }
     let head = format!(
         "{request_line}\r\nHost: localhost\r\nConnection: close\r\n{authorization}\
          Content-Type: {}\r\nContent-Length: {}\r\n\r\n",

@@ -80,6 +80,8 @@ struct Surface {
     pending_imports: Arc<transfer::PendingImports>,
     /// The hash of `operator.key`.
     key: blake3::Hash,
+    /// Identifies the store for which that key is accepted.
+    store_id: Option<String>,
     store_size: nodes::StoreSize,
     names: listing::Names,
 }
@@ -87,6 +89,7 @@ struct Surface {
 /// All routes. `key` is the content of `operator.key`.
 pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
     let surface = Arc::new(Surface {
+        store_id: crate::base::database::id_in_use(&running.current()),
         running,
         pending_imports: Arc::default(),
         key: blake3::hash(key.as_bytes()),

@@ -5,10 +5,10 @@
 //! probably given the wrong data folder, and is refused.
 
 use crate::base::config::{Config, Key};
-use crate::base::database::{cluster, open_embedded, read_keyspace, store_failure};
+use crate::base::database::{cluster, id_in_use, open_embedded, read_keyspace, store_failure};
 use crate::base::failure::Failure;
 use crate::base::logging::complain;
-use crate::base::private_client::{self, Payload};
+use crate::base::private_client::{self, Credentials, Payload};
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
 use drover_storage::Store;
@@ -162,7 +162,7 @@ pub(crate) fn request_with_retries(
     timeout: Duration,
 ) -> Result<private_client::Response, Failure> {
     let key = read_key(config)?;
-    let answer = ask_with_timeout(config, method, path, Some(&key), body, timeout)?;
+    let answer = ask_with_timeout(config, method, path, &key, body, timeout)?;
     if answer.status == 401 && !config.is_embedded() {
         return Err(Failure::unavailable(format!(
             "the relay at {} does not run on {}: {} and {} must be those of one node",
@@ -172,7 +172,7 @@ pub(crate) fn request_with_retries(
             Key::ObservabilityListen.name(),
         )));
     } else if answer.status == 401 {
-        // A relay that rejects this folder's key runs on another folder. If what answered is not a relay at all, the
+        // A relay that rejects this folder's key runs on another folder or store. If what answered is not a relay at all, the
         // caller gets its response.
         refuse_beside_a_relay(config)?;
     }
@@ -180,11 +180,8 @@ pub(crate) fn request_with_retries(
 }
 
 /// The operator key of the relay that has the store.
-pub(crate) fn read_key(config: &Config) -> Result<String, Failure> {
-    if config.names_listener_of_other_relay() {
-        refuse_beside_a_relay(config)?;
-    }
-    operator_key::read(&config.data_dir()).or_else(|error| {
+pub(crate) fn read_key(config: &Config) -> Result<Credentials, Failure> {
+    let key = operator_key::read(&config.data_dir()).or_else(|error| {
         // If the data folder has files of another user, that is the more helpful error.
         check_owners(config)?;
         Err(Failure::unavailable(format!(
@@ -192,6 +189,10 @@ pub(crate) fn read_key(config: &Config) -> Result<String, Failure> {
             config.data_dir().display(),
             Key::DataDir.name()
         )))
+    })?;
+    Ok(Credentials {
+        bearer: Some(key),
+        store: id_in_use(config),
     })
 }
 
@@ -210,19 +211,26 @@ pub(crate) fn ask(
     bearer: Option<&str>,
     body: &str,
 ) -> Result<private_client::Response, Failure> {
-    ask_with_timeout(config, method, path, bearer, body, private_client::STEP)
+    ask_with_timeout(
+        config,
+        method,
+        path,
+        &Credentials::of(bearer),
+        body,
+        private_client::STEP,
+    )
 }
 
 pub(crate) fn ask_with_timeout(
     config: &Config,
     method: &str,
     path: &str,
-    bearer: Option<&str>,
+    credentials: &Credentials,
     body: &(impl Payload + ?Sized),
     timeout: Duration,
 ) -> Result<private_client::Response, Failure> {
     let listener = config.address(Key::ObservabilityListen);
-    let answer = private_client::ask(listener, method, path, bearer, body, timeout);
+    let answer = private_client::ask(listener, method, path, credentials, body, timeout);
     answer.map_err(|error| no_answer(config, &error))
 }
 

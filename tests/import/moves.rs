@@ -223,12 +223,16 @@ fn a_command_does_not_act_on_another_relay_of_the_same_data_folder() {
     let real_store = (STORE, &*machine.url("data/store"));
     let trial_store = (STORE, &*machine.url("moved"));
     let trial_listener = ("WEALD_RELAY_OBSERVABILITY_LISTEN", &*free_address());
-    let _real = start(&[real_store]);
+    let real = start(&[real_store]);
     let _trial = start(&[
         trial_store,
         trial_listener,
         ("WEALD_RELAY_LISTEN", &free_address()),
     ]);
+
+    // The restart leaves a record in which the trial is not the latest start.
+    drop(real);
+    let _real = start(&[real_store]);
 
     for mixed_up in [&[trial_store][..], &[real_store, trial_listener]] {
         machine.run("export wrong.tar", mixed_up, 69);

@@ -18,7 +18,6 @@ use super::stated::{Place, RawValue, SecretFiles};
 use super::table::keys;
 use super::{Config, ConfigError, Environment, Key, Source, Value, environment, typed};
 use crate::base::private_file::write_private;
-use drover_storage::internal::embedded::is_held;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
@@ -27,8 +26,6 @@ use std::{env, fs, io};
 const FILE: &str = "last-start.json";
 /// What precedes the folder in the [name](store_name) of an embedded store.
 const FOLDER: &str = "folder ";
-/// The [name](store_name) of the store in the default place.
-const DEFAULT_STORE: &str = "folder store";
 
 /// The settings of the relay that last ran on a data folder.
 #[derive(Serialize, Deserialize)]
@@ -39,9 +36,6 @@ struct LastStart {
     /// or the first one's successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     second_store: Option<String>,
-    /// The [name](store_name) of the store that each of these relays served, by the address of its private listener.
-    #[serde(default)]
-    listeners: BTreeMap<String, String>,
     /// Whether the default store has been [marked](stores) as the former one, if it was that.
     #[serde(default)]
     has_marked: bool,
@@ -100,11 +94,6 @@ impl LastStart {
         Ok(Self {
             store: store_name(config),
             second_store: None,
-            listeners: [(
-                config.address(Key::ObservabilityListen).to_string(),
-                store_name(config),
-            )]
-            .into(),
             has_marked: false,
             working_dir: env::current_dir()?,
             settings_file,
@@ -249,15 +238,14 @@ impl Config {
         stores::unmark(self);
         let mut start = LastStart::of(self)?;
         match LastStart::read(self) {
-            // A reload must not make the record forget a second relay that still serves the default store.
-            Some(own) if own.has_served(self) && is_held(&self.default_store_dir()) => {
-                start.second_store = own.second_store.filter(|name| name == DEFAULT_STORE);
+            // A reload or a restart must not make the record forget a second relay that is still running.
+            Some(own) if own.has_served(self) => {
+                start.second_store = own
+                    .second_store
+                    .filter(|name| name.starts_with(FOLDER) && stores::may_be_held(self, name));
             }
-            Some(mut first)
-                if is_second && !first.has_served(self) && stores::may_be_held(self, &first.store) =>
-            {
+            Some(mut first) if is_second && stores::may_be_held(self, &first.store) => {
                 first.second_store = Some(start.store);
-                first.listeners.extend(start.listeners);
                 return first.write(self);
             }
             _ => {}

@@ -3,6 +3,7 @@
 use super::{Surface, audit};
 use crate::base::config::Key;
 use crate::base::http::{TOKEN_HEADER, bearer};
+use crate::base::private_client::STORE_HEADER;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -57,10 +58,13 @@ impl Surface {
                 .any(|token| blake3::hash(token.as_bytes()) == sent)
         };
 
+        let stores = headers.get(STORE_HEADER).zip(self.store_id.as_ref());
+        let is_for_own_store = stores.is_none_or(|(meant, own)| meant == own);
+
         let known = [
             (is_in(Key::OperatorToken), Role::Operator),
             (is_in(Key::ReadToken), Role::Reader),
-            (self.key == sent, Role::Key),
+            (self.key == sent && is_for_own_store, Role::Key),
         ];
         let found = known.into_iter().find(|(is_sent, _)| *is_sent);
         found.map(|(_, role)| role)

@@ -6,7 +6,7 @@ mod series;
 
 use crate::base::config::{Config, HostPort};
 use crate::base::handoff_key::tests::{self as handoff, ID, PAIR};
-use crate::base::private_client::{Response, STEP, ask};
+use crate::base::private_client::{Credentials, Response, STEP, ask};
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::workspace;
 use crate::server::operator_key;
@@ -54,8 +54,16 @@ async fn request(
         port: server.private.port(),
     };
     let (path, bearer, body) = (path.to_owned(), bearer.map(str::to_owned), body.to_owned());
-    let answer =
-        tokio::task::spawn_blocking(move || ask(&listener, method, &path, bearer.as_deref(), &body, STEP));
+    let answer = tokio::task::spawn_blocking(move || {
+        ask(
+            &listener,
+            method,
+            &path,
+            &Credentials::of(bearer.as_deref()),
+            &body,
+            STEP,
+        )
+    });
     answer.await.unwrap().unwrap()
 }
 
@@ -66,8 +74,16 @@ async fn public(server: &Server, path: &str, bearer: Option<&str>) -> Response {
         port: server.public.port(),
     };
     let (path, bearer) = (path.to_owned(), bearer.map(str::to_owned));
-    let answer =
-        tokio::task::spawn_blocking(move || ask(&listener, "GET", &path, bearer.as_deref(), "", STEP));
+    let answer = tokio::task::spawn_blocking(move || {
+        ask(
+            &listener,
+            "GET",
+            &path,
+            &Credentials::of(bearer.as_deref()),
+            "",
+            STEP,
+        )
+    });
     answer.await.unwrap().unwrap()
 }
 

@@ -17,6 +17,10 @@ use drover_wire::id::Hash;
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long opening a store waits for other processes' calls of [`is_locked`].
+const PROBE_MAX: Duration = Duration::from_secs(1);
 
 /// The last format version that needs a migration of the data. [Later versions](super::marker) only add kinds of
 /// records.
@@ -142,7 +146,16 @@ pub(super) fn lock(folder: &Path) -> Result<Lock, OpenError> {
     };
     let file = file.map_err(|e| io(&path, e))?;
 
-    match file.try_lock() {
+    // A process that only asks whether the store is locked holds a shared lock for a moment.
+    let began = Instant::now();
+    let mut locked = file.try_lock();
+    while matches!(locked, Err(TryLockError::WouldBlock)) && !is_locked(folder) && began.elapsed() < PROBE_MAX
+    {
+        std::thread::sleep(Duration::from_millis(1));
+        locked = file.try_lock();
+    }
+
+    match locked {
         Ok(()) => Ok(Lock(file)),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked(folder.into())),
         Err(TryLockError::Error(error)) => {

@@ -41,12 +41,6 @@ pub(super) fn may_be_held(config: &Config, name: &str) -> bool {
 }
 
 impl LastStart {
-    /// Whether the record names no store but that of `config`. In this usual case no lock is tried, since that could
-    /// turn away a relay that is starting just then.
-    fn is_only_about(&self, config: &Config) -> bool {
-        self.second_store.is_none() && self.has_served(config)
-    }
-
     /// Whether the store of `config` is the one that was served, or has since been put in the default place to succeed it.
     fn leads_to(&self, config: &Config) -> bool {
         if self.has_served(config) {
@@ -91,7 +85,7 @@ impl Config {
         let Some(last) = LastStart::read(self) else {
             return Ok(None);
         };
-        if last.is_only_about(self) || is_held(&self.store_dir()) {
+        if is_held(&self.store_dir()) {
             return Ok(None);
         }
 
@@ -129,20 +123,6 @@ impl Config {
             Some(last) => Err(self.unnamed_store(&last, "")),
             None => Ok(()),
         }
-    }
-
-    /// Whether two relays share the data folder, and these settings name the store of one but the private listener of
-    /// the other. Both accept the folder's operator key, so a request would act on the wrong store.
-    pub(crate) fn names_listener_of_other_relay(&self) -> bool {
-        let Some(last) = LastStart::read(self) else {
-            return false;
-        };
-        let own = store_name(self);
-        let address = self.address(Key::ObservabilityListen).to_string();
-        let Some(served) = last.listeners.get(&address) else {
-            return false;
-        };
-        *served != own && last.listeners.values().any(|store| *store == own) && may_be_held(self, served)
     }
 
     /// Guards a command that is about to use the object store of these settings.
@@ -202,7 +182,7 @@ impl Config {
     /// file may still name the store from before a move that was made with a variable.
     pub(crate) fn former_store_warning(&self) -> Option<String> {
         let last = LastStart::read(self)?;
-        if last.is_only_about(self) || (self.is_embedded() && is_held(&self.store_dir())) {
+        if self.is_embedded() && is_held(&self.store_dir()) {
             return None;
         }
 
