@@ -68,7 +68,10 @@ export function unshared(bytes: Bytes): Uint8Array<ArrayBuffer> {
   return bytes as Uint8Array<ArrayBuffer>;
 }
 
-/** Encodes bytes in base64url without padding. Every envelope is saved so, and `btoa` would be ten times slower. */
+/**
+ * Encodes bytes in base64url without padding. Every envelope is saved in this form, and `btoa` would be ten times
+ * slower.
+ */
 export function base64url(bytes: Bytes): string {
   const { length } = bytes;
   const symbols = scratch(4 * Math.ceil(length / 3));

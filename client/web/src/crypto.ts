@@ -57,7 +57,7 @@ export function hash(...parts: Bytes[]): Bytes {
   return blake3(parts.length === 1 ? (parts[0] as Bytes) : concat(...parts));
 }
 
-/** Derives a key for one purpose from a secret, with BLAKE3. */
+/** Derives a key from a secret, with BLAKE3. Keys for different purposes reveal nothing about each other. */
 export function deriveKey(purpose: string, secret: Bytes): Bytes {
   return blake3(secret, { context: utf8(`drover room v1 ${purpose}`) });
 }

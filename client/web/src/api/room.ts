@@ -23,8 +23,8 @@ import { notLetIn, Runtime } from "./runtime.js";
 import { cancellable, unhandledMessages } from "./unhandled.js";
 
 /**
- * How long closing waits to tell the others that this device goes offline, and how long it lets calls wait for the
- * store.
+ * How long `close` waits to tell the others that this device goes offline. Pending API calls fail after the same time
+ * if the store hangs.
  */
 const FAREWELL_MS = 1000;
 
@@ -148,7 +148,7 @@ export class Room extends Conversation {
     try {
       const device = await choose(saved, diagnostics);
       if (options.relay) device.state.relay = originOf(options.relay);
-      // The seat is set for as long as the invite has not been redeemed.
+      // `seat` is this device's claim to the invite, and is set until the relay has admitted the device.
       if (device.state.enrolment.seat)
         await Connection.during(device.state.relay, options, (connection) => takeSeat(device, connection));
       if (options.keepHistory !== false) await device.room.history.keepAll();
@@ -209,7 +209,8 @@ export class Room extends Conversation {
   }
 
   /**
-   * The room's entries since this device joined, in the order of their arrival. `page` has the order of all devices.
+   * The room's entries since this device joined, in the order of their arrival. That may differ between devices, unlike
+   * the order of `page`.
    */
   get history(): readonly Entry[] {
     return this.self.room.history.all ?? [];

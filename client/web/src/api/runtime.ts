@@ -76,13 +76,13 @@ export class Runtime {
   /** Waits a while until `usable` returns a connection, and otherwise throws the reason why there is none. */
   private async connection(usable: () => Connection | undefined): Promise<Connection> {
     const { device, progress, session } = this;
-    // A stalled connection may be dead, and so may one after a jump of the clock, as from a sleep. Either is used only
-    // when the wait is over.
+    // A connection may be dead if it has stalled, or if a jump of the clock suggests that the computer has slept. It is
+    // then used only if no better one comes in time.
     const isReady = () => usable() !== undefined && !session.isStalled && !device.clock.hasJumped;
     await progress.until("a connection", isReady, OFFLINE_WAIT_MS);
     const connection = usable();
     if (connection) return connection;
-    // Only a guest that still waits for a host gets an error of its own.
+    // A guest that still waits for a host is told so. Any other device gets the room's current problem.
     if (progress.status !== "waiting" || device.room.isJoined)
       throw progress.problem ?? unreachable(device.state.relay);
     throw notLetIn();

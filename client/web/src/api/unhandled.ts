@@ -24,7 +24,8 @@ export async function* unhandledMessages(
   const hasWork = () => turns.failure === undefined && device.channels.some(hasMore);
 
   for (;;) {
-    // Unless the loop is cancelled, the condition is false on a stopped device, so that `until` throws the reason.
+    // `until` throws the reason why the device has stopped, but only if its condition is false. So on a stopped device,
+    // neither unhandled messages nor the relay's refusal (`exclusion`) may make it true. A cancelled loop ends quietly.
     await turns.until(() => isCancelled() || (!turns.failure && session.exclusion !== undefined) || hasWork());
     if (isCancelled()) return;
     if (session.exclusion) throw session.exclusion;

@@ -17,10 +17,7 @@ import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
 import { partsOf, type Generation, type Subgroup } from "./subgroup.js";
 
-/**
- * Makes and publishes the generation that this device writes to, unless it has one. It makes none while it may not
- * write.
- */
+/** Makes and publishes the generation that this device writes to, unless it has one or may not write. */
 export async function provideKeys(subgroup: Subgroup, packages: Packages, connection: Connection): Promise<void> {
   const { context, state } = subgroup;
   const generation = await context.turns.change(async () => {

@@ -48,7 +48,7 @@ export interface Generation {
    * Until one has been read, this is the epoch in which the generation arrived.
    */
   epoch: number;
-  /** If this copy of the device has made it: the id of the room's epoch then, and the keys of the members. */
+  /** The `audience` for which this device has made the generation. It is missing if anybody else has made it. */
   madeFor?: string;
   /** The message with an own generation's Welcome, until the relay has stored it. */
   unpublished?: Bytes | undefined;
@@ -183,7 +183,10 @@ export class Subgroup extends Channel<SubgroupState> {
     Object.assign(this.state, { sealed: [], drafts: [], notes: [], reset: undefined, leaving: "announced" });
   }
 
-  /** Whether the device that has or had this key is listed and has not left. Nobody is, once this device has left. */
+  /**
+   * Whether the device that has or had this key is listed and has not left. Once this device has left, that is false
+   * for every key.
+   */
   includes(key: string): boolean {
     return !this.hasLeft && this.currentKeys.includes(this.context.roster.currentKey(key));
   }
@@ -198,7 +201,7 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.room.attests(member);
   }
 
-  /** Encrypts with this device's generation, and keeps that without the used key. `writingGroup` must exist. */
+  /** Encrypts with this device's generation, and deletes the used key from it. `writingGroup` must exist. */
   async encrypt(plaintext: Bytes): Promise<Bytes> {
     const generation = this.own as Generation;
     const { group, ciphertext } = await groupOf(generation).encrypt(plaintext);
@@ -211,7 +214,10 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.generationOf(envelope) !== undefined;
   }
 
-  /** Decrypts an envelope. Its key is deleted only by `useKey`, which returns `false` if that has happened already. */
+  /**
+   * Decrypts an envelope. Its key is deleted only by `useKey`, which returns `false` if it is gone already. The caller
+   * first rules out a replay, by which another member could use up the key of the author's next message.
+   */
   async unseal(envelope: Envelope): Promise<Unsealed> {
     const generation = this.generationOf(envelope);
     if (!generation) throw malformed("a message for a generation that this device lacks");

@@ -48,11 +48,12 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
 
   // A device is out of step while it awaits its readmission.
   const isInStep = () => room.isJoined && !rejoin.isOutOfStep;
-  // An old key package can go once no conversation has an unread Welcome for it. The first test is only the cheaper
-  // one.
+  // An old key package is deleted once no conversation can have an unread Welcome for it, which `clearedEpoch` says.
+  // That is costly to compute and never above `oldestEpoch`, so the latter is tested first.
   const canForgetPackages = () =>
     isInStep() && packages.hasAnyBefore(room.oldestEpoch) && packages.hasAnyBefore(subscriptions.clearedEpoch);
-  // No generation is from before epoch 0, so this finds only the conversations that are over and still have keys.
+  // `hasKeysBefore` is true for keys from before an epoch, and for any keys of a conversation that is over. With epoch
+  // 0, it finds only the latter.
   const endedWithKeys = () => conversations.all.filter((subgroup) => hasKeysBefore(subgroup, 0));
 
   // These duties wait until the room has been read, and until all that a restored relay has lost is back.
@@ -204,8 +205,8 @@ async function giveUpIfHopeless(subgroup: Subgroup, error: unknown): Promise<voi
 function shuttingOut({ device, connection }: Shift, isInSync: () => boolean): Duty {
   const { membership, roster } = device;
   let removal = { summary: "", since: 0, isDone: false };
-  // A set is published once for each list of members to remove, and again when the room gets in or out of sync, since
-  // `publish` may do nothing while it is not. The delay runs from when the list stopped being empty.
+  // One access set is published for each list of members to remove. While the room is out of sync, `publish` may do
+  // nothing, so a change of `isInSync` causes another attempt. `since` is when the list stopped being empty.
   const currentRemoval = () => {
     const summary = `${String(isInSync())} ${roster.certainlyUnwanted.join()}`;
     const since = removal.summary === "" ? performance.now() : removal.since;
@@ -259,8 +260,9 @@ function readingOf({ subscriptions }: Shift, subscription: Subscription): Readin
 }
 
 /**
- * Returns a task that begins a group's retention chain with the shared key, once on each connection. Otherwise a member
- * could begin it with a key of its own, and freeze the group for good. A refusal is only reported.
+ * Returns a task that registers the key which all members share as the first of the group's retention chain, once on
+ * each connection. Otherwise a member could register a key of its own, and use it to *freeze* the group for good, so
+ * that the relay refuses its envelopes. A refusal of the registration is only reported.
  */
 function retentionGuardOf(channel: Channel, connection: Connection) {
   const guard = {

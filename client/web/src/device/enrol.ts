@@ -48,7 +48,8 @@ export async function newDevice(connection: Connection, { link, code, name, stor
   if (!secret && record.bundle) {
     throw new RoomError("bad-link", "The part of this link after # is missing. Ask for the whole link.");
   }
-  // A founder chooses the room's id. That is also the workspace's recovery key, so it is a key that nobody owns.
+  // A founder chooses the room's id. That is also the workspace's recovery key, whose owner could lock the hosts out,
+  // so it is a key that nobody owns.
   const group = secret ? record.group : ownerlessKey(random(16));
   const retentionSeed = secret ? await openBundle(new InviteKeys(secret, group), record.bundle) : random(32);
 
@@ -144,8 +145,9 @@ export async function askToJoin({ membership, self, state }: Device, connection:
 }
 
 /**
- * Finds out why the relay does not admit the device. A relay that has been restored from before the device came gives
- * the same answer as one that has been told to shut it out. But only the second remembers the device's seat.
+ * Finds out why the relay does not admit the device. Either a host has shut it out, or the relay has been restored from
+ * a backup that is older than the device. The refusal is the same, but only in the first case does the relay remember
+ * the device's seat.
  */
 export async function explainExclusion(device: Device, options: ConnectOptions): Promise<RoomError> {
   const { state } = device;

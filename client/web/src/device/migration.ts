@@ -77,7 +77,8 @@ async function fromFormat1(saved: State1, storage: Storage): Promise<State2> {
     removed: { ...saved.removed },
     formerNames: {} as Record<string, string>,
     earlier: undefined,
-    // Release 0.3.0 could leave a removed device able to follow the keys. Without a date, they are renewed at once.
+    // In release 0.3.0, a device that was removed from a room of two could still derive the room's later keys. With
+    // `renewAt` unset, this device replaces its keys before it writes anything.
     renewAt: undefined,
   };
 
@@ -177,7 +178,7 @@ function membershipOf(saved: State2, roster: RosterRecord, group: Group | undefi
   const hosts = saved.hosts.filter((host) => group?.member(host));
 
   return {
-    // The next epoch shows which of the packages are retired.
+    // No package is marked as retired yet. The next epoch marks all but the one that this device's leaf offers.
     packages: { kept: conversationPackages.map(({ message, privateKeys }) => ({ message, privateKeys })) },
     rejoin: rejoinOf(saved),
     invites: {
@@ -204,12 +205,16 @@ function rejoinOf({ rejoining }: State2): RejoinState {
   if (!rejoining) return { askedFor: [] };
   const { reason, canFollow, seed, keyPackage, cursor } = rejoining;
   const successor = ownerOf(keyPackage.message).device;
-  // Release 0.4.0 did not save who had won a split. With an empty list of those, only a readmission ends the wait.
+  // Release 0.4.0 did not save who had won a split. A device resumes by itself once those winners are no longer hosts,
+  // but with an empty list it waits for its readmission.
   const cause = reason === "copy" ? { isCopied: true } : { isCopied: false, outrankedBy: [] };
   return { rejoining: { ...cause, canFollow, successor, seed, keyPackage, cursor }, askedFor: [successor] };
 }
 
-/** Converts a conversation. Its generations have no known maker, so this device's next message makes a new one. */
+/**
+ * Converts a conversation. Release 0.4.0 did not save who made a generation, so its id stands in for the maker. A
+ * device writes only to a generation of its own, so this one's next message makes a new one.
+ */
 function conversationOf(saved: Subgroup2, epoch: number): SubgroupState {
   const { name, listed, announced, vouched } = saved;
   const generations = saved.generations.map(({ id, mls }) => ({ id, mls: withoutChainSecrets(mls), maker: id, epoch }));
@@ -227,7 +232,8 @@ function channelOf(saved: Channel2): ChannelState {
     ...(warnedInEpoch !== undefined && { warnedInEpoch }),
   };
 
-  // The state does not say whether an author has just reset its chain, so its next batch is checked for repeats.
+  // The state does not say whether an author is about to send withdrawn messages again, so its next batch is checked
+  // for repeats.
   for (const [author, { next, seq, holes }] of Object.entries(saved.chains)) {
     channel.chains[author] = { next, seq, holes, repeatsMax: BATCH_MAX };
   }

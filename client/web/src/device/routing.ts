@@ -1,5 +1,9 @@
 // Takes what a channel has found to the part of the device that acts on it. All of this runs inside a change, except
 // for `noteLoss` and `noteSent`, which the next change saves.
+//
+// A *seat* is the relay's record that this device has used its invite. A device that the relay refuses asks for its
+// `takenSeat` again. If the relay remembers the seat, the device has been removed. If not, the relay has been restored
+// from an older backup, and the device waits for a host to admit it again.
 
 import type { Bytes } from "../bytes.js";
 import type { Conversations } from "../conversation/conversations.js";
@@ -19,14 +23,15 @@ interface Parts {
 export class Routing implements Listener {
   constructor(private readonly device: Parts) {}
 
-  /** Hands a control payload of the room to the part that deals with its kind. */
+  /** Hands a note of the room to the part that deals with its kind. */
   async receiveNote(channel: Channel, author: string, { kind, body }: Body): Promise<void> {
     // Invites, announcements and vouchers count only in the room.
     if (!channel.isRoom) return;
     const { conversations, membership } = this.device;
     if (kind === Kind.CONVERSATION) return conversations.receiveAnnouncement(author, body);
 
-    // Of what another copy of this device has written, only its conversations matter to this one.
+    // A note with this device's key is from another copy of it, as after a restore of its store. Only the announcements
+    // above are taken from those, so that this copy learns of the conversations that the other has started.
     if (channel.context.self.isOwn(author)) return;
     if (kind === Kind.HEAD_ATTEST) receiveVouchers(conversations.active, author, vouchersIn(body));
     if (kind === Kind.INVITE_SHARED) await membership.invites.receiveShared(author, body);
@@ -45,13 +50,18 @@ export class Routing implements Listener {
     return this.device.membership.rejoin.noteCopy();
   }
 
-  /** After a readmission, announces the conversations again, and forgets the invite's seat, which was the old key's. */
+  /**
+   * Announces the conversations again after a readmission, which has dropped any unsent announcements. Also forgets the
+   * seat, which belongs to the old key and so says nothing about the new one.
+   */
   noteNewKey(): void {
     this.device.conversations.announceAgain();
     this.device.state.enrolment.takenSeat = undefined;
   }
 
-  /** Takes an envelope of the room that cannot be decrypted as a sign of a split. */
+  /**
+   * Takes an unreadable envelope of the room as a sign of a split, since its author may have followed another commit.
+   */
   noteUnreadable(channel: Channel): void {
     if (channel.isRoom) this.device.membership.splits.noteSign();
   }
@@ -63,20 +73,22 @@ export class Routing implements Listener {
     membership.invites.revokeAgain();
     membership.access.chore.request();
 
-    // A device that is shut out asks whether the relay remembers its use of the invite, the seat, to tell a removal
-    // from a restore. This relay may have lost the seat, so that test would mislead from now on.
+    // The relay may have lost the seat too. If this device were removed later, it would then take the missing seat for
+    // another restore, and wait in vain. Without `takenSeat`, it takes any refusal for its removal.
     state.enrolment.takenSeat = undefined;
   }
 
   /**
-   * Schedules an attestation in the room after a message in a conversation, so that readers notice if that is withheld.
+   * Schedules an attestation in the room after a message in a conversation. It says how far this device has written
+   * there, so readers notice if the relay withholds the message.
    */
   noteSent(channel: Channel): void {
     if (!channel.isRoom) this.device.membership.room.state.owesAttestation = true;
   }
 
   /**
-   * Returns the vouchers for an attestation. Only the room's has any: they say how far each conversation is written.
+   * Returns the *vouchers* for an attestation in the room, which say how far this device has written in each of its
+   * conversations. An attestation in a conversation has none.
    */
   vouchersFor(channel: Channel): Bytes | undefined {
     return channel.isRoom ? writeVouchers(this.device.conversations.active) : undefined;

@@ -33,8 +33,9 @@ const RETRY_REFUSED_MS = 30_000;
 const RETRY_EXCLUDED_MS_MAX = 60_000;
 
 /**
- * The time for connecting during a call, besides four round trips. A first packet is repeated after a second and then
- * ever more rarely, so starting over after two tries the path once a second. A browser would queue parallel attempts.
+ * The timeout for connecting during a call, besides four round trips. The system repeats an unanswered first packet
+ * after a second, and then ever more rarely. Starting over after two seconds thus tests the path once a second.
+ * Parallel attempts would not do, because a browser queues them.
  */
 const CALL_DIAL_MS = 2000;
 
@@ -74,8 +75,8 @@ export class Session {
   private isReplacing = false;
   private isComparingClocks = false;
   /**
-   * If an answer is overdue for this long, a second connection is tried, and takes over unless the first one answers
-   * before. The time doubles with each such change until the device has nothing left to send, so a slow path settles.
+   * How long an answer may be overdue before a second connection is opened to take over. The time doubles with each
+   * takeover, so that a path which is merely slow does not cause one after another.
    */
   private stallMs = STALL_MS;
   private endPause: () => void = () => undefined;
@@ -414,7 +415,7 @@ export class Session {
     const receiveSignal = async () => {
       await this.device.turns.settled();
       if (tag === Tag.CALL) return this.calls.receiveSignal(fields);
-      // Presence and an app's signals have different keys, and only those tell them apart.
+      // A LIVE frame does not say whether it is presence or an app's signal, so the key for each is tried.
       await this.presence.receive(fields).catch(() => this.appSignals.receive(fields));
     };
     const received = tag === Tag.MEDIA ? this.calls.receiveMedia(fields) : this.lastSignal.then(receiveSignal);

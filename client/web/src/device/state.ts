@@ -22,13 +22,16 @@ export interface State extends SelfState {
   files: FilesState;
 }
 
-/** How this device has come by its admission at the relay. */
+/** The invite by which the relay has admitted this device. */
 export interface Enrolment {
   /** The token of the invite with which this device came. */
   token: Bytes;
   /** The seat that this device is taking, until the relay is known to have admitted it. */
   seat?: Seat | undefined;
-  /** The seat once it is taken. Until the invite expires, asking for it again shows whether the relay remembers it. */
+  /**
+   * The seat once it is taken. Until the invite expires, asking for it again tells a removal from a restored relay,
+   * which has forgotten the seat.
+   */
   takenSeat?: Seat | undefined;
 }
 

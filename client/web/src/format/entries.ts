@@ -27,7 +27,10 @@ export interface Message extends Written {
   readonly file?: Attachment;
 }
 
-/** A message of an app's own kind. One of a kind that only a later version of the library knows is `drover/NUMBER`. */
+/**
+ * A message of an app's own kind. A message that only a later version of the library understands also appears in this
+ * form, with the kind `drover/NUMBER`.
+ */
 export interface Data extends Written {
   readonly type: "data";
   readonly kind: string;
@@ -41,7 +44,10 @@ export function isPost(entry: Entry): entry is Post {
   return entry.type === "message" || entry.type === "data";
 }
 
-/** Messages that their author has sent, but that this device has not got. The author's attestations count too. */
+/**
+ * Messages that their author has sent, but that this device has not got. What the library sends by itself, such as an
+ * attestation, counts too.
+ */
 export interface Gap extends Common {
   readonly type: "gap";
   /** How many are missing at least. It falls to 0 if they arrive after all. */
@@ -76,8 +82,9 @@ export interface Attachment {
   readonly name: string;
   readonly type: string;
   readonly size: number;
-  /** The hash of the encrypted file and its key, both in hex. */
+  /** The hash of the encrypted file, in hex. The relay stores the file under it. */
   readonly hash: string;
+  /** The key that decrypts the file, in hex. */
   readonly key: string;
   /** Set if the relay keeps the file elsewhere than with the room's other files. Pass it on to `download`. */
   readonly group?: string;

@@ -1,4 +1,5 @@
-// Public keys of which anybody can check that nobody has the private half (docs/protocol/rooms.md).
+// Public keys that provably have no owner (docs/protocol/rooms.md). The relay demands a recovery key for each room,
+// whose owner could lock the hosts out, so rooms name one of these.
 //
 // The second half of such a key is a hash of its first half. Finding a key pair of that form takes about 2^128 tries.
 

@@ -34,7 +34,7 @@ export interface Standpoint extends Exits {
   epochIds: readonly string[];
   /** The first epoch in which another report has conflicted with the signer's view, or else the one after its own. */
   fork: number;
-  /** The signer's hosts, or in a request all those whose Welcome it would take. */
+  /** The hosts on the signer's side. A request lists all keys from which the signer would accept a Welcome. */
   hosts: readonly string[];
 }
 

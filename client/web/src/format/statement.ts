@@ -1,6 +1,5 @@
 // A *statement* is a handshake message between devices that may share no epoch, and so cannot use MLS. It is signed
-// with a device key, and hidden from the relay with a key that everybody has who was ever invited
-// (docs/protocol/rooms.md).
+// with a device key, and hidden from the relay with a key that comes with every invite (docs/protocol/rooms.md).
 
 import { equal, hex, utf8, type Bytes } from "../bytes.js";
 import { Cipher, deriveKey, verify, type Identity } from "../crypto.js";

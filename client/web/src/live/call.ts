@@ -81,7 +81,9 @@ export class Calls {
   private readonly signals: Signals;
   private readonly participants = new Map<string, Participant>();
   private own: OwnParticipation | undefined;
-  /** When the last signal was confirmed. While one is on its way, no other is due, since it might name another key. */
+  /**
+   * When the last signal ended. It is `Infinity` while one is on its way, since a second might announce another key.
+   */
   private signalledAt = -Infinity;
   private signalledOn: Connection | undefined;
   /**
@@ -274,7 +276,8 @@ export class Calls {
   }
 
   /**
-   * Computes the call's figures. Of each participant, the frames up to its highest are expected, one window at most.
+   * Computes the call's figures. The loss is the share of missing numbers among each participant's last
+   * `WINDOW_FRAMES`.
    */
   private stats({ dropped }: OwnParticipation): CallStats {
     let expected = 0;

@@ -28,7 +28,8 @@ export interface View {
 }
 
 /**
- * How an attester's view of one author differs: it has a payload that this device lacks, or lacks the counter `ours`.
+ * How an attester's view of one author differs from this device's. The attester is `ahead` if it has a payload that
+ * this device lacks, and `behind` if it has not reached this device's counter, `ours`.
  */
 type Difference = { is: "ahead"; head: Head } | { is: "behind"; ours: number };
 
@@ -70,14 +71,17 @@ export class Monitor {
     if (at - this.heardAt > ROUND_MS) this.unattestedAt ??= at;
   }
 
-  /** Records that a member has attested in this round. */
+  /** Records that a member has attested in this round, which also ends any total silence. */
   heard(attester: string, now: number): void {
     this.heardAt = now;
     this.unattestedAt = undefined;
     this.current.attested.add(attester);
   }
 
-  /** Notes an attestation that was written in `epoch`. `heads` holds those that this device can check. */
+  /**
+   * Compares an attestation, written in `epoch`, with this device's view, and keeps the differences. They cause no
+   * warning yet, since a payload may be on its way. `heads` has only the authors that this device can check.
+   */
   attested(attester: string, epoch: number, heads: Map<string, Head>, view: View, now: number): void {
     this.heard(attester, now);
     const before = this.pending.get(attester);
@@ -97,7 +101,8 @@ export class Monitor {
     compare(EPOCH, epoch, epoch < view.epoch ? { is: "behind", ours: view.epoch } : undefined);
     for (const [author, head] of heads) compare(author, head.ctr, differenceOf(head, view.heads.get(author)));
 
-    // A difference about an author that is not listed stays open, until it is resolved or has led to a warning.
+    // An attestation need not list every author. An earlier difference about one that it leaves out stays open, until
+    // it is resolved or has led to a warning.
     for (const [author, old] of before ?? []) {
       const ours = view.heads.get(author);
       if (heads.has(author) || !ours) continue;
@@ -129,7 +134,7 @@ export class Monitor {
     const isTotalSilence = now - this.heardAt >= SILENCE_MS_MAX && now - (this.unattestedAt ?? now) >= ROUND_MS;
     if (isTotalSilence) suspects.push("");
 
-    // After a sleep, the finished round is not the one directly before the next.
+    // `isSilent` needs two rounds in a row, so the finished round is forgotten if this device has slept through others.
     this.before = rounds === 1 ? this.current : new Round();
     this.current = new Round();
     this.startedAt += rounds * ROUND_MS;

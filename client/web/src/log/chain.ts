@@ -1,5 +1,8 @@
 // Author chains. Each payload has its author's next counter and names the envelope before it, both under a signature,
 // so a relay cannot withhold one without leaving a gap.
+//
+// A *reset* is a payload by which an author withdraws its latest ones, for example to encrypt them for a new epoch. It
+// skips their counters, and names the last envelope that still counts.
 
 import { equal, type Bytes } from "../bytes.js";
 import type { Head, Position } from "../format/payload.js";
@@ -8,14 +11,14 @@ import { limits } from "../limits.js";
 /** What this device has received of one author's chain. A *link* of it is one payload. */
 export interface Chain {
   /**
-   * Where the author's next payload belongs. `beforeLast` is the hash that a reset would follow if it withdrew the last
-   * link.
+   * Where the author's next payload belongs. `beforeLast` is the hash of the last envelope but one, which the next
+   * payload names instead if it is a reset that withdraws the last.
    */
   next: Position & { beforeLast?: Bytes };
   /** The relay's number of the envelope with the last link. */
   seq: number;
   holes: Hole[];
-  /** After a reset, how many of the author's next messages may be ones that have arrived before. */
+  /** How many more of the author's messages to check for duplicates, since it sends withdrawn ones again. */
   repeatsMax?: number;
 }
 
@@ -34,7 +37,7 @@ export interface Search {
 export interface Tail extends Search {
   /** The highest counter that each of those members has claimed for the author. */
   claims: Record<string, number>;
-  /** The hash of the last envelope that has been vouched for, in hex. */
+  /** The hash of the last envelope that a member has attested, in hex. */
   hash?: string;
 }
 
@@ -81,7 +84,8 @@ export function lacks(chain: Chain | undefined, ctr: number): boolean {
 
 /** Adds a link that its author's chain `lacks`, and returns how it fits. A hole that it opens gets `entryId`. */
 export function observe(chains: Record<string, Chain>, author: string, link: Link, entryId: number): Verdict {
-  // An author who was there before this device may continue from any envelope of that time.
+  // This device cannot read what an author wrote before it joined. If the first link that it sees follows such an
+  // envelope, the chain starts there, and the lower counters do not count as missing.
   const isFirstSeen = !chains[author];
   const chain = (chains[author] ??= emptyChain(0));
   if (isFirstSeen && link.followsEarlier) chain.next = { ctr: link.follows, previous: link.previous };
@@ -132,12 +136,18 @@ function fill(chain: Chain, hole: Hole, link: Link): Verdict {
   return { is: "late", hole };
 }
 
-/** How many payloads of a hole are known to be missing. Of an open hole, only one is certain to be for this device. */
+/**
+ * How many payloads of a hole are known to be missing. If the hole may begin before this device joined (`isOpen`), only
+ * its last payload counts, because the others may never have been meant for this device.
+ */
 export function missingIn(hole: Hole): number {
   return hole.isOpen ? 1 : hole.last - hole.first + 1 - hole.filled.length;
 }
 
-/** How many payloads of a tail are still missing. Without a chain, only the last is known to be for this device. */
+/**
+ * How many payloads of a tail are still missing. If nothing from the author has arrived, only the last counts, because
+ * the others may be from before this device joined.
+ */
 export function missingAfter(chain: Chain | undefined, { claims }: Tail): number {
   const last = Math.max(-1, ...Object.values(claims));
   // No claim is left once all members that made one have been removed.

@@ -64,7 +64,10 @@ export interface Listener {
   holdsFarewell(channel: Channel): boolean;
 }
 
-/** A decrypted envelope. Its message key stays in the store until `useKey` is called. */
+/**
+ * A decrypted envelope. Its message key is kept until `useKey` is called, so that a replay which another member has
+ * encrypted under that key cannot make the author's real message unreadable.
+ */
 export interface Unsealed {
   author: string;
   /** Missing if another envelope has used up the key. */
@@ -165,13 +168,14 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   }
 
   /**
-   * Notes that all envelopes have been read which the relay had stored when `epoch` began. This runs inside a change.
+   * Records a *barrier*: this device has read every envelope that the relay had stored when `epoch` began. From here on
+   * it can refuse the members that were removed by then, without losing their last messages. This runs inside a change.
    */
   passBarrier(epoch: number): void {
     this.state.readEpoch = Math.max(this.state.readEpoch, Math.min(epoch, this.epoch));
   }
 
-  /** Has this device's next attestation list an author. This runs inside a change. */
+  /** Adds an author to those that this device's next attestation lists. This runs inside a change. */
   includeInAttestation(author: string): void {
     const { unattested } = this.state;
     // Without a list, the attestation names all authors anyway.
@@ -179,8 +183,8 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   }
 
   /**
-   * Has this device attest, and list every author. Only the device that causes an event should do so. If each reader
-   * did, one message would cost the square of the members.
+   * Schedules an attestation that lists every author. Only the device that writes a message, changes the members or
+   * repairs the relay calls this. If every reader did, the traffic would grow with the square of the members.
    */
   oweFullAttestation(): void {
     this.state.owesAttestation = true;
@@ -193,7 +197,10 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
     return { device: key, name: self.isOwn(key) ? self.state.name : (roster.nameOf(key) ?? "") };
   }
 
-  /** Adds a notice about a member to the history, or with the empty key one about nobody. This runs inside a change. */
+  /**
+   * Adds a notice to the history. `about` is the key of the member that it concerns, or empty, and `by` is that of the
+   * member that has acted. This runs inside a change.
+   */
   appendNotice(type: Notice["type"], about: string, by?: string, details: Pick<Notice, "text" | "formerDevice"> = {}) {
     const actor = by !== undefined && { by: this.describe(by) };
     this.history.append({ type, ...this.describe(about), at: Date.now(), ...actor, ...details });
@@ -202,7 +209,7 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   /** Loads the pending messages, the open gaps and the items that the relay has lost from the journal. */
   async reopen(): Promise<void> {
     const { state } = this;
-    // Frozen lists are compared by identity, which keeps each save short.
+    // A save looks for changes in the whole state, but need not look inside a frozen list. Loading has unfrozen these.
     for (const list of [state.earlier, state.passedOver]) Object.freeze(list);
 
     const pending = [...state.drafts, ...state.sealed.map(({ id }) => id)].filter((id) => id !== NO_ENTRY);

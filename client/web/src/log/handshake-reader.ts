@@ -58,7 +58,7 @@ export abstract class HandshakeReader {
    */
   protected abstract get isHoldingBack(): boolean;
 
-  /** Acts on all that has been read. This runs inside a change, when the channel is up to date. */
+  /** Makes the decisions that need the whole log. This runs inside a change, when the channel is up to date. */
   abstract settle(): Promise<void>;
 
   /** Whether to queue a message. `isKnown` says that the ledger has it from an earlier reading. */
@@ -108,15 +108,16 @@ export abstract class HandshakeReader {
     this.restart();
   }
 
-  /** Has the next SUB ask for the whole log. */
+  /** Makes the next SUB ask for the whole log. */
   forgetPlace(): void {
     this.anchor = undefined;
     this.next = undefined;
   }
 
   /**
-   * Has the whole log read, unless this connection has done so. Call it on any sign that the relay has been restored,
-   * because the anchor can be back in its place while the messages before it have changed.
+   * Makes the next SUB ask for the whole log, unless this connection has read all of it already. Call it on any sign
+   * that the relay has been restored, because the anchor can be back in its place while the messages before it have
+   * changed.
    */
   doubtPlace(): void {
     if (!this.hasReadWholeLog) this.forgetPlace();
@@ -135,8 +136,9 @@ export abstract class HandshakeReader {
   }
 
   /**
-   * Takes a message from the relay, and returns its item if it has been queued for `apply`. Without `hasRoom`, the
-   * message is dropped, and the whole log is read again later.
+   * Takes a message from the relay, and returns its item if it has been queued for `apply`. `hasRoom` is false while
+   * the caller is dropping frames, as with a full backlog. The message is then dropped too, and the whole log is read
+   * again later.
    */
   offer(seq: number, message: Bytes, hasRoom: boolean): Item | undefined {
     const { ledger } = this.channel;
@@ -176,7 +178,8 @@ export abstract class HandshakeReader {
   }
 
   /**
-   * After a reading of the whole log, marks the copied messages that were not in it as lost. This runs inside a change.
+   * After a reading of the whole log, marks the messages that it lacked as lost, so that this device publishes its
+   * copies of them again. This runs inside a change.
    */
   noteLosses(): void {
     const { shown } = this;

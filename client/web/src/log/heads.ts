@@ -62,10 +62,10 @@ export async function receiveAttestation(channel: Channel, attester: string, epo
   channel.monitor.attested(attester, epoch, checkable, viewOf(channel), Date.now());
 }
 
-/** Whether an envelope is from before this device joined. */
+/** Whether an envelope is from before this device joined, and so must not be shown as missing. */
 export async function isEarlier({ ledger, state }: Channel, hash: string): Promise<boolean> {
-  // A first epoch of 0 means that this device has been there from the start. Otherwise memory and the saved list are
-  // asked first, because `lookUp` may read the whole journal.
+  // A device whose first epoch is 0 has been there from the start. For any other, `lookUp` is the last resort, because
+  // it may read the whole journal.
   if (state.firstEpoch === 0) return false;
   const kind = ledger.kindOf(hash);
   if (!kind && state.earlier?.includes(hash)) return true;
@@ -80,7 +80,8 @@ export async function expectLink(channel: Channel, author: string, head: Head, w
   if (head.ctr < (state.chains[author]?.next.ctr ?? 0)) return;
 
   const hash = hex(head.hash);
-  // An envelope from before this device joined is not missing, and nor is one that it has read but put in no chain.
+  // An envelope from before this device joined is not missing, and nor is one that it has read and then ignored, such
+  // as a repeat.
   if ((await isEarlier(channel, hash)) || (await ledger.lookUp(hash)) === "read") return;
   expectCounter(channel, author, head.ctr, witness);
 
@@ -120,13 +121,16 @@ export function updateTail({ state, history }: Channel, author: string): void {
   if (missing === 0) Reflect.deleteProperty(state.awaited, author);
 }
 
-/** Drops the gaps that only removed members have attested, and all state about keys that the roster has forgotten. */
+/**
+ * Drops the gaps that only removed members have attested, since those may have lied. Also drops all state about keys
+ * that the roster has forgotten.
+ */
 export function forgetDeparted(channel: Channel): void {
   const { context, state } = channel;
   const { roster } = context;
   for (const [author, { claims }] of Object.entries(state.awaited)) {
     for (const witness of Object.keys(claims)) {
-      // An author's claim about its own chain outlasts its removal.
+      // A removed author's claim about its own chain stays, because its last messages may really have been lost.
       if (witness !== author && !roster.has(witness)) Reflect.deleteProperty(claims, witness);
     }
     updateTail(channel, author);
@@ -134,7 +138,7 @@ export function forgetDeparted(channel: Channel): void {
 
   for (const byKey of [state.chains, state.awaited, state.suspectedAt]) {
     for (const key of Object.keys(byKey)) {
-      // The empty key is no device. It dates the warning about all members.
+      // The empty key is kept, because `suspectedAt` uses it for the warning about all members.
       if (key !== "" && roster.nameOf(key) === undefined) Reflect.deleteProperty(byKey, key);
     }
   }
@@ -143,8 +147,8 @@ export function forgetDeparted(channel: Channel): void {
 /** Ends the monitor's round, and warns of what it has found. */
 export async function finishRound(channel: Channel): Promise<void> {
   const { turns } = channel.context;
-  // The round ends in a read, and a change follows only for a warning. Each change compares the whole state, which an
-  // idle device would otherwise do once for each of its conversations.
+  // The monitor is not saved, so only a warning needs a change. Every change searches the whole state for what to save,
+  // and an idle device would otherwise do that once a round for each conversation.
   const suspects = await turns.read(() => Promise.resolve(channel.monitor.finishRound(viewOf(channel), Date.now())));
   if (suspects.length > 0) await turns.change(() => suspects.forEach((member) => suspect(channel, member)));
 }

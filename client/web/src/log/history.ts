@@ -1,5 +1,6 @@
 // A conversation's history. The entries lie in the journal, in the order of their arrival, and an index finds them
-// there. The index also has each entry's clock, which puts them into the one order that all devices share.
+// there. The index also has each entry's *clock*, by which all devices sort the entries alike. A message's clock is its
+// author's time, raised if necessary above all clocks that the author had seen.
 
 import type { Bytes } from "../bytes.js";
 import { messageIdOf } from "../format/content.js";
@@ -12,8 +13,8 @@ const PAGE_ENTRIES = 256;
 
 /**
  * How far a message's clock may be ahead of the time and still raise this device's clock. Without a bound, one member
- * could use up the numbers. A fixed one would not do, because a message at the bound would take all later ones beyond
- * it.
+ * could send the largest safe integer, and leave no higher clock for later messages. The bound moves with the time, so
+ * that there is soon room above a message that has reached it.
  */
 const CLOCK_LEAD_MS_MAX = 2 ** 52;
 
@@ -75,8 +76,8 @@ export class History {
   }
 
   /**
-   * Loads the pending messages and the open gaps, given their ids and how much each gap lacks. Those come from the
-   * state, because the journal is never rewritten.
+   * Loads the pending messages and the open gaps, given their ids and how much each gap lacks. The caller takes those
+   * from the saved state, because the journal has each entry only as it was first written.
    */
   async reopen(pending: number[], missing: Map<number, number>): Promise<void> {
     const ids = [...pending, ...missing.keys()].sort((a, b) => a - b);
@@ -92,7 +93,7 @@ export class History {
     this.all = await this.range(0, this.length);
   }
 
-  /** The clock for an own message: the time, but above that of everything before it. */
+  /** The clock for an own message: the time, or more if that is needed to sort it after all known entries. */
   nextClock(now: number): number {
     return Math.max(now, this.state.clock + 1);
   }
@@ -112,7 +113,7 @@ export class History {
   index(entry: Stored, position: number): void {
     const { state } = this;
 
-    // A notice is this device's own observation, and stands behind the messages that it had by then.
+    // A notice or a gap has no author's clock. It gets the highest so far, which sorts it after the known messages.
     const clock = isPost(entry) ? (entry.clock ?? entry.at) : state.clock;
     if (clock <= Date.now() + CLOCK_LEAD_MS_MAX) state.clock = Math.max(state.clock, clock);
     state.tail = Object.freeze([...state.tail, [position, clock] as const]);
@@ -135,7 +136,7 @@ export class History {
     return this.originals.get(id) as Stored<Post>;
   }
 
-  /** Marks a pending message as stored by the relay. */
+  /** Marks a message as stored by the relay. Its entry can no longer change, and so need not stay in memory. */
   noteSent(id: number): void {
     const entry = this.open.get(id);
     if (entry && isPost(entry)) entry.pending = false;

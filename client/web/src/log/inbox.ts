@@ -3,6 +3,10 @@
 //
 // The relay, and every device that it admits, can put anything into the log. So bad input is passed over, in the same
 // way by every member, and never stops the room.
+//
+// An author's *chain* is its payloads in the order of their counters. A *reset* is a payload that withdraws the latest
+// ones, and a *fork* is two signed payloads for one counter. A *copy of this device* is another program with the same
+// key, as after a restore of its store.
 
 import { equal, hex, unhex } from "../bytes.js";
 import { decodeContent, messageIdOf } from "../format/content.js";
@@ -40,7 +44,7 @@ const openings = new WeakMap<Envelope, Promise<Opened | Error>>();
 /** Starts to decrypt and verify an envelope early, so that the signatures of a whole page are checked in parallel. */
 export function openAhead(channel: Channel, envelope: Envelope): void {
   const isNew = !openings.has(envelope) && !channel.ledger.kindOf(hex(envelope.hash));
-  // Known envelopes are left to their turn, and this device never had the keys of those from before it joined.
+  // A known envelope rarely needs decrypting, and one from before this device joined cannot be decrypted.
   if (isNew && envelope.epoch >= channel.state.firstEpoch) openings.set(envelope, open(channel, envelope));
 }
 
@@ -50,7 +54,7 @@ export async function receiveEnvelope(channel: Channel, envelope: Envelope): Pro
   const hash = hex(envelope.hash);
 
   // An own envelope that awaits its acknowledgement is only noted as seen, since the outbox learns from the relay's
-  // answer whether it was stored in time. An envelope of another group is ignored.
+  // answer whether it was stored before its epoch ended. An envelope of another group is ignored.
   const sealed = state.sealed.find((own) => hashOf(own) === hash);
   if (sealed) noteEcho(channel, sealed, envelope.seq);
   if (sealed || !equal(envelope.group, state.group)) return true;
@@ -80,7 +84,8 @@ async function open(channel: Channel, envelope: Envelope): Promise<Opened | Erro
 }
 
 /**
- * Reads an envelope that is not known to have been read, and deletes its key. The result is that of `receiveEnvelope`.
+ * Decrypts an envelope that is not recorded as read, deletes its key, and acts on its payload. Returns `false` if the
+ * envelope is new and cannot be read.
  */
 async function receiveNew(channel: Channel, envelope: Envelope, hash: string): Promise<boolean> {
   const { ledger } = channel;
@@ -127,7 +132,8 @@ async function passOver(channel: Channel, envelope: Envelope, opened: Opened | E
   notePassedOver(channel, hash);
   channel.diagnose(`envelope ${seq} of epoch ${epoch} cannot be read`, hasSpentKey ? "its key is used up" : opened);
 
-  // The keys of this epoch have been deleted. The author sends so late a message again, or else it leaves a gap.
+  // The keys of this epoch have been deleted. That needs no warning: the author sends the message again in a later
+  // epoch, or else the history shows a gap.
   if (epoch < channel.oldestEpoch) return true;
 
   // This may be junk. It is also how it looks when the relay withholds a commit, or when the room has split.
@@ -140,7 +146,8 @@ async function passOver(channel: Channel, envelope: Envelope, opened: Opened | E
 /** Whether a payload's counter is still free in its author's chain. */
 function isNewLink({ context, state }: Channel, { author, payload }: Arrival): boolean {
   const { self } = context;
-  // A payload under a former key of this device is never new. One under its present key is new only from a copy.
+  // This device's former keys may no longer write. Under its present key, a counter that it has not reached is new, and
+  // can come only from a copy of this device.
   if (self.isOwn(author)) return author === self.key && payload.ctr >= state.ownChain.ctr;
   return lacks(state.chains[author], payload.ctr);
 }
@@ -155,7 +162,8 @@ async function receiveRepeat(channel: Channel, arrival: Arrival): Promise<void> 
   const hash = hex(envelope.hash);
   const isKnown = (await ledger.lookUp(hash)) === "read";
 
-  // A mark identifies a payload by its signature. An own payload has it in the outbox until the relay acknowledges it.
+  // A mark is the start of a payload's signature, so two marks for one counter mean two different payloads. The mark of
+  // an own payload is in the outbox until the relay acknowledges it, and all others are in the ledger.
   const isOwn = author === context.self.key;
   const sealed = isOwn ? state.sealed.find(({ position }) => position?.ctr === payload.ctr) : undefined;
   const mark = sealed ? sealed.mark : await ledger.markOf(author, payload.ctr);
@@ -164,7 +172,7 @@ async function receiveRepeat(channel: Channel, arrival: Arrival): Promise<void> 
 
   if (!conflicts) return channel.diagnose(`envelope ${envelope.seq} repeats a payload, or has been withdrawn`);
   if (isOwn) return receiveFromCopy(channel, arrival).catch((error: unknown) => channel.diagnose(MALFORMED, error));
-  // A key that is out can still sign anything, so its conflicts cause no warning.
+  // A removed or replaced key can still sign anything, and must not be able to put warnings into the history.
   if (!context.self.isOwn(author) && mayWrite(channel, author)) appendFork(channel, arrival);
 }
 
@@ -203,8 +211,8 @@ async function receivePayload(channel: Channel, arrival: Arrival): Promise<void>
   const { author, payload, envelope } = arrival;
   if (author === self.key) return receiveFromCopy(channel, arrival);
 
-  // A device that is out still has the keys of earlier epochs. An honest message that the relay has stored just after
-  // its author's removal looks the same, so it leaves a gap.
+  // A removed device still has the keys of earlier epochs, so what it writes is refused. But this may be an honest
+  // message that the relay has stored just after the removal, so the history shows a gap for it.
   if (!mayWrite(channel, author)) {
     notePassedOver(channel, hex(envelope.hash));
     if (isContent(payload.kind) && channel.includes(author)) expectCounter(channel, author, payload.ctr);
@@ -227,9 +235,9 @@ async function receivePayload(channel: Channel, arrival: Arrival): Promise<void>
  */
 function noteActivity({ monitor }: Channel, { author, payload }: Arrival): void {
   const now = Date.now();
-  // An author that has seen nothing yet has nothing to attest, so its first payload stands for that.
+  // An author that has seen nothing yet has nothing to attest, so its first payload counts as an attestation.
   if (payload.ctr === 0) monitor.heard(author, now);
-  // A message that has waited for this device does not show that its author is still there to attest.
+  // The message counts at the time of its writing, because the author of an old one may have gone offline since.
   if (isContent(payload.kind)) monitor.wrote(author, Math.min(payload.sentAt, now));
 }
 
@@ -313,7 +321,7 @@ async function receiveFromCopy(channel: Channel, arrival: Arrival): Promise<void
   // The own chain moves past the copy's payload, so that its end is known when this device gets a new key.
   if (payload.ctr >= state.ownChain.ctr) state.ownChain = { ctr: payload.ctr + 1, previous: envelope.hash };
 
-  // If this store is a restored one, its later self may have started or left conversations.
+  // This store may be an old backup, so the conversations that the copy has started or left count here too.
   if (payload.kind === Kind.LEAVING) state.leaving = "announced";
   if (!isContent(payload.kind)) return context.listener.receiveNote(channel, author, payload);
 

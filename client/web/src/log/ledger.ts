@@ -8,7 +8,9 @@
 import { base64url, fromBase64url, type Bytes } from "../bytes.js";
 import type { Storage } from "../store/storage.js";
 
-/** The state lists this many of the latest envelopes, which is enough to go on from after the next opening. */
+/**
+ * The state lists this many of the latest envelopes, so that a reopened device can resume without reading the journal.
+ */
 const RECENT_MAX = 16;
 
 /** Memory holds this many of the latest items, unless it holds all. */
@@ -52,7 +54,10 @@ interface LedgerRecord {
   copy?: string | undefined;
 }
 
-/** Identifies the payload that an author has signed for one counter. Two marks for one counter prove a fork. */
+/**
+ * Identifies the payload that an author has signed for one counter. The *mark* is the start of its signature, so a
+ * second mark for that counter proves that the author has signed two different payloads.
+ */
 export interface LinkMark {
   author: string;
   ctr: number;
@@ -145,7 +150,7 @@ export class Ledgers {
       };
       byChannel.set(channel, { items, marks });
 
-      // The latest record of an item gives its kind and number, and the first with a copy gives that.
+      // An item's kind and number come from its latest record, and its copy from the first record that has one.
       items.set(hash, { hash, kind, seq, copyAt: items.get(hash)?.copyAt ?? (copy ? position : undefined) });
       if (link) marks.set(...(link.split(" ") as [string, string]));
     });
@@ -245,8 +250,9 @@ export class Ledger {
   }
 
   /**
-   * Lists the envelopes that the relay had when this device last looked, by ascending number. The list reaches back to
-   * `seq` at least, and the journal is read only if the recent ones do not.
+   * Lists the envelopes that the relay had when this device last looked, by ascending number. The caller compares them
+   * with the relay's log, to find what is lost. The list reaches back to `seq` at least, and the journal is read only
+   * if that needs it.
    */
   async envelopesFrom(seq: number): Promise<Place[]> {
     const { forgottenSeq } = this.state;

@@ -2,7 +2,8 @@
 //
 // A message waits as a draft, and is sealed (signed and encrypted) only when the device is up to date. If the epoch
 // ends before the relay has acknowledged the envelope, that is withdrawn and the message is sealed again. So a removed
-// device cannot read it, and every member can.
+// device cannot read it, and every member can. A payload called a *reset* tells the readers which counters were
+// withdrawn.
 
 import { EMPTY } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -116,8 +117,9 @@ export class Outbox {
       const seq = await storeEnvelope(connection, channel.venue, sealed.envelope);
       reading.noteStored(seq);
 
-      // The commits that the relay has stored before the envelope have arrived before its answer. If those are not all
-      // applied, or may keep a member from reading it, the envelope stays for the next call to judge.
+      // The envelope counts as sent only if every member can read it, which an earlier commit may have changed. Any
+      // such commit has arrived before the relay's answer. If one is still unapplied, or may keep a member from
+      // reading, the envelope stays queued, and the next call decides whether to withdraw it.
       await turns.settled();
       if (!reading.knowsCommits() || missesReaders(channel, sealed)) break;
       acknowledge(channel, sealed, seq);
@@ -147,7 +149,8 @@ export class Outbox {
   }
 
   /**
-   * Whether to announce now that this device leaves. That follows its last message, also those in its conversations.
+   * Whether to announce now that this device leaves. The others refuse what it writes once it has left, so its messages
+   * go first. Leaving the room also waits for those in its conversations.
    */
   private get isFarewellDue(): boolean {
     const { channel } = this;
@@ -173,8 +176,8 @@ export class Outbox {
     const { context, history, state } = this.channel;
     const { self, clock: relayClock } = context;
     const at = this.nextTime();
-    // `clock` orders the messages, and each later one must exceed it. So a device whose time is wrong goes by the
-    // relay's.
+    // `clock` orders the messages, and all members' later ones must exceed it. A wrong time would thus spread to
+    // everybody, so a device whose time is wrong uses the relay's.
     const clock = history.nextClock(relayClock.isWrong ? at + relayClock.skewMs : at);
     const message = { ...content, device: self.key, name: self.state.name, at, clock, pending: true };
 

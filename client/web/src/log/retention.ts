@@ -3,7 +3,7 @@
 //
 // Any device that the relay admits can begin the chain of a group whose id it knows. Whoever has a key of the chain can
 // *freeze* the group, so that the relay refuses its envelopes, and can also end a freeze. So the first key must be one
-// that the honest members have.
+// that the honest members have. That is the *shared key*, which every member derives from the room's retention seed.
 
 import type { Bytes } from "../bytes.js";
 import { Identity } from "../crypto.js";
@@ -76,8 +76,8 @@ export async function claim(connection: Connection, { group, retentionSeed }: Ve
 
 /**
  * Has the relay store an envelope, and returns its number. If the group is frozen, this tries to end the freeze, and
- * throws an error that is retryable if it could. That is safe, because a freeze guards against deletions, which rooms
- * do not make.
+ * throws an error that is retryable if it could. Ending a freeze is safe, because a freeze guards against deletions,
+ * which rooms do not make.
  */
 export async function storeEnvelope(connection: Connection, venue: Venue, envelope: Bytes): Promise<number> {
   try {

@@ -1,5 +1,8 @@
 // Tracks this device's sealed (signed and encrypted) envelopes, until the relay acknowledges them or they are
 // withdrawn.
+//
+// Each payload is a *link* of this device's chain: it has the next counter, and names the envelope before it. A *reset*
+// is a payload that tells readers to skip the counters of withdrawn ones, and names the last link that still counts.
 
 import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
@@ -34,7 +37,10 @@ export function hashOf(sealed: Sealed): string {
   return hex(envelopeOf(sealed).hash);
 }
 
-/** What identifies a sealed payload in the ledger, unless an earlier release has sealed it without that. */
+/**
+ * The author, counter and mark (the start of the signature) of a sealed payload. With those in the ledger, this device
+ * can tell a replay of the payload from one that a copy of the device has signed. Early releases did not save them.
+ */
 function linkOf({ context }: Channel, { position, mark }: Sealed): LinkMark | undefined {
   return position && mark !== undefined ? { author: context.self.key, ctr: position.ctr, mark } : undefined;
 }
@@ -71,7 +77,8 @@ export function noteEcho(channel: Channel, sealed: Sealed, seq: number): void {
 /** The last link of the own chain that the relay has, and that has not been withdrawn. */
 export function acknowledgedHead({ state }: Channel): Head | undefined {
   const [first] = state.sealed;
-  // A pending reset names that link, or has a hash of zeros if there is none. Otherwise it precedes the queue.
+  // A pending reset names that link, or has a hash of zeros if there is none. Without a reset, it is the link before
+  // the first sealed envelope.
   const reset = first?.reset ?? state.reset;
   if (reset) return reset.hash.some((byte) => byte !== 0) ? reset : undefined;
   return headOf(first?.position ?? state.ownChain);
@@ -80,8 +87,8 @@ export function acknowledgedHead({ state }: Channel): Head | undefined {
 /**
  * Turns all sealed payloads back into drafts and notes. This runs inside a change.
  *
- * The counter of an envelope that may have left the device is never used again, because the relay could show both
- * envelopes as a fork. A reset of the chain withdraws it.
+ * The counter of an envelope that may have left the device is never used again, because two signed payloads for one
+ * counter would make readers warn of this device. A reset skips that counter instead.
  */
 export function withdrawSealed(channel: Channel, mayHaveBeenSent: (sealed: Sealed) => boolean): void {
   const { state, ledger } = channel;

@@ -1,8 +1,9 @@
 // A *starting point* tells a guest how far its host has read the log. The guest begins there, and so does not download
 // the history that it cannot decrypt.
 //
-// The guest must still notice if an author's first message to it is withheld. So the host names every envelope that
-// such a message could follow. The functions here run inside a change.
+// The guest must still notice if an author's first message to it is withheld. Each payload *follows* its author's
+// previous envelope, which it names by hash. So the host lists every envelope that a member's next payload could
+// follow, and a payload that follows any other shows the guest a gap. The functions here run inside a change.
 
 import { hex, unhex } from "../bytes.js";
 import { limits } from "../limits.js";
@@ -14,7 +15,10 @@ import { acknowledgedHead, hashOf } from "./sealed.js";
 /** A device lists at most this many envelopes from before its time. */
 const EARLIER_MAX = 2000;
 
-/** Remembers an envelope from before this device joined. If there are too many, the whole list is given up. */
+/**
+ * Remembers an envelope from before this device joined. If there are too many, the whole list is dropped, because an
+ * incomplete one would make a guest show false gaps.
+ */
 export function noteEarlier({ state }: Channel, hash: string): void {
   const { earlier } = state;
   if (!earlier || earlier.includes(hash)) return;
@@ -35,13 +39,15 @@ export async function writeStartingPoint(room: Channel): Promise<Value | undefin
   const { context, ledger, state } = room;
   const others = room.members.filter((member) => member !== context.self.key);
 
-  // What is from before this device's time matters only for the members that it has not heard from since.
+  // A member that has not written since this device joined will follow an envelope from before then. This device could
+  // not decrypt those to learn their authors, so it lists them all, unless every member has written since.
   const earlier = others.every((member) => member in state.chains) ? [] : state.earlier;
   const last = (await ledger.envelopesFrom(state.cursor)).findLast(({ seq }) => seq <= state.cursor);
   if (!earlier || !last) return undefined;
 
-  // A payload may follow its author's last envelope, or after a reset the one before. It may also follow one that this
-  // device only knows from an attestation, could not read, or has sealed and not yet had acknowledged.
+  // A payload may follow its author's last envelope, or the one before if the author withdraws the last. It may also
+  // follow one that this device only knows from an attestation, could not read, or has sealed and not yet had
+  // acknowledged.
   const chains = others.flatMap((member) => state.chains[member] ?? []);
   const ends = chains.flatMap(({ next }) => [headOf(next)?.hash, next.beforeLast]);
   const heads = [...ends, acknowledgedHead(room)?.hash].flatMap((hash) => (hash ? [hex(hash)] : []));

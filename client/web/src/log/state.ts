@@ -45,9 +45,9 @@ export interface ChannelState {
   ownChain: Position;
   /** The history's ids of own messages that have no place in the chain yet. */
   drafts: number[];
-  /** Own payloads that are no messages, and have no place in the chain yet. */
+  /** Own notes that have no place in the chain yet. */
   notes: Body[];
-  /** Set if the next payload must be a reset of the chain, which names this link as the last. */
+  /** Set if the next payload must be a *reset*, which withdraws this device's payloads after the one named here. */
   reset?: Head | undefined;
   /** Own payloads that are part of the chain. Until they are acknowledged or withdrawn, these bytes are sent again. */
   sealed: Sealed[];
@@ -77,7 +77,7 @@ export interface Sealed {
   connectedAt?: number;
   /** How many members had left the channel when the envelope was sealed. */
   leavers?: number;
-  /** What the envelope holds if that is no message, and must be sealed again should the envelope be withdrawn. */
+  /** The note or the reset in the envelope, which is kept to be sealed again if the envelope is withdrawn. */
   note?: Body;
   reset?: Head;
   /** If the envelope is an attestation, the authors that it lists. */

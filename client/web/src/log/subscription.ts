@@ -3,8 +3,8 @@
 //
 // A *barrier* is a point in this reading at which the device has all envelopes that were stored when an epoch began.
 // The end of a catch-up is one. In the room, so is a commit that arrives live, because the relay sends a group's frames
-// in the order in which it stores them. Keys are deleted, and a removed member's envelopes are refused, only behind a
-// barrier.
+// in the order in which it stores them. Keys are deleted, and a removed member's envelopes are refused, only after a
+// barrier, so that neither loses a message.
 
 import { hex, type Bytes } from "../bytes.js";
 import type { Envelope, Push } from "../relay/frames.js";
@@ -97,7 +97,8 @@ export class Subscription {
     const { context, state } = channel;
     await context.turns.settled();
     const { epoch, oldestEpoch, fetchableGaps } = channel;
-    // Reading starts at the cursor, or before the earliest gap to search. A guest asks only for handshake messages.
+    // Reading starts at the cursor, or before the earliest gap to search. A guest that waits for its Welcome could
+    // decrypt no envelope, and asks only for handshake messages.
     const wanted = Math.min(state.cursor, ...fetchableGaps.map(({ afterSeq }) => afterSeq));
     const { start, expected } = await this.requestFirstPage(channel.isJoined ? Math.max(1, wanted) : BEYOND_ALL);
     let from = start;
@@ -157,7 +158,8 @@ export class Subscription {
 
   /** Starts a new page when its SUB_ACK arrives. `head` is the number of the relay's last envelope. */
   receiveHead(head: number): void {
-    // No SUB asks from 0, so a head of 0 is the relay's notice that it has skipped envelopes.
+    // The relay also sends a SUB_ACK unasked, with a head of 0, to say that it has skipped envelopes. An answer's head
+    // is never below the number that its SUB has asked from, which is at least 1.
     if (head === 0) return this.fallBehind();
     this.head = head;
     this.pushes = [];
@@ -209,8 +211,9 @@ export class Subscription {
   }
 
   /**
-   * Asks for the page that begins with an envelope which this device has seen, and goes further back for as long as the
-   * relay lacks that envelope. Returns where the page starts, and the known envelopes that should follow from there.
+   * Fetches the first page, and on the way tests whether the relay has lost envelopes. The page is asked to begin with
+   * one that this device has seen. If the relay lacks that, ever earlier ones are tried. Returns where the page starts,
+   * and the known envelopes that should follow from there.
    */
   private async requestFirstPage(wanted: number): Promise<{ start: number; expected: Place[] }> {
     const { ledger } = this.channel;

@@ -4,8 +4,9 @@
 // publishes a new one. That is also what brings a restored relay up to date.
 //
 // The relay demands a recovery key, which can connect and can lock the hosts out, so rooms use one that nobody owns.
-// Releases up to 0.5.0 always name the room's id. A new room's id is therefore an ownerless key itself. In a room that
-// those releases have founded, the founder may own the id, and it is replaced once no host depends on it.
+// Releases up to 0.5.0 always name the room's id as that key. A new room's id is therefore an ownerless key itself. In
+// a room that those releases have founded, the founder may have the id's private key, so the recovery key is replaced
+// once all hosts run a later release.
 
 import { EMPTY, equal, hex, unhex, type Bytes } from "../bytes.js";
 import { hash, type Identity } from "../crypto.js";
@@ -53,8 +54,8 @@ export class Access {
   }
 
   /**
-   * Whether this device may publish an access set. A host may after its own change of the members, and otherwise while
-   * it still applies the room's commits. On the losing side of a split (`isOutranked`), its list of members is not the
+   * Whether this device may publish an access set. Only a host may, and only if it has changed the members itself or
+   * still applies the room's commits. On the losing side of a split (`isOutranked`), its list of members is not the
    * room's, so it then publishes only to shut out a member whose removal is certain.
    */
   get mayPublish(): boolean {
@@ -104,8 +105,9 @@ export class Access {
       }
     }
 
-    // The connection is closed if it has logged in with another of this device's keys than the present one. That key
-    // had to stay in the set, which must keep one of the last set's authorizers. The next connection drops it.
+    // Around a readmission, the connection may have logged in with a key other than the device's present one. That key
+    // had to stay in the set, because each set must keep one of the previous set's authorizers. Reconnecting under the
+    // present key lets the next set drop it.
     if (hex(signer.publicKey) !== this.room.context.self.key) connection.close();
   }
 
@@ -129,8 +131,8 @@ export class Access {
     const [version, digest] = head === null ? [] : asArray(head, 2);
     const previous = head === null ? undefined : { version: asUint(version), digest: asBytes(digest, 32) };
 
-    // The commits behind the relay's newest set have arrived before its answer. Once they are applied, this set cannot
-    // undo another host's change.
+    // If another host has published the newest set, the commits that led to it have arrived before this answer. They
+    // are applied first, so that this set cannot undo that host's change.
     await turns.settled();
     if (!this.mayPublish) return;
     const { published, staleSince } = state;
@@ -189,8 +191,9 @@ async function storeSet(connection: Connection, signer: Identity, set: Omit<Acce
     if (!isRefusal(error, NOT_ADMITTED) || isOwnerless(set.workspace)) throw error;
   }
 
-  // The relay may have the room's other recovery key, and each set must keep one of the last set's. The first step adds
-  // no key, so a full workspace still carries out a removal. If the refusal had another cause, this step fails too.
+  // The relay's set may name the other of the room's two possible recovery keys. Each set must keep a recovery key of
+  // the previous one, so the switch goes through a set with both. A set with only the old key comes first, so that a
+  // removal takes effect even if the workspace is too full for both. If the refusal had another cause, that fails too.
   const other = isOwnerless(wanted) ? set.workspace : ownerlessKey(set.workspace);
   const withOther = await storeAfter(set.previous, [other]);
   const withBoth = await storeAfter(withOther, [other, wanted]);

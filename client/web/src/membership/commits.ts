@@ -96,7 +96,7 @@ export class Commits {
     if (!isHost && !this.isPromoting(member)) this.state.promotions.push(member);
   }
 
-  /** Asks for a commit that renews this device's keys. */
+  /** Asks for a commit that renews this device's keys at once, ahead of the schedule. */
   renew(): void {
     this.state.wantsNewKeys = true;
   }
@@ -114,9 +114,9 @@ export class Commits {
     this.state.welcomes = [];
     state.ownCommit = undefined;
 
-    // The commit that adds a member brings no new secret, and the key package has been lying on the relay. If the room
-    // has a host on release 0.3.0, a removed device may even know the keys, so they are replaced before the first
-    // message. An unset `renewAt` has that effect.
+    // The first renewal comes soon, because the commit that adds a member brings no new secret, and the key package has
+    // been lying on the relay. Release 0.3.0 could even leave the room's keys known to a removed device. If a member
+    // runs that, `renewAt` stays unset, which makes this device renew before it writes.
     state.renewAt = group.hasEarlierRelease ? undefined : randomTimeAfter(FIRST_RENEWAL_MS);
   }
 
@@ -164,9 +164,11 @@ export class Commits {
   }
 
   /**
-   * The members that this host should remove now. One that is out of step still makes the certain removals, because the
-   * member to be removed may have put it out of step with a false report. It acts on other hosts' claims too once it
-   * has granted a readmission.
+   * The members that this host should remove now. A removal is *certain* if this device or a commit has decided it, and
+   * is otherwise another host's claim.
+   *
+   * A host that is out of step still makes the certain removals, because the member to be removed may have put it out
+   * of step with a false report. Once it has granted a readmission, it makes all removals.
    */
   private get removals(): readonly string[] {
     const { room, rejoin, readmissions } = this.parts;
@@ -197,7 +199,7 @@ export class Commits {
     const consent = readmissions.next();
     const invite = invites.ready;
 
-    // A member that is no host must repeat the list as it is. A host drops the keys in it that are no members.
+    // Every commit lists the hosts, and only a host may change that list. It drops the keys that are not members.
     const listed = roster.record.hosts;
     const hosts = roster.isHost ? [...new Set(listed)].filter((host) => roster.has(host)) : listed;
 

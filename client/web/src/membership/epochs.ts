@@ -84,8 +84,8 @@ export class Epochs {
       // commit with this device's signature proves that a copy of the device exists.
       if (own && equal(applied.signature, (await apply(own.message)).signature)) return this.enterOwn(group, own);
       await rejoin.noteCopy();
-      // The group is missing if the copy has replaced this device's leaf. The hosts still tell whom to ask for
-      // readmission.
+      // If the copy has replaced this device's leaf, only the copy has the new keys, and there is no group. The
+      // commit's list of hosts is still taken, so that this device knows whom to ask for readmission.
       if (!applied.group) roster.takeHosts(applied.hosts);
     }
 
@@ -97,7 +97,10 @@ export class Epochs {
     await this.enter(group, applied.group, applied.hosts, applied.sender);
   }
 
-  /** Joins the group if the message is the Welcome for this device's invite. Returns whether it has joined. */
+  /**
+   * Joins the group if the message is the Welcome for this device's invite. Returns whether it has joined. A *starting
+   * point* in the Welcome lets it skip the older envelopes, which it could not decrypt.
+   */
   async receiveWelcome(message: Bytes): Promise<boolean> {
     const { room, invites } = this.parts;
     const { roster, self } = room.context;
@@ -208,7 +211,8 @@ export class Epochs {
 
     const changesHosts = own.hosts.join() !== roster.record.hosts.join();
     if (changesHosts || next.members.length !== before.members.length) access.noteStale(next.epoch);
-    // A device that cannot follow this commit learns from the report whom it can ask.
+    // `noteSign` makes this host publish a report, which can be read without the epoch's keys. From that, a device that
+    // cannot follow this commit learns which hosts it can ask for readmission.
     if (changesHosts) splits.noteSign();
 
     await this.enter(before, next, own.hosts, self.key, own.welcome);
@@ -222,9 +226,9 @@ export class Epochs {
     const epoch = await epochOf(room.state.group, next, hosts, recordBefore, before.member(committer));
     const newcomers = Object.keys(epoch.newcomers);
 
-    // If this host is removing the committer, it also removes the devices that this commit adds, because its user has
-    // decided without seeing them among the committer's guests. That applies neither to a committer that leaves of its
-    // own accord, nor to a member's new key.
+    // A host that is about to be removed could quickly add another device of its own. So if this host is removing the
+    // committer, it also removes the devices that this commit adds. That applies neither to a committer that leaves of
+    // its own accord, nor to a member's new key.
     const isBeingRemoved = roster.certainlyUnwanted.includes(committer) && !room.state.leavers.includes(committer);
     const strangers = newcomers.filter(
       (key) => !epoch.newcomers[key]?.earlierKeys.some((earlier) => roster.has(earlier)),
@@ -291,8 +295,8 @@ export async function epochOf(
 ): Promise<Epoch> {
   const newcomers: Record<string, Membership> = {};
   for (const { device, name, profile } of group.members.filter((leaf) => !(leaf.device in before.members))) {
-    // The guest names its own inviter, and a committer with a profile has checked that. One without has not, so the
-    // claim is then ignored.
+    // A guest names its inviter itself, in the profile in its leaf, and the committer checks that. A committer without
+    // a profile runs a client that makes no such check, so the claim is then ignored.
     const inviter = !committer || committer.profile ? group.member(profile?.inviter ?? "") : undefined;
     const admittedBy = [...new Set([inviter, committer].flatMap((host) => host?.device ?? []))];
     newcomers[device] = { name, earlierKeys: await provenEarlierKeys(room, device, profile?.predecessors), admittedBy };

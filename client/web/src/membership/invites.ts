@@ -61,7 +61,7 @@ export interface ClosedInvite {
   expiresAt: number;
   /** The device that has become a member with it. An invite without one has been cancelled. */
   guest?: string;
-  /** Set until the relay has ended the admission that the invite has given. */
+  /** Set until the relay has revoked the invite, which also shuts out a guest that has redeemed it. */
   mustRevoke: boolean;
 }
 
@@ -217,7 +217,7 @@ export class Invites {
     if (this.room.context.roster.knows(knockerOf(message) ?? "")) return;
     this.knocks.add(hash, message);
 
-    // A flood of knocks must not push a guest's out before it has been looked at.
+    // Only the latest knocks are kept. Each is matched at once, so that a flood cannot push out a real guest's.
     for (const invite of this.state.open) this.findGuest(invite);
   }
 
@@ -250,13 +250,14 @@ export class Invites {
     this.close(invite.token);
   }
 
-  /** Ends all invites, whose secrets another copy of this device may know. */
+  /** Ends all invites after this device's readmission, because another copy of it may know their secrets. */
   closeAll(): void {
     for (const { token } of [...this.state.open]) this.close(token);
   }
 
   /**
-   * Has the cancelled invites, and those of removed guests, revoked again. A restored relay may admit their devices.
+   * Marks the cancelled invites, and those of removed guests, to be revoked again. A restored relay may have forgotten
+   * the revocations, and would admit their devices.
    */
   revokeAgain(): void {
     const { record } = this.room.context.roster;
@@ -307,17 +308,16 @@ export class Invites {
       const isListed = live.delete(hex(token));
       // Only the issuer has the signed record with which an invite can be put back.
       if (isListed || !record) continue;
-      // The relay does not list an invite whose seat is taken, and may refuse to create that one again. Such a final
-      // refusal is ignored, unless it says that this device lacks the right to invite.
+      // The relay does not list an invite that a guest has redeemed, and may refuse to create that one again. Such a
+      // final refusal is ignored, unless it says that this device lacks the right to invite.
       await connection.ask(Tag.INVITE, [Request.CREATE, record]).catch((error: unknown) => {
         const isFinal = error instanceof RoomError && error.code === "refused" && !error.retryable;
         if (!isFinal || isRefusal(error, NOT_ADMITTED)) throw error;
       });
     }
 
-    // No host has shared the remaining invites. They may be a removed host's spares, which a relay that does not know
-    // `revokeOrphans` has left open, so their records are fetched to learn the issuers. Without a removal, there are no
-    // such spares.
+    // No host has shared the remaining invites. A removed host may have made them in order to get back in, and a relay
+    // that lacks `revokeOrphans` leaves them open. So once there has been a removal, their issuers are looked up.
     if (roster.record.lastRemoval === 0) return;
     await turns.settled();
     for (const token of live) {

@@ -22,7 +22,10 @@ export interface JoinPackages {
   conversationPackage: KeyPackageSecrets;
 }
 
-/** Makes a key package for conversations. `null` leaves out the profile, which only a leaf in the room has. */
+/**
+ * Makes a key package for conversations. `null` leaves out the *profile*, the extension in which a leaf of the room
+ * offers this package.
+ */
 export function newConversationPackage(identity: Identity, name: string): Promise<KeyPackageSecrets> {
   return newKeyPackage(identity, name, null);
 }
@@ -52,7 +55,10 @@ export class Packages {
     this.state.kept.push({ ...keyPackage });
   }
 
-  /** Retires all but the package that the leaf offers in the epoch that has just begun. */
+  /**
+   * Marks all packages as retired, except the one that the leaf offers in the new epoch. They are not deleted yet,
+   * because a Welcome for one of them may still be unread.
+   */
   noteEpoch(): void {
     const { context, epoch } = this.room;
     const offered = this.room.leafOf(context.self.key)?.profile?.conversationPackage;

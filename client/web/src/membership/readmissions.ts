@@ -105,9 +105,9 @@ export class Readmissions {
   }
 
   /**
-   * Whether this host may grant its own request. It may if it is only behind another copy of itself, since it may be
-   * the only host. On the losing side of a split it waits for another host, unless all hosts are asking too. In either
-   * case it must still be able to apply commits, or it could not make one.
+   * Whether this host may grant its own request. It may if it is out of step only because another copy of it has been
+   * in use, since the room may have no other host. On the losing side of a split it waits for another host, unless all
+   * hosts are asking too. In either case it must still be able to apply commits, or it could not make one.
    */
   private get mayReadmitItself(): boolean {
     const { rejoin } = this;

@@ -88,7 +88,10 @@ export class Rejoin implements Step {
     return this.state.rejoining?.outrankedBy !== undefined;
   }
 
-  /** Whether the device applies commits. It stops where its new key has been added, and goes on from the Welcome. */
+  /**
+   * Whether this device still applies commits. It stops at one that it cannot apply, and after the one that adds its
+   * new key, because it then continues from that key's Welcome.
+   */
   get followsCommits(): boolean {
     const { rejoining } = this.state;
     return !rejoining || (rejoining.canFollow && !this.room.context.roster.has(rejoining.successor));
@@ -118,7 +121,7 @@ export class Rejoin implements Step {
     return new RoomError("out-of-step", `${cause} ${advice} ${lastResort}`, { retryable: true });
   }
 
-  /** Whether this copy of the device has asked for this key. */
+  /** Whether this copy of the device has asked for this new key. An own request for any other proves a second copy. */
   hasAskedFor(successor: string): boolean {
     return this.state.askedFor.includes(successor);
   }
@@ -137,8 +140,8 @@ export class Rejoin implements Step {
   }
 
   /**
-   * Gets back in step without a readmission, if none of the signers that have outranked this device is trusted any
-   * more, and nothing else keeps it out. Returns whether it has, in which case its request is withdrawn.
+   * Gets back in step without a readmission, once all signers that have outranked this device have lost its trust, as
+   * by their removal. Their reports may have been lies. Returns whether it is back, and has withdrawn its request.
    */
   recover(isTrusted: (signer: string) => boolean): boolean {
     const { state } = this;

@@ -125,7 +125,7 @@ export class RoomChannel extends Channel<RoomState> {
     return true;
   }
 
-  /** Whether a member's client sends attestations, which it shows by having a profile in its leaf. */
+  /** Whether a member's client sends attestations, as all do that put the profile extension into their leaf. */
   attests(member: string): boolean {
     return this.leafOf(member)?.profile !== undefined;
   }
@@ -141,7 +141,10 @@ export class RoomChannel extends Channel<RoomState> {
     return epoch <= this.epoch;
   }
 
-  /** Decrypts an envelope. Its key is deleted only when the caller accepts it and calls `useKey`. */
+  /**
+   * Decrypts an envelope. Its key is deleted only when the caller accepts it and calls `useKey`. Otherwise a member
+   * could encrypt a replay under an author's next key, and so make that author's real message unreadable.
+   */
   async unseal({ ct, epoch }: Envelope): Promise<Unsealed> {
     const decrypted = await (this.group as Group).decrypt(ct, epoch);
     const useKey = () => {

@@ -1,4 +1,5 @@
-// What the messages in the room's handshake log do to a device: commits, Welcomes, knocks and reports.
+// What the messages in the room's handshake log do to a device: commits, Welcomes, *knocks* (guests' requests to join)
+// and *reports* (devices' signed views of the room).
 
 import { headerOf, type Header } from "../format/handshake.js";
 import { readReport } from "../format/report.js";
@@ -10,7 +11,8 @@ import type { Offer } from "./epochs.js";
 import type { Membership } from "./membership.js";
 
 /**
- * How many offers of readmission are held from any signer. Beyond that only hosts' are, since any member can make one.
+ * How many offers of readmission are held, whoever has signed them. Any member can make one, so beyond this number only
+ * those from hosts are held.
  */
 const OFFERS_MAX = 256;
 
@@ -53,7 +55,8 @@ export class RoomHandshakes extends HandshakeReader {
   }
 
   /**
-   * Whether messages are skipped that will be needed later, as they are until the log is read again after a Welcome.
+   * Whether this reading skips messages that will be needed later. A device that waits for a Welcome cannot apply the
+   * commits that follow its addition, so it reads the log again once it has joined.
    */
   protected get isHoldingBack(): boolean {
     const { room, rejoin } = this.membership;
@@ -165,9 +168,9 @@ export class RoomHandshakes extends HandshakeReader {
     }
     this.release(item);
 
-    // A commit that has merely lost a race follows the winner at once. One that appears for an epoch that this device
-    // had left before it connected may have been made on a restored relay, where others have followed it. That can be
-    // found out only for the epochs whose ids this device still has.
+    // A new commit for an epoch that this device had left before it connected is a sign of a split: it may have been
+    // made on a restored relay, where others have followed it. One that had merely lost a race would have come right
+    // after the winner. Sides are compared by their epochs' ids, so an epoch whose id is forgotten does not count.
     const isRemembered = group.epoch - epoch < room.context.roster.record.epochIds.length;
     if (isNew && epoch < this.epochAtStart && isRemembered) splits.noteSign();
     // A device that has stopped following commits waits for the Welcome of its readmission instead.

@@ -142,8 +142,9 @@ export class Splits {
 
   /**
    * Ranks this device's side of a split by the latest epoch in which one of its hosts was active. Later epochs do not
-   * count, because only a host can readmit the other side. This device's current epoch is no exception, since it may
-   * just have caught up on a side that has given up. `hostsElsewhere` are on another side, or ask for readmission.
+   * count, because only a host can readmit the other side. Even a host does not simply count its own current epoch,
+   * since it may just have read the commits of a side that has given up. `hostsElsewhere` are on another side, or ask
+   * for readmission.
    */
   private ownRank(hostsElsewhere: Set<string>): Rank {
     const { roster } = this.room.context;

@@ -106,7 +106,8 @@ export async function checkAddition(state: mls.ClientState, keyPackage: mls.KeyP
 
 /**
  * Returns the Welcome for key packages that `checkAddition` has passed, into a group that will have no further commit.
- * One package may repeat the keys of another, since nobody could tell which of the two is the copy.
+ * Unlike a commit, this accepts two packages with the same keys. A member could otherwise keep another out by copying
+ * its keys, since nobody could tell which package is the copy.
  */
 export async function welcomeTogether(state: mls.ClientState, keyPackages: mls.KeyPackage[]): Promise<Bytes> {
   let tree = state.ratchetTree;
@@ -211,7 +212,6 @@ function byValue(proposal: mls.Proposal): mls.ProposalOrRef {
   return { proposalOrRefType: "proposal", proposal };
 }
 
-/** The key packages of the members that a commit adds. */
 function addedBy(commit: mls.Commit): mls.KeyPackage[] {
   return proposalsOf(commit).flatMap((proposal) => (proposal.proposalType === "add" ? proposal.add.keyPackage : []));
 }

@@ -146,7 +146,11 @@ export class Group {
     return { group: new Group({ ...newState, clientConfig: CONFIG }), ciphertext };
   }
 
-  /** Decrypts a message. Its key stays in the group until `afterReading` is called. */
+  /**
+   * Decrypts a message, but keeps its key until the caller accepts the message and calls `afterReading`. Every member
+   * can derive every sender's keys, and so can encrypt an old message again under its sender's next key. If that replay
+   * used the key up, the sender's real next message could not be decrypted.
+   */
   async decrypt(ciphertext: Bytes, epoch: number): Promise<Decrypted> {
     const keys = this.keysOf(epoch);
     if (!keys) throw malformed("a message from an epoch whose keys this device lacks");
@@ -156,7 +160,10 @@ export class Group {
     return { sender, epoch, generation, plaintext };
   }
 
-  /** Returns the group without a message's key, or `undefined` if that key is gone already. */
+  /**
+   * Returns the group without a message's key, so that a later theft of the state does not reveal that key. Returns
+   * `undefined` if it is gone already.
+   */
   afterReading({ sender, epoch, generation }: Decrypted): Group | undefined {
     const { state } = this;
     const keys = this.keysOf(epoch);
@@ -170,7 +177,8 @@ export class Group {
 
   /**
    * Makes a commit, which also states who the hosts are afterwards. It counts only once the relay has ordered it, and
-   * `advanceTo` then enters its epoch. A commit that replaces this device's leaf puts `claims` into its profile.
+   * `advanceTo` then enters its epoch. A commit that replaces this device's leaf puts `claims` into its *profile*, the
+   * leaf's extension with what a device publishes about itself.
    */
   async commit(
     change: Change,

@@ -106,7 +106,10 @@ export function leavesOf(tree: mls.RatchetTree): Leaf[] {
   return leaves;
 }
 
-/** Whether a device that runs release 0.3.0 may be in the tree. Its leaf lists one cipher suite and no extension. */
+/**
+ * Whether a device that runs release 0.3.0 may be in the tree, which matters because that release derives some commits'
+ * secrets differently. Its leaf lists one cipher suite and no extension.
+ */
 export function hasEarlierRelease(tree: mls.RatchetTree): boolean {
   return tree.some((node) => {
     if (node?.nodeType !== "leaf") return false;
@@ -175,7 +178,6 @@ async function profileExtension(device: Identity, claims: Claims): Promise<mls.E
   return { extensionType: PROFILE, extensionData: encode([...fields, knowsOwnerlessKey]) };
 }
 
-/** Reads a member's key, name and profile from its leaf. */
 function describe({ signaturePublicKey, extensions }: mls.LeafNode): Omit<Leaf, "index"> {
   const data = (type: mls.ExtensionType) =>
     extensions.find(({ extensionType }) => extensionType === type)?.extensionData;

@@ -78,7 +78,8 @@ export async function verifyTree(tree: RatchetTree, info: GroupInfo, config: Cli
     (await verifyParentHashes(tree, cs.hash));
   if (!isIntact) throw malformed("a Welcome with a damaged tree");
 
-  // The parents are covered by their hashes. Without them, ts-mls checks the leaves and does not reach its faulty rule.
+  // The hashes above have verified the parent nodes. ts-mls is given the tree without them, so that it checks the
+  // leaves but cannot apply its faulty rule about unmerged leaves.
   const leaves = tree.map((node) => (node?.nodeType === "leaf" ? node : undefined));
   const leavesHash = await treeHashRoot(leaves, cs.hash);
   throwIfDefined(

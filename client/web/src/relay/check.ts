@@ -1,8 +1,9 @@
 // Finds out, without dropping a frame, whether late answers are due to a queue of the sender's own bytes.
 //
 // A check holds the frames back for a moment, the pause, and then sends them all at once. One ping goes before the
-// pause, one at its end, and one behind the burst. Only behind the sender's own queue is the second faster than both
-// others. This file follows media/src/unconfirmed/check.rs, which says more about the choice of each constant.
+// pause, one at its end, and one behind the burst. If the sender's own bytes are queuing, the pause shortens the queue
+// and the burst refills it, so the second ping is the fastest. A delay with another cause does not respond like that.
+// This file follows media/src/unconfirmed/check.rs, which says more about the choice of each constant.
 
 /** An answer is late if it takes this much longer than the path's round trip. */
 const LATE_MS = 250;
@@ -25,7 +26,7 @@ const RECHECK_MS = 1000;
 const CLEAR_CHECKS_MAX = 3;
 /** Jitter can imitate an own queue, so a second check must confirm the first within this time. */
 const SUSPECTED_MS = 5000;
-/** For this long after a check has found no own queue, a growing delay does not make up for that second check. */
+/** For this long after a check has found no own queue, a second check is needed even if the delay is growing. */
 const DOUBTED_MS = 5000;
 /** One check is enough for this long after the path was last known to be too narrow. */
 const REMEMBERED_MS = 15_000;

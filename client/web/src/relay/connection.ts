@@ -29,9 +29,7 @@ const BYTES_PER_MS_MIN = 8;
 /** The frames that a relay sends without having been asked. */
 const EVENT_TAGS: number[] = [Tag.SUB_ACK, Tag.PUSH, Tag.HANDSHAKE, Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
-/**
- * The events of presence, signals and calls. They are too short to hold an answer up, so they do not excuse a late one.
- */
+/** The events of presence, signals and calls. They are too small to delay an answer, so a stall lasts despite them. */
 const LIVE_TAGS: number[] = [Tag.LIVE, Tag.CALL, Tag.MEDIA];
 
 /** A connection has stalled if an answer is overdue for this long. */
@@ -99,7 +97,7 @@ export class Connection {
     return this.channel.transport;
   }
 
-  /** For how long nothing has arrived, or a request has been open if that is shorter. */
+  /** The time since a frame last arrived, or since a request was made on an idle connection if that was later. */
   get quietMs(): number {
     return performance.now() - this.quietSince;
   }
@@ -205,7 +203,7 @@ export class Connection {
     if (this.hasUnconfirmedMedia) this.pingBehindMedia().catch(() => undefined);
   }
 
-  /** Sends the ping that takes the relay's refusal of the MEDIA frames before it, should there be one. */
+  /** Sends a ping after MEDIA frames. If the relay refuses those, the error fails this ping and not a later request. */
   private pingBehindMedia(): Promise<void> {
     this.hasUnconfirmedMedia = false;
     return this.ping();

@@ -49,7 +49,7 @@ function sorted(keys: Bytes[]): Bytes[] {
   return [...new Set(keys.map(hex))].sort().map(unhex);
 }
 
-/** An invite with one seat, for one group. */
+/** An invite to one group. It has one *seat*, which means that one device can use it. */
 export interface InviteRecord {
   token: Bytes;
   group: Bytes;
@@ -58,6 +58,7 @@ export interface InviteRecord {
   codeHash: Bytes;
   sealKey: Bytes;
   epoch: number;
+  /** What the inviter leaves at the relay for the guest, encrypted to `sealKey`. */
   bundle: Bytes;
 }
 

@@ -2,14 +2,16 @@
 //
 // A page cannot see the queues in the kernel and the network. But a ping waits in them too, so its answer confirms the
 // bytes before it. A *check* (check.ts) pauses the frames briefly, to see whether they are the cause of late answers.
+// If so, the path is *narrow*, and only a limited number of bytes, the *window*, may be unconfirmed.
 //
 // This file follows media/src/unconfirmed.rs, which says more about the choice of each constant. Both are tested
 // against media/tests/uplink-cases.txt. Times are whole milliseconds.
 
 import { Checks, type Mark } from "./check.js";
 
-/** The time between pings without a window, and the longest with one while bytes are being sent. */
+/** The time between pings while there is no window. */
 const PING_MS = 200;
+/** The longest time between pings while bytes are being sent under a window. */
 const WINDOW_PING_MS = 100;
 /** A ping that is sent sooner follows at least this many bytes, so that pings take little of a slow path. */
 const PING_GAP_BYTES_MIN = 450;

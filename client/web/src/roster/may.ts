@@ -24,7 +24,8 @@ export function may(record: RosterRecord, key: string, action: Action, asOf = re
     case "read":
       return isMember && !out.has(key);
     case "write": {
-      // Only a commit ends the right to write. A host's claim that the member is out does not.
+      // Only a commit ends the right to write, and a host's claim does not. A reader that has not read up to that
+      // commit still accepts the member's payloads, so that its last messages are not lost.
       const removedIn = record.exits[key]?.epoch;
       return removedIn === undefined ? isMember : asOf < removedIn;
     }

@@ -95,7 +95,10 @@ export class Roster {
     return Object.hasOwn(this.record.members, key);
   }
 
-  /** Whether a member has this key, has had it earlier, or has asked to be readmitted with it. */
+  /**
+   * Whether a member has this key, has had it earlier, or has asked to be readmitted with it. No guest may claim such a
+   * key.
+   */
   knows(key: string): boolean {
     const { members, reports } = this.record;
     const isEarlier = Object.values(members).some(({ earlierKeys }) => earlierKeys.includes(key));
@@ -113,7 +116,7 @@ export class Roster {
     return this.record.successors[key] ?? key;
   }
 
-  /** The members that a host has admitted, itself or through others whom it has admitted. */
+  /** The members that a host has admitted, directly or through its guests. A user may want to remove them with it. */
   admittedBy(host: string): string[] {
     const found = new Set([host]);
     // The loop also visits the keys that it adds. The host itself is the first, and is cut from the result.
@@ -134,6 +137,7 @@ export class Roster {
 
   /**
    * Adopts the list of hosts from a commit that another copy of this device has made, and that this one cannot apply.
+   * This device needs the list to know whom it can ask for readmission.
    */
   takeHosts(hosts: readonly string[]): void {
     this.update({ hosts });
@@ -241,8 +245,8 @@ export class Roster {
       for (const earlier of earlierKeys) exits = withExit(exits, earlier, { isReplaced: true });
     }
 
-    // When a key goes, the hosts that admitted it count as having admitted its successor and its guests. That keeps
-    // `admittedBy` able to trace those to a present member.
+    // If A has admitted B, and B's key leaves the group, A counts as having admitted B's guests and B's new key. So
+    // `admittedBy` still finds all members that have come in through A.
     const admittersOfDeparted = (key: string) => (keys.includes(key) ? [] : (before.members[key]?.admittedBy ?? []));
     const members: Record<string, Membership> = {};
     for (const key of keys) {
@@ -287,7 +291,7 @@ export class Roster {
     // A member's plain report needs no quota, because only one is kept for each signer.
     if (member === undefined && this.has(report.signer)) return reports;
 
-    // The same quota holds this member's other requests or, without a member, the reports that non-members have signed.
+    // `peers` share the new report's quota: the same member's requests, or else all reports from non-members.
     const peers = reports.filter((other) => memberOf(other) === member && (member ?? !this.has(other.signer)));
     const isFull = peers.length >= (member === undefined ? limits.outsideReports : limits.requestsPerMember);
     return isFull ? reports.filter((other) => other !== peers[0]) : reports;

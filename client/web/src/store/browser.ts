@@ -1,4 +1,4 @@
-// A store in IndexedDB. A Web Lock keeps a second tab from continuing the same author chain.
+// A store in IndexedDB. A Web Lock keeps a second tab out, which would sign other messages with the same counters.
 //
 // Each write leaves a random stamp, and happens only if it finds the stamp of this page's last write. So a write can be
 // repeated after a lost connection, and a page whose store has been taken over or erased can no longer change it.

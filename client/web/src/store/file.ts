@@ -24,7 +24,10 @@ const LINE_BREAK = 0x0a;
 /** A place in the journal: how many records and bytes come before it. */
 type JournalOffset = [records: number, bytes: number];
 
-/** A store in the file at `path` and one beside it. After a restore of older ones, a host must readmit the device. */
+/**
+ * A store in the file at `path` and one beside it. If both files are restored from an older backup, a host must readmit
+ * the device.
+ */
 export function fileStore(path: string): Store {
   return publicStore(new FileStore(path));
 }
@@ -183,7 +186,10 @@ class FileStore implements PagedStore {
     return state;
   }
 
-  /** Like `parse`, for the two lines that release 0.3.0 wrote. They tell only the journal's bytes. */
+  /**
+   * Like `parse`, for the two lines that release 0.3.0 wrote. They give the journal's length in bytes, but neither its
+   * number of records nor its blocks.
+   */
   private parseEarlier(text: string): string {
     const [length, state] = text.split("\n");
     if (!state || !Number.isSafeInteger(Number(length))) throw new Error(`${this.path} is not a device's store`);

@@ -94,8 +94,8 @@ function compareAt(path: string[], copy: unknown, tree: unknown, patches: Patch[
 
 /**
  * Whether a branch at this depth is better saved whole than as these patches, each of which repeats its path. That is
- * so if they replace at least half of its fields, and the other fields hold next to nothing. The root has no path to
- * save.
+ * so if they replace at least half of its fields, and the other fields hold next to nothing. The root is never saved
+ * whole, because a patch cannot replace it.
  */
 function isShorterAsOne(branch: Branch, patches: Patch[], depth: number): boolean {
   const keys = Object.keys(branch);

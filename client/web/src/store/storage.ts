@@ -11,8 +11,8 @@ import type { Store } from "./store.js";
 const SEPARATOR = "\t";
 
 /**
- * A new snapshot is written once the patches are twice as long as the last one, and longer than this. Snapshots then
- * add at most half to the bytes that are saved.
+ * A new snapshot is written once the patches are twice as long as the last snapshot, and longer than this. Snapshots
+ * then add at most half to the bytes that are saved.
  */
 const PATCHES_LENGTH_MIN = 64 * 1024;
 

@@ -1,5 +1,6 @@
 // Runs the changes of a device one at a time. Each is saved before the next begins, and before anything that depends on
-// it is sent. That is what keeps a crash from forking an author chain.
+// it is sent. Otherwise a device could forget in a crash that it has sent a message, and sign another with the same
+// counter.
 //
 // Where a comment says that a function "runs inside a change", it may be called only from the work of `Turns.change`.
 
