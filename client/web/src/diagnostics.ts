@@ -2,7 +2,7 @@
 
 /** Something that the library has refused or ignored. It has no text, name or secret of any member. */
 export interface Diagnostic {
-  /** The part of the library that reports it, such as `membership`. Neither this nor the wording is promised. */
+  /** The part of the library that reports it, such as `commits`. Neither this nor the wording is promised. */
   readonly part: string;
   readonly message: string;
   /** The error behind it, if there is one. */

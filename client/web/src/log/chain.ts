@@ -37,7 +37,7 @@ export interface Search {
 export interface Tail extends Search {
   /** The highest counter that each of those members has claimed for the author. */
   claims: Record<string, number>;
-  /** The hash of the last envelope that a member has attested, in hex. */
+  /** The hash, in hex, of the missing envelope that was attested most recently. The next payload may follow it. */
   hash?: string;
 }
 

@@ -84,7 +84,7 @@ export class Splits {
     // A report whose latest epoch this device shares shows that its signer was on this side then.
     if (id === idOfEpoch(roster.record, epoch)) this.noteActivity(report.signer, epoch);
 
-    // Only another copy can have signed a request for a key that this one has never asked for.
+    // A request that is signed with this device's key, but that this device never made, comes from a copy of it.
     const successor = report.signer === self.key ? report.request?.successor : undefined;
     if (successor !== undefined && !this.rejoin.hasAskedFor(successor)) await this.rejoin.noteCopy();
 

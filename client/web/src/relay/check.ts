@@ -36,7 +36,7 @@ const RISES_MIN = 4;
 /** The length of a span in `Floors`. The delay *creeps* if `FLOOR_RISES_MIN` floors in a row have risen. */
 const SPAN_MS = 1000;
 const FLOOR_RISES_MIN = 2;
-/** One check is enough for a delay that creeps beyond this. */
+/** Above this total delay, a check that finds the sender's own queue needs no second one to confirm it. */
 const CREEPING_MS = 1500;
 /** A delay that grows beyond this needs no check, since hardly any path has such a queue on the way back. */
 const HOPELESS_MS = 3500;

@@ -161,7 +161,7 @@ export class Storage {
   }
 }
 
-/** The end of a range that holds the position at the index `start`, and those that follow it closely. */
+/** The journal position before which a read from `positions[start]` ends, so that it covers those nearby too. */
 function endOfRun(positions: number[], start: number): number {
   const first = positions[start] ?? 0;
   let last = first;
