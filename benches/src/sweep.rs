@@ -165,7 +165,8 @@ fn check_settings(variant: &Options) -> Result<(), Error> {
 /// Says how long `variants` variants will take, each with `windows` measured windows per run.
 pub(crate) fn forecast(args: &Options, variants: usize, windows: usize) -> String {
     let runs = variants.saturating_mul(args.runs);
-    let seconds = runs as f64 * (START_S + windows as f64 * (args.seconds + WINDOW_S));
+    let settling_s = Shapes::parse(&args.network.link).map_or(0.0, |link| link.settling_time().as_secs_f64());
+    let seconds = runs as f64 * (START_S + windows as f64 * (args.seconds + WINDOW_S + settling_s));
     let time = match seconds {
         ..120.0 => format!("{seconds:.0} s"),
         ..7200.0 => format!("{:.0} min", seconds / 60.0),

@@ -287,7 +287,7 @@ impl Shapes {
     }
 
     /// How long a new connection takes to reach its steady state on this link.
-    pub(super) fn settling_time(&self) -> Duration {
+    pub(crate) fn settling_time(&self) -> Duration {
         let round_trip_ms = self.up.delay_ms + self.down.delay_ms;
         let queue_ms = self.up.full_queue_ms().max(self.down.full_queue_ms());
         let queue_ms = queue_ms.min(FILLED_QUEUE_ROUND_TRIPS_MAX * round_trip_ms);
