@@ -3,7 +3,6 @@
 use super::document::{Document, RowDocument};
 use super::labels;
 use super::page::{self, Line};
-use super::text::number;
 use super::xml::Xml;
 use std::collections::BTreeSet;
 
@@ -78,8 +77,7 @@ pub(super) fn sentence(document: &Document) -> Option<String> {
         labelled.filter_map(|(row, label)| Some((row.median("ceiling_shards")?, limit(row)?, label)));
     let mut said = match ceilings.min_by(|(a, ..), (b, ..)| a.total_cmp(b)) {
         Some((ceiling, kind, label)) => format!(
-            "With the pools of {most} shards, the lowest ceiling is about {} shards: a {kind} thread in {label}.",
-            number(ceiling, 0)
+            "With the pools of {most} shards, the lowest ceiling is about {ceiling:.0}, set by the thread \"{kind}\" in {label}."
         ),
         None => format!("With {most} shards, no work of a shared thread was measured."),
     };
