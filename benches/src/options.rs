@@ -26,7 +26,7 @@ use shared::Shared;
 use stated::StatedFlags;
 use std::path::PathBuf;
 use std::sync::Arc;
-pub(crate) use token::{TOKEN, token};
+pub(crate) use token::{TOKEN, TOKEN_FILE, read_token, token};
 
 /// The transport between the load generator and the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

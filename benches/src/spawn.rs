@@ -3,7 +3,7 @@
 use crate::error::{Doing, Error};
 use crate::keys::{hex, random};
 use crate::operator::Operator;
-use crate::options::{Options, Transport};
+use crate::options::{Options, TOKEN_FILE, Transport};
 use crate::ports::{free_address, public_address};
 use crate::{children, cores, network, wait};
 use drover_client::internal::launch::{self, Banner, Process};
@@ -131,6 +131,8 @@ impl Relay {
             .arg("serve")
             .envs(SETTINGS)
             .env("WEALD_RELAY_OPERATOR_TOKEN", &token)
+            // The bench may have the token of another relay, and a relay refuses a value beside a file.
+            .env_remove(TOKEN_FILE)
             .env("WEALD_RELAY_TLS", if tls { "dev" } else { "off" })
             .stderr(log);
         // `LAB` lifts the caps on calls, but earlier releases and the hosted profile refuse it.
@@ -324,7 +326,11 @@ pub(crate) fn temporary_folder(args: &Options) -> Result<TempDir, Error> {
 fn with_arguments(serve: &Command, arguments: &[&str]) -> Command {
     let mut command = Command::new(serve.get_program());
     let environment = serve.get_envs().filter_map(|(name, value)| Some((name, value?)));
-    command.args(arguments).envs(environment).stdin(Stdio::null());
+    command
+        .args(arguments)
+        .envs(environment)
+        .env_remove(TOKEN_FILE)
+        .stdin(Stdio::null());
     command
 }
 

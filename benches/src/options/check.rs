@@ -94,6 +94,9 @@ impl Options {
         if !self.invite.is_empty() && self.invite().is_none() {
             return usage("--invite needs one code: --invite LINK CODE, or --invite LINK --code CODE");
         }
+        if self.metrics.is_some() && self.invite.is_empty() && self.keys.is_none() {
+            super::read_token()?;
+        }
         if self.is_operator() && (self.side != Side::Both || self.save_keys.is_some()) {
             return usage("--side and --save-keys need a workspace that stays: --invite or --keys");
         }
