@@ -1,10 +1,10 @@
-//! Ends a measurement early on a signal, so that its results so far are still reported.
+//! Ends a measurement early on a signal, or when its load must not go on, so that its results so far are still reported.
 
 use crate::children;
 use crate::error::Error;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -18,6 +18,10 @@ const POLL: Duration = Duration::from_millis(50);
 static INTERRUPTED: OnceLock<Instant> = OnceLock::new();
 /// Set from the start of a measurement until its report is written. [`abandon`] waits while it is set.
 static IS_REPORT_DUE: AtomicBool = AtomicBool::new(false);
+/// The reasons that were given to [`halt_loads`].
+static HALTS: Mutex<Vec<Weak<String>>> = Mutex::new(Vec::new());
+/// Whether [`HALTS`] has an entry. It spares each turn of a load the lock.
+static HAS_HALTS: AtomicBool = AtomicBool::new(false);
 
 /// Stops a running measurement and waits for its report. Then kills all child processes and removes their folders and
 /// keyspaces. Call it only just before the program exits: the thread of the measurement does not return.
@@ -38,6 +42,32 @@ pub(crate) fn check() -> Result<(), Error> {
             source: io::Error::other("it received a signal"),
         }),
     }
+}
+
+/// Makes every load of this process fail with `reason`, until the owner of that text drops it.
+pub(crate) fn halt_loads(reason: Weak<String>) {
+    let mut halts = HALTS.lock().unwrap_or_else(PoisonError::into_inner);
+    halts.push(reason);
+    HAS_HALTS.store(true, SeqCst);
+}
+
+/// As [`check`], and also fails while the loads are [halted](halt_loads).
+pub(crate) fn check_load() -> Result<(), Error> {
+    check()?;
+    if !HAS_HALTS.load(SeqCst) {
+        return Ok(());
+    }
+
+    let mut halts = HALTS.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(reason) = halts.iter().find_map(Weak::upgrade) {
+        return Err(Error::System {
+            doing: "the load was stopped",
+            source: io::Error::other(reason.to_string()),
+        });
+    }
+    halts.clear();
+    HAS_HALTS.store(false, SeqCst);
+    Ok(())
 }
 
 /// Runs `work`, which measures and reports, and makes [`abandon`] wait until it has finished.

@@ -278,7 +278,7 @@ impl Net {
 
     /// Waits for at most this long, then serves every socket that is ready.
     pub(crate) fn turn(&mut self, timeout: Option<Duration>, load: &mut impl Load) -> Result<(), Error> {
-        crate::interruption::check()?;
+        crate::interruption::check_load()?;
 
         let next = if self.has_waiting_handshakes() {
             Some(Duration::ZERO)

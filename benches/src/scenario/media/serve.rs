@@ -1,6 +1,6 @@
 //! `drover bench generator`: runs a share of the calls for one lead after another, until it is stopped.
 
-use super::generators::channel::{Channel, Greeting, Order, RELEASE, Reply, Setup, proof};
+use super::generators::channel::{self, Channel, Greeting, Order, RELEASE, Reply, Setup, proof};
 use super::plan::Plan;
 use super::room::Room;
 use super::saturate::Venue as _;
@@ -21,7 +21,7 @@ use std::net::{TcpListener, TcpStream};
 /// # Errors
 /// If there is no token, or the address cannot be used.
 pub(crate) fn run(args: &GeneratorArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let token = crate::options::token().ok_or_else(|| {
+    let token = crate::options::read_token()?.ok_or_else(|| {
         Error::Usage(format!(
             "a generator obeys only a bench with the same {TOKEN}, so set that"
         ))
@@ -42,8 +42,14 @@ pub(crate) fn run(args: &GeneratorArgs, out: &mut dyn Write) -> Result<(), Error
 
 /// Serves one lead until it closes the connection, and tells it of any failure.
 fn serve(stream: TcpStream, token: &str, threads: Option<usize>) -> Result<(), Error> {
-    let mut channel = Channel::new(stream)?;
-    let outcome = admit(&mut channel, token).and_then(|()| obey(&mut channel, threads));
+    let admitted = admit(&stream, token);
+    if let Err(error) = &admitted {
+        let _ = channel::send(&stream, &Reply::Failed(error.to_string()));
+        return admitted;
+    }
+
+    let mut channel = Channel::new(stream, "the bench that leads")?;
+    let outcome = obey(&mut channel, threads);
     if let Err(error) = &outcome {
         // The connection itself may be what has failed.
         let _ = channel.send(&Reply::Failed(error.to_string()));
@@ -51,21 +57,22 @@ fn serve(stream: TcpStream, token: &str, threads: Option<usize>) -> Result<(), E
     outcome
 }
 
-fn admit(channel: &mut Channel, token: &str) -> Result<(), Error> {
+fn admit(stream: &TcpStream, token: &str) -> Result<(), Error> {
     let challenge = crate::keys::random();
-    channel.send(&Greeting {
+    let greeting = Greeting {
         release: RELEASE.to_owned(),
         challenge,
-    })?;
+    };
+    channel::send(stream, &greeting)?;
 
     // A `blake3::Hash` is compared in constant time.
-    let shown = channel.receive_first()?.map(blake3::Hash::from_bytes);
-    if shown != Some(proof(token, &challenge)) {
+    let shown = blake3::Hash::from_bytes(channel::receive_first(stream)?);
+    if shown != proof(token, &challenge) {
         return Err(Error::Usage(format!(
             "the generator and the bench need the same {TOKEN}"
         )));
     }
-    channel.send(&Reply::Welcome(Machine::this()))
+    channel::send(stream, &Reply::Welcome(Machine::this()))
 }
 
 fn obey(channel: &mut Channel, threads: Option<usize>) -> Result<(), Error> {

@@ -3,6 +3,9 @@
 //! The generator begins with a [`Greeting`]. The lead answers with its [`proof`] of the operator's token, because a
 //! generator that obeyed anybody could be aimed at any server. After that, the lead sends [`Order`]s, and the generator
 //! [`Reply`]s.
+//!
+//! Both ends also send empty lines as heartbeats. TCP's keepalive would not do: the kernel answers it for a process that
+//! is paused, and does not send it while data is unacknowledged.
 
 use super::Share;
 use crate::error::{Doing as _, Error};
@@ -11,16 +14,18 @@ use crate::machine::Machine;
 use crate::scenario::media::tally::{Outcome, Run, Second};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// The release of this program. The messages may change with any release, so both ends must have the same.
 pub(in crate::scenario::media) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The longest message from an end that has not shown the token.
-const STRANGER_BYTES_MAX: u64 = 1 << 10;
+const STRANGER_BYTES_MAX: usize = 1 << 10;
 /// The longest message. The largest is the [`Setup`], with 72 bytes for each device.
 const MESSAGE_BYTES_MAX: u64 = 1 << 30;
 /// How long an end may take for its first message.
@@ -29,8 +34,14 @@ const STRANGER_TIMEOUT: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(900);
 /// How often a wait for a message checks whether the bench was interrupted.
 const POLL: Duration = Duration::from_millis(100);
-/// The time after which a machine that acknowledges nothing counts as gone.
-const GONE_AFTER: Duration = Duration::from_secs(30);
+/// The time between two heartbeats.
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
+/// The time after which an end that sends nothing counts as gone. It allows for several retransmissions on a full link.
+const GONE_AFTER: Duration = Duration::from_secs(15);
+/// The time that a channel's owner gets to read why the connection has ended, before its loads are halted.
+const NOTICE_WITHIN: Duration = Duration::from_secs(2);
+/// The most messages that wait for a channel's owner. No end sends more than two ahead, unless they are being read.
+const LINES_MAX: usize = 4;
 
 const DOING: &str = "the connection between the generators failed";
 
@@ -93,37 +104,91 @@ pub(in crate::scenario::media) enum Reply {
     Failed(String),
 }
 
-/// One end of the connection.
-pub(in crate::scenario::media) struct Channel(BufReader<TcpStream>);
+/// Sends a message on a connection that is no [`Channel`] yet.
+pub(in crate::scenario::media) fn send(
+    mut stream: &TcpStream,
+    message: &impl Serialize,
+) -> Result<(), Error> {
+    let mut line = serde_json::to_vec(message)
+        .map_err(io::Error::other)
+        .doing(DOING)?;
+    line.push(b'\n');
+    stream.write_all(&line).doing(DOING)
+}
+
+/// Waits for the first message of the other end, which may be anybody.
+pub(in crate::scenario::media) fn receive_first<T: DeserializeOwned>(
+    mut stream: &TcpStream,
+) -> Result<T, Error> {
+    stream.set_read_timeout(Some(POLL)).doing(DOING)?;
+    let began = Instant::now();
+
+    // Reading single bytes leaves the later messages to the channel.
+    let mut line = Vec::new();
+    while line.last() != Some(&b'\n') && line.len() < STRANGER_BYTES_MAX && began.elapsed() < STRANGER_TIMEOUT
+    {
+        interruption::check()?;
+        let mut byte = [0];
+        match stream.read_exact(&mut byte) {
+            Ok(()) => line.extend(byte),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => (),
+            Err(error) => return Err(error).doing(DOING),
+        }
+    }
+    parse(&line)
+}
+
+fn parse<T: DeserializeOwned>(line: &[u8]) -> Result<T, Error> {
+    let unreadable = |_| io::Error::other("the other end is no drover bench of this release");
+    serde_json::from_slice(line).map_err(unreadable).doing(DOING)
+}
+
+/// One end of the connection, after the first messages. Dropping it closes the connection and ends its two threads.
+pub(in crate::scenario::media) struct Channel {
+    stream: Arc<TcpStream>,
+    /// Held for each write, so that no heartbeat lands within a message.
+    writing: Arc<Mutex<()>>,
+    lines: Receiver<io::Result<Vec<u8>>>,
+    /// The reason with which this process's loads are halted once the other end is gone.
+    _gone: Arc<String>,
+}
 
 impl Channel {
-    pub(in crate::scenario::media) fn new(stream: TcpStream) -> Result<Self, Error> {
-        let configure = || {
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(POLL))?;
-            stream.set_write_timeout(Some(GONE_AFTER))?;
-            let probes = TcpKeepalive::new()
-                .with_time(GONE_AFTER / 3)
-                .with_interval(GONE_AFTER / 6);
-            SockRef::from(&stream).set_tcp_keepalive(&probes.with_retries(4))
-        };
-        configure().doing(DOING)?;
-        Ok(Self(BufReader::new(stream)))
+    /// Begins to send heartbeats and to expect them. `other` names the other end in an error.
+    pub(in crate::scenario::media) fn new(stream: TcpStream, other: &str) -> Result<Self, Error> {
+        stream.set_nodelay(true).doing(DOING)?;
+        stream.set_read_timeout(Some(GONE_AFTER)).doing(DOING)?;
+        stream.set_write_timeout(Some(GONE_AFTER)).doing(DOING)?;
+        let stream = Arc::new(stream);
+        let writing = Arc::new(Mutex::new(()));
+        let gone = Arc::new(format!("{other} no longer answers"));
+
+        let outbound = Arc::clone(&stream);
+        let lock = Arc::clone(&writing);
+        thread::spawn(move || send_heartbeats(&outbound, &lock));
+
+        let (sender, lines) = mpsc::sync_channel(LINES_MAX);
+        let inbound = Arc::clone(&stream);
+        let reason = Arc::downgrade(&gone);
+        thread::spawn(move || {
+            read_lines(&inbound, sender);
+            // The channel's owner may be connecting or running calls, or be blocked in a write, and so not look for minutes.
+            thread::sleep(NOTICE_WITHIN);
+            interruption::halt_loads(reason);
+            let _ = inbound.shutdown(Shutdown::Both);
+        });
+
+        Ok(Self {
+            stream,
+            writing,
+            lines,
+            _gone: gone,
+        })
     }
 
     pub(in crate::scenario::media) fn send(&mut self, message: &impl Serialize) -> Result<(), Error> {
-        let mut line = serde_json::to_vec(message)
-            .map_err(io::Error::other)
-            .doing(DOING)?;
-        line.push(b'\n');
-        self.0.get_mut().write_all(&line).doing(DOING)
-    }
-
-    /// Waits for the first message of the other end, which may be anybody. `None` if it has closed the connection.
-    pub(in crate::scenario::media) fn receive_first<T: DeserializeOwned>(
-        &mut self,
-    ) -> Result<Option<T>, Error> {
-        self.receive_within(STRANGER_BYTES_MAX, STRANGER_TIMEOUT, &mut || Ok(()))
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        send(&self.stream, message).map_err(|error| interruption::check_load().err().unwrap_or(error))
     }
 
     /// Waits for a message. `None` if the other end has closed the connection.
@@ -136,45 +201,54 @@ impl Channel {
         &mut self,
         meanwhile: &mut dyn FnMut() -> Result<(), Error>,
     ) -> Result<Option<T>, Error> {
-        self.receive_within(MESSAGE_BYTES_MAX, MESSAGE_TIMEOUT, meanwhile)
-    }
-
-    fn receive_within<T: DeserializeOwned>(
-        &mut self,
-        bytes_max: u64,
-        timeout: Duration,
-        meanwhile: &mut dyn FnMut() -> Result<(), Error>,
-    ) -> Result<Option<T>, Error> {
         let began = Instant::now();
-        let mut bounded = (&mut self.0).take(bytes_max);
-        let mut line = Vec::new();
-        // `read_until` would go on for as long as single bytes keep coming, so the deadline is checked after each read.
-        while line.last() != Some(&b'\n') {
-            interruption::check()?;
+        while began.elapsed() < MESSAGE_TIMEOUT {
             meanwhile()?;
-            if began.elapsed() > timeout {
-                return Err(io::Error::other(format!("no message within {timeout:?}"))).doing(DOING);
+            match self.lines.recv_timeout(POLL) {
+                Ok(line) => return parse(&line.doing(DOING)?).map(Some),
+                Err(RecvTimeoutError::Disconnected) => return Ok(None),
+                Err(RecvTimeoutError::Timeout) => interruption::check_load()?,
             }
+        }
+        Err(io::Error::other(format!("no message within {MESSAGE_TIMEOUT:?}"))).doing(DOING)
+    }
+}
 
-            let bytes = match bounded.fill_buf() {
-                Ok([]) if line.is_empty() => return Ok(None),
-                Ok([]) => return Err(io::Error::other("a message is incomplete or too long")).doing(DOING),
-                Ok(bytes) => bytes,
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
-                    continue;
-                }
-                Err(error) => return Err(error).doing(DOING),
-            };
-            let length = bytes
-                .iter()
-                .position(|byte| *byte == b'\n')
-                .map_or(bytes.len(), |at| at + 1);
-            line.extend_from_slice(&bytes[..length]);
-            bounded.consume(length);
+impl Drop for Channel {
+    fn drop(&mut self) {
+        let _ = self.stream.shutdown(Shutdown::Both);
+    }
+}
+
+/// Sends empty lines until the connection has ended.
+fn send_heartbeats(mut stream: &TcpStream, writing: &Mutex<()>) {
+    loop {
+        thread::sleep(HEARTBEAT_EVERY);
+        let _writing = writing.lock().unwrap_or_else(PoisonError::into_inner);
+        if stream.write_all(b"\n").is_err() {
+            return;
+        }
+    }
+}
+
+/// Passes on the lines that are no heartbeats, until the connection ends, fails or falls silent.
+fn read_lines(stream: &TcpStream, lines: SyncSender<io::Result<Vec<u8>>>) {
+    let mut reader = BufReader::new(stream);
+    let error = loop {
+        let mut line = Vec::new();
+        match (&mut reader).take(MESSAGE_BYTES_MAX).read_until(b'\n', &mut line) {
+            Ok(0) => return,
+            Ok(_) if line.ends_with(b"\n") => (),
+            Ok(_) => break io::Error::other("a message is incomplete or too long"),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                break io::Error::other(format!("silent for {GONE_AFTER:?}"));
+            }
+            Err(error) => break error,
         }
 
-        let message = serde_json::from_slice(&line);
-        let unreadable = |_| io::Error::other("the other end is no drover bench of this release");
-        message.map(Some).map_err(unreadable).doing(DOING)
-    }
+        if line != b"\n" && lines.send(Ok(line)).is_err() {
+            return;
+        }
+    };
+    let _ = lines.send(Err(error));
 }

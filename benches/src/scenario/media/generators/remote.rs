@@ -1,7 +1,7 @@
 //! A further generator, as the lead uses it.
 
 use super::Share;
-use super::channel::{Channel, Greeting, Order, RELEASE, Reply, Setup, proof};
+use super::channel::{self, Channel, Greeting, Order, RELEASE, Reply, Setup, proof};
 use crate::error::{Doing as _, Error};
 use crate::machine::Machine;
 use crate::operator;
@@ -31,10 +31,9 @@ impl Remote {
         let greeted = || {
             let stream =
                 operator::connect(address).doing("is `drover bench generator` running there? connect")?;
-            let mut channel = Channel::new(stream)?;
-            let Ok(Some(Greeting { release, challenge })) = channel.receive_first() else {
+            let Ok(Greeting { release, challenge }) = channel::receive_first(&stream) else {
                 return Err(Error::Usage(
-                    "it is busy with another bench, or is no generator".into(),
+                    "it is busy with another bench, is paused, or is no generator".into(),
                 ));
             };
             if release != RELEASE {
@@ -44,7 +43,8 @@ impl Remote {
             }
 
             let token = crate::options::token().unwrap_or_default();
-            channel.send(proof(&token, &challenge).as_bytes())?;
+            channel::send(&stream, proof(&token, &challenge).as_bytes())?;
+            let mut channel = Channel::new(stream, &format!("the generator at {address}"))?;
             match reply(&mut channel)? {
                 Reply::Welcome(machine) => Ok((machine, channel)),
                 _ => Err(out_of_turn()),
