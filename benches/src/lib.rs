@@ -35,11 +35,12 @@
 //! | `ports` | free ports for the servers that the bench starts |
 //! | `keyspace` | a temporary keyspace for relays on a database |
 //! | `children` | cleanup of child processes, their folders and keyspaces |
-//! | `interruption` | ending a measurement early on a signal |
+//! | `interruption` | ending a measurement early |
 //! | `machine` | the hardware and build that a report describes |
 //! | `cores` | a core of its own for a spawned server of one shard |
 //! | `resources` | whether the machine has the open files, ports and memory for a measurement |
 //! | `measure` | the results of one run, and medians over runs |
+//! | `generator` | each generator machine's own figures |
 //! | `settings` | the settings that distinguish a report's rows |
 //! | `series` | a run's time series, and its progress output |
 //! | `traffic` | what participants of calls send: voice, video, recordings |
@@ -79,6 +80,7 @@ mod compat;
 mod competitor;
 mod cores;
 mod error;
+mod generator;
 mod help;
 mod inflight;
 mod interruption;

@@ -1,6 +1,7 @@
 //! The results of one run, and medians over runs.
 
 use crate::error::Error;
+use crate::generator::Generator;
 use crate::inflight::Latencies;
 use crate::network::recording::{Recorder, Recording};
 use crate::operator::meter::Watch;
@@ -9,14 +10,6 @@ use crate::process::{self, CpuMark, CpuTime, Division, Process};
 use crate::series::{Sample, Series};
 use crate::settings::{Saturation, Settings};
 use std::time::{Duration, Instant};
-
-/// A run is invalid if the generator sent its frames later than scheduled by more than this many ms, at the 99th
-/// percentile.
-const LATE_P99_MS_MAX: f64 = 5.0;
-/// A run is invalid if the generator sent any one frame later than scheduled by more than this many ms.
-const LATE_MS_MAX: f64 = 100.0;
-/// The minimum fraction of the scheduled frames that the generator must send for a run to be valid.
-const SENT_SHARE_MIN: f64 = 0.95;
 
 /// The figures for how late a paced load's frames were sent. [`MeasuredRun::invalid`] reads them.
 pub(crate) fn lateness(late: &Latencies) -> [(&'static str, f64); 2] {
@@ -304,19 +297,33 @@ impl MeasuredRun {
             ));
         }
 
-        let above = |name, most: f64| self.extra(name).filter(|value| *value > most);
-        let how = if let Some(share) = self.extra("sent_share").filter(|share| *share < SENT_SHARE_MIN) {
-            format!("it sent {:.0}% of the frames", 100.0 * share)
-        } else if let Some(ms) = above("late_max_ms", LATE_MS_MAX.max(self.bound_ms)) {
-            format!("a frame left {ms:.0} ms late")
-        } else if let Some(ms) = above("late_p99_ms", LATE_P99_MS_MAX.max(self.bound_ms / 4.0)) {
-            format!("1% of the frames left {ms:.1} ms late or more")
-        } else if self.extra("sent_share").is_some() && above("refused", 0.0).is_some() {
-            "it caught up faster than the relay allows".to_owned()
-        } else {
-            return None;
+        let generators = self.generators();
+        if !generators.is_empty() {
+            return generators.iter().find_map(|generator| {
+                let how = generator.how_behind(self.bound_ms)?;
+                Some(format!(
+                    "the generator fell behind: {how} (generator {})",
+                    generator.number
+                ))
+            });
+        }
+
+        let only = Generator {
+            sent_share: self.extra("sent_share").unwrap_or(1.0),
+            late_p99_ms: self.extra("late_p99_ms").unwrap_or(0.0),
+            late_max_ms: self.extra("late_max_ms").unwrap_or(0.0),
+            refused: self.extra("refused").unwrap_or(0.0),
+            ..Generator::default()
         };
-        Some(format!("the generator fell behind: {how}"))
+        Some(format!(
+            "the generator fell behind: {}",
+            only.how_behind(self.bound_ms)?
+        ))
+    }
+
+    /// Each generator's own figures, if there were several.
+    pub(crate) fn generators(&self) -> Vec<Generator> {
+        Generator::all(|name| self.extra(name))
     }
 
     /// Combines several runs into one. Values are summed, and the load average is the latest.
@@ -574,7 +581,6 @@ mod tests {
             ("late_p99_ms", 5.0, 5.1),
             ("late_max_ms", 100.0, 101.0),
             ("sent_share", 0.95, 0.9),
-            ("refused", 0.0, 1.0),
         ] {
             assert!(
                 !invalid(figure, good, 20.0) && invalid(figure, bad, 20.0),
@@ -582,6 +588,20 @@ mod tests {
             );
         }
         assert!(!invalid("late_p99_ms", 50.0, 200.0));
+    }
+
+    #[test]
+    fn refusals_count_against_the_generator_only_if_it_was_late() {
+        for (late_max_ms, is_invalid) in [(3.0, false), (400.0, true)] {
+            let mut run = run(1, 1);
+            run.bound_ms = 2000.0;
+            run.extra = vec![
+                ("sent_share", 1.0),
+                ("refused", 9.0),
+                ("late_max_ms", late_max_ms),
+            ];
+            assert_eq!(run.invalid().is_some(), is_invalid);
+        }
     }
 
     #[test]

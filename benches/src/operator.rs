@@ -7,12 +7,14 @@
 //! | [`limits`] | whether a measurement fits the relay's limits |
 //! | [`placement`] | names that spread workspaces evenly over the shards and nodes |
 //! | [`tenancy`] | the workspaces that the bench creates on a running relay, and their removal |
+//! | [`tenants`] | the disk space and the traffic of that relay's other workspaces |
 
 pub(crate) mod limits;
 pub(crate) mod meter;
 pub(crate) mod nodes;
 pub(crate) mod placement;
 pub(crate) mod tenancy;
+pub(crate) mod tenants;
 
 use crate::error::{Doing as _, Error};
 use crate::network;

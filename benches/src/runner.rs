@@ -6,6 +6,7 @@
 use crate::command::BenchCommand;
 use crate::error::Error;
 use crate::measure::{Row, merge};
+use crate::operator::tenants::Tenants;
 use crate::operator::{Operator, limits};
 use crate::options::quic_client::NewQuicClient;
 use crate::options::tools::Tool;
@@ -111,9 +112,13 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
         tell!("{}", forecast(args)?);
     }
 
+    let tenants = Tenants::before_load(args);
     for scenario in Scenario::named(args.scenario.name).parts(args) {
         let rows = rounds(args, scenario, &mut report, &mut errors)?;
         report.add(rows);
+    }
+    if let Some(tenants) = tenants {
+        tenants.after_load(args);
     }
     errors.extend(network::capture::finish().err());
 

@@ -181,6 +181,39 @@ impl Drop for Mounted {
     }
 }
 
+#[cfg(feature = "bench")]
+#[test]
+#[ignore = "needs the right to mount"]
+fn the_bench_stops_before_the_relay_refuses_anybody() {
+    const TOKEN: (&str, &str) = ("WEALD_RELAY_OPERATOR_TOKEN", "operator-secret-0123456789abcdef");
+    let mounted = Mounted::tmpfs("400m");
+    let database = mounted.database();
+    let mut settings = OPEN_BUDGETS[2..].to_vec();
+    settings.extend([
+        TOKEN,
+        ("WEALD_RELAY_DATABASE_URL", &database),
+        ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000000"),
+        ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "100000000000000"),
+    ]);
+    let relay = Relay::start(&settings);
+
+    // One SEND at a time is too slow to fill the rest of this small disk between two readings.
+    let load = "bench ingest --connections 1 --window 1 --size 100000 --seconds 600";
+    let line = format!(
+        "{load} --url {} --metrics {}",
+        relay.url(),
+        relay.private_address()
+    );
+    let mut bench = Command::new(drover_test_support::relay::program());
+    let done = bench.args(line.split(' ')).envs([TOKEN]).output().unwrap();
+
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert_eq!(done.status.code(), Some(69), "{said}");
+    assert!(said.contains("leaves to the tenants"), "{said}");
+    assert!(is_ready(&relay));
+    drop((relay, mounted));
+}
+
 /// A log that has filled its disk: a DROP is taken, and what it deletes makes room for SENDs, in the same process.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the right to mount"]

@@ -117,6 +117,7 @@ fn each_scenario_reports_the_whole_relay_and_removes_its_workspaces() {
         let release = format!("drover {}, 2 shard(s) on ", env!("CARGO_PKG_VERSION"));
         assert!(conditions["Relay"].as_str().unwrap().starts_with(&release));
         assert!(conditions.to_string().contains("busy for") && conditions["One core"].is_null());
+        assert!(conditions["Other tenants"].is_null(), "{line}");
         assert_eq!(names(&relay), tenants, "{line}");
     }
 }
@@ -291,6 +292,14 @@ fn several_generators_give_one_report_of_all_frames() {
         );
     }
     assert!(report["conditions"][format!("Generator at {second}")].is_string());
+
+    let own_p99 = |row: usize| figure(&report["rows"][row], "generator_3_p99_ms");
+    assert!(own_p99(0) == 0.0 && own_p99(1) > 0.0, "{report:#}");
+    assert!(
+        report["conditions"]
+            .to_string()
+            .contains(&format!("{second}, late by"))
+    );
 }
 
 #[test]
@@ -340,4 +349,79 @@ fn a_generator_obeys_only_the_token_and_its_loss_ends_the_run() {
     assert_eq!(names(&relay), tenants);
     let said = ended(&mut as_operator(&relay, &line), 69);
     assert!(said.contains(&format!("a generator failed: {address}")), "{said}");
+}
+
+#[test]
+fn neither_a_lead_nor_a_generator_waits_for_one_that_is_paused() {
+    // Both cases run at once, because each takes the time after which a silent machine counts as gone.
+    let start = || {
+        let relay = relay(&[]);
+        let (generator, address) = generator(TOKEN, "");
+        let line =
+            format!("media --calls 2 --participants 2 --frames 1 --workspaces 1 --generators {address}");
+        let lead = under_way(&relay, &line);
+        (relay, generator, lead, line)
+    };
+    let (_relay, paused_generator, mut lead, _) = start();
+    let (relay, _generator, paused_lead, line) = start();
+    for paused in [&paused_generator, &paused_lead] {
+        kill_process(Pid::from_child(&paused.0), Signal::STOP).unwrap();
+    }
+
+    assert_eq!(until(|| lead.0.try_wait().unwrap()).code(), Some(69));
+    // The paused lead's three connections remain. Its generator is free for another.
+    until(|| (connections(&relay).iter().sum::<u64>() <= 3).then_some(()));
+    report(&relay, &line);
+}
+
+#[test]
+fn a_search_leaves_room_for_a_tenant_and_says_that_its_traffic_was_counted() {
+    let relay = relay(&[("WEALD_RELAY_MAX_CONCURRENT_CALLS", "16")]);
+    let load = "--participants 2 --traffic steady --frames 10 --workspaces 1";
+    let search = format!("capacity --calls 3 {load} --until-p99 60000");
+
+    // Seven more calls would fit, but the relay would then refuse this tenant's next one.
+    let _tenant = under_way(&relay, &format!("media --calls 8 {load}"));
+    let found = report(&relay, &search);
+    assert!(figure(&found["rows"][0], "calls") <= 3.0, "{found:#}");
+    assert!(
+        found["rows"][0]["saturation"]
+            .to_string()
+            .contains("room for tenants")
+    );
+    assert!(
+        found["answer"]
+            .as_str()
+            .unwrap()
+            .contains("other tenants' traffic")
+    );
+
+    let said = ended(
+        &mut as_operator(&relay, &format!("media --calls 6 {load} {SHORT}")),
+        0,
+    );
+    assert!(said.contains("may refuse its tenants"), "{said}");
+}
+
+#[test]
+fn the_token_may_come_from_a_file() {
+    let relay = relay(&[]);
+    let files = Files::new();
+    let mut bench = as_operator(&relay, &format!("open --connections 1 {SHORT}"));
+    bench.env_remove("WEALD_RELAY_OPERATOR_TOKEN");
+    bench.env("WEALD_RELAY_OPERATOR_TOKEN_FILE", files.path("token"));
+    assert!(ended(&mut bench, 64).contains("TOKEN_FILE names a file that can't be used"));
+
+    std::fs::write(
+        files.path("token"),
+        format!("{TOKEN}\r\nthe-token-that-comes-next\n"),
+    )
+    .unwrap();
+    ended(&mut bench, 0);
+
+    let mut spawning = command(&format!("open --spawn --connections 1 {SHORT}"));
+    ended(
+        spawning.env("WEALD_RELAY_OPERATOR_TOKEN_FILE", files.path("token")),
+        0,
+    );
 }

@@ -13,7 +13,7 @@ const CONNECTIONS: &str = "WEALD_RELAY_MAX_CONNECTIONS";
 const CALLS: &str = "WEALD_RELAY_MAX_CONCURRENT_CALLS";
 const BACKLOG: &str = "WEALD_RELAY_GROUP_BACKLOG_BYTES";
 /// A workspace gets more connections or calls only while it holds at most this many times as many as would be left.
-const SHARE_OF_FREE_MAX: usize = 7;
+pub(super) const SHARE_OF_FREE_MAX: usize = 7;
 /// The connections of one source that have not logged in may be one in this many of the relay's limit.
 const SOURCE_SHARE: usize = 4;
 /// The number of open files that a relay reserves, and so does not use for TCP clients. If its limit on open
@@ -95,6 +95,21 @@ impl Needs {
         self.at_least(BACKLOG, bytes.unwrap_or(u64::MAX));
     }
 
+    /// Adds room for the relay's tenants to open more connections and calls.
+    ///
+    /// The relay refuses first the workspace that holds most. The bench divides its load between many, so that would be
+    /// a tenant. With half as much free as the tenants hold, the largest can still grow by 30 %. A sixteenth of the
+    /// bench's own load is left for those who are not connected yet.
+    pub(crate) fn spare_tenants(&mut self, all: &Nodes) {
+        let connections = all.nodes.iter().map(|node| node.connections).max();
+        let calls = all.nodes.iter().map(|node| node.calls).max();
+        for (setting, held) in [(CONNECTIONS, connections), (CALLS, calls)] {
+            if let Some(needed) = self.0.get_mut(setting) {
+                *needed = needed.saturating_add(held.unwrap_or(0).div_ceil(2) + *needed / 16);
+            }
+        }
+    }
+
     /// Names each limit that is too low, with the value that it needs. `is_tcp` says whether each client takes one of the
     /// relay's open files.
     ///
@@ -153,16 +168,22 @@ pub(crate) fn check(
     }
 
     let is_tcp = args.has_transport(|transport| transport.quic().is_none());
-    let shortages = |args: &Options| {
+    let needs_of = |args: &Options| {
         let mut needs = Needs::default();
         add_needs(args, &mut needs)?;
-        Ok::<_, Error>(needs.shortages(&all, is_tcp))
+        Ok::<_, Error>(needs)
     };
-    let at_the_start = shortages(&Options {
+    let mut first = needs_of(&Options {
         until_p99: None,
         ..args.clone()
     })?;
-    let to_the_end = shortages(args)?.join(", ");
+    let at_the_start = first.shortages(&all, is_tcp);
+    first.spare_tenants(&all);
+    let beside_tenants = first.shortages(&all, is_tcp).join(", ");
+
+    let mut whole = needs_of(args)?;
+    whole.spare_tenants(&all);
+    let to_the_end = whole.shortages(&all, is_tcp).join(", ");
 
     let who = if all.nodes.len() > 1 { "Each node" } else { "It" };
     if !at_the_start.is_empty() {
@@ -171,7 +192,10 @@ pub(crate) fn check(
             source: io::Error::other(format!("{} needs {to_the_end}", who.to_lowercase())),
         });
     }
-    if !to_the_end.is_empty() {
+    if !beside_tenants.is_empty() && all.nodes.iter().any(|node| node.connections > 0) {
+        tell!("warning: beside this load, the relay may refuse its tenants. {who} needs {beside_tenants}");
+    }
+    if args.until_p99.is_some() && !to_the_end.is_empty() {
         tell!("warning: the relay's limits may end the search before its CPU does. {who} needs {to_the_end}");
     }
     Ok(())

@@ -28,6 +28,17 @@ pub(crate) struct Reading {
     pub(crate) memory_bytes: u64,
     /// The time for which each shard has worked.
     pub(crate) shard_ns: Vec<u64>,
+    /// The connections that have logged in.
+    pub(crate) connections: u64,
+    /// `None` on a database, whose disks the relay cannot see.
+    pub(crate) disk: Option<Disk>,
+}
+
+/// The disk of the embedded store.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Disk {
+    pub(crate) free_bytes: u64,
+    pub(crate) store_bytes: u64,
 }
 
 impl fmt::Debug for Meter {
@@ -104,15 +115,29 @@ impl Reading {
             reading.memory_bytes += node.memory_bytes.unwrap_or(0);
             let shards = node.shards.iter().map(|shard| nanoseconds(shard.busy_seconds));
             reading.shard_ns.extend(shards);
+            reading.connections += node.shards.iter().map(|shard| shard.connections).sum::<u64>();
+            if let (Some(free_bytes), Some(store_bytes)) = (node.store_free_bytes, node.store_bytes) {
+                reading.disk = Some(Disk {
+                    free_bytes,
+                    store_bytes,
+                });
+            }
         }
         Some(reading)
     }
 
     fn of_metrics(page: &str) -> Option<Self> {
+        let whole = |prefix| Some(values(page, prefix).next()? as u64);
+        let disk = whole("weald_relay_store_free_bytes ").zip(whole("weald_relay_store_size_bytes "));
         Some(Self {
             cpu_ns: nanoseconds(values(page, "process_cpu_seconds_total ").next()?),
-            memory_bytes: values(page, "process_resident_memory_bytes ").next()? as u64,
+            memory_bytes: whole("process_resident_memory_bytes ")?,
             shard_ns: Vec::from_iter(values(page, "drover_shard_busy_seconds_total{").map(nanoseconds)),
+            connections: whole("weald_relay_connections{state=\"ready\"} ").unwrap_or(0),
+            disk: disk.map(|(free_bytes, store_bytes)| Disk {
+                free_bytes,
+                store_bytes,
+            }),
         })
     }
 }

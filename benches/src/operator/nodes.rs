@@ -33,6 +33,8 @@ pub(crate) struct Node {
     pub(crate) cores: Option<usize>,
     pub(crate) cpu_seconds: Option<f64>,
     pub(crate) memory_bytes: Option<u64>,
+    pub(crate) store_bytes: Option<u64>,
+    pub(crate) store_free_bytes: Option<u64>,
     pub(crate) connections: u64,
     pub(crate) calls: u64,
     pub(crate) open_files_max: Option<u64>,
@@ -45,6 +47,9 @@ pub(crate) struct Node {
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Shard {
     pub(crate) busy_seconds: f64,
+    /// The connections that have logged in.
+    #[serde(default)]
+    pub(crate) connections: u64,
 }
 
 impl Nodes {

@@ -119,6 +119,23 @@ impl Tenancy {
         Ok((tenancy, workspace))
     }
 
+    /// Returns [`Self::nodes`] with the connections and calls that other tenants have added since, given the bench's own.
+    /// In a cluster nothing is added, because the bench cannot tell on which nodes its own are.
+    pub(crate) fn nodes_without(&self, connections: usize, calls: usize) -> Nodes {
+        let mut all = self.nodes.clone();
+        if let [node] = &mut all.nodes[..]
+            && let Ok(read) = Nodes::read(&self.created.operator)
+        {
+            let now = &read.nodes[0];
+            // One more connection shows that the tenancy is alive.
+            node.connections = node
+                .connections
+                .max(now.connections.saturating_sub(connections as u64 + 1));
+            node.calls = node.calls.max(now.calls.saturating_sub(calls as u64));
+        }
+        all
+    }
+
     /// Founds the workspace with this number, on the shard whose turn it is.
     pub(crate) fn found(&self, target: &Target, number: usize, devices: usize) -> Result<Workspace, Error> {
         self.found_named(target, self.placement.name(&self.prefix, number), devices)

@@ -32,8 +32,10 @@ mod threads;
 pub(crate) mod xml;
 
 use crate::error::{Doing as _, Error};
+use crate::generator::Generator;
 use crate::machine::Machine;
 use crate::measure::Row;
+use crate::operator::tenants;
 use crate::options::Options;
 use crate::options::outputs::Outputs;
 pub(crate) use document::{Document, RowDocument, Skipped};
@@ -112,6 +114,13 @@ impl Report {
         let mut conditions = args.shared.conditions().clone();
         conditions.extend(stretches(&self.rows));
         conditions.extend(shard_loads(&self.rows));
+        for (row, label) in self.rows.iter().zip(labels::short(&self.rows)) {
+            for generator in Generator::all(|name| row.median(name)) {
+                let title = format!("Generator {} of {label}", generator.number);
+                conditions.insert(title, generator.description(args));
+            }
+        }
+
         Document {
             schema: document::SCHEMA.to_owned(),
             answer: String::new(),
@@ -178,6 +187,9 @@ pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn W
     document.answer = answer::sentence(&document);
     for remark in drift::remarks(&document.rows) {
         document.answer += &format!(" {remark}");
+    }
+    if document.conditions.contains_key(tenants::NOTE) && !document.rows.is_empty() {
+        document.answer += " The server's CPU time includes other tenants' traffic.";
     }
     if !document.failures.is_empty() {
         document.answer += &format!(" Ended early: {}.", document.failures.join("; "));

@@ -462,8 +462,8 @@ impl Load for Calls {
                               need a relay with DROVER_LAB=on";
                     return Err(Error::Usage(advice.into()));
                 }
-                // The planned load is within the relay's limits, but the bench can exceed them when it catches up after
-                // a stall. So the run goes on.
+                // The planned load is within the relay's limits, but exceeds them after a stall of the bench, the path
+                // or the relay. So the run goes on.
                 Ok(())
             }
             other => Err(peer::unexpected(&other?)),

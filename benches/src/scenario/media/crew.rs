@@ -11,7 +11,7 @@ use super::generators::remote::Remote;
 use super::listener::{self, Heard};
 use super::plan::Plan;
 use super::replay::Replay;
-use super::tally::{Outcome, Run, Second, Signals, each_second};
+use super::tally::{Outcome, Run, Second, Signals, each_generator, each_second};
 use crate::cores::Split;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies};
@@ -170,9 +170,12 @@ impl Crew {
                 }));
                 reports.push(seconds);
             }
-            for remote in &mut self.remotes {
+            for (machine, remote) in (1..).zip(&mut self.remotes) {
                 let (sender, seconds) = mpsc::channel();
-                threads.push(scope.spawn(move || Ok::<_, Error>(remote.run(run, signals, &sender))));
+                threads.push(scope.spawn(move || {
+                    let outcomes = remote.run(run, signals, &sender).into_iter();
+                    Ok::<_, Error>(outcomes.map(|outcome| Outcome { machine, ..outcome }).collect())
+                }));
                 reports.push(seconds);
             }
 
@@ -253,6 +256,10 @@ impl Crew {
             run.extra
                 .retain(|(name, _)| !["lost", "lost_percent"].contains(name));
             return run;
+        }
+
+        for generator in each_generator(outcomes, run.is_round_trip) {
+            run.extra.extend(generator.figures());
         }
 
         let heard: Vec<Heard> = outcomes
@@ -337,7 +344,9 @@ impl Worker {
     ) -> Result<Outcome, Error> {
         let Self { net, load } = self;
         let goes_on = || signals.goes_on();
-        let report = |load: &mut Calls, at_ns| {
+        let mut all_latencies = latencies();
+        let mut report = |load: &mut Calls, at_ns| {
+            all_latencies += &load.latencies;
             // Ignore a failure to send: the receiver no longer listens if `watch` could not start the measurement.
             let _ = reports.send(Second {
                 at_ns,
@@ -414,10 +423,12 @@ impl Worker {
         // Closing adds the frames that were never sent to the counts and to `late`.
         let heard = load.close(net.now_ns());
         Ok(Outcome {
+            machine: 0,
             ran_ns: after.ran_ns.saturating_sub(before.ran_ns),
             waited_ns: after.waited_ns.saturating_sub(before.waited_ns),
             counts: load.counts,
             late: load.late.clone(),
+            latencies: all_latencies,
             fastest_ns: load.fastest_ns,
             heard,
             error,

@@ -33,6 +33,20 @@ impl Share {
         own * self.machines + self.machine
     }
 
+    /// The number of the workspace, among `count`, that holds this machine's call `own`.
+    ///
+    /// The workspaces take turns, as the machines do. Whenever both begin a round together, the workspaces move on by
+    /// one. Otherwise a machine could have shards of its own, and a slow shard would look like a slow machine.
+    pub(super) fn workspace(self, own: usize, count: usize) -> usize {
+        let mut period = count;
+        while !period.is_multiple_of(self.machines) {
+            period += count;
+        }
+
+        let call = self.call(own);
+        (call + call / period) % count
+    }
+
     /// This machine's seed for a run. With the same seed, the participants of all machines would talk in unison. The
     /// seeds of successive runs differ in their lowest bits, so the machine changes higher ones.
     pub(super) fn seed(self, run_seed: u64) -> u64 {
@@ -43,6 +57,18 @@ impl Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_machine_has_calls_in_every_workspace() {
+        for (machines, count) in [(1, 3), (2, 2), (2, 64), (3, 4), (4, 6), (4, 2)] {
+            for machine in 0..machines {
+                let share = Share { machine, machines };
+                let mut used = Vec::from_iter((0..count).map(|own| share.workspace(own, count)));
+                used.sort_unstable();
+                assert_eq!(used, Vec::from_iter(0..count), "{share:?}");
+            }
+        }
+    }
 
     #[test]
     fn every_call_runs_on_exactly_one_machine() {

@@ -47,6 +47,8 @@ pub(super) struct Room<'a> {
     args: &'a Options,
     /// When all calls last had a frame.
     refreshed_at: Instant,
+    /// The most calls that were found to fit the relay's limits.
+    admitted_calls: usize,
     pub(super) crew: Crew,
 }
 
@@ -101,6 +103,7 @@ impl<'a> Room<'a> {
             },
             args,
             refreshed_at: Instant::now(),
+            admitted_calls: 0,
             // A relay removes the sender's WebSocket mask before it passes a frame on.
             crew: Crew::new(args, plan, Masking::Removed)?,
         })
@@ -119,12 +122,25 @@ impl<'a> Room<'a> {
             ..self.crew.plan
         }
         .add_needs(self.workspaces.len(), &mut needs);
-        let shortages = needs.shortages(&tenancy.nodes, self.args.transport().quic().is_none());
+
+        // The user has chosen the first load, and was warned if it crowds the tenants. A search chooses the others.
+        let mut nodes = tenancy.nodes.clone();
+        let mut purpose = "";
+        if self.admitted_calls > 0 {
+            nodes = tenancy.nodes_without(
+                self.admitted_calls * self.crew.plan.participants,
+                self.admitted_calls,
+            );
+            needs.spare_tenants(&nodes);
+            purpose = "to leave room for tenants, ";
+        }
+
+        let shortages = needs.shortages(&nodes, self.args.transport().quic().is_none());
         if shortages.is_empty() {
             return Ok(());
         }
         Err(NotPrepared::by_relay(&format!(
-            "{calls} calls need {}",
+            "{purpose}{calls} calls need {}",
             shortages.join(", ")
         )))
     }
@@ -160,13 +176,13 @@ impl<'a> Room<'a> {
         let bench = self.bench;
         let session = self.session;
         let workspaces = &self.workspaces;
-        let workspace_of = |own: usize| workspaces[share.call(own) % workspaces.len()];
+        let workspace_of = |own: usize| workspaces[share.workspace(own, workspaces.len())];
         let id_of = |own: usize| call_id(workspace_of(own).root(), session, share.call(own));
 
         let has_handover = network::shapes().is_some_and(|link| link.handover.is_some());
         let peers = open_all(count, |number| {
             let (own, place) = plan.seat(first + number);
-            let (group, device) = member(workspaces, plan, share.call(own), place);
+            let (group, device) = member(workspaces, plan, share, own, place);
             let enter = |target: &Target| {
                 let mut peer = Peer::authenticated(target, device, &[group])?;
                 join_and_wait(&mut peer, group, id_of(own))?;
@@ -186,7 +202,7 @@ impl<'a> Room<'a> {
     fn prepare_handover(&mut self) {
         for Worker { load, .. } in &mut self.crew.workers {
             let phones = load.phones().map(|(connection, call, call_id)| {
-                let (group, device) = member(&self.workspaces, load.plan, call, PHONE);
+                let (group, device) = member(&self.workspaces, load.plan, self.crew.share, call, PHONE);
                 Phone {
                     connection,
                     device: device.clone(),
@@ -245,7 +261,10 @@ impl<'a> Room<'a> {
 impl Venue for Room<'_> {
     /// Has all machines connect more participants at the same time, until there are this many calls.
     fn prepare(&mut self, calls: usize) -> Result<(), NotPrepared> {
-        self.check_limits(calls)?;
+        if calls > self.admitted_calls {
+            self.check_limits(calls)?;
+            self.admitted_calls = calls;
+        }
 
         let mut remotes = std::mem::take(&mut self.crew.remotes);
         let prepared = thread::scope(|scope| {
@@ -292,15 +311,17 @@ impl Venue for Room<'_> {
     }
 }
 
-/// The group of a call, and the device at one of its places. They are the same whichever process runs the participant.
+/// The group of this machine's call `own`, and the device at one of its places. They are the same whichever process
+/// runs the participant.
 fn member<'a>(
     workspaces: &[&'a Workspace],
     plan: Plan,
-    call: usize,
+    share: Share,
+    own: usize,
     place: usize,
 ) -> (GroupId, &'a SigningKey) {
-    let workspace = workspaces[call % workspaces.len()];
-    let device = workspace.device(call / workspaces.len() * plan.participants + place);
+    let workspace = workspaces[share.workspace(own, workspaces.len())];
+    let device = workspace.device(share.call(own) / workspaces.len() * plan.participants + place);
     (workspace.root(), device)
 }
 

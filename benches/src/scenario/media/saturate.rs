@@ -5,6 +5,7 @@
 
 use super::plan::Plan;
 use crate::error::{Error, is_full};
+use crate::generator::Generator;
 use crate::measure::{MeasuredRun, Row};
 use crate::options::Options;
 use crate::report::text::fit;
@@ -12,11 +13,15 @@ use crate::settings::{Saturation, Step};
 use rustix::io::Errno;
 use std::io;
 
-/// This constant and the next two are the reasons reported for a failed load when the limit was the bench's load
+/// This constant and the next three are the reasons reported for a failed load when the limit was the bench's load
 /// generator or the machine, and not the server alone.
 const GENERATOR: &str = "the generator, which could not send as evenly or as much";
 const BUSY_GENERATOR: &str = "the generator, which had no time to spare for reading";
 const BUSY_MACHINE: &str = "the generator's share of the cores, all of which were busy";
+const GENERATOR_PATH: &str = "the generator's own path, since another generator's calls held";
+/// All generators use the same shards, so the relay delays their frames alike. A p99 that is this many times another
+/// generator's has a cause of its own.
+const UNLIKE_P99_RATIO: f64 = 1.5;
 /// The smallest factor by which the load grows until it first fails.
 /// The factor is larger if the busiest thread has time to spare.
 const GROWTH_MIN: f64 = 1.5;
@@ -324,7 +329,7 @@ impl Progress<'_> {
             lost: extra(&run, "lost"),
             server_cores: server_cores(&run),
             busiest_thread_cores: run.extra("busiest_thread_cores"),
-            failed_by: failed_by.map(str::to_owned),
+            failed_by: failed_by.map(|by| naming_generator(by, &run)),
         };
 
         let verdict = match failed_by {
@@ -340,6 +345,14 @@ impl Progress<'_> {
             step.p99_ms.unwrap_or(f64::NAN),
             step.lost,
         );
+        for generator in run.generators() {
+            crate::tell!(
+                "{:>14}generator {}: {}",
+                "",
+                generator.number,
+                generator.description(args)
+            );
+        }
 
         self.steps.push(step);
         Ok((run, failed_by.is_none()))
@@ -368,9 +381,10 @@ fn failed_by(run: &MeasuredRun, bound_ms: f64, cores: Option<usize>) -> Option<&
     if run.invalid().is_some() {
         return Some(GENERATOR);
     }
+    let is_slow = |generator: &Generator| generator.p99_ms > bound_ms;
     let symptom = if extra(run, "lost") + extra(run, "unanswered") > 0.0 {
         "frames lost"
-    } else if p99_ms(run).is_none_or(|p99_ms| p99_ms > bound_ms) {
+    } else if p99_ms(run).is_none_or(|p99_ms| p99_ms > bound_ms) || run.generators().iter().any(is_slow) {
         "the p99"
     } else {
         return None;
@@ -382,8 +396,44 @@ fn failed_by(run: &MeasuredRun, bound_ms: f64, cores: Option<usize>) -> Option<&
         Some(BUSY_GENERATOR)
     } else if fills_machine(run, cores) {
         Some(BUSY_MACHINE)
+    } else if failed_alone(run, bound_ms).is_some() {
+        Some(GENERATOR_PATH)
     } else {
         Some(symptom)
+    }
+}
+
+/// A generator whose calls have failed while another's held, on a relay that had time to spare.
+fn failed_alone(run: &MeasuredRun, bound_ms: f64) -> Option<Generator> {
+    if extra(run, "busiest_thread_cores") >= Saturation::BUSY_CORES {
+        return None;
+    }
+
+    // A generator without calls has a p99 of 0, and proves nothing.
+    let all = run.generators();
+    let held = all
+        .iter()
+        .filter(|it| it.lost_percent == 0.0 && it.p99_ms > 0.0 && it.p99_ms <= bound_ms);
+    let best_ms = held.map(|it| it.p99_ms).reduce(f64::min)?;
+    let unlike_ms = bound_ms.max(UNLIKE_P99_RATIO * best_ms);
+    all.into_iter()
+        .find(|it| it.lost_percent > 0.0 || it.p99_ms > unlike_ms)
+}
+
+/// Adds to the reason for a failed load which of several generators it means. That goes into the first clause, which the
+/// report's summary repeats.
+fn naming_generator(failed_by: &str, run: &MeasuredRun) -> String {
+    let meant = match failed_by {
+        GENERATOR => run
+            .generators()
+            .into_iter()
+            .find(|it| it.how_behind(run.bound_ms).is_some()),
+        GENERATOR_PATH => failed_alone(run, run.bound_ms),
+        _ => None,
+    };
+    match meant {
+        Some(generator) => failed_by.replacen(',', &format!(" (generator {}),", generator.number), 1),
+        None => failed_by.to_owned(),
     }
 }
 
@@ -485,6 +535,37 @@ mod tests {
         assert_eq!(blamed(1200, 0.7, Some(2)), Some(BUSY_MACHINE));
         assert_eq!(blamed(1200, 0.7, Some(8)), Some("the p99"));
         assert_eq!(blamed(16_000, 0.7, None), Some("the p99"));
+    }
+
+    #[test]
+    fn each_generator_is_judged_by_its_own_figures() {
+        let generator = |number, p99_ms| Generator {
+            number,
+            p99_ms,
+            sent_share: 1.0,
+            ..Generator::default()
+        };
+        // The figures of all frames together are within the bound.
+        let blamed = |first_ms, second: Generator, relay_cores| {
+            let mut run = crate::report::tests::run(1000, 1, 19.0);
+            run.bound_ms = 20.0;
+            run.extra.push(("busiest_thread_cores", relay_cores));
+            run.extra.extend(generator(1, first_ms).figures());
+            run.extra.extend(second.figures());
+            naming_generator(failed_by(&run, 20.0, None).unwrap_or("nothing"), &run)
+        };
+
+        assert_eq!(blamed(5.0, generator(2, 19.0), 0.3), "nothing");
+        assert!(blamed(5.0, generator(2, 90.0), 0.3).starts_with("the generator's own path (generator 2),"));
+        assert_eq!(blamed(5.0, generator(2, 90.0), 0.9), "the p99");
+        assert_eq!(blamed(18.0, generator(2, 21.0), 0.3), "the p99");
+        assert_eq!(blamed(0.0, generator(2, 90.0), 0.3), "the p99");
+
+        let late = Generator {
+            late_p99_ms: 6.0,
+            ..generator(2, 9.0)
+        };
+        assert!(blamed(5.0, late, 0.3).starts_with("the generator (generator 2),"));
     }
 
     #[test]

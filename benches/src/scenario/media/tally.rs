@@ -3,6 +3,7 @@
 use super::calls::Counts;
 use super::listener::Heard;
 use crate::error::Error;
+use crate::generator::Generator;
 use crate::inflight::{Latencies, as_buckets, latencies};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,12 +59,18 @@ pub(super) struct Second {
 /// A worker's final results.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Outcome {
+    /// The number of the worker's machine, which the lead fills in. Its own is 0.
+    #[serde(skip)]
+    pub(super) machine: usize,
     pub(super) ran_ns: u64,
     pub(super) waited_ns: u64,
     pub(super) counts: Counts,
     /// How late each frame was sent.
     #[serde(with = "as_buckets")]
     pub(super) late: Latencies,
+    /// The latencies of the whole run.
+    #[serde(with = "as_buckets")]
+    pub(super) latencies: Latencies,
     /// The shortest latency, or `u64::MAX` if no frame has arrived.
     pub(super) fastest_ns: u64,
     pub(super) heard: Vec<Heard>,
@@ -76,15 +83,49 @@ impl Outcome {
     /// The outcome of a generator whose results were lost.
     pub(super) fn failed(error: Error) -> Self {
         Self {
+            machine: 0,
             ran_ns: 0,
             waited_ns: 0,
             counts: Counts::default(),
             late: latencies(),
+            latencies: latencies(),
             fastest_ns: u64::MAX,
             heard: Vec::new(),
             error: Some(error),
         }
     }
+}
+
+/// Adds up the outcomes of each machine, which are adjacent. The result is empty if there is only one machine.
+pub(super) fn each_generator(outcomes: &[Outcome], is_round_trip: bool) -> Vec<Generator> {
+    if outcomes.iter().all(|outcome| outcome.machine == 0) {
+        return Vec::new();
+    }
+
+    let ms = |all: &Latencies, quantile| all.value_at_quantile(quantile) as f64 / 1e6;
+    let ways = if is_round_trip { 2.0 } else { 1.0 };
+    let of_machine = |own: &[Outcome]| {
+        let sum =
+            |count: fn(&Counts) -> u64| own.iter().map(|outcome| count(&outcome.counts)).sum::<u64>() as f64;
+        let late = own.iter().fold(latencies(), |all, outcome| all + &outcome.late);
+        let taken = own
+            .iter()
+            .fold(latencies(), |all, outcome| all + &outcome.latencies);
+        let due = sum(|counts| counts.sent + counts.unsent);
+        Generator {
+            number: own[0].machine + 1,
+            sent_share: 1.0 - sum(|counts| counts.unsent) / due.max(1.0),
+            late_p99_ms: ms(&late, 0.99),
+            late_max_ms: ms(&late, 1.0),
+            refused: sum(|counts| counts.refused),
+            p99_ms: ms(&taken, 0.99) / ways,
+            lost_percent: 100.0 * sum(|counts| counts.missing) / sum(|counts| counts.expected).max(1.0),
+        }
+    };
+    outcomes
+        .chunk_by(|a, b| a.machine == b.machine)
+        .map(of_machine)
+        .collect()
 }
 
 /// Passes the sum of the workers' reports of each second to `take`, until all workers have ended.
