@@ -5,6 +5,7 @@ pub mod frames;
 pub mod pace;
 pub mod pools;
 pub mod priority;
+pub mod resources;
 pub mod shares;
 pub mod workspaces;
 

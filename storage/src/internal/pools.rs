@@ -1,6 +1,26 @@
 //! The sizes of the thread pools and queues that all shards share. They follow the number of shards, because each shard
 //! has budgets of its own and may use them all at once.
 
+use super::resources::Resources;
+use crate::RealmId;
+
+/// Up to this many shards, the relay's fixed reserve of open files covers its pools, and one socket serves its links.
+const FEW_SHARDS: usize = 8;
+/// The pools whose threads hold open files grow only for as many shards as have this many files each.
+const OPEN_FILES_PER_SHARD: usize = 256;
+/// The open files that the database threads and the link threads need for one shard: their event loops, the links'
+/// sockets, and a connection to each of about eight nodes of the database.
+const NODE_FILES_PER_SHARD: usize = 16;
+/// The memory that allows one more thread to hash invite codes. Together, they then use less than a sixth of it.
+const MEMORY_BYTES_PER_HASHER: usize = 128 << 20;
+
+/// The number from which a realm's shard is derived. A pool that divides realms by it too gives each of its threads the
+/// work of as few shards as possible.
+pub fn shard_key(realm: &RealmId) -> u64 {
+    let hash = blake3::hash(realm.0.as_bytes());
+    u64::from_le_bytes(hash.as_bytes()[..8].try_into().unwrap_or_default())
+}
+
 /// The most threads that [`threads_for`] gives.
 pub const THREADS_MAX: usize = 8;
 
@@ -32,6 +52,20 @@ pub struct Pools {
     pub(crate) store_requests: usize,
     /// The threads that hash invite codes. Each needs 19 MiB while it works.
     pub code_hashers: usize,
+    /// The threads that send requests to a database. A SEND costs one of them as much as it costs its shard.
+    pub database_threads: usize,
+    /// The threads that run the links to other nodes. Forwarding costs them half as much as it costs the shards.
+    pub link_threads: usize,
+    /// Whether each link thread has sockets of its own. Otherwise the first one receives the packets of all.
+    pub has_link_sockets: bool,
+    /// The open files that the database threads and the link threads need beyond the relay's fixed reserve.
+    pub node_files: usize,
+    /// The threads that drive the requests to the object store.
+    pub object_threads: usize,
+    /// The jobs that run at once on the object store. They mostly wait for it.
+    pub object_workers: usize,
+    /// The threads that post wakes to the push gateway. Each sends about 20 000 a second.
+    pub wake_threads: usize,
 }
 
 impl Pools {
@@ -42,6 +76,14 @@ impl Pools {
 
     /// The sizes for a relay with this many shards.
     pub fn for_shards(shards: usize) -> Self {
+        Self::within(Resources::of_process(), shards)
+    }
+
+    fn within(resources: Resources, shards: usize) -> Self {
+        let shards_with_files = shards.min(FEW_SHARDS.max(resources.open_files / OPEN_FILES_PER_SHARD));
+        // With one or two shards, the machine has no core to spare for a second thread.
+        let database_threads = if shards <= 2 { 1 } else { shards_with_files };
+
         Self {
             log_writers: shards.div_ceil(2).clamp(1, crate::segments::WRITERS_MAX),
             log_sealers: shards.div_ceil(8).max(1),
@@ -50,7 +92,39 @@ impl Pools {
             log_readers: (shards / 2).max(2),
             control_readers: (shards / 4).max(2),
             store_requests: 1024 * shards.max(4),
-            code_hashers: 1 + shards / 4,
+            code_hashers: 1 + (shards / 4).min(resources.memory_bytes / MEMORY_BYTES_PER_HASHER),
+            database_threads,
+            link_threads: database_threads.min(FEW_SHARDS).max(shards_with_files / 2),
+            has_link_sockets: shards_with_files > FEW_SHARDS,
+            node_files: NODE_FILES_PER_SHARD * shards_with_files.saturating_sub(FEW_SHARDS),
+            object_threads: (shards / 4).max(1),
+            object_workers: (4 * shards_with_files).max(64),
+            wake_threads: (shards_with_files / 4).max(1),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pools_grow_only_as_far_as_memory_and_files_allow() {
+        let ample = Resources {
+            memory_bytes: usize::MAX,
+            open_files: usize::MAX,
+        };
+        let large = Pools::within(ample, 192);
+        assert_eq!(large.database_threads, 192);
+        assert!(large.has_link_sockets);
+
+        let scarce = Resources {
+            memory_bytes: 1 << 30,
+            open_files: 1024,
+        };
+        let confined = Pools::within(scarce, 192);
+        assert_eq!(confined.database_threads, FEW_SHARDS);
+        assert_eq!(confined.node_files, 0);
+        assert!(confined.code_hashers * (19 << 20) < scarce.memory_bytes / 4);
     }
 }
