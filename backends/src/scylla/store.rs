@@ -36,7 +36,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use tokio::sync::oneshot;
 
-/// The most bytes that one append counts against the queue of writes, which therefore takes about 250 appends of any
+/// The most bytes that one append counts against a thread's queue of writes, which therefore takes about 250 appends of any
 /// size. A shard has already limited its batches, so refusing a large one would free no memory.
 const APPEND_COUNTED_BYTES_MAX: usize = 1 << 20;
 
@@ -171,9 +171,7 @@ impl Scylla {
         let (stop, stopped) = oneshot::channel::<()>();
 
         let run = move || {
-            let further = (1..options.threads)
-                .map(|_| Thread::start())
-                .collect::<io::Result<_>>();
+            let further = (1..options.threads).map(Thread::start).collect::<io::Result<_>>();
             let (further, runtime) = match further.and_then(|further| Ok((further, threads::runtime()?))) {
                 Ok(started) => started,
                 Err(error) => {

@@ -5,7 +5,7 @@
 //! the floor before it serves the slots of that map, so its writes win over those of former owners.
 
 use rustix::time::{ClockId, clock_gettime};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How far, in microseconds, a jump of the wall clock or of the former owners' timestamps (the floor) must stay below
@@ -37,72 +37,62 @@ impl Time for SystemClocks {
 }
 
 /// Write timestamps in microseconds. They follow the wall clock where they can, and always rise.
+///
+/// Any thread may take one. Only the first database thread changes the ceiling and the floor.
 #[derive(Default)]
-pub(crate) struct Timestamps(Mutex<Range>);
-
-#[derive(Default)]
-struct Range {
+pub(crate) struct Timestamps {
     /// The highest timestamp that was given out, or the floor passed to `rise_above` if that is higher.
-    last: i64,
+    last: AtomicI64,
     /// The highest timestamp that may be given out.
-    ceiling: i64,
+    ceiling: AtomicI64,
 }
 
 impl Timestamps {
-    fn range(&self) -> MutexGuard<'_, Range> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A new timestamp. Returns `None` if the node has used all timestamps up to the ceiling that its last heartbeat
     /// stored. The write must then be refused.
     pub(crate) fn next(&self, wall_us: i64) -> Option<i64> {
-        let mut range = self.range();
-        let next = (range.last + 1).max(wall_us.min(range.ceiling - RESERVE_US));
-        if next > range.ceiling {
-            return None;
-        }
+        let ceiling = self.ceiling.load(SeqCst);
+        let after = |last: i64| (last + 1).max(wall_us.min(ceiling - RESERVE_US));
+        let advance = |last| (after(last) <= ceiling).then_some(after(last));
+        let next = after(self.last.fetch_update(SeqCst, SeqCst, advance).ok()?);
 
-        range.last = next;
-        Some(next)
+        // `close` lowers the ceiling before it reads `last`. So either it has seen this timestamp, or this check fails.
+        (next <= self.ceiling.load(SeqCst)).then_some(next)
     }
 
     /// A timestamp that none of those given out so far exceeds.
     pub(crate) fn last(&self) -> i64 {
-        self.range().last
+        self.last.load(SeqCst)
     }
 
     /// The ceiling (the highest timestamp that the node may use) that the next beat should store, so that timestamps
     /// suffice for one lease after `from_us`. It is never below the present ceiling, which stays in use while the beat
     /// is on its way.
     pub(crate) fn next_ceiling(&self, from_us: i64, lease: Duration) -> i64 {
-        let range = self.range();
-        range
-            .ceiling
-            .max(range.last.max(from_us) + lease.as_micros() as i64 + RESERVE_US)
+        let needed = self.last().max(from_us) + lease.as_micros() as i64 + RESERVE_US;
+        needed.max(self.ceiling.load(SeqCst))
     }
 
     /// Allows timestamps up to `ceiling`. Call this only once the database has stored that ceiling.
     pub(crate) fn set_ceiling(&self, ceiling: i64) {
-        self.range().ceiling = ceiling;
+        self.ceiling.store(ceiling, SeqCst);
     }
 
     /// Makes all later timestamps higher than `floor`. Returns false, and changes nothing, if that would leave too few
     /// below the ceiling, the limit that the node has published for its successors. The next heartbeat must then
     /// publish a higher one first.
     pub(crate) fn rise_above(&self, floor: i64) -> bool {
-        let mut range = self.range();
-        let fits = floor <= range.last.max(range.ceiling - RESERVE_US);
+        let fits = floor <= self.last().max(self.ceiling.load(SeqCst) - RESERVE_US);
         if fits {
-            range.last = range.last.max(floor);
+            self.last.fetch_max(floor, SeqCst);
         }
         fits
     }
 
     /// Gives out no more timestamps until the next [`Self::set_ceiling`], and returns [`Self::last`].
     pub(crate) fn close(&self) -> i64 {
-        let mut range = self.range();
-        range.ceiling = range.last;
-        range.last
+        self.set_ceiling(0);
+        self.last()
     }
 }
 
@@ -134,5 +124,23 @@ mod tests {
         timestamps.set_ceiling(timestamps.next_ceiling(2 * HOUR, LEASE));
         assert!(timestamps.rise_above(2 * HOUR));
         assert_eq!(timestamps.next(HOUR), Some(2 * HOUR + 1));
+    }
+
+    #[test]
+    fn threads_get_distinct_timestamps_and_none_beyond_the_close() {
+        let timestamps = &Timestamps::default();
+        timestamps.set_ceiling(timestamps.next_ceiling(HOUR, LEASE));
+        let take = |count| Vec::from_iter(std::iter::from_fn(|| timestamps.next(HOUR)).take(count));
+
+        std::thread::scope(|scope| {
+            let other = scope.spawn(move || take(200_000));
+            let mut given = take(50_000);
+            let last = timestamps.close();
+            given.extend(other.join().expect("no panic"));
+
+            given.sort_unstable();
+            assert!(given.is_sorted_by(|a, b| a < b));
+            assert!(given.last() <= Some(&last));
+        });
     }
 }

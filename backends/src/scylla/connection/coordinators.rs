@@ -5,6 +5,7 @@
 //! one of the reads that probe it, and a request that waits for a silent node is also sent to another.
 
 use super::fault::Fault;
+use arc_swap::ArcSwap;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use scylla::cluster::{ClusterState, NodeRef};
@@ -12,7 +13,8 @@ use scylla::errors::{DbError, ExecutionError, RequestAttemptError};
 use scylla::policies::load_balancing::{DefaultPolicy, FallbackPlan, LoadBalancingPolicy, RoutingInfo};
 use scylla::routing::Shard;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -41,22 +43,26 @@ pub(super) enum Access {
     Conditional,
 }
 
-/// What is known of the database's nodes.
+/// What is known of the database's nodes. All threads share it without a lock, so that each avoids a node that another
+/// has found silent. An update that is lost in a race costs at most a further probe.
 #[derive(Debug)]
 pub(super) struct Coordinators {
     plans: Arc<dyn LoadBalancingPolicy>,
     timeout: Duration,
-    state: Mutex<State>,
+    /// The origin of the times in `nodes`.
+    began: Instant,
+    nodes: ArcSwap<BTreeMap<Id, Arc<NodeTimes>>>,
+    /// The moving average of the latency of each kind of request, indexed by [`Access`].
+    latencies_ns: [AtomicU64; 3],
 }
 
+/// The times of one node, by [`Coordinators::now_ns`].
 #[derive(Debug, Default)]
-struct State {
-    /// When each node last answered.
-    heard: BTreeMap<Id, Instant>,
-    /// The nodes to avoid, and when each is probed next.
-    avoided: BTreeMap<Id, Instant>,
-    /// The moving average of the latency of each kind of request, indexed by [`Access`].
-    latencies: [Duration; 3],
+struct NodeTimes {
+    /// When the node last answered, or 0 if it never has.
+    heard_ns: AtomicU64,
+    /// When the node is probed next, or 0 if it is not being avoided.
+    probe_ns: AtomicU64,
 }
 
 impl Coordinators {
@@ -69,17 +75,44 @@ impl Coordinators {
         Arc::new(Self {
             plans: plans.build(),
             timeout,
-            state: Mutex::default(),
+            began: Instant::now(),
+            nodes: ArcSwap::default(),
+            latencies_ns: Default::default(),
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn now_ns(&self) -> u64 {
+        self.began.elapsed().as_nanos() as u64
+    }
+
+    /// Calls `visit` with a node's times, which are created at their first use.
+    fn with_times<R>(&self, node: Id, visit: impl FnOnce(&NodeTimes) -> R) -> R {
+        if let Some(times) = self.nodes.load().get(&node) {
+            return visit(times);
+        }
+
+        self.nodes.rcu(|nodes| {
+            let mut nodes = BTreeMap::clone(nodes);
+            nodes.entry(node).or_default();
+            nodes
+        });
+        visit(&self.nodes.load()[&node])
+    }
+
+    fn avoid(&self, node: Id) {
+        let probe_ns = self.now_ns() + PROBE_EVERY.as_nanos() as u64;
+        self.with_times(node, |times| times.probe_ns.store(probe_ns, Relaxed));
+    }
+
+    /// When a node is probed next, if it is being avoided.
+    fn probe_ns(&self, node: Id) -> Option<u64> {
+        let probe_ns = self.with_times(node, |times| times.probe_ns.load(Relaxed));
+        (probe_ns > 0).then_some(probe_ns)
     }
 
     /// How long a node may leave a request of the kind `access` unanswered before it counts as silent.
     fn silence(&self, access: Access) -> Duration {
-        let usual = self.state().latencies[access as usize] * LATENCIES;
+        let usual = Duration::from_nanos(self.latencies_ns[access as usize].load(Relaxed)) * LATENCIES;
         usual.min(self.timeout / 3).max(SILENCE_MIN)
     }
 
@@ -135,9 +168,9 @@ impl Coordinators {
                 return first.await;
             };
 
-            let mut state = self.state();
-            if state.heard.get(&node).is_none_or(|at| at.elapsed() >= silence) {
-                state.avoid(node);
+            let heard_ns = self.with_times(node, |times| times.heard_ns.load(Relaxed));
+            if heard_ns + silence.as_nanos() as u64 <= self.now_ns() {
+                self.avoid(node);
                 break node;
             }
         };
@@ -184,12 +217,6 @@ where
     }
 }
 
-impl State {
-    fn avoid(&mut self, node: Id) {
-        self.avoided.insert(node, Instant::now() + PROBE_EVERY);
-    }
-}
-
 /// The load balancing policy of one attempt. It remembers which node it chose.
 #[derive(Debug)]
 pub(super) struct Route {
@@ -213,14 +240,14 @@ impl Route {
     /// Chooses the node for this attempt, and returns its index in `candidates`. It is the first one that is not being
     /// avoided after a failure or silence, or simply the first one if all are.
     pub(super) fn choose(&self, candidates: &[Id]) -> Option<usize> {
-        let mut state = self.coordinators.state();
-        let now = Instant::now();
+        let coordinators = &self.coordinators;
+        let now_ns = coordinators.now_ns();
 
         // A database node that has failed or been silent is avoided, except that a read probes it whenever a probe is
         // due. A read that is being sent a second time never probes, because it has waited for a silent node already.
         let is_usable = |node: &Id| {
-            let probe_at = state.avoided.get(node);
-            probe_at.is_none_or(|at| self.access == Access::Read && self.except.is_none() && *at <= now)
+            let probe_at = coordinators.probe_ns(*node);
+            probe_at.is_none_or(|at| self.access == Access::Read && self.except.is_none() && at <= now_ns)
         };
         let (at, node) = candidates
             .iter()
@@ -228,8 +255,8 @@ impl Route {
             .min_by_key(|(_, node)| (Some(**node) == self.except, !is_usable(node)))?;
 
         // The next probe is due a whole interval after this one.
-        if state.avoided.contains_key(node) {
-            state.avoid(*node);
+        if coordinators.probe_ns(*node).is_some() {
+            coordinators.avoid(*node);
         }
         self.choice.get_or_init(|| Choice {
             node: *node,
@@ -244,16 +271,19 @@ impl Route {
             return;
         };
 
-        let mut state = self.coordinators.state();
+        let coordinators = &self.coordinators;
         if error.is_some_and(|error| !matches!(Fault::of(error), Fault::Rejected | Fault::Tombstones)) {
-            state.avoid(node);
+            coordinators.avoid(node);
             return;
         }
 
-        state.avoided.remove(&node);
-        state.heard.insert(node, Instant::now());
-        let usual = &mut state.latencies[self.access as usize];
-        *usual = (*usual * 7 + began.elapsed()) / 8;
+        coordinators.with_times(node, |times| {
+            times.probe_ns.store(0, Relaxed);
+            times.heard_ns.store(coordinators.now_ns(), Relaxed);
+        });
+        let usual_ns = &coordinators.latencies_ns[self.access as usize];
+        let took_ns = began.elapsed().as_nanos() as u64;
+        usual_ns.store((usual_ns.load(Relaxed) * 7 + took_ns) / 8, Relaxed);
     }
 }
 

@@ -3,13 +3,14 @@
 //! One request to the store can take many requests to the database, which are sent from deep within the operations. So
 //! the task that runs it carries the [`Account`] that they all count against.
 
+use super::threads;
 use crate::permits::{Permit, Permits, Tenant};
 use drover_storage::RealmId;
 use drover_storage::internal::shares::INBOX_PREFIX;
 use std::sync::Arc;
 
 /// The size of the pool of requests in flight, for each thread. Further requests wait, and are never refused here.
-const REQUESTS_PER_THREAD: usize = 512;
+pub(crate) const REQUESTS_PER_THREAD: usize = 512;
 
 tokio::task_local! {
     static ACCOUNT: Account;
@@ -43,31 +44,28 @@ pub(crate) fn tenant_of(realm: &RealmId) -> Tenant {
     }
 }
 
-/// The pool of requests in flight, which all threads share.
-pub(crate) struct InFlight {
-    pub(crate) size: usize,
-    permits: Arc<Permits>,
-}
+/// The pools of requests in flight, one for each thread.
+pub(crate) struct InFlight(Vec<Arc<Permits>>);
 
 impl InFlight {
     pub(super) fn new(threads: usize) -> Self {
-        let size = REQUESTS_PER_THREAD * threads;
-        Self {
-            size,
-            permits: Permits::elastic(size),
-        }
+        Self(
+            (0..threads)
+                .map(|_| Permits::elastic(REQUESTS_PER_THREAD))
+                .collect(),
+        )
     }
 
     /// Waits until the calling task may send a request. A task without an account does the relay's own work.
     pub(super) async fn admit(&self) -> Option<Permit> {
         match ACCOUNT.try_with(Account::clone).unwrap_or(Account::Share(None)) {
-            Account::Share(tenant) => self.permits.acquire(tenant).await.ok(),
+            Account::Share(tenant) => self.0[threads::index()].acquire(tenant).await.ok(),
             Account::Exempt => None,
         }
     }
 
     /// The number of places that are taken.
     pub(super) fn held(&self) -> usize {
-        self.permits.held()
+        self.0.iter().map(|pool| pool.held()).sum()
     }
 }

@@ -7,6 +7,7 @@ use super::statements::Query;
 use arc_swap::ArcSwapOption;
 use drover_storage::Health;
 use drover_storage::cluster::View;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,6 +27,10 @@ const LOST: Health = Health::Failed("another process has taken over the keyspace
 #[derive(Default)]
 pub(crate) struct Lease {
     state: Mutex<State>,
+    /// Whether `state` has a problem. Every request asks for the health, and this spares it the lock.
+    has_problem: AtomicBool,
+    /// When the right to serve ends, by `CLOCK_BOOTTIME`. It is 0 while the node is not a member.
+    valid_until_ms: AtomicU64,
     /// The view of the cluster (its map, and the slots that this node serves) that the membership published last.
     pub(crate) view: ArcSwapOption<View>,
     /// Wakes the membership's beat loop, so that it renews the node's row ahead of schedule.
@@ -40,8 +45,6 @@ pub(crate) struct Lease {
 /// What decides the store's health. Times are those of `CLOCK_BOOTTIME`.
 #[derive(Default)]
 struct State {
-    /// When the right to serve ends. It is 0 while the node is not a member.
-    valid_until_ms: u64,
     /// When the next heartbeat counts as overdue. If none has succeeded by then, `maintenance` checks whether the
     /// database is reachable, and replaces the driver's session after an outage.
     overdue_ms: Option<u64>,
@@ -88,6 +91,7 @@ impl Lease {
         let mut state = self.state();
         let before = state.health();
         change(&mut state);
+        self.has_problem.store(state.health() != Health::Ready, SeqCst);
 
         match state.health() {
             health if health == before => {}
@@ -99,10 +103,16 @@ impl Lease {
     /// The store's health. `has_lease` receives the time at which this node's right to serve ends, and returns whether
     /// the store may still be used.
     pub(super) fn health(&self, has_lease: impl FnOnce(u64) -> bool) -> Health {
+        let valid_until_ms = self.valid_until_ms();
+        let has_lease = has_lease(valid_until_ms);
+        if has_lease && !self.has_problem.load(SeqCst) {
+            return Health::Ready;
+        }
+
         let state = self.state();
         match state.health() {
-            Health::Ready if has_lease(state.valid_until_ms) => Health::Ready,
-            Health::Ready if state.valid_until_ms == 0 => OUTSIDE,
+            Health::Ready if has_lease => Health::Ready,
+            Health::Ready if valid_until_ms == 0 => OUTSIDE,
             Health::Ready if state.is_waiting_for_shards => HUNG,
             Health::Ready => DOWN,
             health => health,
@@ -110,11 +120,11 @@ impl Lease {
     }
 
     pub(crate) fn valid_until_ms(&self) -> u64 {
-        self.state().valid_until_ms
+        self.valid_until_ms.load(SeqCst)
     }
 
     pub(crate) fn set_valid_until(&self, boot_ms: u64) {
-        self.state().valid_until_ms = boot_ms;
+        self.valid_until_ms.store(boot_ms, SeqCst);
     }
 
     pub(crate) fn set_waiting_for_shards(&self, is_waiting: bool) {

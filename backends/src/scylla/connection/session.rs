@@ -18,6 +18,7 @@ use drover_storage::answer::LastFailure;
 use drover_storage::cluster::View;
 use drover_storage::internal::formats::Version;
 use drover_storage::{Health, StoreError};
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering::Relaxed};
 
@@ -106,8 +107,11 @@ impl Cql {
 
     /// The calling thread's session. The simulator calls nothing that needs one.
     pub(crate) fn connection(&self) -> Arc<Connection> {
-        threads::session(self.connection.load_full().expect("a real database"), || {
-            let options = self.options.clone();
+        let first = self.connection.load();
+        let first = first.as_ref().expect("a real database");
+        threads::session(first, || {
+            let mut options = self.options.clone();
+            options.connections_per_node = self.further_connections_per_node(first);
             async move {
                 let opened = Connection::open(&options).await.ok();
                 if opened.is_none() {
@@ -116,6 +120,16 @@ impl Cql {
                 opened
             }
         })
+    }
+
+    /// The [`Options::connections_per_node`] of the threads other than the first, by what `known` knows of the nodes.
+    fn further_connections_per_node(&self, known: &Connection) -> Option<NonZeroUsize> {
+        let cluster = known.session.get_cluster_state();
+        let cores = cluster
+            .get_nodes_info()
+            .iter()
+            .map(|node| connect::cores_of(node));
+        connect::connections_per_node(self.options.threads, cores.max()?)
     }
 
     /// A version, bucket id or node id that nobody has used.
@@ -141,17 +155,18 @@ impl Cql {
         Ok(())
     }
 
-    /// Estimates the numbers of open and of busy connections, since the driver does not expose its pools. Each thread
-    /// keeps one connection per ScyllaDB shard (CPU core) of each connected database node, and each request in flight
-    /// is taken to occupy one of them.
+    /// Estimates the numbers of open and of busy connections, since the driver does not expose its pools. Each request
+    /// in flight is taken to occupy one of them.
     pub(crate) fn connections(&self) -> (usize, usize) {
-        let cluster = self.connection().session.get_cluster_state();
-        let connected = cluster.get_nodes_info().iter().filter(|node| node.is_connected());
-        let shards = connected.map(|node| {
-            node.sharder()
-                .map_or(1, |sharder| usize::from(sharder.nr_shards.get()))
-        });
-        let open = shards.sum::<usize>() * self.options.threads;
+        let connection = self.connection();
+        let of_further_thread = self.further_connections_per_node(&connection);
+        let cluster = connection.session.get_cluster_state();
+
+        let mut open = 0;
+        for node in cluster.get_nodes_info().iter().filter(|node| node.is_connected()) {
+            let cores = connect::cores_of(node);
+            open += cores + (self.options.threads - 1) * of_further_thread.map_or(cores, usize::from);
+        }
         (open, open.min(self.in_flight.held()))
     }
 

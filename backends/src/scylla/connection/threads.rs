@@ -24,6 +24,7 @@ const GATHER_SHARE: u32 = 8;
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
+    static INDEX: Cell<usize> = const { Cell::new(0) };
     static IN_FLIGHT: Cell<usize> = const { Cell::new(0) };
     static LAST_LATENCY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The thread's own session. It is set on the threads that `Thread::start` spawns, and not on the first database
@@ -48,17 +49,19 @@ struct OpenedSession {
 
 /// Returns the calling thread's driver session. If the thread has no current one, this runs `open` in the background
 /// and returns `first`, the first thread's session, so no request waits for `open`.
-pub(crate) fn session<F>(first: Arc<Connection>, open: impl FnOnce() -> F) -> Arc<Connection>
+pub(crate) fn session<F>(first: &Arc<Connection>, open: impl FnOnce() -> F) -> Arc<Connection>
 where
     F: Future<Output = Option<Connection>> + Send + 'static,
 {
     OWN.with(|cell| {
         // Only the threads that `Thread::start` spawns open a session of their own.
-        let Some(state) = cell.get() else { return first };
+        let Some(state) = cell.get() else {
+            return first.clone();
+        };
 
         // The thread's session is current unless the first thread has reconnected since it was opened.
         if let Some(opened) = state.opened.load().as_deref()
-            && Arc::ptr_eq(&opened.first, &first)
+            && Arc::ptr_eq(&opened.first, first)
         {
             return opened.own.clone();
         }
@@ -76,8 +79,13 @@ where
                 state.is_opening.store(false, Relaxed);
             });
         }
-        first
+        first.clone()
     })
+}
+
+/// The calling thread's position among the database threads. It is 0 on the first one, and on any other kind of thread.
+pub(crate) fn index() -> usize {
+    INDEX.get()
 }
 
 /// Counts a request as in flight on the calling thread until it is dropped there.
@@ -122,12 +130,14 @@ pub(crate) struct Thread {
 }
 
 impl Thread {
-    pub(crate) fn start() -> io::Result<Self> {
+    /// Starts the thread with this [`index`].
+    pub(crate) fn start(index: usize) -> io::Result<Self> {
         let runtime = runtime()?;
         let (_stop, stopped) = oneshot::channel();
         let handle = runtime.handle().clone();
 
         thread::Builder::new().name(NAME.into()).spawn(move || {
+            INDEX.set(index);
             OWN.with(|own| drop(own.set(Arc::default())));
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();

@@ -69,7 +69,7 @@ impl Control {
             cql: cql.clone(),
             ownership: ownership.clone(),
             directory: Directory::new(cql.clone(), ownership.clone()),
-            partitions: Cache::default(),
+            partitions: Cache::new(cql.options.threads),
         }
     }
 

@@ -4,11 +4,12 @@
 //! takes over its slots first fences that row, and then reads the data. So either the writer sees the fence and
 //! acknowledges nothing, or the new owner sees the write. No clock is involved.
 
-use crate::scylla::connection::{Cql, Query};
+use crate::scylla::connection::{Cql, Query, threads};
 use crate::scylla::error::Result;
 use crate::scylla::tables::stamp::Stamp;
 use drover_storage::cluster::{NodeId, Owner, Slot};
 use drover_storage::{Generation, RealmId, StoreError};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
@@ -33,19 +34,48 @@ struct Confirmations {
     /// Held by the read that the next one waits for, up to [`TURN_WAIT_MAX`].
     turn: Semaphore,
     reads: Semaphore,
+    /// How many reads have begun. It changes together with `next`.
+    begun: AtomicU64,
+    /// The callers that wait on each database thread.
+    waiting: Vec<Mutex<Waiting>>,
 }
 
-impl Default for Confirmations {
-    fn default() -> Self {
+/// The callers on one thread that have arrived since the last read began.
+#[derive(Default)]
+struct Waiting {
+    /// How many reads had begun when they arrived.
+    begun: u64,
+    result: Arc<OnceCell<Option<NodeId>>>,
+}
+
+impl Confirmations {
+    fn new(threads: usize) -> Self {
         Self {
             next: Mutex::default(),
             turn: Semaphore::new(1),
             reads: Semaphore::new(READS_MAX),
+            begun: AtomicU64::new(0),
+            waiting: (0..threads).map(|_| Mutex::default()).collect(),
         }
     }
-}
 
-impl Confirmations {
+    /// As [`Self::share`], but one caller waits there for all of its thread. The threads thus meet once for each read,
+    /// however many writes it confirms. Reads of their own would instead multiply the load on the row's replicas.
+    async fn share_on(&self, thread: usize, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
+        let result = {
+            let mut waiting = self.waiting[thread]
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            let begun = self.begun.load(SeqCst);
+            if waiting.begun != begun {
+                waiting.begun = begun;
+                waiting.result = Arc::default();
+            }
+            waiting.result.clone()
+        };
+        *result.get_or_init(|| self.share(read)).await
+    }
+
     /// Returns the result of a read of the node's row that begins after this call. Callers that wait at the same time
     /// share one read, so only one caller's `read` is run.
     async fn share(&self, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
@@ -56,7 +86,11 @@ impl Confirmations {
             tokio::task::yield_now().await;
             let _turn = timeout(TURN_WAIT_MAX, self.turn.acquire()).await;
             let _permit = self.reads.acquire().await;
-            *next() = Arc::default();
+            {
+                let mut next = next();
+                *next = Arc::default();
+                self.begun.fetch_add(1, SeqCst);
+            }
             read.await
         };
         *shared.get_or_init(begin).await
@@ -73,8 +107,8 @@ pub(crate) struct Ownership {
 impl Ownership {
     pub(crate) fn new(cql: Arc<Cql>) -> Self {
         Self {
+            confirmations: Confirmations::new(cql.options.threads),
             cql,
-            confirmations: Confirmations::default(),
         }
     }
 
@@ -135,7 +169,7 @@ impl Ownership {
             let is_unfenced = Box::pin(self.is_unfenced(me)).await.ok()?;
             is_unfenced.then_some(me)
         };
-        self.confirmations.share(read).await
+        self.confirmations.share_on(threads::index(), read).await
     }
 
     /// Whether the row of node `me` is still not fenced, by one read at quorum. Another node that takes slots away from
@@ -190,29 +224,29 @@ mod tests {
 
     #[tokio::test]
     async fn writes_share_a_read_but_never_one_that_has_begun() {
-        let (confirmations, begun) = (Confirmations::default(), Cell::new(0));
+        let (confirmations, begun) = (Confirmations::new(2), Cell::new(0));
         let read = || async {
             let number = begun.replace(begun.get() + 1);
             tokio::task::yield_now().await;
             Some(NodeId(number))
         };
-        let write = |turns| {
+        let write = |turns, thread| {
             let (confirmations, begun) = (&confirmations, &begun);
             async move {
                 for _ in 0..turns {
                     tokio::task::yield_now().await;
                 }
                 let too_early = begun.get();
-                assert!(confirmations.share(read()).await >= Some(NodeId(too_early)));
+                assert!(confirmations.share_on(thread, read()).await >= Some(NodeId(too_early)));
             }
         };
-        join_all((0..300).map(|n| write(n % 3))).await;
+        join_all((0..300).map(|n| write(n % 5, n % 2))).await;
         assert!(begun.get() <= 4 * READS_MAX as u64, "{} reads", begun.get());
     }
 
     #[tokio::test(start_paused = true)]
     async fn reads_take_turns_but_none_waits_long_for_a_slow_one() {
-        let confirmations = &Confirmations::default();
+        let confirmations = &Confirmations::new(2);
         let confirmed_after = |ended_ms, read_ms| async move {
             let began = Instant::now();
             sleep(Duration::from_millis(ended_ms)).await;
@@ -220,7 +254,7 @@ mod tests {
                 sleep(Duration::from_millis(read_ms)).await;
                 None
             };
-            confirmations.share(read).await;
+            confirmations.share_on(0, read).await;
             began.elapsed().as_millis()
         };
 

@@ -1,26 +1,31 @@
 //! Divides the requests that wait for the database between tenants, and keeps each realm's writes in order.
+//!
+//! Each database thread has its own pools, and runs all requests of its realms. Those are the realms of one shard if
+//! there are as many threads as shards, so two shards then share no lock here.
 
 use crate::permits::{Permits, Tenant};
 use crate::scylla::connection::in_flight::{Account, tenant_of};
 use crate::scylla::connection::threads::Thread;
 use crate::scylla::error::Result;
 use drover_storage::answer::{LastFailure, Responder, guarded};
+use drover_storage::internal::pools::shard_key;
 use drover_storage::{Done, RealmId, StoreError};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use std::collections::HashMap;
+use std::iter;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// The size of the pool of unanswered reads, and of that of unanswered writes. A request that gets no place is refused.
+/// The size of a thread's pools of unanswered reads and of unanswered writes. A request that gets no place is refused.
 const REQUESTS_MAX: usize = 16_384;
 /// A write counts against `REQUESTS_MAX` as one request, plus one for every this many bytes of payload. The pool thus
 /// stands for 256 MiB.
 const REQUEST_BYTES: usize = 16 << 10;
 /// More unanswered requests than the shards' limits let through. [`Queue::drained`] needs such a number to wait for.
 const UNANSWERED_MAX: u32 = 1 << 28;
-/// The size of the pool of running reads. It is smaller than that of the requests in flight, because each read can
+/// The size of a thread's pool of running reads. It is smaller than that of the requests in flight, because each read can
 /// bring megabytes, and so that a tenant's reads leave room for its writes.
 const READERS: usize = 128;
 
@@ -41,47 +46,69 @@ pub(super) enum Lane {
 }
 
 impl Lane {
-    fn tenant(&self) -> Tenant {
+    fn realm(&self) -> &RealmId {
         let (Self::Log(realm) | Self::Control(realm)) = self;
-        tenant_of(realm)
+        realm
     }
 }
 
 /// The requests that wait for the database or are running.
 pub(super) struct Queue {
-    runtime: Handle,
-    /// The threads other than the first.
-    further: Vec<Thread>,
-    /// How many requests were started. The count picks the next request's thread, round robin.
+    /// The queue of each thread, beginning with the first.
+    threads: Vec<ThreadQueue>,
+    _further: Vec<Thread>,
+    /// How many requests without a realm were started. The count picks the next one's thread, round robin.
     started: AtomicUsize,
+    strangers_lookups: Semaphore,
+    common_names: Semaphore,
+    pub(super) last_failure: LastFailure,
+}
+
+/// The requests of one database thread.
+struct ThreadQueue {
+    runtime: Handle,
     /// Each request holds a permit until it is answered.
     unanswered: Arc<Semaphore>,
     reads: Arc<Permits>,
     writes: Arc<Permits>,
     readers: Arc<Permits>,
-    strangers_lookups: Semaphore,
-    common_names: Semaphore,
-    pub(super) last_failure: LastFailure,
     /// The newest unanswered write of each [`Lane`], which the lane's next write waits for. The channel closes once the
     /// write is answered.
     newest: Mutex<HashMap<Lane, watch::Receiver<()>>>,
 }
 
-impl Queue {
-    /// Creates a queue that spreads requests round robin over the current runtime and the threads in `further`.
-    pub(super) fn new(further: Vec<Thread>) -> Self {
+impl ThreadQueue {
+    fn new(runtime: Handle) -> Self {
         Self {
-            runtime: Handle::current(),
-            further,
-            started: AtomicUsize::new(0),
+            runtime,
             unanswered: Arc::new(Semaphore::new(UNANSWERED_MAX as usize)),
             reads: Permits::elastic(REQUESTS_MAX),
             writes: Permits::elastic(REQUESTS_MAX),
             readers: Permits::elastic(READERS),
+            newest: Mutex::default(),
+        }
+    }
+
+    fn count_request(&self) -> Option<OwnedSemaphorePermit> {
+        self.unanswered.clone().try_acquire_owned().ok()
+    }
+
+    fn newest(&self) -> MutexGuard<'_, HashMap<Lane, watch::Receiver<()>>> {
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    /// Creates a queue that spreads requests over the current runtime and the threads in `further`.
+    pub(super) fn new(further: Vec<Thread>) -> Self {
+        let runtimes = iter::once(Handle::current()).chain(further.iter().map(|it| it.runtime.clone()));
+        Self {
+            threads: runtimes.map(ThreadQueue::new).collect(),
+            _further: further,
+            started: AtomicUsize::new(0),
             strangers_lookups: Semaphore::new(STRANGERS_LOOKUPS_MAX),
             common_names: Semaphore::new(COMMON_NAMES_MAX),
             last_failure: LastFailure::new(),
-            newest: Mutex::default(),
         }
     }
 
@@ -92,13 +119,17 @@ impl Queue {
         done: Done<T>,
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        let Some(place) = self.reads.try_acquire(&tenant, 1) else {
+        let thread = match &tenant {
+            Some(realm) => &self.threads[self.thread_of(realm)],
+            None => self.next_thread(),
+        };
+        let Some(place) = thread.reads.try_acquire(&tenant, 1) else {
             self.refuse(done);
             return;
         };
 
-        let readers = self.readers.clone();
-        self.start_read(done, async move {
+        let readers = thread.readers.clone();
+        self.start_read(thread, done, async move {
             let _held = (place, readers.acquire(tenant.clone()).await);
             Account::Share(tenant).scope(run).await
         });
@@ -117,7 +148,7 @@ impl Queue {
         F: Future<Output = Result<T>> + Send,
     {
         let queue = self.clone();
-        self.start_read(done, async move {
+        self.start_read(self.next_thread(), done, async move {
             let _running = queue.strangers_lookups.acquire().await;
             let own_names = Semaphore::new(OWN_NAMES_MAX);
 
@@ -135,16 +166,17 @@ impl Queue {
 
     fn start_read<T: Send + 'static>(
         &self,
+        thread: &ThreadQueue,
         done: Done<T>,
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        let Some(unanswered) = self.count_request() else {
+        let Some(unanswered) = thread.count_request() else {
             self.refuse(done);
             return;
         };
 
         let done = Responder::new(done);
-        self.next_runtime().spawn(async move {
+        thread.runtime.spawn(async move {
             let _unanswered = unanswered;
             done.give(run.await);
         });
@@ -159,24 +191,36 @@ impl Queue {
         done: Done<T>,
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        let tenant = lanes.first().and_then(Lane::tenant);
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let tenant = lanes.first().and_then(|lane| tenant_of(lane.realm()));
+        let mut lanes = Vec::from_iter(lanes.into_iter().map(|lane| (self.thread_of(lane.realm()), lane)));
+        let thread = &self.threads[lanes.first().map_or(0, |(thread, _)| *thread)];
+
+        // A write for several realms enters all its lanes at once, or two such writes could each wait for the other.
+        // For the same reason, it locks their threads in ascending order.
+        lanes.sort_by_key(|(thread, _)| *thread);
+        let mut locked = Vec::new();
+        for of_thread in lanes.chunk_by(|(a, _), (b, _)| a == b) {
+            let (thread, _) = of_thread[0];
+            locked.push((self.threads[thread].newest(), of_thread));
+        }
 
         // An append that has no earlier one of its realm to wait for takes no place. A shard sends one at a time for
         // each realm, and has limited their bytes itself.
-        let is_idle_log = |lane: &Lane| matches!(lane, Lane::Log(_)) && !newest.contains_key(lane);
-        let needs_place = !lanes.iter().all(is_idle_log);
+        let needs_place = locked.iter().any(|(newest, lanes)| {
+            let is_idle_log = |lane: &Lane| matches!(lane, Lane::Log(_)) && !newest.contains_key(lane);
+            !lanes.iter().all(|(_, lane)| is_idle_log(lane))
+        });
         let place = if needs_place {
             // The cost is capped at the queue's capacity, so that even a huge write is accepted when the queue is empty.
             let cost = (1 + bytes / REQUEST_BYTES).min(REQUESTS_MAX);
-            self.writes.try_acquire(&tenant, cost)
+            thread.writes.try_acquire(&tenant, cost)
         } else {
             None
         };
-        let unanswered = self.count_request();
+        let unanswered = thread.count_request();
         if (needs_place && place.is_none()) || unanswered.is_none() {
             // The callback may make another request.
-            drop(newest);
+            drop(locked);
             self.refuse(done);
             return;
         }
@@ -185,18 +229,19 @@ impl Queue {
         // there until now, but not for itself if it lists a lane twice.
         let (running, this) = watch::channel(());
         let mut earlier = Vec::new();
-        for lane in &lanes {
-            if let Some(other) = newest.insert(lane.clone(), this.clone())
-                && !other.same_channel(&this)
-            {
-                earlier.push(other);
+        for (mut newest, lanes) in locked {
+            for (_, lane) in lanes {
+                if let Some(other) = newest.insert(lane.clone(), this.clone())
+                    && !other.same_channel(&this)
+                {
+                    earlier.push(other);
+                }
             }
         }
-        drop(newest);
 
         let queue = self.clone();
         let done = Responder::new(done);
-        self.next_runtime().spawn(async move {
+        thread.runtime.spawn(async move {
             let _held = (place, unanswered, running);
             // Nothing is sent on these channels. `changed` returns an error when the earlier write ends and drops its
             // `running`.
@@ -207,8 +252,8 @@ impl Queue {
             let result = Account::Share(tenant).scope(run).await;
             guarded("an answer to a commit", || done.give(result));
 
-            let mut newest = queue.newest.lock().unwrap_or_else(PoisonError::into_inner);
-            for lane in &lanes {
+            for (thread, lane) in &lanes {
+                let mut newest = queue.threads[*thread].newest();
                 if newest.get(lane).is_some_and(|last| last.same_channel(&this)) {
                     newest.remove(lane);
                 }
@@ -216,15 +261,16 @@ impl Queue {
         });
     }
 
-    fn count_request(&self) -> Option<OwnedSemaphorePermit> {
-        self.unanswered.clone().try_acquire_owned().ok()
+    /// The index of the thread that runs a realm's requests.
+    fn thread_of(&self, realm: &RealmId) -> usize {
+        match self.threads.len() {
+            1 => 0,
+            threads => (shard_key(realm) % threads as u64) as usize,
+        }
     }
 
-    fn next_runtime(&self) -> &Handle {
-        let turn = self.started.fetch_add(1, Relaxed) % (self.further.len() + 1);
-        self.further
-            .get(turn)
-            .map_or(&self.runtime, |thread| &thread.runtime)
+    fn next_thread(&self) -> &ThreadQueue {
+        &self.threads[self.started.fetch_add(1, Relaxed) % self.threads.len()]
     }
 
     fn refuse<T>(&self, done: Done<T>) {
@@ -235,6 +281,67 @@ impl Queue {
 
     /// Waits until every request is answered.
     pub(super) async fn drained(&self) {
-        drop(self.unanswered.acquire_many(UNANSWERED_MAX).await);
+        let threads = self.threads.iter();
+        drop(join_all(threads.map(|thread| thread.unanswered.acquire_many(UNANSWERED_MAX))).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scylla::connection::threads;
+    use tokio::sync::{mpsc, oneshot};
+
+    /// A queue of three threads, and the lane of one realm of each.
+    fn three_threads() -> (Arc<Queue>, [Lane; 3]) {
+        let further = (1..3).map(|index| Thread::start(index).expect("a thread"));
+        let queue = Arc::new(Queue::new(further.collect()));
+        let lanes = [0, 1, 2].map(|thread| {
+            let mut realms = (0..100).map(|n| RealmId(format!("ws:{n}").into()));
+            Lane::Log(
+                realms
+                    .find(|realm| queue.thread_of(realm) == thread)
+                    .expect("a realm"),
+            )
+        });
+        (queue, lanes)
+    }
+
+    #[tokio::test]
+    async fn a_write_needs_nothing_of_other_threads() {
+        let (queue, [_, _, lane]) = three_threads();
+        let _locked = [queue.threads[0].newest(), queue.threads[1].newest()];
+        let run = async { Ok(threads::index()) };
+        assert_eq!(
+            drover_storage::wait(|done| queue.write(vec![lane], 0, done, run)),
+            Ok(2)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_write_for_the_realms_of_several_threads_keeps_its_place_in_each() {
+        let (queue, [first, second, third]) = three_threads();
+        let (answer, mut answers) = mpsc::unbounded_channel();
+        let done = |name: &'static str| -> Done<()> {
+            let answer = answer.clone();
+            Box::new(move |_| _ = answer.send(name))
+        };
+
+        let (release, released) = oneshot::channel();
+        let held = async { released.await.or(Err(StoreError::Unknown)) };
+        queue.write(vec![second.clone()], 0, done("held"), held);
+        queue.write(vec![third, first.clone(), second], 0, done("wide"), async {
+            Ok(())
+        });
+        let unrelated = Lane::Control(first.realm().clone());
+        queue.write(vec![first], 0, done("later"), async { Ok(()) });
+        queue.write(vec![unrelated], 0, done("unrelated"), async { Ok(()) });
+        assert_eq!(answers.recv().await, Some("unrelated"));
+
+        release.send(()).expect("the write waits");
+        queue.drained().await;
+        for name in ["held", "wide", "later"] {
+            assert_eq!(answers.try_recv(), Ok(name));
+        }
     }
 }

@@ -52,9 +52,9 @@ pub(crate) struct Streams {
 impl Streams {
     pub(super) fn new(cql: Arc<Cql>, ownership: Arc<Ownership>) -> Self {
         Self {
+            cache: Cache::new(cql.options.threads),
             cql,
             ownership,
-            cache: Cache::default(),
         }
     }
 

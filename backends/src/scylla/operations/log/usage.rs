@@ -131,10 +131,10 @@ pub(crate) struct Usage {
 impl Usage {
     pub(super) fn new(cql: Arc<Cql>, ownership: Arc<Ownership>, streams: Arc<Streams>) -> Self {
         Self {
+            counts: Cache::new(cql.options.threads),
             cql,
             ownership,
             streams,
-            counts: Cache::default(),
         }
     }
 

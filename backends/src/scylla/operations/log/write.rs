@@ -2,6 +2,7 @@
 //! leaves a prefix.
 
 use super::streams::Streams;
+use crate::scylla::connection::in_flight::REQUESTS_PER_THREAD;
 use crate::scylla::connection::{Query, dialect};
 use crate::scylla::error::Result;
 use crate::scylla::operations::all_or_unknown;
@@ -56,7 +57,7 @@ pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> 
     }
 
     // More streams at once than the pool has places would only make the realm's own reads queue behind them.
-    let places = &Semaphore::new(streams.cql.in_flight.size);
+    let places = &Semaphore::new(REQUESTS_PER_THREAD);
     // One failed stream fails the part. If the others hang too, waiting for each in its turn could take an hour.
     let has_failed = &AtomicBool::new(false);
 
