@@ -2,7 +2,7 @@
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
 //! QUIC runs on dedicated *link threads*, not on the shards, and each link thread dials every member. The first link
-//! thread also reads the socket and makes the calls (requests to another node that get one reply). A shard exchanges at
+//! thread also makes the calls (requests to another node that get one reply). A shard exchanges at
 //! most one batch per turn with each link thread.
 //!
 //! | Module | Thread | Contents |
@@ -11,6 +11,7 @@
 //! | `state`, `pipe` | all | what the threads share; one forwarded connection's way between them |
 //! | `batch` | shard | when a busy node sends what it forwards |
 //! | `accepting`, `owning` | shard | a forwarded connection on the node that has its socket; on the node that serves it |
+//! | `sockets`, `threads` | link | which thread gets a packet; starting and stopping the threads |
 //! | `network`, `streams`, `calls` | link | dialling and accepting links; their streams; calls between shards |
 
 mod accepting;
@@ -21,8 +22,10 @@ mod network;
 mod owning;
 mod pipe;
 mod record;
+mod sockets;
 mod state;
 mod streams;
+mod threads;
 
 use super::accept::Shards;
 use super::bound::{Bound, Transport};
@@ -32,9 +35,10 @@ use crate::config::BindError;
 use bytes::Bytes;
 use drover_engine::core::{CallError, Destination};
 use drover_storage::cluster::{Membership, NodeId, View};
-use drover_storage::internal::pools::threads_for;
+use drover_storage::internal::pools::Pools;
+use sockets::Sockets;
 use state::{Command, State, lock};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -48,8 +52,6 @@ pub use record::fuzzing;
 
 /// The largest request or reply of a call between nodes.
 pub const CALL_BYTES_MAX: usize = 16 << 20;
-/// Requested size of the socket's buffers. The kernel may grant less.
-const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 
 /// A node's links to the other nodes. Clones share them.
 #[derive(Clone)]
@@ -157,7 +159,10 @@ impl Link {
         request: Bytes,
     ) -> Result<oneshot::Receiver<Result<Bytes, CallError>>, CallError> {
         let (done, reply) = oneshot::channel();
-        let sent = self.0.commands[0].send(vec![Command::Request { to, request, done }]);
+        let sent = self
+            .0
+            .commands(0)
+            .send(vec![Command::Request { to, request, done }]);
         sent.map(|()| reply).map_err(|_| CallError::NotDelivered)
     }
 
@@ -180,8 +185,8 @@ impl Link {
             stranded: get(&counters.orphaned),
             calls: get(&counters.calls),
             calls_failed: get(&counters.calls_failed),
-            bytes_out: get(&counters.bytes_out),
-            bytes_in: get(&counters.bytes_in),
+            bytes_out: counters.bytes_out.sum(),
+            bytes_in: counters.bytes_in.sum(),
         }
     }
 }
@@ -195,26 +200,26 @@ pub struct LinkListener {
 impl Transport for LinkListener {
     fn bind(self, relay: &mut Bound) -> Result<SocketAddr, BindError> {
         let state = self.state;
-        let receivers = lock(&state.receivers).take();
-        let mut commands = match receivers {
+        let pools = Pools::for_shards(relay.shards());
+        let commands = match state.take_receivers(pools.link_threads) {
             Some(receivers) if relay.peers.is_none() => receivers,
             _ => return Err(io::Error::other("a relay has one link, and a link one relay").into()),
         };
-        // The channels were created for the most threads possible, before the number of shards was known.
-        commands.truncate(threads_for(relay.shards()));
-        state.threads.store(commands.len(), Relaxed);
 
         let configs = keys::configs(&state.seeds, state.lease).map_err(io::Error::other)?;
-        let socket = listen::bind_with(&self.listen, UdpSocket::bind)?;
-        // Larger buffers only lose fewer packets in a burst, so the links also work if these requests fail.
-        let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
-        let _ = socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES);
-        let address = socket.local_addr()?;
+        let readers = if pools.has_link_sockets {
+            pools.link_threads
+        } else {
+            1
+        };
+        let sockets = listen::bind_with(&self.listen, |address| Sockets::bind(address, readers))?;
+        let address = sockets.common.local_addr()?;
 
         // The longest time for which forwarded messages are held to form a batch. It scales with the operator's setting
         // for batching. The default gives 1.6 ms, so that forwarding then adds less than 2 ms to a frame's latency.
         let period_max = Duration::from_micros(relay.options.turn_us_max) * 16 / 5;
-        let batch = Arc::new(batch::Batch::new(period_max));
+        let batches =
+            Vec::from_iter((0..pools.link_threads).map(|_| Arc::new(batch::Batch::new(period_max))));
 
         // Multiplexers are in the same order on every shard, so every shard reports the same index.
         let mut multiplexer = 0;
@@ -225,13 +230,13 @@ impl Transport for LinkListener {
             });
             relay.front_ends()[shard].forwarder = Some(Box::new(accepting::Accepting::new(
                 state.clone(),
-                batch.clone(),
+                batches[state.thread_of(shard)].clone(),
                 shard,
             )));
         }
 
-        let inputs = network::Inputs {
-            socket,
+        let inputs = threads::Inputs {
+            sockets,
             configs,
             commands,
             shards: relay.shards(),
@@ -254,7 +259,7 @@ struct LinkThreads {
 }
 
 enum Stage {
-    Bound(Box<network::Inputs>),
+    Bound(Box<threads::Inputs>),
     Running(JoinHandle<()>),
     Stopped,
 }
@@ -263,7 +268,7 @@ impl Peers for LinkThreads {
     fn start(&self, shards: Arc<dyn Shards + Send + Sync>) -> io::Result<()> {
         let mut stage = lock(&self.stage);
         if let Stage::Bound(inputs) = mem::replace(&mut *stage, Stage::Stopped) {
-            *stage = Stage::Running(network::spawn(self.state.clone(), *inputs, shards)?);
+            *stage = Stage::Running(threads::spawn(self.state.clone(), *inputs, shards)?);
         }
         Ok(())
     }
@@ -283,7 +288,7 @@ impl Peers for LinkThreads {
     fn stop(&self) {
         let stage = mem::replace(&mut *lock(&self.stage), Stage::Stopped);
         if let Stage::Running(thread) = stage {
-            let _ = self.state.commands[0].send(vec![Command::Stop]);
+            let _ = self.state.commands(0).send(vec![Command::Stop]);
             // `join` fails only if the thread panicked, and that was reported when it happened.
             let _ = thread.join();
         }

@@ -18,7 +18,6 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 /// How much output the owning node may send beyond what the client's socket has taken. To that node, this window is
@@ -354,7 +353,7 @@ impl Drop for Accepting {
 
 impl Forwarder for Accepting {
     fn forward(&mut self, conn: ConnId, forwarding: Forwarding) {
-        let thread = self.shard % self.state.threads.load(Relaxed);
+        let thread = self.state.thread_of(self.shard);
         let (pipe, records_to_owner) = Pipe::new(key_of_conn(conn), self.shard, thread);
         let inbox_from_owner = pipe.inbox.clone();
         self.commands.push(Command::Forward {

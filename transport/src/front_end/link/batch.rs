@@ -1,7 +1,7 @@
-//! Collects what a node's shards forward into one batch for the link's thread.
+//! Collects what the shards of one link thread forward into one batch for that thread.
 //!
 //! A batch wakes the link thread, then the owning node's link thread and shard, and all three again with the answer.
-//! That costs far more than the messages in it. So a busy node sends one batch per period, for all its shards together.
+//! That costs far more than the messages in it. So a busy thread gets one batch per period, from all its shards together.
 //! This is the only place where a forwarded message waits for others: the answers come back batched already.
 
 use super::state::{Command, State, lock};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// 3000 forwarded ones.
 const MESSAGE_WEIGHT: u64 = 16;
 
-/// Commands for a link's thread, which are collected from all shards of the node and then sent together.
+/// Commands for a link's thread, which are collected from its shards and then sent together.
 pub(super) struct Batch(Mutex<Held>);
 
 struct Held {
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_busy_node_sends_once_per_period_and_one_shard_wakes_for_it() {
         let (state, batch) = (State::new(Vec::new(), PERIOD), Batch::new(PERIOD));
-        let mut link = lock(&state.receivers).take().unwrap().remove(0);
+        let mut link = state.take_receivers(1).unwrap().remove(0);
         let mut sent = || link.try_recv().map_or(0, |commands| commands.len());
         let add = |messages, at| batch.add(&state, &mut vec![Command::Stop], messages, false, at);
 

@@ -106,7 +106,7 @@ pub(super) fn configs(
     Ok((client, server))
 }
 
-/// The settings of the socket that all links share.
+/// The settings of the links' sockets.
 pub(super) fn endpoint_config() -> Result<EndpointConfig, ConfigError> {
     let mut config = EndpointConfig::default();
     config.max_udp_payload_size(PACKET_BYTES_MAX)?;

@@ -2,27 +2,27 @@
 //! the links that the other members dial.
 
 use super::calls::{Calls, Outcome};
-use super::keys::{self, HANDSHAKES_MAX, STREAMS_AT_FIRST};
+use super::keys::{HANDSHAKES_MAX, STREAMS_AT_FIRST};
 use super::owning::GuestNotice;
 use super::pipe::{Datagrams, INDEX_BYTES};
 use super::record::{Record, Target};
+use super::sockets::ThreadEndpoints;
 use super::state::{Command, Notice, Peer, RETRY_PAUSE, State, count, lock};
 use super::streams::{self, Reader};
 use crate::front_end::accept::Shards;
 use bytes::Bytes;
 use drover_storage::cluster::{NodeId, View};
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, Incoming, SendStream, ServerConfig};
+use quinn::{Connection, ConnectionError, Endpoint, Incoming, SendStream};
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::mem;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use std::{io, iter, mem};
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::task::AbortHandle;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time allowed for the handshake and the hello.
@@ -33,39 +33,29 @@ const DIAL_PAUSE: Duration = Duration::from_millis(200);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a stopping relay checks whether its forwarded connections have ended. The exact value does not matter.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The time allowed for the packets that close the links to leave when the relay stops.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
+/// The most incoming handshakes in progress on a thread's own socket, which each other node dials about once.
+const THREAD_HANDSHAKES_MAX: usize = 16;
 /// The most streams on one link.
 const STREAMS_MAX: u32 = 1 << 22;
 
-const THREAD_NAME: &str = "drover-link";
 /// The TLS server name that a dialling node gives. It is not verified, since nodes know each other by their keys.
 const SERVER_NAME: &str = "drover";
 
 /// The code with which a link is closed when there is no special reason.
-const CLOSED: u8 = 0;
+pub(super) const CLOSED: u8 = 0;
 /// The close code for a dialling node that the cluster's map does not list as a member.
 const NOT_A_MEMBER: u8 = 1;
 /// The close code for a dialler that expected another node at this address.
 const OTHER_NODE: u8 = 2;
-
-/// What the link threads need in order to start.
-pub(super) struct Inputs {
-    pub(super) socket: UdpSocket,
-    pub(super) configs: (ClientConfig, ServerConfig),
-    /// The receivers of the shards' commands, one for each thread.
-    pub(super) commands: Vec<UnboundedReceiver<Vec<Command>>>,
-    pub(super) shards: usize,
-    /// The index of the multiplexer that serves connections forwarded to this node. It is the same on every shard.
-    pub(super) multiplexer: u8,
-}
 
 /// The state that the tasks of one link thread share.
 pub(super) struct Network {
     pub(super) state: Arc<State>,
     pub(super) thread: usize,
     runtime: Handle,
+    /// The endpoint of the socket that all threads have in common.
     endpoint: Endpoint,
+    own_endpoints: Option<ThreadEndpoints>,
     /// The notices that have not been posted yet, by shard.
     notices: Box<[Mutex<Notices>]>,
     has_notices: Notify,
@@ -80,103 +70,8 @@ pub(super) struct Notices {
     pub(super) owning: Vec<GuestNotice>,
 }
 
-/// Starts the first link thread, which starts the other link threads. Returns once they are ready.
-pub(super) fn spawn(
-    state: Arc<State>,
-    inputs: Inputs,
-    shards: Arc<dyn Shards + Send + Sync>,
-) -> io::Result<JoinHandle<()>> {
-    let (started, result) = std::sync::mpsc::channel();
-    // The Tokio runtime is created on the new thread. The caller may be in an async context, where dropping a runtime
-    // is not allowed.
-    let run = move || {
-        let further: Vec<_> = (1..inputs.commands.len())
-            .map(|_| FurtherThread::start())
-            .collect::<io::Result<_>>()?;
-        let runtime = new_runtime()?;
-
-        runtime.block_on(async {
-            let (client, server) = inputs.configs;
-            let tokio = Arc::new(quinn::TokioRuntime);
-            let mut endpoint = Endpoint::new(
-                keys::endpoint_config().map_err(io::Error::other)?,
-                Some(server),
-                inputs.socket,
-                tokio,
-            )?;
-            endpoint.set_default_client_config(client);
-
-            let runtimes = iter::once(Handle::current()).chain(further.iter().map(|it| it.runtime.clone()));
-            let threads = Vec::from_iter(runtimes.enumerate().map(|(thread, runtime)| {
-                Arc::new(Network {
-                    state: state.clone(),
-                    thread,
-                    runtime,
-                    endpoint: endpoint.clone(),
-                    notices: (0..inputs.shards).map(|_| Mutex::default()).collect(),
-                    has_notices: Notify::new(),
-                    calls: Mutex::default(),
-                    has_calls: Notify::new(),
-                })
-            }));
-
-            let mut running = Vec::new();
-            for (network, commands) in threads.iter().zip(inputs.commands) {
-                let runtime = &network.runtime;
-                // Notices about connections forwarded to this node go to each shard's `Owning`, which has this index.
-                let owning_index = inputs.multiplexer;
-                runtime.spawn(network.clone().post_notices(shards.clone(), owning_index));
-                runtime.spawn(network.clone().follow_views());
-                // The command loop is spawned, so that it and the other tasks run in the order in which they are woken.
-                // `block_on` would poll it outside the runtime's queue of tasks.
-                running.push(runtime.spawn(network.clone().run(commands)));
-            }
-            // Only the first thread makes calls, so the other threads' `calls` stay empty.
-            tokio::spawn(threads[0].clone().retry_calls());
-            tokio::spawn(threads[0].clone().accept_links(threads));
-
-            let _ = started.send(());
-            // Only the first thread gets `Command::Stop`. Each of the others ends when its `FurtherThread` handle is
-            // dropped, after this returns.
-            running.swap_remove(0).await.map_err(io::Error::other)
-        })
-    };
-
-    let thread = thread::Builder::new().name(THREAD_NAME.into()).spawn(|| {
-        if let Err(error) = run() {
-            tracing::error!(%error, "the links to other nodes have failed");
-        }
-    })?;
-    result
-        .recv()
-        .map_err(|_| io::Error::other("cannot start the links to other nodes"))?;
-    Ok(thread)
-}
-
-fn new_runtime() -> io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().build()
-}
-
-/// A link thread other than the first. The thread ends when this handle is dropped.
-struct FurtherThread {
-    runtime: Handle,
-    _stop: oneshot::Sender<()>,
-}
-
-impl FurtherThread {
-    fn start() -> io::Result<Self> {
-        let runtime = new_runtime()?;
-        let (_stop, stopped) = oneshot::channel();
-        let handle = runtime.handle().clone();
-        thread::Builder::new()
-            .name(THREAD_NAME.into())
-            .spawn(move || runtime.block_on(stopped))?;
-        Ok(Self {
-            runtime: handle,
-            _stop,
-        })
-    }
-}
+/// The outcome of dialling: the connection, and both halves of its first stream.
+type Dialled = Result<(Connection, SendStream, Reader), Box<dyn std::error::Error + Send + Sync>>;
 
 /// A link that another node has dialled.
 struct AcceptedLink {
@@ -187,7 +82,63 @@ struct AcceptedLink {
 }
 
 impl Network {
-    /// Carries out commands until it is told to stop, and then closes the links.
+    /// Creates the state of the thread with this index, whose runtime must be the current one.
+    pub(super) fn new(
+        state: Arc<State>,
+        thread: usize,
+        endpoint: Endpoint,
+        own_endpoints: Option<ThreadEndpoints>,
+        shards: usize,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            state,
+            thread,
+            runtime: Handle::current(),
+            endpoint,
+            own_endpoints,
+            notices: (0..shards).map(|_| Mutex::default()).collect(),
+            has_notices: Notify::new(),
+            calls: Mutex::default(),
+            has_calls: Notify::new(),
+        })
+    }
+
+    /// Starts the tasks of this thread, which is one of `threads`. Returns the task that carries out `commands`.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        threads: &[Arc<Self>],
+        commands: UnboundedReceiver<Vec<Command>>,
+        shards: Arc<dyn Shards + Send + Sync>,
+        multiplexer: u8,
+    ) -> JoinHandle<()> {
+        let runtime = &self.runtime;
+        runtime.spawn(self.clone().post_notices(shards, multiplexer));
+        runtime.spawn(self.clone().follow_views());
+
+        if self.thread == 0 {
+            // Only the first thread makes calls, so the other threads' `calls` stay empty.
+            runtime.spawn(self.clone().retry_calls());
+            runtime.spawn(Self::accept_links(
+                self.endpoint.clone(),
+                threads.to_vec(),
+                HANDSHAKES_MAX,
+            ));
+        }
+        if let Some(own) = &self.own_endpoints {
+            let endpoint = own.accepting.clone();
+            runtime.spawn(Self::accept_links(
+                endpoint,
+                vec![self.clone()],
+                THREAD_HANDSHAKES_MAX,
+            ));
+        }
+
+        // The command loop is spawned, so that it and the other tasks run in the order in which they are woken.
+        // `block_on` would poll it outside the runtime's queue of tasks.
+        runtime.spawn(self.clone().run(commands))
+    }
+
+    /// Carries out commands until it is told to stop, and then lets the last records leave.
     async fn run(self: Arc<Self>, mut commands: UnboundedReceiver<Vec<Command>>) {
         'running: while let Some(batch) = commands.recv().await {
             let now_ms = crate::clock::mono_ms(std::time::Instant::now());
@@ -208,7 +159,7 @@ impl Network {
                         // index of the connection's stream, by which the other node finds the connection.
                         if let Some(route) = inbox.route.get() {
                             datagram[..INDEX_BYTES].copy_from_slice(&route.index.to_be_bytes());
-                            count(&self.state.counters.bytes_out, datagram.len());
+                            self.state.counters.bytes_out.add(datagram.len());
                             route.datagrams.send(datagram.into(), now_ms);
                         }
                     }
@@ -242,9 +193,6 @@ impl Network {
             }
         };
         let _ = timeout(FLUSH_TIMEOUT, flushed).await;
-
-        self.endpoint.close(CLOSED.into(), b"");
-        let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 
     /// Returns the index of the shard that another node's stream or request is for. If that node knows a newer map of
@@ -356,8 +304,7 @@ impl Network {
         // this node's map of the cluster has caught up with that restart.
         let mut report_at = Some(Instant::now() + DIAL_TIMEOUT);
         loop {
-            let attempt = timeout(DIAL_TIMEOUT, self.dial(me, node, address)).await;
-            match attempt.unwrap_or_else(|_| Err("no answer".into())) {
+            match self.dial(me, node, address).await {
                 Ok((connection, send, reader)) => {
                     self.use_link(node, &connection, send, reader).await;
                     self.tell_membership_of_close(me, &connection);
@@ -375,14 +322,29 @@ impl Network {
         }
     }
 
-    /// Connects and exchanges the hello. Returns the connection and both halves of its first stream.
-    async fn dial(
-        &self,
-        from: NodeId,
-        to: NodeId,
-        address: SocketAddr,
-    ) -> Result<(Connection, SendStream, Reader), Box<dyn std::error::Error + Send + Sync>> {
-        let connection = self.endpoint.connect(address, SERVER_NAME)?.await?;
+    /// Dials from the thread's own port if it has one, and otherwise from the node's.
+    async fn dial(&self, from: NodeId, to: NodeId, address: SocketAddr) -> Dialled {
+        let attempt = |endpoint| async move {
+            let connected = timeout(DIAL_TIMEOUT, self.connect(endpoint, from, to, address)).await;
+            connected.unwrap_or_else(|_| Err("no answer".into()))
+        };
+        let Some(own) = &self.own_endpoints else {
+            return attempt(&self.endpoint).await;
+        };
+
+        let has_first_link = || lock(&self.state.peers).contains_key(&(to, 0));
+        let had_first_link = has_first_link();
+        let dialled = attempt(&own.dialling).await;
+        // If the first thread has had its link all along, a firewall may pass only packets between the nodes' ports.
+        if dialled.is_err() && had_first_link && has_first_link() {
+            return attempt(&self.endpoint).await;
+        }
+        dialled
+    }
+
+    /// Connects and exchanges the hello.
+    async fn connect(&self, endpoint: &Endpoint, from: NodeId, to: NodeId, address: SocketAddr) -> Dialled {
+        let connection = endpoint.connect(address, SERVER_NAME)?.await?;
         let (mut send, receive) = connection.open_bi().await?;
         let mut reader = Reader::new(receive);
         let version = self.state.version();
@@ -434,7 +396,7 @@ impl Network {
 
         let replies = async {
             while let Some(bytes) = reader.record().await {
-                count(&self.state.counters.bytes_in, bytes.len());
+                self.state.counters.bytes_in.add(bytes.len());
                 let (id, reply) = match Record::decode(&bytes) {
                     Ok(Record::Reply { id, body }) => (id, Some(bytes.slice_ref(body))),
                     Ok(Record::Declined { id, version }) => {
@@ -458,12 +420,12 @@ impl Network {
         }
     }
 
-    /// Accepts the links that other nodes dial, and spreads each node's links over the link `threads`.
-    async fn accept_links(self: Arc<Self>, threads: Vec<Arc<Self>>) {
-        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    /// Accepts the links that other nodes dial to `endpoint`, and spreads each node's links over the link `threads`.
+    async fn accept_links(endpoint: Endpoint, threads: Vec<Arc<Self>>, handshakes_max: usize) {
+        let handshakes = Arc::new(Semaphore::new(handshakes_max));
         let mut links = Vec::<AcceptedLink>::new();
-        while let Some(incoming) = self.endpoint.accept().await {
-            if handshakes.available_permits() < HANDSHAKES_MAX / 2 && !incoming.remote_address_validated() {
+        while let Some(incoming) = endpoint.accept().await {
+            if handshakes.available_permits() < handshakes_max / 2 && !incoming.remote_address_validated() {
                 // Half of the handshake permits are taken, so a peer must now prove its address first. Packets with
                 // forged addresses thus cannot take the other half.
                 let _ = incoming.retry();
@@ -477,7 +439,7 @@ impl Network {
                     let own = links.iter().filter(|link| link.thread == network.thread);
                     (own.clone().filter(|link| link.from == from).count(), own.count())
                 };
-                let network = threads.iter().rev().min_by_key(load).unwrap_or(&self);
+                let network = threads.iter().rev().min_by_key(load).unwrap_or(&threads[0]);
 
                 let task = network
                     .runtime
@@ -565,7 +527,7 @@ impl Network {
                 body,
             }) = Record::decode(&bytes)
         {
-            count(&self.state.counters.bytes_in, bytes.len());
+            self.state.counters.bytes_in.add(bytes.len());
             let called = Notice::Called {
                 id,
                 slot: target.slot,

@@ -7,14 +7,14 @@ use super::pipe::{Datagrams, Inbox};
 use super::record::Target;
 use crate::front_end::forwarder::Forwarding;
 use bytes::Bytes;
+use crossbeam::utils::CachePadded;
 use drover_engine::core::{CallError, Destination, Protocol, Ticket};
 use drover_storage::cluster::{Membership, NodeId, Owner, Slot, View};
-use drover_storage::internal::pools::THREADS_MAX;
 use std::collections::HashMap;
-use std::mem;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
+use std::{iter, mem};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -115,8 +115,24 @@ pub(super) struct Counters {
     pub(super) orphaned: AtomicU64,
     pub(super) calls: AtomicU64,
     pub(super) calls_failed: AtomicU64,
-    pub(super) bytes_out: AtomicU64,
-    pub(super) bytes_in: AtomicU64,
+    pub(super) bytes_out: ByteCounter,
+    pub(super) bytes_in: ByteCounter,
+}
+
+/// A counter that rises with every forwarded message. It has parts, so that the threads do not all write to one cache line.
+#[derive(Default)]
+pub(super) struct ByteCounter([CachePadded<AtomicU64>; 32]);
+
+impl ByteCounter {
+    pub(super) fn add(&self, bytes: usize) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
+        THREAD.with(|thread| count(&self.0[thread % self.0.len()], bytes));
+    }
+
+    pub(super) fn sum(&self) -> u64 {
+        self.0.iter().map(|part| part.load(Relaxed)).sum()
+    }
 }
 
 pub(super) fn count(counter: &AtomicU64, amount: usize) {
@@ -146,12 +162,12 @@ struct LastRefresh {
 pub(super) struct State {
     pub(super) seeds: Vec<[u8; 32]>,
     pub(super) lease: Duration,
-    /// The senders of commands, by thread.
-    pub(super) commands: Vec<UnboundedSender<Vec<Command>>>,
-    /// The receivers of `commands`, until the link's listener takes them.
-    pub(super) receivers: Mutex<Option<Vec<UnboundedReceiver<Vec<Command>>>>>,
-    /// The number of threads that the listener uses.
-    pub(super) threads: AtomicUsize,
+    /// The sender of the first thread's commands.
+    first_commands: UnboundedSender<Vec<Command>>,
+    /// The receiver of `first_commands`, until the link's listener takes it.
+    first_receiver: Mutex<Option<UnboundedReceiver<Vec<Command>>>>,
+    /// The senders of the other threads' commands. Their number is known only once the listener is bound.
+    further_commands: OnceLock<Vec<UnboundedSender<Vec<Command>>>>,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
     /// The working links that this node has dialled, keyed by the dialled node and the index of the link thread.
     ///
@@ -169,13 +185,13 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(seeds: Vec<[u8; 32]>, lease: Duration) -> Self {
-        let (commands, receivers) = (0..THREADS_MAX).map(|_| mpsc::unbounded_channel()).unzip();
+        let (first_commands, first_receiver) = mpsc::unbounded_channel();
         Self {
             seeds,
             lease,
-            commands,
-            receivers: Mutex::new(Some(receivers)),
-            threads: AtomicUsize::new(1),
+            first_commands,
+            first_receiver: Mutex::new(Some(first_receiver)),
+            further_commands: OnceLock::new(),
             view: watch::Sender::new(None),
             peers: Mutex::default(),
             membership: Mutex::default(),
@@ -187,12 +203,38 @@ impl State {
         }
     }
 
+    /// Sets the number of threads, and returns the receiver of each one's commands. Only the first call succeeds.
+    pub(super) fn take_receivers(&self, threads: usize) -> Option<Vec<UnboundedReceiver<Vec<Command>>>> {
+        let first = lock(&self.first_receiver).take()?;
+        let (senders, further): (Vec<_>, Vec<_>) = (1..threads).map(|_| mpsc::unbounded_channel()).unzip();
+        self.further_commands.set(senders).ok()?;
+        Some(iter::once(first).chain(further).collect())
+    }
+
+    /// The sender of a thread's commands.
+    pub(super) fn commands(&self, thread: usize) -> &UnboundedSender<Vec<Command>> {
+        match self.further_commands.get() {
+            Some(further) if thread > 0 => &further[thread - 1],
+            _ => &self.first_commands,
+        }
+    }
+
+    /// The index of the thread that carries what a shard forwards.
+    pub(super) fn thread_of(&self, shard: usize) -> usize {
+        shard % (1 + self.further_commands.get().map_or(0, Vec::len))
+    }
+
     /// Passes a shard's commands to the link's threads.
     pub(super) fn submit(&self, commands: &mut Vec<Command>) {
-        while let Some(thread) = commands.first().map(Command::thread) {
-            let others = Vec::from_iter(commands.extract_if(.., |command| command.thread() != thread));
+        // The sort is stable, so each thread's commands keep their order.
+        commands.sort_by_key(Command::thread);
+        while let Some(thread) = commands.last().map(Command::thread) {
+            let batch = match commands.partition_point(|command| command.thread() < thread) {
+                0 => mem::take(commands),
+                start => commands.split_off(start),
+            };
             // Sending fails only if the link thread has stopped, which happens after the shards have exited.
-            let _ = self.commands[thread].send(mem::replace(commands, others));
+            let _ = self.commands(thread).send(batch);
         }
     }
 

@@ -103,7 +103,7 @@ pub(super) async fn write(
         if send.write_chunk(records).await.is_err() {
             return;
         }
-        count(&state.counters.bytes_out, length);
+        state.counters.bytes_out.add(length);
         took(length);
     }
 }
@@ -132,7 +132,7 @@ impl Side {
 /// Passes a link's datagrams to the inboxes of their streams, until it ends.
 pub(super) async fn read_datagrams(network: &Network, peer: &Peer, side: Side) {
     while let Ok(datagram) = peer.connection.read_datagram().await {
-        count(&network.state.counters.bytes_in, datagram.len());
+        network.state.counters.bytes_in.add(datagram.len());
         if let Some((index, record)) = datagram.split_first_chunk::<INDEX_BYTES>()
             && record::length(record) == Ok(Some(record.len()))
             && let Some(inbox) = lock(&peer.inboxes).get(&u64::from_be_bytes(*index))
@@ -184,7 +184,7 @@ impl Stream {
 
         let read = async {
             while let Some(records) = reader.records().await {
-                count(&counters.bytes_in, records.len());
+                counters.bytes_in.add(records.len());
                 let shard_to_notify = inbox.push(records);
                 side.notify_shard(network, inbox, shard_to_notify);
             }
@@ -227,11 +227,11 @@ async fn open<'a>(
         {
             let first = first(target).encode();
             let mut reader = Reader::new(receive);
-            count(&state.counters.bytes_out, first.len());
+            state.counters.bytes_out.add(first.len());
             send.write_chunk(first).await.map_err(|_| CallError::Unknown)?;
 
             let answer = reader.record().await.ok_or(CallError::Unknown)?;
-            count(&state.counters.bytes_in, answer.len());
+            state.counters.bytes_in.add(answer.len());
             match Record::decode(&answer) {
                 // This node's cluster map may be stale. `version` is that of the declining node's map.
                 Ok(Record::Declined { version, .. }) => state.refresh(version),
@@ -314,7 +314,7 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
         return;
     };
     let state = &network.state;
-    count(&state.counters.bytes_in, first.len());
+    state.counters.bytes_in.add(first.len());
 
     match Record::decode(&first) {
         Ok(Record::Open {
@@ -353,7 +353,7 @@ pub(super) async fn serve(network: Arc<Network>, peer: Arc<Peer>, mut send: Send
         }
         Ok(Record::Request { target, body }) => {
             if let Some(answer) = answer(&network, target, first.slice_ref(body)).await {
-                count(&state.counters.bytes_out, answer.len());
+                state.counters.bytes_out.add(answer.len());
                 // This fails only if the caller has given up or the link is lost, and then nobody is left to tell.
                 let _ = send.write_chunk(answer).await;
             }

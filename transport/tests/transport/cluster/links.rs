@@ -1,6 +1,7 @@
 //! Who gets a link, and how links end.
 
 use crate::cluster::nodes::{LEASE, Node, SECRET, TIMEOUT, WAIT, form, map, pair};
+use std::collections::HashSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -176,4 +177,51 @@ fn a_link_takes_more_connections_than_its_first_limit_on_streams() {
     assert_eq!(owner.link.metrics().connections_in, 140);
     drop(clients);
     WAIT.until(|| owner.link.metrics().connections_in + first.link.metrics().connections_out == 0);
+}
+
+#[test]
+fn large_and_small_nodes_forward_to_each_other() {
+    for (first, owner) in [
+        (Node::large(1), Node::large(2)),
+        (Node::large(1), Node::new(2)),
+        (Node::new(1), Node::large(2)),
+    ] {
+        form(&[&first, &owner]);
+        let clients = Vec::from_iter((0..20).map(|_| first.join()));
+        assert_eq!(owner.link.metrics().connections_in, 20);
+
+        drop(clients);
+        WAIT.until(|| owner.link.metrics().connections_in == 0);
+    }
+}
+
+#[test]
+fn a_large_node_dials_from_its_common_port_if_a_firewall_passes_no_other() {
+    let (first, mut owner) = (Node::large(1), Node::new(2));
+    let firewall = UdpSocket::bind("127.0.0.1:0").unwrap();
+    firewall.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let common = first.address.unwrap();
+    let target = owner.address.replace(firewall.local_addr().unwrap()).unwrap();
+    let map = map(1, &[&first, &owner], &owner);
+    owner.follow(&map);
+    first.follow(&map);
+
+    let mut barred = HashSet::new();
+    let mut answered_ids = HashSet::new();
+    let mut packet = [0; 1 << 16];
+    WAIT.every_ms(0).until(|| {
+        let (length, from) = firewall.recv_from(&mut packet).unwrap();
+        if from == common {
+            firewall.send_to(&packet[..length], target).unwrap();
+        } else if from == target {
+            firewall.send_to(&packet[..length], common).unwrap();
+            // A handshake's packets have a long header, with the dialler's connection id at this place.
+            if packet[0] & 0x80 != 0 {
+                answered_ids.insert(packet[6..14].to_vec());
+            }
+        } else {
+            barred.insert(from);
+        }
+        answered_ids.len() >= 8 && barred.len() == 7
+    });
 }

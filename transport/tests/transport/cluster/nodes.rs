@@ -11,6 +11,7 @@ use drover_test_features::wait::Wait;
 use drover_transport::internal::add_protocol;
 use drover_transport::link::Link;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, Route};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -50,11 +51,12 @@ pub(crate) struct Node {
 impl Node {
     /// A node with two shards and no view. Without secrets it has no links.
     pub(crate) fn start(id: u64, secrets: &[&str], lease: Duration, add: impl FnOnce(&mut Bound)) -> Self {
-        Self::start_on(Memory::default(), id, secrets, lease, add)
+        Self::start_on(Memory::default(), 2, id, secrets, lease, add)
     }
 
     pub(crate) fn start_on(
         store: Memory,
+        shards: usize,
         id: u64,
         secrets: &[&str],
         lease: Duration,
@@ -62,7 +64,7 @@ impl Node {
     ) -> Self {
         let (directory, (logger, log)) = (Arc::new(Directory::shared()), mpsc::channel());
         let config = Config {
-            shards: 2,
+            shards,
             ..Config::default()
         };
         let mut options = RelayOptions::new(Arc::new(store), directory, config);
@@ -100,6 +102,15 @@ impl Node {
 
     pub(crate) fn new(id: u64) -> Self {
         Self::start(id, &[SECRET], LEASE, |_| {})
+    }
+
+    /// A node whose eight link threads have sockets of their own.
+    pub(crate) fn large(id: u64) -> Self {
+        // The pools stay small under a low limit on open files.
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = limit.maximum;
+        setrlimit(Resource::Nofile, limit).unwrap();
+        Self::start_on(Memory::default(), 9, id, &[SECRET], LEASE, |_| {})
     }
 
     pub(crate) fn view(&self, map: &Arc<Map>) -> View {

@@ -72,7 +72,7 @@ fn a_workspace_is_founded_and_used_through_nodes_that_do_not_own_it() {
     })
     .unwrap();
     let [first, second, owner] =
-        [1, 2, 3].map(|id| Node::start_on(store.clone(), id, &[SECRET], LEASE, |_| {}));
+        [1, 2, 3].map(|id| Node::start_on(store.clone(), 2, id, &[SECRET], LEASE, |_| {}));
     form(&[&first, &second, &owner]);
 
     let endpoint = Endpoint {
