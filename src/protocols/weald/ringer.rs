@@ -21,11 +21,12 @@ mod queue;
 mod tests;
 
 use crate::base::config::{Config, Key};
-use dispatcher::Dispatcher;
-use drover_engine::core::Mail;
+use dispatcher::{Dispatcher, Warnings};
+use drover_engine::core::{Mail, shard_of};
 use drover_engine::internal::mail;
 use drover_engine::weald::wake::{Wake, WakeHandle};
 use drover_storage::RealmId;
+use drover_storage::internal::pools::Pools;
 use drover_transport::WakeSink;
 use gateway::Gateway;
 use queue::Queue;
@@ -37,7 +38,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The queue's capacity if `WEALD_RELAY_PUSH_QUEUE` is unset. The queue holds at most one wake for each handle (a
+/// The capacity of all queues if `WEALD_RELAY_PUSH_QUEUE` is unset. A queue holds at most one wake for each handle (a
 /// device's name at the push gateway), so this is enough for all devices that can register with one node. It could fill
 /// up only if devices keep replacing their handles during a very long outage of the gateway.
 const QUEUE_MAX: usize = 1 << 22;
@@ -93,17 +94,39 @@ impl Notice {
     }
 }
 
-/// The queue of wakes and the client that posts them.
-pub(crate) struct Ringer {
+/// The queue of a few shards' wakes, and the client that posts them. Each has a [`Dispatcher`] of its own.
+struct Outlet {
     queue: Mutex<Queue>,
     /// Notified when the queue has changed.
     changed: Notify,
+    gateway: Gateway,
+}
+
+impl Outlet {
+    fn new(queue: Queue, gateway: Gateway) -> Arc<Self> {
+        Arc::new(Self {
+            queue: Mutex::new(queue),
+            changed: Notify::new(),
+            gateway,
+        })
+    }
+
+    /// Locks the queue. The lock is held only briefly, and a shard takes it at most once per turn.
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The queues of wakes, and what is known of the push gateway.
+pub(crate) struct Ringer {
+    outlets: Vec<Arc<Outlet>>,
+    shards: usize,
     /// The origin of the queue's clock.
     began: Instant,
     /// The end of the pause that the push gateway has asked for, in milliseconds since `began`. No request starts
     /// before it.
     paused_until_ms: AtomicU64,
-    gateway: Gateway,
+    warnings: Mutex<Warnings>,
     counts: Counts,
     /// Whether the last request got no response.
     is_silent: AtomicBool,
@@ -122,21 +145,28 @@ impl Ringer {
             return Ok(None);
         };
 
-        let bound = match config.limit(Key::PushQueue) {
-            Some(bound) => usize::try_from(bound).unwrap_or(usize::MAX),
-            None => QUEUE_MAX,
+        // A stated bound needs a single queue, because the workspace that has most wakes of all is to lose one.
+        let shards = config.shards();
+        let (queues, bound) = match config.limit(Key::PushQueue) {
+            Some(bound) => (1, usize::try_from(bound).unwrap_or(usize::MAX)),
+            None => (Pools::for_shards(shards).wake_threads, QUEUE_MAX),
         };
-        let queue = Queue::new(bound, config.number(Key::PushCoalesceMs));
-        Ok(Some(Self::new(queue, Gateway::configured(url, config)?)))
+
+        let mut outlets = Vec::new();
+        for _ in 0..queues {
+            let queue = Queue::new(bound / queues, config.number(Key::PushCoalesceMs));
+            outlets.push(Outlet::new(queue, Gateway::configured(url, config)?));
+        }
+        Ok(Some(Self::new(outlets, shards)))
     }
 
-    fn new(queue: Queue, gateway: Gateway) -> Arc<Self> {
+    fn new(outlets: Vec<Arc<Outlet>>, shards: usize) -> Arc<Self> {
         Arc::new(Self {
-            queue: Mutex::new(queue),
-            changed: Notify::new(),
+            outlets,
+            shards,
             began: Instant::now(),
             paused_until_ms: AtomicU64::new(0),
-            gateway,
+            warnings: Mutex::default(),
             counts: Counts::default(),
             is_silent: AtomicBool::new(false),
         })
@@ -156,35 +186,47 @@ impl Ringer {
     /// A snapshot of the counters.
     pub(crate) fn counted(&self) -> WakeCounts {
         let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let queue = self.queue();
-        WakeCounts {
+        let mut counts = WakeCounts {
             sent: get(&self.counts.sent),
-            dropped: queue.dropped(),
             failed: get(&self.counts.failed),
             gone: get(&self.counts.gone),
             pauses: get(&self.counts.pauses),
-            waiting: queue.len() as u64,
-            late_ms: queue.late_ms(self.now_ms()),
+            ..WakeCounts::default()
+        };
+
+        for queue in self.queues() {
+            counts.dropped += queue.dropped();
+            counts.waiting += queue.len() as u64;
+            counts.late_ms = counts.late_ms.max(queue.late_ms(self.now_ms()));
         }
+        counts
     }
 
-    /// Locks the queue. The lock is held only briefly, and a shard takes it at most once per turn.
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks one queue after the other.
+    fn queues(&self) -> impl Iterator<Item = MutexGuard<'_, Queue>> {
+        self.outlets.iter().map(|outlet| outlet.queue())
+    }
+
+    fn warnings(&self) -> MutexGuard<'_, Warnings> {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now_ms(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
     }
 
+    /// Queues the wakes of one shard's turn.
     fn push(&self, wakes: Vec<Wake>) {
-        let mut queue = self.queue();
+        let Some(first) = wakes.first() else { return };
+        let outlet = &self.outlets[shard_of(&first.realm, self.shards) % self.outlets.len()];
+
+        let mut queue = outlet.queue();
         let now_ms = self.now_ms();
         for wake in wakes {
             queue.push(wake, now_ms);
         }
         drop(queue);
-        self.changed.notify_one();
+        outlet.changed.notify_one();
     }
 }
 
@@ -195,19 +237,24 @@ pub(crate) struct Posting {
 }
 
 impl Posting {
-    /// Starts a runtime that sends the wakes in `ringer`'s queue to the push gateway.
+    /// Starts a runtime that sends the wakes in `ringer`'s queues to the push gateway.
     ///
     /// # Errors
     /// If the runtime cannot be created.
-    pub(crate) fn start(ringer: Arc<Ringer>, notify: impl Fn(Notice) + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn start(
+        ringer: Arc<Ringer>,
+        notify: impl Fn(Notice) + Clone + Send + 'static,
+    ) -> io::Result<Self> {
         let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
+            .worker_threads(ringer.outlets.len())
             // These threads run DNS lookups, which may hang.
-            .max_blocking_threads(4)
+            .max_blocking_threads(4 * ringer.outlets.len())
             .thread_name("drover-ringer")
             .enable_all()
             .build()?;
-        runtime.spawn(Dispatcher::new(ringer.clone(), notify).run());
+        for outlet in &ringer.outlets {
+            runtime.spawn(Dispatcher::new(ringer.clone(), outlet.clone(), notify.clone()).run());
+        }
         Ok(Self {
             ringer,
             runtime: Some(runtime),
@@ -223,11 +270,13 @@ impl Posting {
     pub(crate) async fn finish(self, timeout: Duration) {
         let ringer = &self.ringer;
         let deadline_ms = ringer.now_ms() + timeout.as_millis() as u64;
-        ringer.queue().end_windows();
-        ringer.changed.notify_one();
+        for outlet in &ringer.outlets {
+            outlet.queue().end_windows();
+            outlet.changed.notify_one();
+        }
 
         loop {
-            let unsent = ringer.queue().unfinished();
+            let unsent: usize = ringer.queues().map(|queue| queue.unfinished()).sum();
             if unsent == 0 {
                 return;
             }

@@ -2,7 +2,7 @@
 
 use super::concurrency::Concurrency;
 use super::gateway::Outcome;
-use super::{Notice, Ringer};
+use super::{Notice, Outlet, Ringer};
 use crate::base::limits;
 use crate::base::push_client::Error::NoResponse;
 use drover_engine::core::budget::LogThrottle;
@@ -25,7 +25,7 @@ struct Posted {
 
 /// A separate log throttle for each kind of warning, so that a frequent warning does not suppress the others.
 #[derive(Default)]
-struct Warnings {
+pub(super) struct Warnings {
     dropped: LogThrottle,
     late: LogThrottle,
     paused: LogThrottle,
@@ -34,20 +34,20 @@ struct Warnings {
 
 pub(super) struct Dispatcher<N> {
     ringer: Arc<Ringer>,
+    outlet: Arc<Outlet>,
     notify: N,
     in_flight: JoinSet<Posted>,
     concurrency: Concurrency,
-    warnings: Warnings,
 }
 
 impl<N: Fn(Notice)> Dispatcher<N> {
-    pub(super) fn new(ringer: Arc<Ringer>, notify: N) -> Self {
+    pub(super) fn new(ringer: Arc<Ringer>, outlet: Arc<Outlet>, notify: N) -> Self {
         Self {
-            concurrency: Concurrency::new(ringer.gateway.deadline),
+            concurrency: Concurrency::new(outlet.gateway.deadline),
             ringer,
+            outlet,
             notify,
             in_flight: JoinSet::new(),
-            warnings: Warnings::default(),
         }
     }
 
@@ -69,7 +69,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
                 // before the next wake is sent.
                 biased;
                 Some(ended) = self.in_flight.join_next() => ended,
-                () = self.ringer.changed.notified() => continue,
+                () = self.outlet.changed.notified() => continue,
                 () = timer => continue,
             };
             match ended {
@@ -78,7 +78,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
                 Err(_) => self.failed(Outcome::None(NoResponse)),
             }
             // The queue counts the requests in flight, so that a shutdown can wait for them.
-            self.ringer.queue().finish();
+            self.outlet.queue().finish();
         }
     }
 
@@ -94,7 +94,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
 
         while self.in_flight.len() < self.concurrency.limit() {
             // The shards need the queue's lock to add wakes, so it is released after each wake to avoid stalling them.
-            let mut queue = self.ringer.queue();
+            let mut queue = self.outlet.queue();
             let Some(queued) = queue.take(now_ms) else {
                 return queue.next_due_ms();
             };
@@ -102,8 +102,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
             drop(queue);
 
             let late_ms = now_ms.saturating_sub(queued.due_ms);
-            let log_throttle = &mut self.warnings.late;
-            if late_ms >= LATE_MS && log_throttle.due(now_ms).is_some() {
+            if late_ms >= LATE_MS && self.ringer.warnings().late.due(now_ms).is_some() {
                 tracing::warn!(
                     late_ms,
                     waiting,
@@ -111,11 +110,11 @@ impl<N: Fn(Notice)> Dispatcher<N> {
                 );
             }
 
-            let ringer = self.ringer.clone();
+            let outlet = self.outlet.clone();
             let wake = queued.wake;
             self.in_flight.spawn(async move {
                 let sent = Instant::now();
-                let outcome = ringer.gateway.post(&wake).await;
+                let outcome = outlet.gateway.post(&wake).await;
                 Posted {
                     wake,
                     outcome,
@@ -128,9 +127,9 @@ impl<N: Fn(Notice)> Dispatcher<N> {
 
     /// Logs a warning if the full queue has dropped wakes, and has them counted as refusals of their workspaces.
     fn report_drops(&mut self) {
-        let drops = self.ringer.queue().take_drops();
-        if !drops.is_empty() && self.warnings.dropped.due(self.ringer.now_ms()).is_some() {
-            let total = self.ringer.queue().dropped();
+        let drops = self.outlet.queue().take_drops();
+        if !drops.is_empty() && self.ringer.warnings().dropped.due(self.ringer.now_ms()).is_some() {
+            let total: u64 = self.ringer.queues().map(|queue| queue.dropped()).sum();
             tracing::warn!(
                 total,
                 setting = "WEALD_RELAY_PUSH_QUEUE",
@@ -178,10 +177,10 @@ impl<N: Fn(Notice)> Dispatcher<N> {
 
     fn answered(&mut self, took: Duration) {
         self.note_response();
-        let ringer = &self.ringer;
         // The limit rises only if wakes are waiting and file descriptors are to spare, since over HTTP/1.1 each further
         // request needs a socket.
-        let may_rise = || ringer.queue().has_due(ringer.now_ms()) && limits::has_spare_descriptors();
+        let may_rise =
+            || self.outlet.queue().has_due(self.ringer.now_ms()) && limits::has_spare_descriptors();
         self.concurrency.answered(took, self.in_flight.len(), may_rise);
     }
 
@@ -193,7 +192,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         self.ringer.paused_until_ms.fetch_max(now_ms + pause_ms, Relaxed);
 
         let total = count(&self.ringer.counts.pauses);
-        if self.warnings.paused.due(now_ms).is_some() {
+        if self.ringer.warnings().paused.due(now_ms).is_some() {
             tracing::warn!(
                 pause_ms,
                 total,
@@ -206,7 +205,7 @@ impl<N: Fn(Notice)> Dispatcher<N> {
         self.concurrency.failed();
         if let Outcome::Refused(status) = outcome {
             self.note_response();
-            if let Some(suppressed) = self.warnings.refused.due(self.ringer.now_ms()) {
+            if let Some(suppressed) = self.ringer.warnings().refused.due(self.ringer.now_ms()) {
                 tracing::warn!(
                     status = status.as_u16(),
                     suppressed,

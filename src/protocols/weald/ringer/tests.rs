@@ -95,7 +95,7 @@ fn start(url: &str, bearer: bool, deadline: Duration) -> (Arc<Ringer>, Unbounded
         deadline,
         client: PushClient::new(Options::default()).unwrap(),
     };
-    let ringer = Ringer::new(Queue::new(64, 0), gateway);
+    let ringer = Ringer::new(vec![Outlet::new(Queue::new(64, 0), gateway)], 1);
     let (notify, notices) = unbounded_channel();
     let posting = Posting::start(ringer.clone(), move |notice| drop(notify.send(notice)));
     (ringer, notices, posting.unwrap())
@@ -321,6 +321,35 @@ async fn a_workspace_learns_what_a_full_queue_has_dropped() {
         .push((0..70).map(|n| wake(n, Category::Message)).collect());
     assert_eq!(within(b.notices.recv()).await, lost(6));
     counted(&b.ringer, |c| (c.sent, c.dropped) == (64, 6)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_shards_have_several_queues_and_a_shutdown_sends_them_all() {
+    let b = bench(&[], true, TIMEOUT).await;
+    let url = b.ringer.outlets[0].gateway.url.to_string();
+    let settings = [
+        ("WEALD_RELAY_PUSH", "on"),
+        ("WEALD_RELAY_PUSH_URL", &url),
+        ("DROVER_SHARDS", "8"),
+    ];
+    let environment = Vec::from(settings.map(|(name, value)| (name.into(), value.into())));
+    let config = Config::without_file(&environment).unwrap();
+    let ringer = Ringer::configured(&config).unwrap().unwrap();
+
+    for n in 0..12 {
+        let mut wake = wake(n, Category::Message);
+        wake.realm = RealmId(format!("ws:{n}").into());
+        ringer.push(vec![wake]);
+    }
+    assert!(ringer.queues().all(|queue| queue.len() < 12));
+    assert_eq!(ringer.counted().waiting, 12);
+
+    Posting::start(ringer.clone(), |_| {})
+        .unwrap()
+        .finish(TIMEOUT)
+        .await;
+    // On a slow machine, a request may miss its deadline.
+    assert_eq!(ringer.counted().sent + ringer.counted().failed, 12);
 }
 
 /// A shutdown gives up on a gateway that hangs, and does not wait for the end of a pause that outlasts its timeout.
