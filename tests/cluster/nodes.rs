@@ -26,11 +26,13 @@ pub(crate) const TOKEN: &str = "an-operator-token-of-sufficient-length";
 /// Stands for the database's address where there is none. Nothing connects to it.
 const NO_DATABASE: &str = "127.0.0.1:0";
 
+/// A node's shards, unless its test or the tests' environment names another number.
+const SHARDS: &str = "3";
+
 /// All four protocols, without the budgets that a load would exhaust.
-const SETTINGS: [(&str, &str); 19] = [
+const SETTINGS: [(&str, &str); 18] = [
     ("DROVER_NODE_SECRET", SECRET),
     ("DROVER_NODE_LEASE", "4s"),
-    ("DROVER_SHARDS", "3"),
     ("WEALD_RELAY_OPERATOR_TOKEN", TOKEN),
     ("WEALD_RELAY_MAX_CONNECTIONS", "1000"),
     ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "1000000"),
@@ -173,7 +175,8 @@ impl Cluster {
     pub(crate) async fn of_three_with_gates(env: &[(&str, &str)]) -> Self {
         let mut cluster = Self::new(env).await;
         for _ in 0..3 {
-            cluster.add(&[]).behind_gate().start();
+            // A gate knows a node by its port, and a node with many shards also dials from others.
+            cluster.add(&[("DROVER_SHARDS", SHARDS)]).behind_gate().start();
         }
         cluster.await_even_shares();
         cluster
@@ -210,6 +213,8 @@ impl Cluster {
             ("DROVER_NODE_LISTEN", &address),
         ];
         let mut all = self.env.clone();
+        let shards = std::env::var("DROVER_SHARDS").unwrap_or_else(|_| SHARDS.into());
+        all.entry("DROVER_SHARDS".into()).or_insert(shards);
         all.extend(
             own.iter()
                 .chain(env)

@@ -12,6 +12,7 @@ mod takeover;
 mod tombstones;
 mod upgrade;
 
+use drover_backends::internal::OptionsExt as _;
 use drover_backends::scylla::{Options, Scylla};
 use drover_storage::contract::{self, Subject};
 use scylla::client::session_builder::SessionBuilder;
@@ -28,6 +29,9 @@ impl Keyspace {
         // Small, so that every rule crosses buckets.
         options.bucket_records = 100;
         options.identity = Some(1);
+        if let Ok(shards) = std::env::var("DROVER_SHARDS") {
+            options.set_shards(shards.parse().unwrap());
+        }
         Self(options)
     }
 

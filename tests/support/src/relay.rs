@@ -379,6 +379,8 @@ pub fn settings(command: &mut Command, data: &Path, listen: &str, private: &str,
         .env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00")
         // Pass on `DROVER_IO`, so that the whole suite can run on each I/O driver.
         .envs(std::env::var_os("DROVER_IO").map(|io| ("DROVER_IO", io)))
+        // Likewise `DROVER_SHARDS`, so that it can run with the pools of a large machine.
+        .envs(std::env::var_os("DROVER_SHARDS").map(|shards| ("DROVER_SHARDS", shards)))
         .envs(env.iter().map(|(k, v)| (k, v)))
         .current_dir(data);
 }
