@@ -11,6 +11,7 @@ use bytes::{Buf as _, Bytes};
 use drover_storage::blob::{
     Access, Grant, Job, Object, ObjectName, Output, PART_BYTES, URL_LIFETIME_S, UploadId, UrlSigner,
 };
+use drover_storage::internal::pools::Pools;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Location;
 use object_store::{ObjectStore, ObjectStoreExt as _};
@@ -19,7 +20,7 @@ use s3::{Found, METADATA_TIMEOUT};
 use std::cell::Cell;
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tokio::runtime::{Builder, Runtime};
 
@@ -42,11 +43,20 @@ type Reporter = Box<dyn Fn(&str) + Send + Sync>;
 /// See [`worker::keep_priority`].
 static KEEPS_PRIORITY: AtomicBool = AtomicBool::new(false);
 
+/// See [`worker::size_object_pools`].
+static SHARDS: AtomicUsize = AtomicUsize::new(1);
+
+fn pools() -> Pools {
+    Pools::for_shards(SHARDS.load(Relaxed))
+}
+
 /// The runtime that drives `object_store`. It starts at first use.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder
-        .worker_threads(1)
+        .worker_threads(pools().object_threads)
+        // A worker blocks one of these threads, and waits for file operations that need further ones.
+        .max_blocking_threads(8 * pools().object_workers)
         .thread_name("drover-objects")
         .enable_all();
 
@@ -107,7 +117,7 @@ impl BlobStore {
         Self {
             objects,
             backend,
-            workers: Permits::fixed(worker::WORKERS_MAX),
+            workers: Permits::fixed(pools().object_workers),
             on_no_worker: OnceLock::new(),
             on_failure: Box::new(|cause| tracing::warn!(cause, "an object store request failed")),
         }

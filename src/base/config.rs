@@ -13,6 +13,7 @@
 //! | [`secrets`] | reading secrets from files, and warning of a secret that looks like a path or a variable |
 //! | [`hints`] | suggestions in errors: the setting that was probably meant, and the form of its value |
 //! | [`rules`] | rules over several settings |
+//! | [`memory`] | defaults that follow the process's memory |
 //! | [`app`] | where the web app is, and the rules for that |
 //! | [`tokens`] | lists of bearer tokens |
 //! | [`unused`] | settings of features that are off |
@@ -32,6 +33,7 @@ mod forms;
 mod hints;
 mod kind;
 mod last_start;
+mod memory;
 #[cfg(test)]
 mod reference;
 mod relative;

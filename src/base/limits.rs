@@ -6,7 +6,8 @@
 use crate::base::config::sections::federation;
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
-use drover_transport::{DESCRIPTORS_RESERVED, descriptors_of_shards};
+use drover_transport::DESCRIPTORS_RESERVED;
+use drover_transport::internal::{descriptors_of_shards_min, descriptors_of_threads};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::os::fd::AsRawFd as _;
 
@@ -18,7 +19,7 @@ const OPEN_FILES_MIN: u64 = 128;
 /// The sum of the connection limits of the served protocols, leaving out unlimited ones; `None` if all are unlimited.
 /// For a process that serves one protocol without Weald, `alone` is that protocol's on/off setting, and only that
 /// protocol is counted.
-pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
+fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
     let serves = |switch| alone.map_or(config.on(switch), |only| only == switch);
     // TrueSeal's limit applies to each of its two ports.
     [
@@ -37,18 +38,17 @@ pub(crate) fn connections(config: &Config, alone: Option<Key>) -> Option<u64> {
     .reduce(u64::saturating_add)
 }
 
-/// Raises the open-file limit as far as permitted, and warns if it is too low for `max_connections` clients (`None`:
-/// unlimited, no warning).
+/// Raises the open-file limit as far as permitted, and warns if it is too low for the [`connections`].
 ///
 /// # Errors
-/// Exit code 69 if the limit is too low for the store and this many shards.
-pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> Result<(), Failure> {
+/// Exit code 69 if the limit is too low for the store and the shards.
+pub(crate) fn raise_open_files(config: &Config, alone: Option<Key>) -> Result<(), Failure> {
     let limit = raise();
-    let for_shards = descriptors_of_shards(shards);
+    let shards = config.shards();
 
     // Under a low limit, half of the file descriptors are reserved for the store. The other half must be enough for the
     // shards' own descriptors and at least 16 client sockets.
-    let needed = OPEN_FILES_MIN.max(2 * (for_shards + 16));
+    let needed = OPEN_FILES_MIN.max(2 * (descriptors_of_shards_min(shards) + 16));
     if let Some(open_files) = limit
         && open_files < needed
     {
@@ -58,8 +58,9 @@ pub(crate) fn raise_open_files(max_connections: Option<u64>, shards: usize) -> R
         )));
     }
 
-    if let (Some(open_files), Some(max_connections)) = (limit, max_connections)
-        && is_too_low(open_files - for_shards, max_connections)
+    let for_shards = descriptors_of_threads(shards, !config.is_embedded());
+    if let (Some(open_files), Some(max_connections)) = (limit, connections(config, alone))
+        && is_too_low(open_files.saturating_sub(for_shards), max_connections)
     {
         tracing::warn!(
             open_files,

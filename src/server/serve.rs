@@ -89,7 +89,8 @@ fn run(mut config: Config, alone: Option<Key>, out: &mut dyn Write) -> Result<()
     }
 
     logging::install(&config);
-    limits::raise_open_files(limits::connections(&config, alone), config.shards())?;
+    limits::raise_open_files(&config, alone)?;
+    drover_backends::internal::size_object_pools(config.shards());
     limits::avoid_huge_pages();
     crate::base::syscall_filter::report();
     let role = if alone.is_none() {
@@ -195,6 +196,9 @@ impl Server {
         // no outcome in it.
         directory.set_bare_refresh(config.on(Key::BareRefresh));
         directory.set_defaults(workspace_defaults(&config));
+        if let Some(bytes) = config.all_index_bytes() {
+            directory.limit_index_bytes(bytes);
+        }
         if alone.is_none() {
             directory.set_id_files(start_id_files(&config, &store)?);
         }

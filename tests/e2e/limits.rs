@@ -1,7 +1,7 @@
 //! The relay raises its resource limits where it may. `tests/chaos` covers the cases where it can't.
 
 use drover_client::internal::launch::is_listening;
-use drover_test_support::relay::{Process, free_address, program, settings};
+use drover_test_support::relay::{Process, Relay, free_address, program, settings};
 use drover_test_support::wait::TIMEOUT;
 use std::process::Command;
 
@@ -18,6 +18,7 @@ fn open_files_are_raised_and_too_few_are_told() {
         let script = format!("{limits}; exec \"$0\" serve");
         command.args(["-c", &script, program()]);
         settings(&mut command, data.path(), &free_address(), &free_address(), &[]);
+        command.env("DROVER_SHARDS", "2");
         let mut child = Process::start(&mut command).unwrap();
         let said = child.await_output(is_listening, TIMEOUT, drop).unwrap();
         let now = std::fs::read_to_string(format!("/proc/{}/limits", child.id())).unwrap();
@@ -37,4 +38,13 @@ fn open_files_are_raised_and_too_few_are_told() {
             );
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_serves_if_its_limit_has_four_files_for_each_shard() {
+    let mut relay = Relay::start_embedded(&[]);
+    // Half of the limit is reserved. The other half covers 16 clients, and the 28 shards beyond the first two.
+    relay.set("DROVER_SHARDS", "30");
+    relay.kill_and_restart_in("ulimit -n 256");
+    relay.found(&[]).await;
 }

@@ -69,6 +69,7 @@ fn the_rendered_settings_pass_the_check() {
                 "RuntimeDefault",
                 "path: /servingz",
                 "preStop",
+                "resource: requests.memory",
             ][..],
         ),
         (&acme, &["WEALD_RELAY_TLS: \"acme\"", "protocol: UDP"]),

@@ -6,6 +6,7 @@ pub use crate::front_end::framing::internal::FramingExt;
 pub use crate::front_end::quic::pacing::Pacer;
 pub use crate::front_end::tls::source::CertificatesExt;
 pub use crate::limits::connections::ConnectionLimitExt;
+pub use crate::limits::half_open::{descriptors_of_shards_min, descriptors_of_threads};
 pub use crate::metrics::causes::{CauseLog, RecentFailure};
 pub use crate::metrics::safe_text::{Safe, take_safe_texts};
 pub use crate::relay::RelayExt;

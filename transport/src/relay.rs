@@ -405,12 +405,13 @@ impl Bound {
         } else {
             Clients::Direct
         };
+        let sockets_max = half_open::client_sockets_max(self.sockets_max, shards, self.is_shared);
         let shared = Arc::new(Shared {
             mailboxes: mailboxes.into(),
             store: options.store.clone(),
             commits: Arc::default(),
             offload: Offload::start(shards)?,
-            half_open_limit: HalfOpenLimit::new(connections_max, clients, self.sockets_max),
+            half_open_limit: HalfOpenLimit::new(connections_max, clients, sockets_max),
             // The first limit is the relay's own, `RelayOptions::max_connections`.
             connection_limit: self.limits[0].clone(),
             limits: self.limits,

@@ -3,6 +3,7 @@
 use super::s3::Bucket;
 use super::{
     Backend, BlobStore, Found, Job, KEEPS_PRIORITY, METADATA_TIMEOUT, Object, ObjectName, Output, RUNTIME,
+    SHARDS,
 };
 use crate::permits::{Permit, Tenant};
 use drover_storage::RealmId;
@@ -13,9 +14,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The most jobs that run at a time. [`Permits`](crate::permits::Permits) divides these slots fairly among the
-/// workspaces.
-pub(super) const WORKERS_MAX: usize = 64;
 /// How long [`BlobStoreExt::submit_prompt`] waits for uploads to be moved to their final keys. Most moves are
 /// done by then, so download URLs rarely have to lead to `_incoming/`.
 const MOVE_WAIT: Duration = Duration::from_millis(250);
@@ -209,4 +207,10 @@ impl BlobStoreExt for BlobStore {
 /// request.
 pub fn keep_priority() {
     KEEPS_PRIORITY.store(true, Relaxed);
+}
+
+/// Gives all object stores the threads and the workers for a relay with this many shards. The relay calls this before
+/// it opens one.
+pub fn size_object_pools(shards: usize) {
+    SHARDS.store(shards, Relaxed);
 }

@@ -83,6 +83,8 @@ seccomp:
 # How long a stopping pod keeps serving, so that the Service stops sending it new clients first.
 drainDelaySeconds: 5
 
+# The relay runs a shard on each core of the node, unless limits.cpu allows fewer. Its indexes use at most half of
+# limits.memory, or without a limit half of requests.memory. docs/operating/sizing.md says what else to allow.
 resources:
   requests:
     cpu: "1"

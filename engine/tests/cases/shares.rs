@@ -244,6 +244,34 @@ fn a_workspace_with_large_indexes_does_not_evict_its_neighbours() {
 }
 
 #[test]
+fn a_shard_uses_the_index_memory_of_idle_shards_until_they_need_it() {
+    const SHARDS: usize = 4;
+    const LIMIT_BYTES: usize = 64 << 10;
+    let shard_of = |name: &str| drover_engine::core::shard_of(&RealmId(name.into()), SHARDS);
+    assert_ne!(shard_of("ws:busy"), shard_of("ws:quiet"));
+
+    let mut n = Neighbours::new(|c| c.shards = SHARDS);
+    n.w.directory.limit_index_bytes(LIMIT_BYTES);
+    let (busy, quiet) = (n.busy_device(), n.quiet_device());
+    let w = &mut n.w;
+    for number in 1..=9 {
+        w.advance(1);
+        w.fill(busy, group(number), 500);
+    }
+    w.advance(30_000);
+    let alone = w.directory.index_bytes();
+    assert!((LIMIT_BYTES / 2..LIMIT_BYTES).contains(&alone), "{alone}");
+
+    w.fill(quiet, group(90), 400);
+    w.advance(15_000);
+    w.advance(15_000);
+    assert!(w.directory.index_bytes() <= LIMIT_BYTES);
+    let reads = w.store.calls(Kind::Index);
+    w.stored(quiet, group(90), b"within its shard's share");
+    assert_eq!(w.store.calls(Kind::Index), reads);
+}
+
+#[test]
 fn a_neighbours_index_is_read_ahead_of_a_crowds() {
     let mut n = Neighbours::new(|_| {});
     let groups = Vec::from_iter((100..150).map(group));

@@ -58,7 +58,7 @@ pub struct Bound {
     front_ends: Mutex<Vec<FrontEnds>>,
     /// The connection limits of all front ends. The relay's own is the first.
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
-    /// Maximum client sockets, derived from the limit on open files when the relay was created.
+    /// The descriptors for client sockets and for the threads, by the limit on open files when the relay was created.
     pub(crate) sockets_max: u64,
     pub(crate) protocols: Vec<RulesFactory>,
     /// Whether other processes may use the same store. Set by [`Bound::share_store`].
@@ -97,8 +97,7 @@ impl Bound {
             front_ends: Mutex::new((0..shards).map(|_| FrontEnds::default()).collect()),
             // The setting's name only labels the limit in the log of refused connections.
             limits: vec![ConnectionLimit::new(options.max_connections).set_by("WEALD_RELAY_MAX_CONNECTIONS")],
-            // The limit on open files covers the shards' own descriptors as well as the clients' sockets.
-            sockets_max: half_open::sockets_max().saturating_sub(half_open::descriptors_of_shards(shards)),
+            sockets_max: half_open::sockets_max(),
             protocols: Vec::new(),
             // No other process uses the store, unless `share_store` is called.
             is_shared: false,

@@ -7,6 +7,7 @@
 //! sockets there may be in all.
 
 use crate::limits::connections::Shares;
+use drover_storage::internal::pools::Pools;
 use rustix::process::{Resource, getrlimit};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,6 +17,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// it compacts, for the private listener, and for requests to the ringer (the push service). If the process's limit is
 /// below twice this number, half of the limit is reserved.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
+/// Under a low limit on open files, this many clients come before the descriptors that the shards may not need. If the
+/// shards do need those, they take them from the reserve. A relay with many shards would otherwise serve nobody.
+const FIRST_CLIENTS: u64 = 512;
 /// The lowest limit on half-open sockets. It applies even if the connection limit is lower, so that clients beyond that
 /// limit still get an HTTP refusal. A bulk transfer counts as half-open until it ends, but transfers are limited to
 /// half of this number.
@@ -137,6 +141,28 @@ impl HalfOpenLimit {
 /// poller, a waker and a spare descriptor, and up to two each for the public TCP listener and for QUIC.
 pub fn descriptors_of_shards(shards: usize) -> u64 {
     7 * shards.saturating_sub(2) as u64
+}
+
+/// The part of [`descriptors_of_shards`] that every relay uses. It leaves out QUIC and a socket from systemd.
+pub fn descriptors_of_shards_min(shards: usize) -> u64 {
+    4 * shards.saturating_sub(2) as u64
+}
+
+/// The most descriptors that the shards and the pools use beyond [`DESCRIPTORS_RESERVED`].
+pub fn descriptors_of_threads(shards: usize, has_database: bool) -> u64 {
+    let of_pools = if has_database {
+        Pools::for_shards(shards).node_files
+    } else {
+        0
+    };
+    descriptors_of_shards(shards) + of_pools as u64
+}
+
+/// How many client sockets fit into `room` descriptors, beside those of the relay's threads.
+pub(crate) fn client_sockets_max(room: u64, shards: usize, has_database: bool) -> u64 {
+    let beside_all = room.saturating_sub(descriptors_of_threads(shards, has_database));
+    let beside_fewest = room.saturating_sub(descriptors_of_shards_min(shards));
+    beside_all.max(beside_fewest.min(FIRST_CLIENTS))
 }
 
 /// Maximum client sockets under the process's current limit on open files.

@@ -64,6 +64,15 @@ spec:
       containers:
         - name: drover
           image: "{{ required "image.repository is required" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          {{- if not ((.Values.resources).limits).memory }}
+          # The relay fits its indexes into its memory. It can read a limit from the kernel, but not a request.
+          env:
+            - name: POD_MEMORY_REQUEST_BYTES
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.memory
+                  divisor: "1"
+          {{- end }}
           envFrom:
             - configMapRef:
                 name: {{ include "drover.name" . }}

@@ -93,6 +93,8 @@ pub struct Directory {
     calls: Arc<CallTable>,
     /// The bytes of memory that the stream indexes of all shards use.
     index_bytes: AtomicUsize,
+    /// The limit on `index_bytes`. Without it, only each shard's own limit applies.
+    pub(crate) index_bytes_max: OnceLock<usize>,
     pub(crate) index_counts: IndexCounts,
     /// Where the ids of long streams are kept. Without id files, they all stay in memory.
     pub(crate) id_files: OnceLock<IdFiles>,
@@ -602,6 +604,9 @@ pub(crate) mod internal {
         /// Gives the shards id files. Only the first call has an effect.
         fn set_id_files(&self, files: IdFiles);
 
+        /// Limits the memory of all shards' indexes together. Only the first call has an effect.
+        fn limit_index_bytes(&self, bytes: usize);
+
         /// What the shards have counted about their indexes.
         fn index_counts(&self) -> &IndexCounts;
     }
@@ -621,6 +626,10 @@ pub(crate) mod internal {
 
         fn set_id_files(&self, files: IdFiles) {
             self.id_files.get_or_init(|| files);
+        }
+
+        fn limit_index_bytes(&self, bytes: usize) {
+            self.index_bytes_max.get_or_init(|| bytes);
         }
 
         fn index_counts(&self) -> &IndexCounts {

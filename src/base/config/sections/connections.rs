@@ -15,7 +15,7 @@ settings! {
     MediaHoldMs "DROVER_MEDIA_HOLD_MS": Kind::Number { min: 0, max: 50, off: Off::Never }, Some("8"), Plain,
         "How long a shard that sends over 40 000 MEDIA frames a second holds a recipient's frames, so that several share one write or packet. For WebSocket clients it does so only from 70 000 frames, or while it needs 80 % of a core. A shard that is behind may add 4 ms. 0 holds none.";
     OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
-        "Limit on messages queued for all clients together, in MiB. See [memory](../operating/running.md#memory).";
+        "Limit on messages queued for all clients together, in MiB. Unless you set it, it is at most a quarter of the [memory](../operating/running.md#memory).";
     TransferMibPerS "DROVER_TRANSFER_MIB_PER_S": Kind::Number { min: 0, max: 1 << 20, off: Off::Never }, Some("64"), Plain,
         "The rate of all uploads and downloads of the blob directory together, in MiB per second and shard. Uploaded bytes count twice. It applies only while the relay receives 40 or more messages a second, and keeps their latency low. 0 is unlimited.";
 }
@@ -29,7 +29,7 @@ pub(crate) fn policy(config: &Config) -> ConnectionPolicy {
         .unwrap_or_default();
     policy.media_hold_ms = config.number(Key::MediaHoldMs);
     policy.ping_interval_ms = config.duration(Key::PingInterval).as_millis().max(1) as u64;
-    policy.outbound_bytes_max = usize::try_from(config.number(Key::OutboundMib) << 20).unwrap_or(usize::MAX);
+    policy.outbound_bytes_max = config.outbound_bytes();
     policy.transfer_bytes_per_s = config.number(Key::TransferMibPerS) << 20;
     policy.state_dir = Some(config.data_dir());
     policy

@@ -94,24 +94,42 @@ impl IndexMemory {
 
     /// Whether a quarter of the budget is free.
     pub(super) fn is_ample(&self, env: &Env) -> bool {
-        self.counted + self.grown < env.config.index_bytes_max / 4 * 3
+        self.counted + self.grown < self.budget(env) / 4 * 3
     }
 
     /// By how much the filters may grow. They leave a quarter of the budget to recent ids and pages.
     pub(super) fn filter_room(&self, env: &Env) -> usize {
-        (env.config.index_bytes_max / 4 * 3).saturating_sub(self.filters)
+        (self.budget(env) / 4 * 3).saturating_sub(self.filters)
     }
 
     pub(super) fn reserve_for_filter(&mut self, bytes: usize) {
         self.filters += bytes;
     }
+
+    /// The memory that this shard's indexes may use. If the process has too little for all shards, a shard may take what
+    /// the others leave free, and always an equal share. A lone workspace thus loses nothing to idle shards.
+    fn budget(&self, env: &Env) -> usize {
+        let Some(share) = equal_share(env) else {
+            return env.config.index_bytes_max;
+        };
+
+        let of_others = env.directory.index_bytes().saturating_sub(self.counted);
+        let left = (share * env.config.shards).saturating_sub(of_others);
+        left.clamp(share, env.config.index_bytes_max)
+    }
+
+    /// The total size of the indexes at which eviction stops. It is a sixteenth below their budget, so that they can
+    /// grow before the next eviction.
+    fn target_bytes(&self, env: &Env) -> usize {
+        let budget = self.budget(env);
+        budget - budget / 16
+    }
 }
 
-/// The total size of the indexes at which eviction stops. It is a sixteenth below their budget, so that they can grow
-/// before the next eviction.
-fn target_bytes(env: &Env) -> usize {
-    let budget = env.config.index_bytes_max;
-    budget - budget / 16
+/// A shard's part of the process's memory for indexes, if that is less than the shard's own limit.
+fn equal_share(env: &Env) -> Option<usize> {
+    let share = env.directory.index_bytes_max.get()? / env.config.shards.max(1);
+    (share < env.config.index_bytes_max).then_some(share)
 }
 
 impl Group {
@@ -174,7 +192,7 @@ impl GroupTable {
 
 impl Log {
     /// Adds `records` new or newly read records to the estimate of the indexes' size. Evicts pages or indexes if the
-    /// estimate exceeds `index_bytes_max` and has grown enough since the size was last added up.
+    /// estimate exceeds their budget and has grown enough since the size was last added up.
     pub(crate) fn indexes_grew(
         &mut self,
         records: usize,
@@ -185,8 +203,11 @@ impl Log {
         self.index_memory.grown += records * RECORD_BYTES;
 
         let IndexMemory { counted, grown, .. } = &self.index_memory;
-        let budget = env.config.index_bytes_max;
-        if counted + grown > budget && *grown > SLACK_BYTES_MIN.max(budget / 32) {
+        let budget = self.index_memory.budget(env);
+        let is_over_budget = counted + grown > budget && *grown > budget / 32;
+        // Other shards see only what has been counted, so without a count they would all take the same free memory.
+        let is_count_due = equal_share(env).is_some_and(|share| *grown > share / 4);
+        if *grown > SLACK_BYTES_MIN && (is_over_budget || is_count_due) {
             self.evict_indexes(sessions, env, fx);
         }
     }
@@ -225,7 +246,7 @@ impl Log {
 
         let Sweep { bytes, filters, .. } = std::mem::take(&mut self.index_memory.sweep);
         self.index_memory.filters = filters;
-        if bytes > target_bytes(env) {
+        if bytes > self.index_memory.target_bytes(env) {
             self.evict_indexes(sessions, env, fx);
         } else {
             self.index_memory.set(bytes, env);
@@ -242,7 +263,7 @@ impl Log {
     /// Only an index that a DROP has pinned or is using keeps its pages too.
     fn evict_indexes(&mut self, sessions: &Connections<Session>, env: &Env, fx: &mut dyn Effects) {
         let now_ms = env.now.mono_ms;
-        let target = target_bytes(env);
+        let target = self.index_memory.target_bytes(env);
         let mut total: usize = self.groups.iter().map(|(_, group)| group.index_bytes()).sum();
 
         let mut by_age: Vec<(u64, GroupIdx)> = Vec::new();
