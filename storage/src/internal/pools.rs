@@ -21,15 +21,6 @@ pub fn shard_key(realm: &RealmId) -> u64 {
     u64::from_le_bytes(hash.as_bytes()[..8].try_into().unwrap_or_default())
 }
 
-/// The most threads that [`threads_for`] gives.
-pub const THREADS_MAX: usize = 8;
-
-/// How many threads a relay with this many shards uses for the database. It uses the same number for the links to other
-/// nodes. With one or two shards the machine has no core to spare for a second thread.
-pub fn threads_for(shards: usize) -> usize {
-    if shards <= 2 { 1 } else { shards.min(THREADS_MAX) }
-}
-
 /// The sizes for one number of shards.
 #[derive(Clone, Copy, Debug)]
 pub struct Pools {
