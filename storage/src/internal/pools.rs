@@ -9,7 +9,7 @@ const FEW_SHARDS: usize = 8;
 /// The pools whose threads hold open files grow only for as many shards as have this many files each.
 const OPEN_FILES_PER_SHARD: usize = 256;
 /// The open files that the database threads and the link threads need for one shard: their event loops, the links'
-/// sockets, and a connection to each of about eight nodes of the database.
+/// sockets, and a connection to each of about five nodes of the database.
 const NODE_FILES_PER_SHARD: usize = 16;
 /// The memory that allows one more thread to hash invite codes. Together, they then use less than a sixth of it.
 const MEMORY_BYTES_PER_HASHER: usize = 128 << 20;
@@ -45,7 +45,7 @@ pub struct Pools {
     pub code_hashers: usize,
     /// The threads that send requests to a database. A SEND costs one of them as much as it costs its shard.
     pub database_threads: usize,
-    /// The threads that run the links to other nodes. Forwarding costs them half as much as it costs the shards.
+    /// The threads that run the links to other nodes. Forwarding costs them about as much as it costs the shards.
     pub link_threads: usize,
     /// Whether each link thread has sockets of its own. Otherwise the first one receives the packets of all.
     pub has_link_sockets: bool,
@@ -73,7 +73,7 @@ impl Pools {
     fn within(resources: Resources, shards: usize) -> Self {
         let shards_with_files = shards.min(FEW_SHARDS.max(resources.open_files / OPEN_FILES_PER_SHARD));
         // With one or two shards, the machine has no core to spare for a second thread.
-        let database_threads = if shards <= 2 { 1 } else { shards_with_files };
+        let one_per_shard = if shards <= 2 { 1 } else { shards_with_files };
 
         Self {
             log_writers: shards.div_ceil(2).clamp(1, crate::segments::WRITERS_MAX),
@@ -84,8 +84,8 @@ impl Pools {
             control_readers: (shards / 4).max(2),
             store_requests: 1024 * shards.max(4),
             code_hashers: 1 + (shards / 4).min(resources.memory_bytes / MEMORY_BYTES_PER_HASHER),
-            database_threads,
-            link_threads: database_threads.min(FEW_SHARDS).max(shards_with_files / 2),
+            database_threads: one_per_shard,
+            link_threads: one_per_shard,
             has_link_sockets: shards_with_files > FEW_SHARDS,
             node_files: NODE_FILES_PER_SHARD * shards_with_files.saturating_sub(FEW_SHARDS),
             object_threads: (shards / 4).max(1),

@@ -222,6 +222,6 @@ fn a_large_node_dials_from_its_common_port_if_a_firewall_passes_no_other() {
         } else {
             barred.insert(from);
         }
-        answered_ids.len() >= 8 && barred.len() == 7
+        answered_ids.len() >= 9 && barred.len() == 8
     });
 }

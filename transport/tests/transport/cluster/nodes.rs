@@ -104,7 +104,7 @@ impl Node {
         Self::start(id, &[SECRET], LEASE, |_| {})
     }
 
-    /// A node whose eight link threads have sockets of their own.
+    /// A node whose nine link threads have sockets of their own.
     pub(crate) fn large(id: u64) -> Self {
         // The pools stay small under a low limit on open files.
         let mut limit = getrlimit(Resource::Nofile);
