@@ -29,9 +29,6 @@ impl Keyspace {
         // Small, so that every rule crosses buckets.
         options.bucket_records = 100;
         options.identity = Some(1);
-        if let Ok(shards) = std::env::var("DROVER_SHARDS") {
-            options.set_shards(shards.parse().unwrap());
-        }
         Self(options)
     }
 
@@ -94,7 +91,11 @@ impl Subject for Keyspace {
 #[test]
 #[ignore = "needs DROVER_TEST_CQL"]
 fn a_keyspace_follows_every_rule_of_the_contract() {
-    let keyspace = Keyspace::new();
+    let mut keyspace = Keyspace::new();
+    if let Ok(shards) = std::env::var("DROVER_SHARDS") {
+        keyspace.0.set_shards(shards.parse().unwrap());
+    }
+
     for rule in contract::rules() {
         keyspace.open().replace(|_| Ok(1)).unwrap();
         rule(&keyspace);
