@@ -7,7 +7,6 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`shape`] | a link's parameters, and Mahimahi traces |
-//! | [`handover`] | the parameters of a change of network |
 //! | [`model`] | whether and when a packet arrives, without I/O or a clock |
 //! | [`codel`] | when a managed queue drops or marks a packet |
 //! | [`namespace`] | namespaces, TUN devices, and the privileges for them |
@@ -19,7 +18,6 @@
 pub(crate) mod capture;
 mod carrier;
 mod codel;
-pub(crate) mod handover;
 mod model;
 pub(crate) mod namespace;
 pub(crate) mod recording;
@@ -241,7 +239,7 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
         args,
         args.seed,
     )?;
-    crate::options::network::check_handover(args, &link.shapes)?;
+    shape::handover::check_handover(args, &link.shapes)?;
     link.carrier.enter(Phase::Measurement);
     writeln!(out, "ready").and_then(|()| out.flush()).doing("print")?;
     loop {

@@ -1,11 +1,12 @@
 //! `--vary`: every combination of the values given, and the checks that precede the first run.
 
 use crate::error::{Doing, Error};
+use crate::network::shape::handover::check_handover;
 use crate::network::shape::{self, Shapes};
 use crate::network::{self, namespace};
 use crate::options::Options;
 use crate::options::env::varied_settings;
-use crate::options::network::{CONGESTION, check_handover, has_link};
+use crate::options::network::{CONGESTION, has_link};
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 

@@ -1,6 +1,8 @@
 //! The parameters of the emulated link, as `--link` states them.
 
-use super::handover::{self, Handover};
+pub(crate) mod handover;
+
+use self::handover::{self, Handover};
 use crate::columns::{self, Column};
 use crate::error::Error;
 use std::collections::BTreeMap;
@@ -187,7 +189,7 @@ impl Shapes {
     }
 
     /// Parses the pairs that describe a single path.
-    pub(super) fn parse_path(pairs: &[String]) -> Result<Self, Error> {
+    fn parse_path(pairs: &[String]) -> Result<Self, Error> {
         // By default a direction has no delay, no loss and no limit on its rate. `bad_percent` and `good_percent`, the
         // loss in the two states of the burst model, apply only with `burst`, and `period_ms` only with `outage`
         // or `pause`.

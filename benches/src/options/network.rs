@@ -1,10 +1,9 @@
 //! The options for the emulated link and for traces.
 
 use crate::error::Error;
-use crate::network::shape::Shapes;
+use crate::options::Options;
 use crate::options::heading::{LINK, TRANSPORTS};
 use crate::options::usage::Usage;
-use crate::options::{Latency, Options};
 use clap::Args;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -95,23 +94,4 @@ pub(crate) fn check(args: &Options) -> Result<(), Error> {
             "--link, --congestion and --pcap need --spawn".into(),
         )),
     }
-}
-
-/// Checks that the measurement can follow the link's handover, if it has one.
-pub(crate) fn check_handover(args: &Options, shapes: &Shapes) -> Result<(), Error> {
-    let Some(handover) = &shapes.handover else {
-        return Ok(());
-    };
-    let usage = |what: &str| Err(Error::Usage(what.into()));
-
-    if args.scenario.name != "media" || !args.call.traffic.unwrap_or_default().is_audio() {
-        return usage("a handover is for media, with steady or voice traffic");
-    }
-    if args.until_p99.or(args.replay_mb).is_some() || args.latency != Latency::OneWay {
-        return usage("a handover takes no --until-p99, --replay-mb or --latency");
-    }
-    if (handover.at + handover.offline).as_secs_f64() >= args.seconds {
-        return usage("--seconds has to be longer than handover and offline together, which are in ms");
-    }
-    Ok(())
 }

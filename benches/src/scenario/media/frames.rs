@@ -125,6 +125,17 @@ impl Template {
     }
 }
 
+/// Builds the CALL frame with which a participant joins this call.
+pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
+    encoded(&Frame::Call {
+        call_id,
+        group,
+        epoch: 0,
+        kind: 2,
+        body: &[],
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -51,11 +51,12 @@ use crate::options::{Options, Side};
 use crate::settings::Settings;
 use crate::traffic::Traffic;
 use crate::workspace::Workspace;
+pub(super) use frames::join;
 pub(super) use others::{baselines, coturn, coturn_capacity};
 pub(super) use plan::Plan;
 use replay::Replay;
 use room::Room;
-pub(super) use room::{join, join_and_wait};
+pub(super) use room::join_and_wait;
 use saturate::{Venue as _, saturate};
 
 /// The default bound on the p99 latency in the `capacity` scenario. It is the length of one frame of voice.

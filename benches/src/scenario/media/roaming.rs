@@ -4,12 +4,12 @@
 //! goes and when the next one comes, so the gap in speech is what the transport and the relay need. It discards what is
 //! spoken while it has no connection.
 
-use super::room::join;
+use super::frames::join;
 use crate::error::{Doing, Error};
 use crate::link::Target;
 use crate::net::Net;
-use crate::network::handover::Handover;
 use crate::network::shape::Shapes;
+use crate::network::shape::handover::Handover;
 use crate::network::{self, NEXT_CLIENT};
 use crate::peer::Peer;
 use drover_wire::id::{CallId, GroupId};

@@ -1,7 +1,7 @@
 //! The participants of a plan, joined in their calls on a relay or connected to a forwarder.
 
 use super::crew::{Crew, Worker};
-use super::frames::{Masking, Template, call_id};
+use super::frames::{Masking, Template, call_id, join};
 use super::generators::Share;
 use super::generators::remote::Remote;
 use super::plan::Plan;
@@ -323,17 +323,6 @@ fn member<'a>(
     let workspace = workspaces[share.workspace(own, workspaces.len())];
     let device = workspace.device(share.call(own) / workspaces.len() * plan.participants + place);
     (workspace.root(), device)
-}
-
-/// Builds the CALL frame with which a participant joins this call.
-pub(crate) fn join(group: GroupId, call_id: CallId) -> Vec<u8> {
-    encoded(&Frame::Call {
-        call_id,
-        group,
-        epoch: 0,
-        kind: 2,
-        body: &[],
-    })
 }
 
 /// Makes `peer` join this call, and waits until it has.

@@ -1,7 +1,8 @@
 //! The parameters of a handover, in which the clients behind the link lose their address and get another on a second path.
 
-use super::shape::Shapes;
+use super::Shapes;
 use crate::error::Error;
+use crate::options::{Latency, Options};
 use std::time::Duration;
 
 /// The parameters of a handover that are times in ms.
@@ -76,6 +77,25 @@ impl Handover {
     }
 }
 
+/// Checks that the measurement can follow the link's handover, if it has one.
+pub(crate) fn check_handover(args: &Options, shapes: &Shapes) -> Result<(), Error> {
+    let Some(handover) = &shapes.handover else {
+        return Ok(());
+    };
+    let usage = |what: &str| Err(Error::Usage(what.into()));
+
+    if args.scenario.name != "media" || !args.call.traffic.unwrap_or_default().is_audio() {
+        return usage("a handover is for media, with steady or voice traffic");
+    }
+    if args.until_p99.or(args.replay_mb).is_some() || args.latency != Latency::OneWay {
+        return usage("a handover takes no --until-p99, --replay-mb or --latency");
+    }
+    if (handover.at + handover.offline).as_secs_f64() >= args.seconds {
+        return usage("--seconds has to be longer than handover and offline together, which are in ms");
+    }
+    Ok(())
+}
+
 fn parse_ms(text: &str) -> Result<Duration, &'static str> {
     match text.strip_suffix("ms").unwrap_or(text).trim().parse() {
         Ok(ms @ 0.0..=TIME_MS_MAX) => Ok(Duration::from_secs_f64(f64::abs(ms) / 1e3)),
@@ -85,7 +105,7 @@ fn parse_ms(text: &str) -> Result<Duration, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::shape::tests::parse;
+    use super::super::tests::parse;
 
     #[test]
     fn the_second_path_inherits_what_it_does_not_state() {
