@@ -233,7 +233,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
             key!("generator_cores", "client", 2),
             key!("ceiling_shards", "ceiling", 0),
             key!("ceiling_low_shards", "low", 0),
-            key!("ceiling_even_shards", "even", 0),
+            key!("ceiling_busiest_shards", "busiest", 0),
             key!("shared_cpu_us", "its pool", "µs", 2),
         ],
     ),

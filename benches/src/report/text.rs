@@ -69,7 +69,7 @@ const COLUMNS: &[Column] = &[
     column("link_share", "link threads' share of CPU", 2),
     column("ceiling_shards", "ceiling, shards", 0),
     column("ceiling_low_shards", "low", 0),
-    column("ceiling_even_shards", "even", 0),
+    column("ceiling_busiest_shards", "busiest", 0),
     column("served_s", "served after s", 1),
     column("creating_s", "created in s", 1),
     column("generator_cpu_ms_per_1000", "generator CPU ms per 1000", 2),

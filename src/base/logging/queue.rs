@@ -62,7 +62,9 @@ impl Queue {
         };
 
         // A failure to start the thread is ignored: `push` then counts every line as lost.
-        let _ = std::thread::Builder::new().name("drover-log".into()).spawn(write);
+        let _ = std::thread::Builder::new()
+            .name("drover-logging".into())
+            .spawn(write);
         queue
     }
 

@@ -200,7 +200,7 @@ impl FjallControl {
         for reader in 0..pools.control_readers {
             let shared = shared.clone();
             control.readers.push(spawn(
-                "drover-read",
+                "drover-lookup",
                 Box::new(move || {
                     readers::run(&shared.jobs, reader, &shared.database, &shared.health, || {
                         shared.jobs_closed.load(Ordering::Acquire)

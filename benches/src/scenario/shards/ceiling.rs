@@ -6,8 +6,8 @@
 //!
 //! - Shards that take turns on a core need more time for an operation, which raises the ceiling. `ceiling_low_shards`
 //!   counts their work at the lowest cost that it had with any number of shards.
-//! - A pool that is mostly idle may leave all work to one thread, which lowers it. `ceiling_even_shards` spreads each
-//!   pool's work over all its threads.
+//! - The [`OVERFLOWING`] pools leave most work to their first threads while those keep up. Their ceiling is therefore
+//!   that of the whole pool. `ceiling_busiest_shards` makes no such allowance.
 //!
 //! A thread that works in batches gets cheaper as it gets busier, so its true ceiling is higher. That is not
 //! extrapolated, but `shared_cpu_us` shows it from one number of shards to the next.
@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 
 /// The kind of the shards' own threads.
 const SHARD: &str = "shard";
+/// The kinds of thread whose work goes to another thread of the pool when one is busy. In all other pools, a workspace
+/// or a connection is bound to its thread.
+const OVERFLOWING: [&str; 5] = ["log", "read", "lookup", "id_read", "id_write"];
 
 /// The threads that have the same name, apart from a number.
 #[derive(Clone, Copy, Default)]
@@ -52,8 +55,9 @@ fn figures(threads: &[ThreadTime], ops: u64, cheapest_ns: f64) -> Vec<(&'static 
     let shards_ns = pools.get(SHARD).map_or(0, |pool| pool.ran_ns) as f64;
 
     let mut figures: Vec<(&'static str, f64)> = Vec::new();
-    let mut busiest = Pool::default();
-    let mut even_ns = 0.0_f64;
+    let mut fullest = Pool::default();
+    let mut fullest_ns = 0.0;
+    let mut busiest_ns = 0;
     for (kind, pool) in &pools {
         let mut add = |unit: &str, value: f64| figures.push((format!("threads_{kind}_{unit}").leak(), value));
         add("percent", 100.0 * pool.ran_ns as f64 / all_ns);
@@ -62,22 +66,25 @@ fn figures(threads: &[ThreadTime], ops: u64, cheapest_ns: f64) -> Vec<(&'static 
             continue;
         }
 
-        add("ceiling_shards", shards_ns / pool.busiest_ns as f64);
-        even_ns = even_ns.max(pool.ran_ns as f64 / pool.threads as f64);
-        if pool.busiest_ns > busiest.busiest_ns {
-            busiest = *pool;
+        let thread_ns = if OVERFLOWING.contains(&kind.as_str()) {
+            pool.ran_ns as f64 / pool.threads as f64
+        } else {
+            pool.busiest_ns as f64
+        };
+        add("ceiling_shards", shards_ns / thread_ns);
+        busiest_ns = busiest_ns.max(pool.busiest_ns);
+        if thread_ns > fullest_ns {
+            fullest = *pool;
+            fullest_ns = thread_ns;
         }
     }
 
     // If no shared thread has worked, the ceilings are infinite, and the report leaves them out.
     figures.extend([
-        ("ceiling_shards", shards_ns / busiest.busiest_ns as f64),
-        (
-            "ceiling_low_shards",
-            cheapest_ns * ops as f64 / busiest.busiest_ns as f64,
-        ),
-        ("ceiling_even_shards", shards_ns / even_ns),
-        ("shared_cpu_us", busiest.ran_ns as f64 / ops as f64 / 1e3),
+        ("ceiling_shards", shards_ns / fullest_ns),
+        ("ceiling_low_shards", cheapest_ns * ops as f64 / fullest_ns),
+        ("ceiling_busiest_shards", shards_ns / busiest_ns as f64),
+        ("shared_cpu_us", fullest.ran_ns as f64 / ops as f64 / 1e3),
     ]);
     figures
 }
@@ -127,22 +134,22 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_shared_thread_sets_the_ceiling_and_not_the_busiest_pool() {
+    fn the_busiest_thread_sets_the_ceiling_unless_others_can_take_its_work() {
         let figures = of(&[
             (0, "drover-shard-0", 500),
             (0, "drover-shard-10", 300),
-            (0, "drover-read", 40),
-            (0, "drover-read", 40),
-            (0, "drover-read", 40),
-            (0, "drover-id-write", 80),
-            (0, "drover-id-write", 0),
+            (0, "drover-read", 100),
+            (0, "drover-read", 20),
+            (0, "drover-read", 0),
+            (0, "drover-link", 80),
+            (0, "drover-link", 0),
         ]);
         assert_eq!(figures["threads_shard_percent"], 80.0);
         assert_eq!(figures["threads_read_percent"], 12.0);
-        assert_eq!(figures["threads_id_write_ceiling_shards"], 10.0);
+        assert_eq!(figures["threads_read_ceiling_shards"], 20.0);
         assert_eq!(figures["ceiling_shards"], 10.0);
         assert_eq!(figures["ceiling_low_shards"], 5.0);
-        assert_eq!(figures["ceiling_even_shards"], 20.0);
+        assert_eq!(figures["ceiling_busiest_shards"], 8.0);
     }
 
     #[test]
@@ -154,6 +161,6 @@ mod tests {
             (1, "drover-link", 100),
         ]);
         assert_eq!(figures["ceiling_shards"], 4.0);
-        assert_eq!(figures["ceiling_even_shards"], 4.0);
+        assert_eq!(figures["ceiling_busiest_shards"], 4.0);
     }
 }
