@@ -106,7 +106,6 @@ pub(crate) use self::manifest::{PARTITION, mark_copied};
 pub(crate) use self::manifest_store::ManifestStore;
 use self::reader::Reader;
 use self::synced::Synced;
-pub(crate) use self::synced::WRITERS_MAX;
 use self::view::{HotSegment, Sealed};
 use self::writers::Writer;
 use crate::RealmId;

@@ -4,6 +4,8 @@
 use super::resources::Resources;
 use crate::RealmId;
 
+/// The most writers that the format of the embedded log allows.
+pub(crate) const WRITERS_MAX: usize = 64;
 /// Up to this many shards, the relay's fixed reserve of open files covers its pools, and one socket serves its links.
 const FEW_SHARDS: usize = 8;
 /// The pools whose threads hold open files grow only for as many shards as have this many files each.
@@ -33,7 +35,7 @@ pub struct Pools {
     pub(crate) id_readers: usize,
     /// The threads that write the id files. With two, one long merge does not hold up all other streams.
     pub(crate) id_writers: usize,
-    /// The threads that read the embedded store's log. One keeps about two replaying shards busy.
+    /// The threads that read the embedded store's log. A replay costs them two thirds of what it costs the shards.
     pub(crate) log_readers: usize,
     /// The threads that read its control store.
     pub(crate) control_readers: usize,
@@ -76,11 +78,11 @@ impl Pools {
         let one_per_shard = if shards <= 2 { 1 } else { shards_with_files };
 
         Self {
-            log_writers: shards.div_ceil(2).clamp(1, crate::segments::WRITERS_MAX),
+            log_writers: shards_with_files.div_ceil(2).clamp(1, WRITERS_MAX),
             log_sealers: shards.div_ceil(8).max(1),
-            id_readers: (shards / 2).max(4),
+            id_readers: (shards / 2).max(2),
             id_writers: (shards / 2).max(2),
-            log_readers: (shards / 2).max(2),
+            log_readers: shards.max(2),
             control_readers: (shards / 4).max(2),
             store_requests: 1024 * shards.max(4),
             code_hashers: 1 + (shards / 4).min(resources.memory_bytes / MEMORY_BYTES_PER_HASHER),

@@ -9,7 +9,7 @@ use super::view::HotSegment;
 use super::{Core, Purpose, compact, seal};
 use crate::StoreError;
 use crate::internal::pace::Pace;
-use crate::internal::pools::Pools;
+use crate::internal::pools::{Pools, WRITERS_MAX};
 use crate::wake_queue::{Parked, WakeQueue};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -101,7 +101,7 @@ impl Maintenance {
             // The queue needs little room. Each writer has about two tasks in it at a time, one to create a spare
             // segment and one to seal a segment. `Compact` is queued only once. A start may find the segments of more
             // writers than it has itself.
-            tasks: WakeQueue::new(16 * super::WRITERS_MAX, [Parked::default()]),
+            tasks: WakeQueue::new(16 * WRITERS_MAX, [Parked::default()]),
             buffer: Mutex::default(),
         };
         Self {
@@ -295,7 +295,7 @@ fn create_spare_segment(core: &Core, writer: usize) {
 /// writing.
 fn complete(core: &Core) -> Vec<Ended> {
     let view = core.view.read();
-    let mut newest = [0; super::WRITERS_MAX];
+    let mut newest = [0; WRITERS_MAX];
     for hot in &view.hot {
         newest[hot.writer] = newest[hot.writer].max(hot.number);
     }

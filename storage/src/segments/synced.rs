@@ -5,14 +5,13 @@
 //! killed process. After a power cut it may be behind, never ahead, which only weakens the check. A clean close syncs it.
 
 use super::disk::{Disk, DiskFile};
+use crate::internal::pools::WRITERS_MAX;
 use crate::report::OpenError;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const NAME: &str = "SYNCED";
-/// Number of entries in the file, and so the most writers.
-pub(crate) const WRITERS_MAX: usize = 64;
 const ENTRY_BYTES: usize = 16;
 const BYTES: usize = WRITERS_MAX * ENTRY_BYTES;
 
