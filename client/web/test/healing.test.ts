@@ -11,7 +11,7 @@ import { newKeyPackage } from "../src/mls/leaf.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
 import { OLD, Release } from "./release.js";
-import { agree, flush, names, readmit, SLOW, texts, until, warnings, World } from "./support.js";
+import { agree, deviceOf, flush, names, readmit, SLOW, texts, until, warnings, World } from "./support.js";
 
 const notices = (room: Room, type: string) =>
   room.history.filter((entry) => entry.type === type).map(({ name }) => name);
@@ -253,6 +253,38 @@ test(
     for (const name of ["Eve", "Mallory"]) assert.equal(await world.admits((await world.keysOf(name)).state), false);
   },
 );
+
+test("a message on the losing side leaves a gap although its author is readmitted twice in a row", SLOW, async (t) => {
+  const world = await World.start(t);
+  const first = await world.found("Alice");
+  await (await world.add(first, "Bob")).close();
+  const restore = await world.backUp();
+  for (let count = 0; count < 3; count++) await first.refreshKeys();
+  await first.close();
+  await restore();
+
+  const bob = await world.reopen("Bob");
+  await bob.refreshKeys();
+  await bob.send("on the losing side");
+
+  // Bob falls out of step again before his second key has written anything.
+  const { epochs, rejoin } = deviceOf(bob).membership;
+  const takeOffer = epochs.takeOffer.bind(epochs);
+  epochs.takeOffer = async (offer) => {
+    epochs.takeOffer = takeOffer;
+    const isTaken = await takeOffer(offer);
+    await rejoin.noteCopy();
+    return isTaken;
+  };
+
+  const alice = await world.reopen("Alice");
+  await readmit(alice, "Bob");
+  await readmit(alice, "Bob");
+  await agree(alice, bob);
+  await bob.send("back");
+  await until("Alice hears from Bob", () => texts(alice).includes("back"));
+  assert.deepEqual(notices(alice, "gap"), ["Bob"]);
+});
 
 test("a removal survives on the side that wins a split without it", SLOW, async (t) => {
   const world = await World.start(t);

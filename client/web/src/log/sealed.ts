@@ -7,7 +7,7 @@
 import { hex } from "../bytes.js";
 import { RoomError } from "../error.js";
 import { encodeReset } from "../format/notes.js";
-import type { Head } from "../format/payload.js";
+import { Kind, type Head } from "../format/payload.js";
 import { limits } from "../limits.js";
 import { decodeEnvelope, type Envelope } from "../relay/frames.js";
 import { headOf } from "./chain.js";
@@ -123,8 +123,11 @@ export function restartChain(channel: Channel): void {
   const last = state.reset ?? headOf(state.ownChain);
 
   state.ownChain = { ctr: 0, previous: new Uint8Array(32) };
-  // The old key's unsent notes are dropped. A conversation in which it never wrote needs no reset.
-  state.notes = last || channel.isRoom ? [encodeReset(last ?? NO_LINK, 0)] : [];
+  // The old key's unsent notes are dropped. But if that key never got to say where its own predecessor had ended, the
+  // new one says it, or readers would not learn that they lack the predecessor's last messages.
+  state.notes = state.notes.filter(({ kind }) => kind === Kind.CHAIN_RESET);
+  // A conversation in which the old key never wrote needs no reset.
+  if (state.notes.length === 0 && (last || channel.isRoom)) state.notes.push(encodeReset(last ?? NO_LINK, 0));
   state.reset = undefined;
   // A device that was leaving must say so again under its new key.
   state.leaving &&= "wished";
