@@ -2,7 +2,7 @@
 
 pub(crate) mod handover;
 
-use self::handover::{self, Handover};
+use self::handover::Handover;
 use crate::columns::{self, Column};
 use crate::error::Error;
 use std::collections::BTreeMap;

@@ -313,7 +313,8 @@ pub(crate) static USAGES: &[Usage] = &[
         example: "shards --spawn --shards 2,64 --parts sends,replays",
         headings: &[CALLS, TRANSPORTS, SPAWNED],
         flags: &[
-            SECONDS, WINDOW,
+            SECONDS,
+            ("window", "SENDs in flight on each connection [default: 64, or fewer with many more shards than cores]"),
             ("shards", "Numbers of shards; a list [default: 1,4,16,64, and one for each core if that is more]"),
             ("parts", "The loads and stores to measure; a list [default: all loads, on all stores that are there]"),
             ("connections", "Writers on each shard [default: 16]"),

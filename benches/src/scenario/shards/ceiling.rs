@@ -21,6 +21,9 @@ const SHARD: &str = "shard";
 /// The kinds of thread whose work goes to another thread of the pool when one is busy. In all other pools, a workspace
 /// or a connection is bound to its thread.
 const OVERFLOWING: [&str; 5] = ["log", "read", "lookup", "id_read", "id_write"];
+/// The kinds of thread of which a large node has one for each shard. Their work then counts as the shards' own, since it
+/// needs the same cores and is not shared. One that does more than its part still lowers the ceiling.
+const COMPANIONS: [&str; 2] = ["cql", "link"];
 
 /// The threads that have the same name, apart from a number.
 #[derive(Clone, Copy, Default)]
@@ -52,7 +55,11 @@ pub(super) fn add_figures(rows: &mut [Row]) {
 fn figures(threads: &[ThreadTime], ops: u64, cheapest_ns: f64) -> Vec<(&'static str, f64)> {
     let pools = pools(threads);
     let all_ns = threads.iter().map(|thread| thread.ran_ns).sum::<u64>() as f64;
-    let shards_ns = pools.get(SHARD).map_or(0, |pool| pool.ran_ns) as f64;
+    let shards = pools.get(SHARD).copied().unwrap_or_default();
+    let companions = COMPANIONS.iter().filter_map(|kind| pools.get(*kind));
+    let unshared = companions.filter(|pool| pool.threads >= shards.threads);
+    let companions_ns = unshared.map(|pool| pool.ran_ns).sum::<u64>() as f64;
+    let shards_ns = shards.ran_ns as f64 + companions_ns;
 
     let mut figures: Vec<(&'static str, f64)> = Vec::new();
     let mut fullest = Pool::default();
@@ -82,7 +89,10 @@ fn figures(threads: &[ThreadTime], ops: u64, cheapest_ns: f64) -> Vec<(&'static 
     // If no shared thread has worked, the ceilings are infinite, and the report leaves them out.
     figures.extend([
         ("ceiling_shards", shards_ns / fullest_ns),
-        ("ceiling_low_shards", cheapest_ns * ops as f64 / fullest_ns),
+        (
+            "ceiling_low_shards",
+            (cheapest_ns * ops as f64 + companions_ns) / fullest_ns,
+        ),
         ("ceiling_busiest_shards", shards_ns / busiest_ns as f64),
         ("shared_cpu_us", fullest.ran_ns as f64 / ops as f64 / 1e3),
     ]);
@@ -141,8 +151,8 @@ mod tests {
             (0, "drover-read", 100),
             (0, "drover-read", 20),
             (0, "drover-read", 0),
-            (0, "drover-link", 80),
-            (0, "drover-link", 0),
+            (0, "drover-maintain", 80),
+            (0, "drover-maintain", 0),
         ]);
         assert_eq!(figures["threads_shard_percent"], 80.0);
         assert_eq!(figures["threads_read_percent"], 12.0);
@@ -160,7 +170,7 @@ mod tests {
             (1, "drover-shard-0", 400),
             (1, "drover-link", 100),
         ]);
-        assert_eq!(figures["ceiling_shards"], 4.0);
-        assert_eq!(figures["ceiling_busiest_shards"], 4.0);
+        assert_eq!(figures["ceiling_shards"], 5.0);
+        assert_eq!(figures["ceiling_busiest_shards"], 5.0);
     }
 }

@@ -24,6 +24,8 @@ const ENVELOPES: usize = 2000;
 const LOGINS_EACH: usize = 4;
 /// The default number of calls for each shard that can have a core, with another for its generator.
 const CALLS_PER_CORE: usize = 40;
+/// By default, the most SENDs in flight for each core. A database on the same machine cannot answer many more in time.
+const SENDS_PER_CORE_MAX: usize = 4096;
 
 /// One kind of work for a relay.
 pub(super) struct Load {
@@ -72,6 +74,16 @@ pub(super) fn clients_each(args: &Options, shards: usize) -> usize {
 
 fn writers_each(args: &Options) -> usize {
     args.connections.unwrap_or(CONNECTIONS_EACH_MIN).max(1)
+}
+
+/// The SENDs that each writer keeps in flight.
+fn window(args: &Options, shards: usize) -> usize {
+    if args.stated.contains(&"window".into()) {
+        return args.window;
+    }
+    let writers = writers_each(args).saturating_mul(shards);
+    args.window
+        .min((SENDS_PER_CORE_MAX * super::cores()).div_ceil(writers))
 }
 
 fn calls_each(args: &Options, shards: usize) -> usize {
@@ -136,7 +148,7 @@ fn replays(args: &Options, server: &Process, benches: &[Bench]) -> Result<Measur
 fn sends(args: &Options, server: &Process, benches: &[Bench]) -> Result<MeasuredRun, Error> {
     let connect = |bench: &Bench| {
         let mut net = Net::new()?;
-        let mut load = Ingest::new(args.window);
+        let mut load = Ingest::new(window(args, benches.len()));
         for (number, group) in bench.workspace.groups(writers_each(args)).into_iter().enumerate() {
             net.add(bench.workspace.connect(&bench.target, number, group)?)?;
             load.add_writer(group, args.size_or(ingest::SIZE_BYTES));
