@@ -57,6 +57,7 @@ fn memory_bytes(root: &Path) -> usize {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 
