@@ -36,8 +36,8 @@ const HIGH_CPU_PERCENT: u64 = 80;
 pub(crate) enum Load {
     /// No frame is held.
     Light,
-    /// Frames for QUIC clients are held, because their packets cost the most. For TCP, longer turns save about as much,
-    /// with a fraction of the delay.
+    /// Frames for a multiplexer's clients are held, because their packets cost the most. For TCP, longer turns save about
+    /// as much, with a fraction of the delay.
     Medium,
     /// Frames for all clients are held, so that the shard carries as many calls as it can.
     High,
