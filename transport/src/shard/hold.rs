@@ -36,10 +36,11 @@ const HIGH_CPU_PERCENT: u64 = 80;
 pub(crate) enum Load {
     /// No frame is held.
     Light,
-    /// Frames for a multiplexer's clients are held, because their packets cost the most. For TCP, longer turns save about
-    /// as much, with a fraction of the delay.
+    /// Frames for a multiplexer's clients are held until their deadline, because their packets cost the most. Any other
+    /// frame waits only for its recipient's next one. Such pairs save a third of the writes of voice calls, while most
+    /// frames do not wait at all.
     Medium,
-    /// Frames for all clients are held, so that the shard carries as many calls as it can.
+    /// Frames for all clients are held until their deadline, so that the shard carries as many calls as it can.
     High,
 }
 
@@ -97,11 +98,11 @@ impl MediaHold {
         self.cpu = used;
     }
 
-    /// Offers a frame for recipient `id`, whose frames may be held from this `load` on. Returns whether it is held. If
-    /// not, the caller must first send the frames that [`Self::take`] returns, and then this one.
-    pub(crate) fn offer(&mut self, id: ConnId, load: Load, frame: &Bytes, now_ms: u64) -> bool {
+    /// Offers a frame for recipient `id`, for whom several may be held from the load `several_from` on. Returns whether
+    /// it is held. If not, the caller must first send the frames that [`Self::take`] returns, and then this one.
+    pub(crate) fn offer(&mut self, id: ConnId, several_from: Load, frame: &Bytes, now_ms: u64) -> bool {
         self.count(now_ms);
-        if self.load < load || self.budget_ms == 0 {
+        if self.load == Load::Light || self.budget_ms == 0 {
             return false;
         }
 
@@ -111,7 +112,8 @@ impl MediaHold {
         if last_ms.is_some_and(|last_ms| now_ms - last_ms <= self.budget_ms) {
             recipient.gains_until_ms = due_ms.saturating_add(WINDOW_MS);
         }
-        if now_ms >= recipient.gains_until_ms || recipient.frames.len() == FRAMES_MAX {
+        let frames_max = if self.load >= several_from { FRAMES_MAX } else { 1 };
+        if now_ms >= recipient.gains_until_ms || recipient.frames.len() >= frames_max {
             return false;
         }
 
@@ -284,7 +286,23 @@ mod tests {
             }
             assert_eq!(hold.load, load, "{calls} calls at {cpu_percent} %");
         }
-        assert!(!hold.offer(conn(1), Load::High, &Bytes::new(), now_ms));
+    }
+
+    #[test]
+    fn at_a_medium_load_a_frame_waits_only_for_the_next() {
+        let mut hold = MediaHold::new(BUDGET_MS, HOLD_FROM_PER_S);
+        run(&mut hold, 50, 5, 0..310);
+        let (id, frame) = (conn(1000), Bytes::new());
+
+        // Two people speak, and their frames arrive 3 ms apart.
+        let written = [310, 313, 330, 333, 350, 353].map(|now_ms| {
+            while hold.take_due(now_ms, 0).is_some() {}
+            if hold.offer(id, Load::High, &frame, now_ms) {
+                return 0;
+            }
+            hold.take(id).len() + 1
+        });
+        assert_eq!(written, [1, 0, 0, 2, 0, 2]);
     }
 
     #[test]
