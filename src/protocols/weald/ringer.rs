@@ -38,7 +38,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The capacity of all queues if `WEALD_RELAY_PUSH_QUEUE` is unset. A queue holds at most one wake for each handle (a
+/// The capacity of each queue if `WEALD_RELAY_PUSH_QUEUE` is unset. A queue holds at most one wake for each handle (a
 /// device's name at the push gateway), so this is enough for all devices that can register with one node. It could fill
 /// up only if devices keep replacing their handles during a very long outage of the gateway.
 const QUEUE_MAX: usize = 1 << 22;
@@ -154,7 +154,7 @@ impl Ringer {
 
         let mut outlets = Vec::new();
         for _ in 0..queues {
-            let queue = Queue::new(bound / queues, config.number(Key::PushCoalesceMs));
+            let queue = Queue::new(bound, config.number(Key::PushCoalesceMs));
             outlets.push(Outlet::new(queue, Gateway::configured(url, config)?));
         }
         Ok(Some(Self::new(outlets, shards)))
