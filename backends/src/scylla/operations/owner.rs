@@ -9,10 +9,11 @@ use crate::scylla::error::Result;
 use crate::scylla::tables::stamp::Stamp;
 use drover_storage::cluster::{NodeId, Owner, Slot};
 use drover_storage::{Generation, RealmId, StoreError};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, Semaphore, oneshot};
 use tokio::time::timeout;
 
 /// The most reads of this node's row in the table `nodes` that run at once. After a write, such a read confirms that
@@ -27,73 +28,107 @@ const TURN_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Lets one read of this node's row in `nodes` confirm, for every write that ended before the read began, that the node
 /// had not been fenced.
+///
+/// A write locks only what belongs to its own thread. The threads still share the reads, because reads of their own would
+/// multiply the load on the row's replicas.
 struct Confirmations {
-    /// The cell for the result of the next read of this node's row. All callers that arrive before that read begins
-    /// share this cell. A read in progress is of no use to them, since it may have begun before their writes ended.
-    next: Mutex<Arc<OnceCell<Option<NodeId>>>>,
+    /// The callers that wait on each database thread.
+    waiting: Vec<Mutex<Waiting>>,
+    /// Whether a [`Leader`] exists.
+    has_leader: AtomicBool,
     /// Held by the read that the next one waits for, up to [`TURN_WAIT_MAX`].
     turn: Semaphore,
     reads: Semaphore,
-    /// How many reads have begun. It changes together with `next`.
-    begun: AtomicU64,
-    /// The callers that wait on each database thread.
-    waiting: Vec<Mutex<Waiting>>,
 }
 
-/// The callers on one thread that have arrived since the last read began.
+/// Passes the result of a read to another thread.
+type Follower = oneshot::Sender<Option<NodeId>>;
+
+/// The callers on one thread that have arrived since the last read began. A read in progress is of no use to them, since
+/// it may have begun before their writes ended.
 #[derive(Default)]
 struct Waiting {
-    /// How many reads had begun when they arrived.
-    begun: u64,
+    /// The result for them all. One of them gets it, so that their thread is woken once.
     result: Arc<OnceCell<Option<NodeId>>>,
+    followers: Vec<Follower>,
+}
+
+/// The role of the caller that will make the next read. Dropping it moves those who wait to `followers`. That also
+/// happens if the caller is cancelled, so nobody waits for a read that never comes.
+struct Leader<'a> {
+    confirmations: &'a Confirmations,
+    followers: &'a mut Vec<Follower>,
+}
+
+impl Drop for Leader<'_> {
+    fn drop(&mut self) {
+        // This comes first, so that a caller whom the loop misses finds another leader, or becomes it.
+        self.confirmations.has_leader.store(false, SeqCst);
+        for thread in 0..self.confirmations.waiting.len() {
+            let mut waiting = self.confirmations.waiting(thread);
+            if !waiting.followers.is_empty() {
+                self.followers.extend(mem::take(&mut *waiting).followers);
+            }
+        }
+    }
 }
 
 impl Confirmations {
     fn new(threads: usize) -> Self {
         Self {
-            next: Mutex::default(),
+            waiting: (0..threads).map(|_| Mutex::default()).collect(),
+            has_leader: AtomicBool::new(false),
             turn: Semaphore::new(1),
             reads: Semaphore::new(READS_MAX),
-            begun: AtomicU64::new(0),
-            waiting: (0..threads).map(|_| Mutex::default()).collect(),
         }
     }
 
-    /// As [`Self::share`], but one caller waits there for all of its thread. The threads thus meet once for each read,
-    /// however many writes it confirms. Reads of their own would instead multiply the load on the row's replicas.
-    async fn share_on(&self, thread: usize, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
-        let result = {
-            let mut waiting = self.waiting[thread]
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            let begun = self.begun.load(SeqCst);
-            if waiting.begun != begun {
-                waiting.begun = begun;
-                waiting.result = Arc::default();
-            }
-            waiting.result.clone()
-        };
-        *result.get_or_init(|| self.share(read)).await
+    fn waiting(&self, thread: usize) -> MutexGuard<'_, Waiting> {
+        self.waiting[thread]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the result of a read of the node's row that begins after this call. Callers that wait at the same time
     /// share one read, so only one caller's `read` is run.
-    async fn share(&self, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
-        let next = || self.next.lock().unwrap_or_else(PoisonError::into_inner);
-        let shared = next().clone();
-        let begin = || async {
-            // The database's answers come in bursts. Yielding lets the other writes of this burst share the read.
-            tokio::task::yield_now().await;
-            let _turn = timeout(TURN_WAIT_MAX, self.turn.acquire()).await;
-            let _permit = self.reads.acquire().await;
-            {
-                let mut next = next();
-                *next = Arc::default();
-                self.begun.fetch_add(1, SeqCst);
+    async fn share_on(&self, thread: usize, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
+        let result = self.waiting(thread).result.clone();
+        let follow_or_lead = || async {
+            loop {
+                let (follower, answer) = oneshot::channel();
+                self.waiting(thread).followers.push(follower);
+                if !self.has_leader.swap(true, SeqCst) {
+                    return self.lead(read).await;
+                }
+                // There is no answer if the leader was cancelled.
+                if let Ok(unfenced) = answer.await {
+                    return unfenced;
+                }
             }
-            read.await
         };
-        *shared.get_or_init(begin).await
+        *result.get_or_init(follow_or_lead).await
+    }
+
+    /// Runs `read` in its turn, for all callers that have arrived by then.
+    async fn lead(&self, read: impl Future<Output = Option<NodeId>>) -> Option<NodeId> {
+        let mut followers = Vec::new();
+        let leader = Leader {
+            confirmations: self,
+            followers: &mut followers,
+        };
+
+        // The database's answers come in bursts. Yielding lets the other writes of this burst share the read.
+        tokio::task::yield_now().await;
+        let turn = timeout(TURN_WAIT_MAX, self.turn.acquire()).await;
+        let permit = self.reads.acquire().await;
+        drop(leader);
+        let unfenced = read.await;
+        drop((permit, turn));
+
+        for follower in followers {
+            let _ = follower.send(unfenced);
+        }
+        unfenced
     }
 }
 
@@ -218,8 +253,10 @@ impl Ownership {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use futures_util::future::join_all;
     use std::cell::Cell;
+    use std::sync::atomic::AtomicU64;
     use tokio::time::{Instant, sleep};
 
     #[tokio::test]
@@ -242,6 +279,47 @@ mod tests {
         };
         join_all((0..300).map(|n| write(n % 5, n % 2))).await;
         assert!(begun.get() <= 4 * READS_MAX as u64, "{} reads", begun.get());
+    }
+
+    #[test]
+    fn no_thread_gets_the_result_of_a_read_that_began_too_early() {
+        const THREADS: usize = 4;
+        let (confirmations, begun) = (&Confirmations::new(THREADS), &AtomicU64::new(0));
+        let write_often = move |thread| async move {
+            for _ in 0..500 {
+                let too_early = begun.load(SeqCst);
+                let read = async {
+                    let number = begun.fetch_add(1, SeqCst);
+                    tokio::task::yield_now().await;
+                    Some(NodeId(number))
+                };
+                assert!(confirmations.share_on(thread, read).await >= Some(NodeId(too_early)));
+            }
+        };
+
+        std::thread::scope(|scope| {
+            for thread in 0..THREADS {
+                let runtime = threads::runtime().expect("a runtime");
+                scope.spawn(move || runtime.block_on(join_all([thread; 3].map(write_often))));
+            }
+        });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_reads_if_its_leader_is_cancelled_before_or_during_the_read() {
+        for has_begun in [false, true] {
+            let confirmations = Confirmations::new(2);
+            let mut leader = Box::pin(confirmations.share_on(0, std::future::pending()));
+            let mut follower = Box::pin(confirmations.share_on(1, async { Some(NodeId(7)) }));
+            assert_eq!(leader.as_mut().now_or_never(), None);
+            assert_eq!(follower.as_mut().now_or_never(), None);
+            if has_begun {
+                assert_eq!(leader.as_mut().now_or_never(), None);
+            }
+
+            drop(leader);
+            assert_eq!(timeout(TURN_WAIT_MAX, follower).await, Ok(Some(NodeId(7))));
+        }
     }
 
     #[tokio::test(start_paused = true)]
