@@ -7,7 +7,7 @@
 
 mod batch;
 mod contents;
-mod dump;
+pub(crate) mod dump;
 mod floors;
 mod increment;
 mod load;

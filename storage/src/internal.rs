@@ -9,6 +9,7 @@ pub mod resources;
 pub mod shares;
 pub mod workspaces;
 
+pub use crate::archive::dump::{CHUNK_BYTES, dump_in_chunks};
 pub use crate::archive::state::StateExt;
 pub use crate::cluster::internal::HostExt;
 pub use crate::embedded::internal::EmbeddedExt;

@@ -23,6 +23,7 @@ use drover_engine::{trueseal, weald};
 use drover_storage::RealmId;
 use drover_storage::archive::{Item, each_item};
 use drover_storage::blob::{Object, ObjectName};
+use drover_storage::internal::CHUNK_BYTES;
 use drover_storage::stream::Kind;
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -152,7 +153,14 @@ impl Export<'_> {
         let state = match records {
             Records::Store(store, source) => {
                 let workspace = self.subject.workspace.as_ref();
-                relay::read(store, source, workspace, &self.previous.state, &mut add)?
+                relay::read(
+                    store,
+                    source,
+                    workspace,
+                    &self.previous.state,
+                    CHUNK_BYTES,
+                    &mut add,
+                )?
             }
             Records::Streamed { incoming, .. } => incoming.read(&mut add)?,
             Records::Read { chunks, state, .. } => {

@@ -4,10 +4,11 @@ use drover_engine::internal::ReferencesExt as _;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::transfer::select;
-use drover_storage::archive::{Scope, Source, State, dump_since};
+use drover_storage::archive::{Scope, Source, State};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
+use drover_storage::internal::dump_in_chunks;
 use drover_storage::internal::frames;
 use drover_storage::{RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
@@ -44,11 +45,21 @@ pub(crate) fn read(
     source: Source,
     workspace: Option<&RealmId>,
     previous: &State,
+    chunk_bytes: usize,
     sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<Option<Vec<u8>>> {
     let failed = |error: StoreError| io::Error::other(error.explain(store));
     let Some(realm) = workspace else {
-        return dump_since(store, source, ledger_prefixes, Scope::All, previous, sink).map(Some);
+        return dump_in_chunks(
+            store,
+            source,
+            ledger_prefixes,
+            Scope::All,
+            previous,
+            chunk_bytes,
+            sink,
+        )
+        .map(Some);
     };
 
     let found = wait(|done| store.lookup(vec![realm_key(realm)], done)).map_err(failed)?;
@@ -58,12 +69,13 @@ pub(crate) fn read(
 
     // The dump calls this to list everything that the workspace has in the store.
     let selection = || select(store, realm).map_err(failed);
-    dump_since(
+    dump_in_chunks(
         store,
         source,
         ledger_prefixes,
         Scope::Realm(realm, &selection),
         previous,
+        chunk_bytes,
         sink,
     )
     .map(Some)

@@ -7,7 +7,7 @@ use crate::server::running::Running;
 use crate::server::snapshot::EXPORT_FOLDER;
 use drover_storage::RealmId;
 use drover_storage::archive::Source;
-use drover_storage::internal::{StateExt as _, frames};
+use drover_storage::internal::{CHUNK_BYTES, StateExt as _, frames};
 use std::fs::{self, File};
 use std::io;
 
@@ -38,7 +38,15 @@ pub(in crate::server) fn read_running(
     // previous backup had. For a full backup that size is 0.
     check_room(&folder, previous.control_bytes())?;
     let source = Source::Live(tempfile::tempfile_in(&folder)?);
-    let Some(state) = read(&*running.store, source, workspace, &previous, &mut sink)? else {
+    let Some(state) = read(
+        &*running.store,
+        source,
+        workspace,
+        &previous,
+        CHUNK_BYTES,
+        &mut sink,
+    )?
+    else {
         return Ok(None);
     };
 

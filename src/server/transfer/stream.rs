@@ -11,8 +11,8 @@ use bytes::Bytes;
 use drover_engine::internal::Incarnations;
 use drover_engine::weald::blob::References;
 use drover_storage::archive::{Source, State};
-use drover_storage::internal::StoreExt as _;
 use drover_storage::internal::pace::Pace;
+use drover_storage::internal::{CHUNK_BYTES, StoreExt as _};
 use drover_storage::{RealmId, StoreError};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
@@ -23,8 +23,10 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// The content type of the response.
 pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
-/// The most parts that wait for the command. A chunk has about 2 MiB.
-const QUEUED_PARTS_MAX: usize = 2;
+/// How much is read between two pauses. A client's commit may have to wait for one such step, for a core or for the disk.
+const STEP_BYTES: usize = 128 << 10;
+/// The most parts that wait for the command.
+const QUEUED_PARTS_MAX: usize = 16;
 /// How often a full queue is tried again. The sender polls so that it notices when the relay stops.
 const QUEUE_RETRY: Duration = Duration::from_millis(2);
 /// How long the command may take no data. A frozen store puts off erasure, so a hung command must not keep it for good.
@@ -36,7 +38,7 @@ const PACE: Pace = Pace::pausing(2).at_most_ms(50);
 mod tag {
     /// A [`Header`](super::Header) as JSON.
     pub(super) const HEADER: u8 = 0;
-    /// A chunk of the archive.
+    /// Whole items of the archive.
     pub(super) const CHUNK: u8 = 1;
     /// The encoded state after the archive.
     pub(super) const STATE: u8 = 2;
@@ -106,14 +108,23 @@ impl Sender {
 
         let mut step_began = Instant::now();
         let mut sink = |chunk: &[u8]| {
-            if !running.is_idle() {
-                PACE.pause_after(step_began.elapsed());
-            }
+            let step = step_began.elapsed();
             self.send(tag::CHUNK, chunk)?;
+            // The command gets the chunk during the pause. Otherwise the two sides would take two cores at once.
+            if !running.is_idle() {
+                PACE.pause_after(step);
+            }
             step_began = Instant::now();
             Ok(())
         };
-        let state = export::read(&*store, Source::Frozen, workspace, &previous, &mut sink)?;
+        let state = export::read(
+            &*store,
+            Source::Frozen,
+            workspace,
+            &previous,
+            STEP_BYTES,
+            &mut sink,
+        )?;
         drop(store);
 
         match state {
@@ -162,19 +173,30 @@ impl Incoming {
         Ok((serde_json::from_slice(&incoming.content)?, incoming))
     }
 
-    /// Passes each chunk to `sink`, and returns what [`export::read`] has returned in the relay.
+    /// Passes the chunks to `sink`, and returns what [`export::read`] has returned in the relay. They are joined to the
+    /// usual size, because an import syncs after each.
     pub(crate) fn read(
         mut self,
         sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Option<Vec<u8>>> {
+        let mut chunk = Vec::new();
         loop {
             match self.read_part()? {
-                tag::CHUNK => sink(&self.content)?,
-                tag::STATE => return Ok(Some(self.content)),
+                tag::CHUNK => chunk.extend_from_slice(&self.content),
+                tag::STATE => break,
                 tag::NO_SUCH_WORKSPACE => return Ok(None),
                 _ => return Err(io::ErrorKind::InvalidData.into()),
             }
+            if chunk.len() >= CHUNK_BYTES {
+                sink(&chunk)?;
+                chunk.clear();
+            }
         }
+
+        if !chunk.is_empty() {
+            sink(&chunk)?;
+        }
+        Ok(Some(self.content))
     }
 
     /// Reads the next part into `content`, and returns its tag.
@@ -225,6 +247,25 @@ mod tests {
     fn read(body: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let (_, incoming) = Incoming::open(io::Cursor::new(body.to_vec()))?;
         incoming.read(&mut |_| Ok(()))
+    }
+
+    #[test]
+    fn steps_are_joined_into_chunks_and_the_rest_is_kept() {
+        let step = encode(tag::CHUNK, &vec![7; STEP_BYTES]).unwrap();
+        let mut body = step.repeat(CHUNK_BYTES / STEP_BYTES + 1);
+        body.extend(encode(tag::STATE, &[]).unwrap());
+        let incoming = Incoming {
+            body: Box::new(io::Cursor::new(body)),
+            content: Vec::new(),
+        };
+
+        let mut lengths = Vec::new();
+        let mut sink = |chunk: &[u8]| {
+            lengths.push(chunk.len());
+            Ok(())
+        };
+        incoming.read(&mut sink).unwrap();
+        assert_eq!(lengths, [CHUNK_BYTES, STEP_BYTES]);
     }
 
     #[test]

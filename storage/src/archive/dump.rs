@@ -22,7 +22,7 @@ use std::io;
 pub(super) const PAGE_ITEMS: usize = 1024;
 const PAGE_BYTES: usize = 1 << 20;
 /// A chunk ends with the item that takes it past this size.
-const CHUNK_BYTES: usize = 2 << 20;
+pub const CHUNK_BYTES: usize = 2 << 20;
 /// The most attempts to read a realm's control records without a commit changing them meanwhile. After that the dump
 /// fails.
 const ATTEMPTS_MAX: usize = 1000;
@@ -75,6 +75,8 @@ pub enum Scope<'a> {
 /// Collects items into chunks.
 struct Chunks<'a, 't> {
     chunk: Vec<u8>,
+    /// The size at which `chunk` is full.
+    chunk_bytes: usize,
     sink: &'a mut dyn FnMut(&[u8]) -> io::Result<()>,
     tracker: Option<Tracker<'t>>,
     /// For an increment: the items that the previous archives lack, and that have not gone to the sink yet.
@@ -85,6 +87,7 @@ impl<'a, 't> Chunks<'a, 't> {
     fn new(sink: &'a mut dyn FnMut(&[u8]) -> io::Result<()>, tracker: Option<Tracker<'t>>) -> Self {
         Self {
             chunk: Vec::new(),
+            chunk_bytes: CHUNK_BYTES,
             sink,
             tracker,
             changed: Vec::new(),
@@ -109,7 +112,7 @@ impl<'a, 't> Chunks<'a, 't> {
     }
 
     fn flush_if_full(&mut self) -> io::Result<()> {
-        self.flush(CHUNK_BYTES)
+        self.flush(self.chunk_bytes)
     }
 
     fn flush_unless_empty(&mut self) -> io::Result<()> {
@@ -129,7 +132,7 @@ impl<'a, 't> Chunks<'a, 't> {
         let is_increment = self.tracker.as_ref().is_some_and(Tracker::is_increment);
         if !is_increment {
             (self.sink)(&self.chunk)?;
-        } else if self.changed.len() >= CHUNK_BYTES {
+        } else if self.changed.len() >= self.chunk_bytes {
             (self.sink)(&std::mem::take(&mut self.changed))?;
         }
         self.chunk.clear();
@@ -187,7 +190,25 @@ pub fn dump_since(
     previous: &State,
     sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
+    dump_in_chunks(store, source, independent, scope, previous, CHUNK_BYTES, sink)
+}
+
+/// Like [`dump_since`], with chunks of about `chunk_bytes`. It reads no more of a stream at a time, so a `sink` that
+/// pauses divides the work into steps of that size. Chunks that follow each other can be joined.
+///
+/// # Errors
+/// Those of the store, of `scope` and of `sink`.
+pub fn dump_in_chunks(
+    store: &dyn Store,
+    source: Source,
+    independent: Independent,
+    scope: Scope<'_>,
+    previous: &State,
+    chunk_bytes: usize,
+    sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
     let mut out = Chunks::new(sink, Some(Tracker::new(previous, independent)));
+    out.chunk_bytes = chunk_bytes;
     write(store, source, independent, scope, &mut out)?;
 
     let state = match out.tracker.take() {
@@ -523,17 +544,18 @@ fn write_rest_of_stream(
         return Ok(usage_bytes);
     }
 
+    let bytes_max = PAGE_BYTES.min(out.chunk_bytes);
     let mut from = written.map_or(0, |last| last + 1);
     loop {
         let page = wait_io(store, |done| {
-            store.read(stream, from, PAGE_ITEMS, PAGE_BYTES, done)
+            store.read(stream, from, PAGE_ITEMS, bytes_max, done)
         })?;
         let Some(last) = page.last() else { break };
         let index = wait_io(store, |done| store.index(stream, from, page.len(), done))?;
 
         let page_bytes: usize = page.iter().map(|record| record.bytes.len()).sum();
         // Once reading has begun, it goes on to the stream's current end. Only a page that is not full shows that end.
-        let mut is_end = last.seq >= head && page.len() < PAGE_ITEMS && page_bytes < PAGE_BYTES;
+        let mut is_end = last.seq >= head && page.len() < PAGE_ITEMS && page_bytes < bytes_max;
         for record in &page {
             let Ok(at) = index.binary_search_by_key(&record.seq, |entry| entry.seq) else {
                 // The record was deleted between the read of the page and the read of the index. A record that

@@ -92,12 +92,10 @@ impl FrozenLog {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<Record>, StoreError> {
-        let (records, ahead) = self
+        // Reading ahead would keep the disk busy during the pauses that a backup makes for the clients.
+        let (records, _ahead) = self
             .reader
             .ask(|reader| reader.read(stream, from, records_max, bytes_max))?;
-        if let Some(ahead) = ahead {
-            ahead.request();
-        }
         Ok(records)
     }
 
