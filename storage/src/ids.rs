@@ -2,8 +2,8 @@
 //! (docs/internals/duplicates.md).
 //!
 //! A long stream has a folder of *runs*, which are immutable tables of id prefixes and numbers. A [`Summary`] lists
-//! them. The caller keeps it and passes it with each [`Job`], so nothing is kept here for a stream. The files are never
-//! synced, and may be deleted at any time: every read is checked, and the caller rebuilds them from the store.
+//! them. The caller keeps it and passes it with each [`Job`], so nothing is kept here for a stream. The files are not
+//! durable, and may be deleted at any time: every read is checked, and the caller rebuilds them from the store.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -2,6 +2,7 @@
 
 use crate::embedded::Embedded;
 use crate::folder::Space;
+use crate::internal::pace::{Pace, PacedFile};
 use crate::stream::{Kind, Stream};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -10,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// The space that id files leave free. It exceeds the store's reserve, so that they stop growing before the store does.
 const RESERVE_BYTES: u64 = Embedded::RESERVE_BYTES + (64 << 20);
+/// A file of at least this length is a [`LongFile`], and is synced in steps of this size.
+const SYNC_BYTES: usize = 1 << 20;
 
 /// A place for id files. Nothing has to be durable.
 pub trait Disk: Send + Sync {
@@ -64,7 +67,11 @@ impl Disk for Folder {
 
         ensure_folder(&self.of_first_byte(stream.key[0]))?;
         ensure_folder(&self.of_stream(stream))?;
-        Ok(Box::new(File::create_new(self.of_file(stream, name))?))
+        let file = File::create_new(self.of_file(stream, name))?;
+        if bytes < SYNC_BYTES as u64 {
+            return Ok(Box::new(file));
+        }
+        Ok(Box::new(LongFile(PacedFile::new(file))))
     }
 
     fn open(&self, stream: Stream, name: u64) -> io::Result<Box<dyn Readable>> {
@@ -94,6 +101,20 @@ impl Disk for Folder {
                 key: blake3::Hash::from_hex(key).ok()?.into(),
             })
         })
+    }
+}
+
+/// A file that is synced as it is written. The kernel would otherwise write back all such files at once, and commits would
+/// wait behind them. The short files of a busy stream need no sync, since they are merged before the kernel writes them.
+struct LongFile(PacedFile);
+
+impl Write for LongFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes, SYNC_BYTES, Pace::FULL_SPEED)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.file.sync_data()
     }
 }
 

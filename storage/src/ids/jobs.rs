@@ -228,7 +228,8 @@ impl Files {
         merge(&new, &mut merged, pairs.div_ceil(MERGE_STEP_PAIRS), &mut writer)?;
         summary.runs.push(writer.finish().map_err(unwritable)?);
         summary.cover(entries);
-        file.write_all(&summary.encode()).map_err(unwritable)
+        file.write_all(&summary.encode()).map_err(unwritable)?;
+        file.flush().map_err(unwritable)
     }
 
     fn reader(&self, stream: Stream, run: Run) -> Result<Reader, Fault> {
