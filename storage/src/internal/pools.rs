@@ -13,6 +13,8 @@ const OPEN_FILES_PER_SHARD: usize = 256;
 /// The open files that the database threads and the link threads need for one shard: their event loops, the links'
 /// sockets, and a connection to each of about five nodes of the database.
 const NODE_FILES_PER_SHARD: usize = 16;
+/// The same for the embedded store: the segments that its writers fill, prepare and seal, and their indexes.
+const LOG_FILES_PER_SHARD: usize = 3;
 /// The memory that allows one more thread to hash invite codes. Together, they then use less than a sixth of it.
 const MEMORY_BYTES_PER_HASHER: usize = 128 << 20;
 
@@ -31,6 +33,8 @@ pub struct Pools {
     pub(crate) log_writers: usize,
     /// The threads that seal the writers' full segments. Without its pauses, one keeps up with about twenty shards.
     pub(crate) log_sealers: usize,
+    /// The open files that the writers and the sealers need beyond the relay's fixed reserve.
+    pub log_files: usize,
     /// The threads that search the id files. They mostly wait, if those are not in the page cache.
     pub(crate) id_readers: usize,
     /// The threads that write the id files. With two, one long merge does not hold up all other streams.
@@ -80,6 +84,7 @@ impl Pools {
         Self {
             log_writers: shards_with_files.div_ceil(2).clamp(1, WRITERS_MAX),
             log_sealers: shards.div_ceil(8).max(1),
+            log_files: LOG_FILES_PER_SHARD * shards_with_files.saturating_sub(FEW_SHARDS),
             id_readers: (shards / 2).max(2),
             id_writers: (shards / 2).max(2),
             log_readers: shards.max(2),
@@ -118,6 +123,7 @@ mod tests {
         let confined = Pools::within(scarce, 192);
         assert_eq!(confined.database_threads, FEW_SHARDS);
         assert_eq!(confined.node_files, 0);
+        assert_eq!(confined.log_files, 0);
         assert!(confined.code_hashers * (19 << 20) < scarce.memory_bytes / 4);
     }
 }

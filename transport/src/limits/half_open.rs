@@ -150,10 +150,11 @@ pub fn descriptors_of_shards_min(shards: usize) -> u64 {
 
 /// The most descriptors that the shards and the pools use beyond [`DESCRIPTORS_RESERVED`].
 pub fn descriptors_of_threads(shards: usize, has_database: bool) -> u64 {
+    let pools = Pools::for_shards(shards);
     let of_pools = if has_database {
-        Pools::for_shards(shards).node_files
+        pools.node_files
     } else {
-        0
+        pools.log_files
     };
     descriptors_of_shards(shards) + of_pools as u64
 }
