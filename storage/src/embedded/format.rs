@@ -476,6 +476,19 @@ mod tests {
     }
 
     #[test]
+    fn asking_whether_a_store_is_locked_keeps_nobody_from_locking_it() {
+        let folder = tempfile::tempdir().expect("temporary folder");
+        let folder = folder.path();
+        std::thread::scope(|scope| {
+            let asker = scope.spawn(|| (0..5000).for_each(|_| _ = is_locked(folder)));
+            while !asker.is_finished() {
+                let _held = lock(folder).expect("nobody holds the lock");
+                assert!(matches!(lock(folder), Err(OpenError::Locked(_))));
+            }
+        });
+    }
+
+    #[test]
     fn migration_runs_each_step_once_and_records_it() {
         fn first(folder: &Path, _: &Format) -> Result<(), OpenError> {
             fs::write(folder.join("step"), "1").map_err(|e| io(folder, e))
