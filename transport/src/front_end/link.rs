@@ -1,8 +1,8 @@
 //! The links between the nodes of a cluster (docs/internals/cluster.md): QUIC connections on which both ends prove a key derived from
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
-//! QUIC runs on dedicated *link threads*, not on the shards, and each link thread dials every member. The first link
-//! thread also makes the calls (requests to another node that get one reply). A shard exchanges at
+//! QUIC runs on dedicated *link threads*, not on the shards, and each link thread dials every member. It carries
+//! its shards' forwarded connections and their calls (requests to another node that get one reply). A shard exchanges at
 //! most one batch per turn with each link thread.
 //!
 //! | Module | Thread | Contents |
@@ -173,7 +173,10 @@ impl Link {
         let get = |counter: &AtomicU64| counter.load(Relaxed);
 
         LinkMetrics {
-            links: lock(&self.0.peers)
+            links: self
+                .0
+                .peers
+                .load()
                 .keys()
                 .filter(|(id, thread)| *thread == 0 && Some(*id) != me)
                 .count() as u64,
@@ -278,7 +281,7 @@ impl Peers for LinkThreads {
     }
 
     fn reaches(&self, node: NodeId) -> bool {
-        lock(&self.state.peers).contains_key(&(node, 0))
+        self.state.peers.load().contains_key(&(node, 0))
     }
 
     fn guests(&self) -> u64 {

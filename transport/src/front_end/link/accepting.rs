@@ -480,6 +480,7 @@ impl Forwarder for Accepting {
     fn call(&mut self, ticket: Ticket, to: Destination, request: Bytes) {
         self.messages += 1;
         self.commands.push(Command::Call {
+            thread: self.state.thread_of(self.shard),
             shard: self.shard,
             ticket,
             to,

@@ -1,8 +1,10 @@
-//! Tracks the calls (requests to another node) that this node's shards have made, until each has ended with exactly one
-//! reply or error.
+//! Tracks the calls (requests to another node) that a link thread's shards have made, until each has ended with exactly
+//! one reply or error.
 //!
 //! A shard's calls for one slot must arrive in order. They share a stream, so only a retry could reorder them. A declined
 //! call is therefore sent again only if every later one was declined too, and fails if one of them may have arrived.
+//!
+//! While a thread has no link of its own to a node, its calls go over the first thread's, which passes their answers on.
 
 use super::CALL_BYTES_MAX;
 use super::record::Record;
@@ -12,6 +14,8 @@ use drover_engine::core::{CallError, Destination, Ticket};
 use drover_storage::cluster::{NodeId, Slot};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// A call without a reply after this long has an unknown outcome. It leaves the callee time for a slow database.
@@ -26,6 +30,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_MAX: usize = 128 << 20;
 /// An allowance, in bytes, for the bookkeeping of one open call.
 const CALL_COST: usize = 512;
+/// The difference between the ids of a thread's calls. The remainder of an id is the thread's index.
+const ID_STEP: u64 = 1 << 16;
+
+/// The index of the thread that has made the call with this id.
+pub(super) fn thread_of_call(id: u64) -> usize {
+    (id % ID_STEP) as usize
+}
 
 /// Identifies a queue of calls that must keep their order: the calls of one shard to one slot or node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -47,8 +58,8 @@ struct Call {
     began: Instant,
     /// The call is not sent before this time.
     due: Instant,
-    /// The stable id of the QUIC connection that the call was last sent on. It matters only in `sent`.
-    link: usize,
+    /// The link that the call was last sent on.
+    link: Option<Arc<Peer>>,
 }
 
 /// The open calls of one [`QueueKey`], by id.
@@ -69,20 +80,25 @@ pub(super) struct Outcome {
     pub(super) reply: Result<Bytes, CallError>,
 }
 
-/// The unanswered calls that this node's shards have made to other nodes.
+/// The unanswered calls that one link thread's shards have made to other nodes.
 #[derive(Default)]
 pub(super) struct Calls {
     queues: HashMap<QueueKey, Queue>,
     /// For the id of each open call, the key of the entry of `queues` that holds it.
     keys: HashMap<u64, QueueKey>,
     last_id: u64,
-    /// The size of the open calls as it counts against [`BYTES_MAX`], by protocol number.
-    bytes: HashMap<u8, usize>,
     /// The replies and errors that the shards have yet to be given. This must be drained after every use of `Calls`.
     pub(super) outcomes: Vec<Outcome>,
 }
 
 impl Calls {
+    pub(super) fn of_thread(thread: usize) -> Self {
+        Self {
+            last_id: thread as u64,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -99,8 +115,9 @@ impl Calls {
         count(&state.counters.calls, 1);
 
         // Each protocol has its own limit, so that a flood in one cannot stop the calls of another.
-        let bytes = self.bytes.entry(ticket.protocol().0).or_default();
-        if request.len() > CALL_BYTES_MAX || *bytes + request.len() + CALL_COST > BYTES_MAX {
+        let bytes = &state.call_bytes[usize::from(ticket.protocol().0)];
+        let add = |bytes| Some(bytes + request.len() + CALL_COST).filter(|sum| *sum <= BYTES_MAX);
+        if request.len() > CALL_BYTES_MAX || bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
             self.outcomes.push(Outcome {
                 shard,
                 ticket,
@@ -114,8 +131,7 @@ impl Calls {
             Destination::Node(node) => Callee::Node(node),
         };
         let key = QueueKey { shard, callee };
-        *bytes += request.len() + CALL_COST;
-        self.last_id += 1;
+        self.last_id += ID_STEP;
         self.keys.insert(self.last_id, key);
 
         let now = Instant::now();
@@ -125,8 +141,7 @@ impl Calls {
             request,
             began: now,
             due: now,
-            // A placeholder until the call is sent.
-            link: 0,
+            link: None,
         };
         self.queues
             .entry(key)
@@ -146,7 +161,7 @@ impl Calls {
         let mut call = queue.sent.remove(&id)?;
 
         match reply {
-            Some(reply) => self.finish(key, id, &call, Ok(reply)),
+            Some(reply) => self.finish(state, key, id, &call, Ok(reply)),
             None => {
                 call.due = now + RETRY_PAUSE;
                 queue.waiting.insert(id, call);
@@ -157,16 +172,16 @@ impl Calls {
     }
 
     /// Ends the calls that wait for a reply on a link that is gone.
-    pub(super) fn link_lost(&mut self, peer: &Peer) {
-        let link = peer.connection.stable_id();
+    pub(super) fn link_lost(&mut self, state: &State, peer: &Arc<Peer>) {
+        let is_lost = |call: &Call| call.link.as_ref().is_some_and(|link| Arc::ptr_eq(link, peer));
         let mut lost = Vec::new();
         for (key, queue) in &mut self.queues {
-            let calls = queue.sent.extract_if(.., |_, call| call.link == link);
+            let calls = queue.sent.extract_if(.., |_, call| is_lost(call));
             lost.extend(calls.map(|(id, call)| (*key, id, call)));
         }
 
         for (key, id, call) in lost {
-            self.finish(key, id, &call, Err(CallError::Unknown));
+            self.finish(state, key, id, &call, Err(CallError::Unknown));
         }
     }
 
@@ -180,9 +195,17 @@ impl Calls {
     }
 
     /// Records the outcome of a call that has been taken out of its queue.
-    fn finish(&mut self, key: QueueKey, id: u64, call: &Call, result: Result<Bytes, CallError>) {
+    fn finish(
+        &mut self,
+        state: &State,
+        key: QueueKey,
+        id: u64,
+        call: &Call,
+        result: Result<Bytes, CallError>,
+    ) {
         self.keys.remove(&id);
-        *self.bytes.entry(call.ticket.protocol().0).or_default() -= call.request.len() + CALL_COST;
+        let bytes = &state.call_bytes[usize::from(call.ticket.protocol().0)];
+        bytes.fetch_sub(call.request.len() + CALL_COST, Relaxed);
 
         let may_have_arrived = result != Err(CallError::NotDelivered);
         if may_have_arrived && let Some(queue) = self.queues.get_mut(&key) {
@@ -206,7 +229,7 @@ impl Calls {
                 .filter(|call| now >= call.get().began + TIMEOUT)
             {
                 let (id, call) = oldest.remove_entry();
-                self.finish(key, id, &call, Err(CallError::Unknown));
+                self.finish(state, key, id, &call, Err(CallError::Unknown));
                 continue;
             }
 
@@ -220,7 +243,7 @@ impl Calls {
             // Once a later call may have reached the other node, sending this one would reorder them.
             if id < queue.arrived || now >= next.get().began + RETRY_FOR {
                 let call = next.remove();
-                self.finish(key, id, &call, Err(CallError::NotDelivered));
+                self.finish(state, key, id, &call, Err(CallError::NotDelivered));
                 continue;
             }
 
@@ -230,10 +253,18 @@ impl Calls {
             if is_overtaken || now < next.get().due {
                 return;
             }
-            // The first link thread makes all calls.
-            let link_thread = 0;
-            let Some((peer, target)) = state.route(next.get().to, link_thread) else {
+            let Some((peer, target)) = state.route(next.get().to, thread_of_call(id)) else {
                 return;
+            };
+            // Over another link to the same node, this call could overtake an unanswered one. So it follows that.
+            let node = |peer: &Peer| peer.connection.remote_address();
+            let peer = match queue
+                .sent
+                .last_key_value()
+                .and_then(|(_, last)| last.link.as_ref())
+            {
+                Some(used) if node(used) == node(&peer) => used.clone(),
+                _ => peer,
             };
 
             let mut call = next.remove();
@@ -245,7 +276,7 @@ impl Calls {
             };
             // A failure can be ignored: it means that the link has just ended, and `link_lost` will then end the call.
             let _ = peer.control.send(record.encode());
-            call.link = peer.connection.stable_id();
+            call.link = Some(peer);
             queue.sent.insert(id, call);
         }
     }

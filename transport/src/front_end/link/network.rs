@@ -1,7 +1,7 @@
 //! A link thread. It carries out the shards' commands, keeps a link to every member of the cluster, and serves some of
 //! the links that the other members dial.
 
-use super::calls::{Calls, Outcome};
+use super::calls::{Calls, Outcome, thread_of_call};
 use super::keys::{HANDSHAKES_MAX, STREAMS_AT_FIRST};
 use super::owning::GuestNotice;
 use super::pipe::{Datagrams, INDEX_BYTES};
@@ -13,7 +13,7 @@ use crate::front_end::accept::Shards;
 use bytes::Bytes;
 use drover_storage::cluster::{NodeId, View};
 use quinn::{Connection, ConnectionError, Endpoint, Incoming, SendStream};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
@@ -52,12 +52,13 @@ const OTHER_NODE: u8 = 2;
 pub(super) struct Network {
     pub(super) state: Arc<State>,
     pub(super) thread: usize,
+    shards: usize,
     runtime: Handle,
     /// The endpoint of the socket that all threads have in common.
     endpoint: Endpoint,
     own_endpoints: Option<ThreadEndpoints>,
     /// The notices that have not been posted yet, by shard.
-    notices: Box<[Mutex<Notices>]>,
+    notices: Mutex<BTreeMap<usize, Notices>>,
     has_notices: Notify,
     calls: Mutex<Calls>,
     has_calls: Notify,
@@ -93,12 +94,13 @@ impl Network {
         Arc::new(Self {
             state,
             thread,
+            shards,
             runtime: Handle::current(),
             endpoint,
             own_endpoints,
-            notices: (0..shards).map(|_| Mutex::default()).collect(),
+            notices: Mutex::default(),
             has_notices: Notify::new(),
-            calls: Mutex::default(),
+            calls: Mutex::new(Calls::of_thread(thread)),
             has_calls: Notify::new(),
         })
     }
@@ -114,10 +116,9 @@ impl Network {
         let runtime = &self.runtime;
         runtime.spawn(self.clone().post_notices(shards, multiplexer));
         runtime.spawn(self.clone().follow_views());
+        runtime.spawn(self.clone().retry_calls());
 
         if self.thread == 0 {
-            // Only the first thread makes calls, so the other threads' `calls` stay empty.
-            runtime.spawn(self.clone().retry_calls());
             runtime.spawn(Self::accept_links(
                 self.endpoint.clone(),
                 threads.to_vec(),
@@ -169,9 +170,14 @@ impl Network {
                         ticket,
                         to,
                         request,
+                        ..
                     } => {
                         self.with_calls(|calls| calls.start(&self.state, shard, ticket, to, request));
                         self.has_calls.notify_one();
+                    }
+                    Command::Answered { id, reply, .. } => self.take_answer(id, reply),
+                    Command::LinkLost { peer, .. } => {
+                        self.with_calls(|calls| calls.link_lost(&self.state, &peer))
                     }
                     // A request made with `Link::call`, which gets a stream of its own.
                     Command::Request { to, request, done } => {
@@ -199,12 +205,12 @@ impl Network {
     /// the cluster, also asks the membership to read the map again.
     pub(super) fn shard_of(&self, target: Target) -> usize {
         self.state.note_version(target.version);
-        (target.shard_key % self.notices.len() as u64) as usize
+        (target.shard_key % self.shards as u64) as usize
     }
 
     /// Queues a notice for a shard.
     pub(super) fn notify(&self, shard: usize, add: impl FnOnce(&mut Notices)) {
-        add(&mut lock(&self.notices[shard]));
+        add(lock(&self.notices).entry(shard).or_default());
         self.has_notices.notify_one();
     }
 
@@ -213,8 +219,8 @@ impl Network {
     async fn post_notices(self: Arc<Self>, shards: Arc<dyn Shards + Send + Sync>, multiplexer: u8) {
         loop {
             self.has_notices.notified().await;
-            for (shard, notices) in self.notices.iter().enumerate() {
-                let Notices { accepting, owning } = mem::take(&mut *lock(notices));
+            let notices = mem::take(&mut *lock(&self.notices));
+            for (shard, Notices { accepting, owning }) in notices {
                 if !accepting.is_empty() {
                     shards.post_to_forwarder(shard, Box::new(accepting));
                 }
@@ -238,6 +244,17 @@ impl Network {
             });
         }
         result
+    }
+
+    /// Gives a call's answer to the thread that has made the call.
+    fn take_answer(&self, id: u64, reply: Option<Bytes>) {
+        let thread = thread_of_call(id);
+        if thread == self.thread {
+            self.with_calls(|calls| calls.answered(&self.state, id, reply));
+        } else if thread < self.state.threads() {
+            self.state
+                .submit(&mut vec![Command::Answered { thread, id, reply }]);
+        }
     }
 
     async fn retry_calls(self: Arc<Self>) {
@@ -264,7 +281,7 @@ impl Network {
                     } else if self.thread == 0 {
                         self.own_address()?
                     } else {
-                        // A node dials itself because a call may be addressed to it. Only the first thread makes calls.
+                        // A node dials itself because a call may be addressed to it. That is rare, so one link is enough.
                         return None;
                     };
                     Some((view.me, member.id, address))
@@ -332,7 +349,7 @@ impl Network {
             return attempt(&self.endpoint).await;
         };
 
-        let has_first_link = || lock(&self.state.peers).contains_key(&(to, 0));
+        let has_first_link = || self.state.peers.load().contains_key(&(to, 0));
         let had_first_link = has_first_link();
         let dialled = attempt(&own.dialling).await;
         // If the first thread has had its link all along, a firewall may pass only packets between the nodes' ports.
@@ -388,7 +405,8 @@ impl Network {
     /// its replies and datagrams until it ends.
     async fn use_link(&self, node: NodeId, connection: &Connection, send: SendStream, mut reader: Reader) {
         let (peer, outgoing) = new_peer(connection);
-        lock(&self.state.peers).insert((node, self.thread), peer.clone());
+        self.state
+            .change_peers(|peers| drop(peers.insert((node, self.thread), peer.clone())));
         let _linked = Linked {
             network: self,
             peer: &peer,
@@ -406,7 +424,7 @@ impl Network {
                     }
                     _ => return,
                 };
-                self.with_calls(|calls| calls.answered(&self.state, id, reply));
+                self.take_answer(id, reply);
             }
         };
 
@@ -434,10 +452,12 @@ impl Network {
 
                 // Choose the thread with the fewest links of this peer, and among those the one with the fewest links.
                 // A tie goes to the last thread rather than the first, which also reads the socket.
+                // But if the others have sockets of their own, their links arrive there, and the first would have none.
                 let from = incoming.remote_address();
                 let load = |network: &&Arc<Self>| {
                     let own = links.iter().filter(|link| link.thread == network.thread);
-                    (own.clone().filter(|link| link.from == from).count(), own.count())
+                    let of_peer = own.clone().filter(|link| link.from == from).count();
+                    (of_peer, network.own_endpoints.is_some(), own.count())
                 };
                 let network = threads.iter().rev().min_by_key(load).unwrap_or(&threads[0]);
 
@@ -598,12 +618,21 @@ struct Linked<'a> {
 
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
-        lock(&self.network.state.peers).retain(|_, peer| !Arc::ptr_eq(peer, self.peer));
+        let state = &self.network.state;
+        state.change_peers(|peers| peers.retain(|_, peer| !Arc::ptr_eq(peer, self.peer)));
         // If the peer has closed the connection, closing it again would replace the peer's close reason.
         if self.peer.connection.close_reason().is_none() {
             self.peer.connection.close(CLOSED.into(), b"");
         }
-        self.network.with_calls(|calls| calls.link_lost(self.peer));
+
+        self.network.with_calls(|calls| calls.link_lost(state, self.peer));
+        if self.network.thread == 0 {
+            let lost = |thread| Command::LinkLost {
+                thread,
+                peer: self.peer.clone(),
+            };
+            state.submit(&mut (1..state.threads()).map(lost).collect());
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 use super::pipe::{Datagrams, Inbox};
 use super::record::Target;
 use crate::front_end::forwarder::Forwarding;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use drover_engine::core::{CallError, Destination, Protocol, Ticket};
@@ -65,10 +66,22 @@ pub(super) enum Command {
     },
     /// Sends a shard's request to another node. The reply goes back to the local shard with the index `shard`.
     Call {
+        thread: usize,
         shard: usize,
         ticket: Ticket,
         to: Destination,
         request: Bytes,
+    },
+    /// Passes on the answer to a call that `thread` has sent over the first thread's link.
+    Answered {
+        thread: usize,
+        id: u64,
+        reply: Option<Bytes>,
+    },
+    /// Tells `thread` that a link of the first thread has ended.
+    LinkLost {
+        thread: usize,
+        peer: Arc<Peer>,
     },
     /// Sends a request of `Link::call` to another node. There, no shard sees it: that node's `Handler` answers.
     Request {
@@ -80,12 +93,15 @@ pub(super) enum Command {
 }
 
 impl Command {
-    /// The index of the thread that carries out the command: the one that has its stream, or else the first.
+    /// The index of the thread that carries out the command: the one that has its stream or call, or else the first.
     fn thread(&self) -> usize {
         match self {
             Self::Forward { inbox, .. } | Self::Datagram { inbox, .. } => inbox.thread,
-            Self::Write { thread, .. } => *thread,
-            Self::Call { .. } | Self::Request { .. } | Self::Stop => 0,
+            Self::Write { thread, .. }
+            | Self::Call { thread, .. }
+            | Self::Answered { thread, .. }
+            | Self::LinkLost { thread, .. } => *thread,
+            Self::Request { .. } | Self::Stop => 0,
         }
     }
 }
@@ -158,6 +174,9 @@ struct LastRefresh {
     at: Option<Instant>,
 }
 
+/// Links by the dialled node and the index of the link thread.
+type DialledLinks = HashMap<(NodeId, usize), Arc<Peer>>;
+
 /// A node's links.
 pub(super) struct State {
     pub(super) seeds: Vec<[u8; 32]>,
@@ -169,11 +188,13 @@ pub(super) struct State {
     /// The senders of the other threads' commands. Their number is known only once the listener is bound.
     further_commands: OnceLock<Vec<UnboundedSender<Vec<Command>>>>,
     pub(super) view: watch::Sender<Option<Arc<View>>>,
-    /// The working links that this node has dialled, keyed by the dialled node and the index of the link thread.
+    /// The working links that this node has dialled. Every call reads them, so they have no lock.
     ///
     /// One link leads to this node itself. The node may become a slot's owner while it retries a request or a forwarded
     /// connection for that slot, and with this link the retry needs no special case.
-    pub(super) peers: Mutex<HashMap<(NodeId, usize), Arc<Peer>>>,
+    pub(super) peers: ArcSwap<DialledLinks>,
+    /// The size of all threads' unanswered calls, by protocol number.
+    pub(super) call_bytes: [AtomicUsize; 1 << u8::BITS],
     pub(super) membership: Mutex<Option<Arc<dyn Membership>>>,
     pub(super) handler: Mutex<Option<Handler>>,
     pub(super) counters: Counters,
@@ -193,7 +214,8 @@ impl State {
             first_receiver: Mutex::new(Some(first_receiver)),
             further_commands: OnceLock::new(),
             view: watch::Sender::new(None),
-            peers: Mutex::default(),
+            peers: ArcSwap::default(),
+            call_bytes: std::array::from_fn(|_| AtomicUsize::new(0)),
             membership: Mutex::default(),
             handler: Mutex::default(),
             counters: Counters::default(),
@@ -221,7 +243,20 @@ impl State {
 
     /// The index of the thread that carries what a shard forwards.
     pub(super) fn thread_of(&self, shard: usize) -> usize {
-        shard % (1 + self.further_commands.get().map_or(0, Vec::len))
+        shard % self.threads()
+    }
+
+    pub(super) fn threads(&self) -> usize {
+        1 + self.further_commands.get().map_or(0, Vec::len)
+    }
+
+    /// Changes [`Self::peers`]. If another thread does so at the same time, `change` runs again.
+    pub(super) fn change_peers(&self, change: impl Fn(&mut DialledLinks)) {
+        self.peers.rcu(|peers| {
+            let mut peers = DialledLinks::clone(peers);
+            change(&mut peers);
+            peers
+        });
     }
 
     /// Passes a shard's commands to the link's threads.
@@ -257,7 +292,7 @@ impl State {
         };
 
         let peer = node.and_then(|node| {
-            let peers = lock(&self.peers);
+            let peers = self.peers.load();
             peers.get(&(node, thread)).or(peers.get(&(node, 0))).cloned()
         });
         if peer.is_none() {

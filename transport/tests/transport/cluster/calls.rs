@@ -18,6 +18,38 @@ fn calls_reach_the_slots_shard_in_order() {
     }
 }
 
+/// Only the first thread has a link to its own node, so the owner's other threads have to use that.
+#[test]
+fn all_threads_of_a_large_node_make_calls_over_their_own_link_or_the_first() {
+    let (first, owner) = (Node::large(1), Node::large(2));
+    form(&[&first, &owner]);
+    for node in [&first, &owner].repeat(10) {
+        let mut client = node.connect();
+        client.send("calls 0 20");
+        for number in 0..20 {
+            assert_eq!(owner.logged("called "), number.to_string());
+            assert_eq!(client.text(), format!("{number} 2.0"));
+        }
+    }
+}
+
+#[test]
+fn the_end_of_the_first_threads_link_ends_the_calls_of_the_others() {
+    let (node, other) = (Node::large(1), Node::new(2));
+    form(&[&other, &node]);
+    let mut clients = Vec::from_iter((0..10).map(|_| node.connect()));
+    for client in &mut clients {
+        client.send("unanswered 0");
+        node.logged("called");
+    }
+
+    // A node that is no member has no links, not even to itself.
+    node.follow(&map(2, &[&other], &other));
+    for client in &mut clients {
+        assert_eq!(client.text(), "0 Unknown");
+    }
+}
+
 /// The former owner declines instead of forwarding, and the sender asks for the newer map.
 #[test]
 fn a_stale_map_is_refreshed_and_the_retries_keep_their_order() {
