@@ -65,8 +65,12 @@ pub(crate) struct Division {
 pub(crate) struct ThreadTime {
     /// The position of the thread's process among those that are measured as one.
     pub(crate) process: usize,
+    /// The thread's folder in `/proc`, which identifies it.
+    pub(crate) dir: PathBuf,
     pub(crate) name: String,
     pub(crate) ran_ns: u64,
+    /// The part of `ran_ns` that it would have worked without a load too, or 0 if that was not measured.
+    pub(crate) background_ns: u64,
 }
 
 impl Process {
@@ -179,8 +183,10 @@ impl Process {
             let process = self.proc_dirs().iter().position(|parent| dir.starts_with(parent));
             division.threads.push(ThreadTime {
                 process: process.unwrap_or(0),
+                dir,
                 name,
                 ran_ns,
+                background_ns: 0,
             });
         }
         Ok((now.since(mark), division))

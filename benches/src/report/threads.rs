@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 pub(super) const LEGEND: &str = "The ceiling is an estimate of how many busy shards would fill a shared \
     thread or pool, with the pools of that row's relay. \"Low\" counts the shards' work at its lowest cost in any row, and \
     \"busiest\" assumes that no thread can pass work to another. \
-    Waits for locks, the disk and the database are not counted.";
+    Waits for locks, the disk and the database are not counted, nor is the work of an idle relay.";
 
 /// A kind of thread gets a column if it has this share of the CPU time in some row.
 const SHOWN_PERCENT_MIN: f64 = 0.5;

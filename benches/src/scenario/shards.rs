@@ -126,8 +126,10 @@ fn forwarding(args: &Options) -> Result<Vec<Row>, Error> {
 fn run_loads(args: &Options, owner: &Relay, forwarder: Option<&Relay>) -> Result<Vec<Row>, Error> {
     let mut server = Process::new(owner.pid())?;
     let shards = server.shards()?;
+    let args = &mut args.clone();
     if let Some(forwarder) = forwarder {
         server = server.with(forwarder.pid());
+        loads::spread_over_links(args, shards);
     }
 
     let target_of = |relay: &Relay| Target::parse(&relay.url)?.over(args.transport()).tuned(args);
@@ -145,11 +147,13 @@ fn run_loads(args: &Options, owner: &Relay, forwarder: Option<&Relay>) -> Result
         })
     })?;
 
+    let at_rest = loads::rest(args, &server)?;
     let names_a_load = LOADS.iter().any(|load| args.parts.contains(&load.part));
     keeping(args, |rows| {
         for load in &LOADS {
             if !names_a_load || args.parts.contains(&load.part) {
-                let run = (load.measure)(args, &server, &benches)?;
+                let mut run = (load.measure)(args, &server, &benches)?;
+                ceiling::note_background(&mut run, &at_rest);
                 rows.push(row(load.name, load.what.into(), vec![run]));
             }
         }

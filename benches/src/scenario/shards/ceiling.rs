@@ -9,6 +9,8 @@
 //! - The [`OVERFLOWING`] pools leave most work to their first threads while those keep up. Their ceiling is therefore
 //!   that of the whole pool. `ceiling_busiest_shards` makes no such allowance.
 //!
+//! What a thread does without any load, such as a node's heartbeat, is left out, because more load does not add to it.
+//!
 //! A thread that works in batches gets cheaper as it gets busier, so its true ceiling is higher. That is not
 //! extrapolated, but `shared_cpu_us` shows it from one number of shards to the next.
 
@@ -29,14 +31,29 @@ const COMPANIONS: [&str; 2] = ["cql", "link"];
 #[derive(Clone, Copy, Default)]
 struct Pool {
     threads: usize,
+    /// Their whole time. The other times are without background work.
+    whole_ns: u64,
     ran_ns: u64,
     busiest_ns: u64,
+}
+
+/// Notes how much of each thread's time in `run` was background work, by what it did `at_rest`.
+pub(super) fn note_background(run: &mut MeasuredRun, at_rest: &MeasuredRun) {
+    let scale = run.elapsed_ns as f64 / at_rest.elapsed_ns as f64;
+    for thread in &mut run.division.threads {
+        if let Some(resting) = at_rest.division.threads.iter().find(|it| it.dir == thread.dir) {
+            thread.background_ns = thread.ran_ns.min((resting.ran_ns as f64 * scale) as u64);
+        }
+    }
 }
 
 /// Adds the shares and ceilings to the rows of one load, which differ in their number of shards.
 pub(super) fn add_figures(rows: &mut [Row]) {
     let is_measured = |run: &MeasuredRun| run.ops > 0 && run.cut_short.is_none();
-    let shard_ns_each = |run: &MeasuredRun| run.division.shard_ns.iter().sum::<u64>() as f64 / run.ops as f64;
+    let shard_ns_each = |run: &MeasuredRun| {
+        let shards = pools(&run.division.threads).remove(SHARD).unwrap_or_default();
+        shards.ran_ns as f64 / run.ops as f64
+    };
     let runs = rows
         .iter()
         .flat_map(|row| &row.runs)
@@ -67,7 +84,7 @@ fn figures(threads: &[ThreadTime], ops: u64, cheapest_ns: f64) -> Vec<(&'static 
     let mut busiest_ns = 0;
     for (kind, pool) in &pools {
         let mut add = |unit: &str, value: f64| figures.push((format!("threads_{kind}_{unit}").leak(), value));
-        add("percent", 100.0 * pool.ran_ns as f64 / all_ns);
+        add("percent", 100.0 * pool.whole_ns as f64 / all_ns);
         add("count", pool.threads as f64);
         if kind == SHARD {
             continue;
@@ -107,15 +124,18 @@ fn pools(threads: &[ThreadTime]) -> BTreeMap<String, Pool> {
         let pool = of_each_node
             .entry((kind(&thread.name), thread.process))
             .or_default();
+        let ran_ns = thread.ran_ns - thread.background_ns;
         pool.threads += 1;
-        pool.ran_ns += thread.ran_ns;
-        pool.busiest_ns = pool.busiest_ns.max(thread.ran_ns);
+        pool.whole_ns += thread.ran_ns;
+        pool.ran_ns += ran_ns;
+        pool.busiest_ns = pool.busiest_ns.max(ran_ns);
     }
 
     let mut pools = BTreeMap::<_, Pool>::new();
     for ((kind, _), of_node) in of_each_node {
         let pool = pools.entry(kind).or_default();
         pool.threads = pool.threads.max(of_node.threads);
+        pool.whole_ns += of_node.whole_ns;
         pool.ran_ns += of_node.ran_ns;
         pool.busiest_ns += of_node.busiest_ns;
     }
@@ -137,8 +157,10 @@ mod tests {
     fn of(threads: &[(usize, &str, u64)]) -> BTreeMap<&'static str, f64> {
         let threads = threads.iter().map(|&(process, name, ran_ns)| ThreadTime {
             process,
+            dir: name.into(),
             name: name.into(),
             ran_ns,
+            background_ns: 0,
         });
         BTreeMap::from_iter(figures(&Vec::from_iter(threads), 100, 4.0))
     }
@@ -160,6 +182,21 @@ mod tests {
         assert_eq!(figures["ceiling_shards"], 10.0);
         assert_eq!(figures["ceiling_low_shards"], 5.0);
         assert_eq!(figures["ceiling_busiest_shards"], 8.0);
+    }
+
+    #[test]
+    fn background_work_has_its_share_but_does_not_lower_the_ceiling() {
+        let threads = [("drover-shard-0", 800, 0), ("drover-purge", 200, 190)];
+        let threads = threads.map(|(name, ran_ns, background_ns)| ThreadTime {
+            process: 0,
+            dir: name.into(),
+            name: name.into(),
+            ran_ns,
+            background_ns,
+        });
+        let figures = BTreeMap::from_iter(figures(&threads, 100, 4.0));
+        assert_eq!(figures["threads_purge_percent"], 20.0);
+        assert_eq!(figures["ceiling_shards"], 80.0);
     }
 
     #[test]

@@ -20,12 +20,18 @@ use std::time::{Duration, Instant};
 
 /// The default number of envelopes in each workspace's log.
 const ENVELOPES: usize = 2000;
+/// The envelopes and calls of a workspace, and the frames of a participant, that [`spread_over_links`] chooses.
+const LIGHT_ENVELOPES: usize = 200;
+const LIGHT_CALLS_EACH: usize = 6;
+const LIGHT_FRAMES_PER_S: f64 = 1.0;
 /// The logins that each workspace has under way.
 const LOGINS_EACH: usize = 4;
 /// The default number of calls for each shard that can have a core, with another for its generator.
 const CALLS_PER_CORE: usize = 40;
 /// By default, the most SENDs in flight for each core. A database on the same machine cannot answer many more in time.
 const SENDS_PER_CORE_MAX: usize = 4096;
+/// The longest time for which a server is measured without a load. It covers several of a node's heartbeats.
+const REST_MAX: Duration = Duration::from_secs(5);
 
 /// One kind of work for a relay.
 pub(super) struct Load {
@@ -72,6 +78,20 @@ pub(super) fn clients_each(args: &Options, shards: usize) -> usize {
     callers.max(writers_each(args)).max(LOADERS)
 }
 
+/// Chooses defaults with many light connections, if the machine has fewer cores than shards. A forwarded connection gets
+/// a link thread at random. With the few heavy ones that such a machine can carry, chance would decide the ceiling.
+pub(super) fn spread_over_links(args: &mut Options, shards: usize) {
+    if shards <= super::cores() {
+        return;
+    }
+
+    args.envelopes = args.envelopes.or(Some(LIGHT_ENVELOPES));
+    if args.calls.is_empty() && args.frames.is_empty() {
+        args.calls = vec![LIGHT_CALLS_EACH];
+        args.frames = vec![LIGHT_FRAMES_PER_S];
+    }
+}
+
 fn writers_each(args: &Options) -> usize {
     args.connections.unwrap_or(CONNECTIONS_EACH_MIN).max(1)
 }
@@ -90,6 +110,14 @@ fn calls_each(args: &Options, shards: usize) -> usize {
     // Calls do not slow down with the relay as the other loads do, so their number has to fit the machine.
     let in_all = CALLS_PER_CORE * (super::cores() / 2).clamp(1, shards);
     args.calls.first().copied().unwrap_or(in_all.div_ceil(shards))
+}
+
+/// Measures the server without any load.
+pub(super) fn rest(args: &Options, server: &Process) -> Result<MeasuredRun, Error> {
+    thread::sleep(RAMP);
+    let window = Window::open(Some(server))?;
+    thread::sleep(Duration::from_secs_f64(args.seconds / 2.0).min(REST_MAX));
+    window.close(0, latencies())
 }
 
 fn logins(args: &Options, server: &Process, benches: &[Bench]) -> Result<MeasuredRun, Error> {
