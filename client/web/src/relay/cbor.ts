@@ -88,6 +88,8 @@ function reserve(length: number): number {
   if (written + length > buffer.length) {
     const larger = new Uint8Array(2 * (written + length));
     larger.set(buffer);
+    // What has been written may be a secret.
+    buffer.fill(0, 0, written);
     buffer = larger;
   }
   written += length;
