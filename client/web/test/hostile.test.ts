@@ -89,6 +89,29 @@ test("a removed device cannot decrypt later envelopes or calls, and cannot write
   await assert.rejects((await world.reopen("Eve")).ready(), { code: "removed" });
 });
 
+test("a member cannot silence another in a call by announcing the same stream", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob");
+  const eve = await world.add(alice, "Eve");
+  await flush(eve, bob);
+  const heard = new Set<string>();
+  await alice.joinCall(({ device }) => heard.add(device));
+
+  // A stream's id is four random bytes, so Eve and Bob now get the same.
+  const fill = crypto.getRandomValues.bind(crypto);
+  t.mock.method(crypto, "getRandomValues", (bytes: Uint8Array<ArrayBuffer>) =>
+    bytes.length === 4 ? bytes : fill(bytes),
+  );
+  const calls = [await eve.joinCall(() => undefined), await bob.joinCall(() => undefined)];
+  await until("Alice sees both", () => alice.members.every((member) => member.isInCall));
+
+  await until("Alice hears both", () => {
+    for (const call of calls) call.send(utf8("hello"));
+    return heard.has(bob.device) && heard.has(eve.device);
+  });
+});
+
 test("a device that the relay admits, but that lacks the link's secret, does not become a member", SLOW, async (t) => {
   const world = await World.start(t);
   const first = await world.found("Alice");

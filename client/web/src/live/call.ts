@@ -204,11 +204,10 @@ export class Calls {
   async receiveMedia([, streamField, seqField, ciphertext]: Value[]): Promise<void> {
     const stream = asBytes(streamField, 4);
     const seq = asUint(seqField);
-    const [member, from] = [...this.participants].find(([, other]) => equal(other.stream, stream)) ?? [];
-    // A stream that no signal has announced has no key, and a member that is being removed is no longer heard.
-    if (!member || !from || !this.room.context.roster.may(member, "read")) return;
+    const opened = await this.decrypt(stream, seq, asBytes(ciphertext));
+    if (!opened) return;
 
-    const data = await from.cipher.decrypt(nonceOf(stream, seq), asBytes(ciphertext));
+    const { member, from, data } = opened;
     if (from.seen.has(seq) || seq <= from.highest - WINDOW_FRAMES) return;
     from.first = from.seen.size === 0 ? seq : Math.min(from.first, seq);
     from.highest = Math.max(from.highest, seq);
@@ -220,6 +219,26 @@ export class Calls {
 
     // The listener's own errors must not be taken for a bad frame.
     queueMicrotask(() => this.own?.onFrame({ device: member, seq, data }));
+  }
+
+  /**
+   * Decrypts a frame with the key of each participant that has announced its stream, until one fits. Anybody can announce
+   * another's stream, and must not silence it that way. Throws if there are such keys, but none fits.
+   */
+  private async decrypt(stream: Bytes, seq: number, ciphertext: Bytes) {
+    // A member that is being removed is no longer heard.
+    const senders = [...this.participants].filter(
+      ([member, other]) => equal(other.stream, stream) && this.room.context.roster.may(member, "read"),
+    );
+
+    for (const [index, [member, from]] of senders.entries()) {
+      try {
+        return { member, from, data: await from.cipher.decrypt(nonceOf(stream, seq), ciphertext) };
+      } catch (error) {
+        if (index === senders.length - 1) throw error;
+      }
+    }
+    return undefined;
   }
 
   /**
