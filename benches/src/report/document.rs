@@ -1,5 +1,5 @@
-//! The data model of a report, used by the tables, the HTML page and `compare`. docs/lab/benchmarking.md describes its
-//! JSON.
+//! The data model of a report, used by the tables, the HTML page and `compare`. `--json` saves a [`Document`], so
+//! these types define the JSON format.
 
 use crate::error::Error;
 use crate::inflight::{Latencies, buckets, latencies};
