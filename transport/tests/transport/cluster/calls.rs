@@ -1,6 +1,6 @@
 //! Calls between shards, and those of the program.
 
-use crate::cluster::nodes::{Node, form, map, pair};
+use crate::cluster::nodes::{Node, TIMEOUT, form, map, pair};
 use crate::cluster::script::slot;
 use bytes::Bytes;
 use drover_engine::core::{CallError, Destination};
@@ -46,6 +46,8 @@ fn the_end_of_the_first_threads_link_ends_the_calls_of_the_others() {
     // A node that is no member has no links, not even to itself.
     node.follow(&map(2, &[&other], &other));
     for client in &mut clients {
+        // A call's own timeout would give the same answer, but later.
+        client.0.get_ref().set_read_timeout(Some(TIMEOUT / 2)).unwrap();
         assert_eq!(client.text(), "0 Unknown");
     }
 }
