@@ -40,6 +40,7 @@
 //! | `driver` | the loop's interface to the system: epoll, io_uring, tokio-uring |
 //! | `limits` | limits on connections, sockets, memory and time; the [`source`] that a connection counts against |
 //! | `clock` | time, and the length of a turn |
+//! | `prefetch` | loading values into the CPU cache |
 //!
 //! All unsafe code is in `driver::uring::ring` with its submodules `pool` and `udp`, in
 //! `driver::tcp_state`, and in `driver::steer`.
@@ -59,6 +60,7 @@ pub mod internal;
 mod limits;
 mod metrics;
 mod pages;
+mod prefetch;
 mod relay;
 mod shard;
 #[cfg(test)]

@@ -1,12 +1,15 @@
 //! The path of a MEDIA frame from the engine to its recipient's outbox or channel. Under load the frame first waits in
 //! the shard's [`MediaHold`](super::hold::MediaHold). If anything else is sent to the recipient meanwhile, the held
 //! frames are sent too, ahead of it.
+//!
+//! With hundreds of recipients, the state of each has left the CPU cache before its next frame. So it is prefetched.
 
 use super::hold::Load;
 use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
 use crate::limits::unsent::UnsentLimit;
+use crate::prefetch::prefetch;
 use bytes::Bytes;
 use drover_engine::ConnId;
 
@@ -14,9 +17,13 @@ impl<D: Driver> ShardIo<D> {
     /// Sends a MEDIA frame to an open connection. Under load the frame may be held back briefly to share a write with
     /// later ones. Otherwise it is queued now, behind any frames that were held.
     pub(crate) fn send_media(&mut self, id: ConnId, message: &Bytes) {
-        let Some(conn) = self.conns.get(id).filter(|conn| conn.is_open()) else {
+        let Some(conn) = self.conns.get(id) else {
             return;
         };
+        prefetch(conn);
+        if !conn.is_open() {
+            return;
+        }
         self.turn_media += 1;
 
         // The only open connections without a permit are those that another node has forwarded here. That node holds
@@ -82,6 +89,13 @@ impl<D: Driver> ShardIo<D> {
         let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
+        if let Some(tls) = conn.tls.as_deref() {
+            prefetch(tls);
+        }
+        if let Some(limit) = conn.unsent_limit.as_deref() {
+            prefetch(limit);
+        }
+
         if !conn.outbox.carries_media() {
             // From its first MEDIA frame on, the connection hands only a little output to the network at a time,
             // because a frame that has been handed over can no longer be dropped when it grows stale.
@@ -101,6 +115,9 @@ impl<D: Driver> ShardIo<D> {
         let shed = conn.outbox.push_media(self.now.mono_ms, message);
         if let Some(limit) = &mut conn.unsent_limit {
             limit.unconfirmed.note_shed(shed, self.now.mono_ms);
+        }
+        if let Some(tls) = &conn.tls {
+            tls.prefetch();
         }
         self.mark_dirty(id);
         self.metrics.media_shed.add(shed as u64);

@@ -4,6 +4,7 @@
 use super::causes;
 use super::records::{self, Content, Fatal, Records, Sealed};
 use super::resolver::ACME_ALPN;
+use crate::prefetch::prefetch;
 use bytes::{Buf, BytesMut};
 use drover_engine::internal::Cause;
 use rustls::server::UnbufferedServerConnection;
@@ -69,6 +70,13 @@ impl TlsSession {
     /// Whether the handshake is done, and data can be sent.
     pub(crate) fn is_established(&self) -> bool {
         matches!(self.stage, Stage::Established(_))
+    }
+
+    /// Begins to load what the next encryption needs into the CPU cache.
+    pub(crate) fn prefetch(&self) {
+        if let Stage::Established(records) = &self.stage {
+            prefetch::<Records>(records);
+        }
     }
 
     /// Whether the peer is an ACME authority that has been shown the answer to its challenge. It hangs up after that.
