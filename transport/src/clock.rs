@@ -66,11 +66,6 @@ impl TurnCpu {
         }
     }
 
-    /// The thread's CPU time at the last reading.
-    pub(crate) fn used(&self) -> Duration {
-        self.used
-    }
-
     /// Notes the end of a turn, and returns its CPU time if it was long.
     pub(crate) fn of_long_turn(&mut self, began: Instant, ended: Instant) -> Option<Duration> {
         if ended - self.read_at < LONG_TURN {

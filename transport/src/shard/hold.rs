@@ -9,7 +9,6 @@ use drover_engine::ConnId;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::mem;
-use std::time::Duration;
 
 /// The interval over which the rate of outgoing frames is measured. It is long enough that the burst from one video
 /// key frame in a large call does not count as load.
@@ -28,8 +27,10 @@ const RELEASES_MAX: usize = 64;
 const OVERDUE_MS: u64 = 4;
 /// The rate of frames for a [`Load::High`], in percent of that for a [`Load::Medium`].
 const HIGH_RATE_PERCENT: u64 = 175;
-/// A [`Load::Medium`] is a high one if the shard needs this percentage of a core, as on a slow machine.
-const HIGH_CPU_PERCENT: u64 = 80;
+/// The usual time between a speaker's frames. With another, the predictions are poor, but no frame exceeds its deadline.
+const PERIOD_MS: u64 = 20;
+/// How much the time between a speaker's frames may differ from that, since the shard reads its clock once in a turn.
+const JITTER_MS: u64 = 1;
 
 /// How busy a shard is with MEDIA frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,8 +38,8 @@ pub(crate) enum Load {
     /// No frame is held.
     Light,
     /// Frames for a multiplexer's clients are held until their deadline, because their packets cost the most. Any other
-    /// frame waits only for its recipient's next one. Such pairs save a third of the writes of voice calls, while most
-    /// frames do not wait at all.
+    /// frame waits only if another is expected by then. That saves nearly as many writes, and the last frame of a
+    /// write does not wait at all.
     Medium,
     /// Frames for all clients are held until their deadline, so that the shard carries as many calls as it can.
     High,
@@ -53,10 +54,6 @@ pub(crate) struct MediaHold {
     from_per_s: u64,
     window_began_ms: u64,
     window_frames: u64,
-    /// The CPU time that the shard had used when the window began.
-    window_began_cpu: Duration,
-    /// The CPU time that it has used by now.
-    cpu: Duration,
     load: Load,
     /// The connections for which a frame was offered recently while the shard was loaded, whether or not it was held.
     recipients: HashMap<ConnId, Recipient>,
@@ -68,12 +65,32 @@ pub(crate) struct MediaHold {
 #[derive(Default)]
 struct Recipient {
     last_frame_ms: Option<u64>,
+    /// Bit `n` is set if a frame arrived `n` ms before `last_frame_ms`.
+    arrivals: u64,
     /// Frames for this recipient are held back only until this time. It is extended whenever two frames arrive within
     /// `budget_ms` of each other, since those could share a write. In a call with two participants, frames never arrive
     /// that close together, so holding one would gain nothing.
     gains_until_ms: u64,
     due_ms: u64,
     frames: Vec<Bytes>,
+}
+
+impl Recipient {
+    /// Notes a frame's arrival, and returns the time since the last one.
+    fn note_frame(&mut self, now_ms: u64) -> Option<u64> {
+        let gap_ms = self.last_frame_ms.replace(now_ms).map(|last_ms| now_ms - last_ms);
+        self.arrivals = match gap_ms {
+            Some(gap_ms @ ..PERIOD_MS) => self.arrivals << gap_ms | 1,
+            _ => 1,
+        };
+        gap_ms
+    }
+
+    /// Whether another speaker's frame is likely to follow the last one within `wait_ms`, as it did one period earlier.
+    fn expects_frame_within(&self, wait_ms: u64) -> bool {
+        let mut ages_ms = PERIOD_MS.saturating_sub(wait_ms)..PERIOD_MS - JITTER_MS;
+        ages_ms.any(|age_ms| self.arrivals >> age_ms & 1 == 1)
+    }
 }
 
 impl MediaHold {
@@ -85,22 +102,15 @@ impl MediaHold {
             from_per_s,
             window_began_ms: 0,
             window_frames: 0,
-            window_began_cpu: Duration::ZERO,
-            cpu: Duration::ZERO,
             load: if from_per_s == 0 { Load::High } else { Load::Light },
             recipients: HashMap::new(),
             deadlines: VecDeque::new(),
         }
     }
 
-    /// Notes the CPU time that the shard's thread has used so far.
-    pub(crate) fn note_cpu(&mut self, used: Duration) {
-        self.cpu = used;
-    }
-
-    /// Offers a frame for recipient `id`, for whom several may be held from the load `several_from` on. Returns whether
-    /// it is held. If not, the caller must first send the frames that [`Self::take`] returns, and then this one.
-    pub(crate) fn offer(&mut self, id: ConnId, several_from: Load, frame: &Bytes, now_ms: u64) -> bool {
+    /// Offers a frame for recipient `id`, whose frames wait until their deadline from the load `in_full_from` on. Returns
+    /// whether it is held. If not, the caller must first send the frames that [`Self::take`] returns, and then this one.
+    pub(crate) fn offer(&mut self, id: ConnId, in_full_from: Load, frame: &Bytes, now_ms: u64) -> bool {
         self.count(now_ms);
         if self.load == Load::Light || self.budget_ms == 0 {
             return false;
@@ -108,17 +118,25 @@ impl MediaHold {
 
         let recipient = self.recipients.entry(id).or_default();
         let due_ms = now_ms.saturating_add(self.budget_ms);
-        let last_ms = recipient.last_frame_ms.replace(now_ms);
-        if last_ms.is_some_and(|last_ms| now_ms - last_ms <= self.budget_ms) {
+        if recipient
+            .note_frame(now_ms)
+            .is_some_and(|gap_ms| gap_ms <= self.budget_ms)
+        {
             recipient.gains_until_ms = due_ms.saturating_add(WINDOW_MS);
         }
-        let frames_max = if self.load >= several_from { FRAMES_MAX } else { 1 };
-        if now_ms >= recipient.gains_until_ms || recipient.frames.len() >= frames_max {
+        if now_ms >= recipient.gains_until_ms || recipient.frames.len() == FRAMES_MAX {
             return false;
         }
 
         if recipient.frames.is_empty() {
             recipient.due_ms = due_ms;
+        }
+        let wait_ms = recipient.due_ms.saturating_sub(now_ms);
+        if self.load < in_full_from && !recipient.expects_frame_within(wait_ms) {
+            return false;
+        }
+
+        if recipient.frames.is_empty() {
             self.deadlines.push_back((due_ms, id));
         }
         recipient.frames.push(frame.clone());
@@ -130,8 +148,7 @@ impl MediaHold {
         let elapsed_ms = now_ms - self.window_began_ms;
         if elapsed_ms >= WINDOW_MS {
             let per_s = mem::take(&mut self.window_frames) * 1_000 / elapsed_ms;
-            let used = self.cpu - mem::replace(&mut self.window_began_cpu, self.cpu);
-            self.load = self.load_at(per_s, used.as_millis() as u64 * 100 / elapsed_ms);
+            self.load = self.load_at(per_s);
 
             let began_ms = mem::replace(&mut self.window_began_ms, now_ms);
             self.recipients.retain(|_, recipient| {
@@ -141,19 +158,19 @@ impl MediaHold {
         self.window_frames += 1;
     }
 
-    /// The load after a window with this rate of frames and this use of a core.
-    fn load_at(&self, per_s: u64, cpu_percent: u64) -> Load {
-        // Hysteresis: a load lasts until the value falls below three quarters of its threshold.
-        let reaches = |load: Load, value: u64, threshold: u64| {
+    /// The load after a window with this rate of frames.
+    fn load_at(&self, per_s: u64) -> Load {
+        // Hysteresis: a load lasts until the rate falls below three quarters of its threshold.
+        let reaches = |load: Load, threshold: u64| {
             let quarters = if self.load >= load { 3 } else { 4 };
-            value >= threshold / 4 * quarters
+            per_s >= threshold / 4 * quarters
         };
-        if !reaches(Load::Medium, per_s, self.from_per_s) {
+        if !reaches(Load::Medium, self.from_per_s) {
             return Load::Light;
         }
 
         let high_per_s = self.from_per_s * HIGH_RATE_PERCENT / 100;
-        if reaches(Load::High, per_s, high_per_s) || reaches(Load::High, cpu_percent, HIGH_CPU_PERCENT) {
+        if reaches(Load::High, high_per_s) {
             return Load::High;
         }
         Load::Medium
@@ -266,43 +283,37 @@ mod tests {
     }
 
     #[test]
-    fn the_load_is_high_at_a_high_rate_or_on_a_core_that_is_nearly_full() {
+    fn the_load_follows_the_rate_and_falls_later_than_it_rises() {
         let mut hold = MediaHold::new(BUDGET_MS, HOLD_FROM_PER_S);
-        let (mut now_ms, mut cpu) = (0, Duration::ZERO);
-        for (calls, cpu_percent, load) in [
-            (20, 100, Load::Light),
-            (50, 70, Load::Medium),
-            (50, 90, Load::High),
-            (50, 70, Load::High),
-            (50, 50, Load::Medium),
-            (80, 50, Load::High),
-            (50, 50, Load::Medium),
+        let mut now_ms = 0;
+        for (calls, load) in [
+            (20, Load::Light),
+            (60, Load::Medium),
+            (80, Load::High),
+            (60, Load::High),
+            (50, Load::Medium),
         ] {
-            for _ in 0..2 * WINDOW_MS {
-                cpu += Duration::from_micros(10 * cpu_percent);
-                hold.note_cpu(cpu);
-                run(&mut hold, calls, 5, now_ms..now_ms + 1);
-                now_ms += 1;
-            }
-            assert_eq!(hold.load, load, "{calls} calls at {cpu_percent} %");
+            run(&mut hold, calls, 5, now_ms..now_ms + 2 * WINDOW_MS);
+            now_ms += 2 * WINDOW_MS;
+            assert_eq!(hold.load, load, "{calls} calls");
         }
     }
 
     #[test]
-    fn at_a_medium_load_a_frame_waits_only_for_the_next() {
+    fn at_a_medium_load_a_frame_waits_only_if_another_is_expected() {
         let mut hold = MediaHold::new(BUDGET_MS, HOLD_FROM_PER_S);
         run(&mut hold, 50, 5, 0..310);
         let (id, frame) = (conn(1000), Bytes::new());
 
-        // Two people speak, and their frames arrive 3 ms apart.
-        let written = [310, 313, 330, 333, 350, 353].map(|now_ms| {
+        // Three people speak, whose frames arrive 2 ms apart. Then the last two fall silent.
+        let written = [310, 312, 314, 330, 332, 334, 350, 370].map(|now_ms| {
             while hold.take_due(now_ms, 0).is_some() {}
             if hold.offer(id, Load::High, &frame, now_ms) {
                 return 0;
             }
             hold.take(id).len() + 1
         });
-        assert_eq!(written, [1, 0, 0, 2, 0, 2]);
+        assert_eq!(written, [1, 1, 1, 0, 0, 3, 0, 1]);
     }
 
     #[test]

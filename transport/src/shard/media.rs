@@ -29,11 +29,11 @@ impl<D: Driver> ShardIo<D> {
         // The only open connections without a permit are those that another node has forwarded here. That node holds
         // the frames back to batch them, so this node does not.
         let is_from_other_node = conn.permit.is_none();
-        let several_from = match conn.socket {
+        let in_full_from = match conn.socket {
             Socket::Channel(_) => Load::Medium,
             _ => Load::High,
         };
-        if is_from_other_node || !self.hold.offer(id, several_from, message, self.now.mono_ms) {
+        if is_from_other_node || !self.hold.offer(id, in_full_from, message, self.now.mono_ms) {
             self.release_media(id);
             self.queue_media(id, message.clone());
         }

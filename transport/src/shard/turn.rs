@@ -155,7 +155,6 @@ impl<D: Driver> Turn<D> {
             if let Some(used) = cpu.of_long_turn(began, ended) {
                 LONG_TURN_SCALE.observe(&self.io.metrics.long_turn_cpu_us, used.as_micros() as u64);
             }
-            self.io.hold.note_cpu(cpu.used());
             delay = self.next_delay(began, ended);
         }
 
