@@ -23,7 +23,8 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// The content type of the response.
 pub(crate) const CONTENT_TYPE: &str = "application/octet-stream";
-/// How much is read between two pauses. A client's commit may have to wait for one such step, for a core or for the disk.
+/// How much is sent between two pauses, and how much of a long stream is read at once. A client's commit may have to wait
+/// for one such step, for a core or for the disk.
 const STEP_BYTES: usize = 128 << 10;
 /// The most parts that wait for the command.
 const QUEUED_PARTS_MAX: usize = 16;

@@ -5,6 +5,7 @@
 //! call is therefore sent again only if every later one was declined too, and fails if one of them may have arrived.
 //!
 //! While a thread has no link of its own to a node, its calls go over the first thread's, which passes their answers on.
+//! A slot's calls change links only when none is unanswered, so only one that has timed out can be overtaken.
 
 use super::CALL_BYTES_MAX;
 use super::record::Record;
