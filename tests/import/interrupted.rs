@@ -175,3 +175,27 @@ async fn an_export_leaves_out_a_workspace_that_is_deleted_and_fails_at_one_that_
         }
     }
 }
+
+#[test]
+fn an_export_whose_destination_hangs_holds_up_no_other() {
+    let site = Site::embedded();
+    let [old, other] = ["old.tar", "other.tar"].map(|name| site.path(name));
+    std::fs::write(&old, crate::wealdrelay::backup(&Sample::new(1, 3000))).unwrap();
+    site.relay.command(&["import", "--add", &old]);
+
+    let mut command = site.relay.prepare(&["export", "-"]);
+    let mut hanging = command.stdout(Stdio::piped()).spawn().unwrap();
+    hanging.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+
+    let data_dir = std::fs::File::open(site.path("")).unwrap();
+    data_dir
+        .try_lock()
+        .expect("the first export has let go of the data folder");
+    data_dir.unlock().unwrap();
+    site.relay.command(&["export", &other]);
+    site.relay.command(&["import", "--check", &other]);
+
+    let done = hanging.wait_with_output().unwrap();
+    assert!(done.status.success());
+    assert!(done.stdout.len() > 512 << 10, "the records fit into the buffers");
+}

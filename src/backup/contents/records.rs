@@ -298,6 +298,9 @@ impl<'a> Origin<'a> {
                     return staged::read(config, workspace, since, recheck, reader);
                 };
 
+                // Nothing is left in the data folder, and a destination that hangs must not hold up other exports.
+                drop(data_dir);
+
                 let names = header.some_claimed.iter();
                 let read = reader(Records::Streamed {
                     incoming,
