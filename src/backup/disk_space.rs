@@ -41,6 +41,11 @@ impl<'a> ReserveKeepingWriter<'a> {
         Self { file, store }
     }
 
+    /// Whether the file is on the disk of the relay's store.
+    pub(super) fn shares_disk(&self) -> bool {
+        self.store.is_some()
+    }
+
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let Some(space) = self.store.as_deref().and_then(Space::of) else {
             return true;

@@ -7,12 +7,15 @@
 //! | [`single_file`] | writes one archive, or an increment, where the operator has said |
 //! | [`overwrite`] | what such an archive may replace |
 //! | [`members`] | what an archive holds, and in which order |
+//! | [`synced_steps`] | keeps an archive on the store's disk from holding up its commits |
 
 mod chain;
 mod members;
 mod overwrite;
 mod single_file;
+mod synced_steps;
 
+use self::synced_steps::SyncedSteps;
 use super::contents::missing_objects::AbsentObjects;
 use super::contents::records::Origin;
 use super::destination::access::Access;
@@ -244,7 +247,12 @@ impl Export<'_> {
         let staged = StagedArchive::new(&self.to)?;
         // A running relay's embedded store refuses writes on a nearly full disk, so the archive must leave it room.
         let running_relay_config = self.origin.is_locked().then_some(self.access.config);
-        let findings = self.write(&mut ReserveKeepingWriter::new(&staged.file, running_relay_config))?;
+        let mut writer = ReserveKeepingWriter::new(&staged.file, running_relay_config);
+        let findings = if writer.shares_disk() {
+            self.write(&mut SyncedSteps::new(writer, &staged.file))?
+        } else {
+            self.write(&mut writer)?
+        };
 
         // The archive that would be replaced may hold the last copies of the missing objects.
         let lacks_objects = !findings.absent.missing.is_empty();
