@@ -93,7 +93,8 @@ pub(crate) struct Turn<D: Driver> {
     /// for TCP, so waking for a single packet is expensive. Its turns may therefore be twice as long as `batching`
     /// allows.
     multiplexer_batching: Batching,
-    /// The same for MEDIA frames, which arrive one at a time, so that waking for each is much of their cost.
+    /// The same for MEDIA frames, which arrive one at a time, so that waking for each is much of their cost. By
+    /// default, these turns are the longest that add less than 1 ms to a chat message's median wait.
     media_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
@@ -123,7 +124,7 @@ impl<D: Driver> Turn<D> {
             events: Vec::new(),
             batching: Batching::new(turn_max, MESSAGES_PER_S),
             multiplexer_batching: Batching::new(2 * turn_max, MESSAGES_PER_S),
-            media_batching: Batching::new(2 * turn_max, FRAMES_PER_S),
+            media_batching: Batching::new(turn_max * 9 / 4, FRAMES_PER_S),
             spare: SpareDescriptor::new(),
             accept_suspended_until_ms: 0,
             drained: false,

@@ -136,7 +136,7 @@ settings! {
     TlsKeyFile "DROVER_TLS_KEY_FILE": Kind::Path, None, Plain,
         "Private key in PEM, for `WEALD_RELAY_TLS=file`. Some clients pin the key: keep it when the certificate is renewed.";
     TurnUsMax "DROVER_TURN_US_MAX": Kind::Number { min: 0, max: 100_000, off: Off::Never }, Some("500"), Plain,
-        "How long a busy shard may wait to batch work, in microseconds; twice that if it is busy with QUIC or with calls. An idle shard never waits.";
+        "How long a busy shard may wait to batch work, in microseconds; about twice that if it is busy with QUIC or with calls. An idle shard never waits.";
     Io "DROVER_IO": Kind::Word(Io::WORDS), Some("auto"), Plain,
         "The I/O driver. `auto` uses `uring` if io_uring works and `epoll` otherwise. Naming a driver that does not work is an error. See [io_uring](../lab/io_uring.md).";
     CopyBelow "DROVER_COPY_BELOW": Kind::Number { min: 0, max: 65_536, off: Off::Never }, Some("2048"), Plain,
