@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-/// The size of a step for each millisecond that a sync takes, and the smallest size. A disk with slow syncs thus still
-/// takes about 100 MB a second.
+/// The size of a step for each millisecond that a sync takes, and the smallest size. With steps of a fixed size, an
+/// export would take far too long on a disk with slow syncs.
 const STEP_BYTES_PER_MS: usize = 128 << 10;
 /// A sync that takes longer than a hard disk's has waited for other work, and does not enlarge the steps further.
 const SYNC_MAX: Duration = Duration::from_millis(16);

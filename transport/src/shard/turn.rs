@@ -94,7 +94,7 @@ pub(crate) struct Turn<D: Driver> {
     /// allows.
     multiplexer_batching: Batching,
     /// The same for MEDIA frames, which arrive one at a time, so that waking for each is much of their cost. By
-    /// default, these turns are the longest that add less than 1 ms to a chat message's median wait.
+    /// default, these turns add less than 1 ms to a chat message's median wait, which is what limits their length.
     media_batching: Batching,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
