@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// How often [`keep_blocking_thread`] gives a pool something to do. Tokio ends a thread that has been idle for 10 s. Idle
-/// threads take turns, so more than half of that keeps only one of them.
+/// How often [`keep_blocking_thread`] gives a pool something to do. Tokio ends a thread that has been idle for 10 s.
+/// Idle threads take the work in turns, so an interval of more than 5 s keeps only one of them alive.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(6);
 
-/// A runtime for one thread that may be dropped anywhere. A plain one panics if it is dropped in asynchronous code, and
-/// elsewhere waits for its blocking work, which may be a DNS lookup that hangs.
+/// A single-threaded runtime that may be dropped anywhere. A plain `Runtime` panics if it is dropped in asynchronous
+/// code, and elsewhere waits for its blocking work, which may be a DNS lookup that hangs.
 pub(crate) struct Detached {
     runtime: Option<Runtime>,
     pub(crate) handle: Handle,

@@ -10,7 +10,7 @@ use std::task::Poll;
 /// The beginning of the message with which tokio panics if the system refuses it a thread.
 const TOKIO_REFUSAL: &str = "OS can't spawn worker thread: ";
 
-/// Starts a thread, and leaves it to itself.
+/// Starts a detached thread. Returns an error if the system refuses it.
 pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let spawned = std::thread::Builder::new().name(name.into()).spawn(run);
     spawned.map(drop).map_err(|error| refusal(&error.to_string()))
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn a_lookup_without_a_thread_is_an_error() {
-        // No system has room for such a stack.
+        // No system has room for a stack of this size, so every thread that the runtime starts is refused.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .thread_stack_size(usize::MAX / 2)
             .build()

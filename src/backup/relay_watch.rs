@@ -1,6 +1,6 @@
-//! How a command watches a relay that is running on this machine. While that has clients, the command writes its own
-//! files slowly, so that they do not hold up the relay's disk syncs. The question is a step of an import, so
-//! `import --add` sends its other steps this way too.
+//! How a command watches a relay that is running on this machine. While that relay has clients, the command writes its
+//! own files slowly, so that they do not hold up the relay's disk syncs. The command asks whether there are clients by
+//! sending an import step, so `import --add` sends its real steps through this module too.
 
 use crate::base::config::Config;
 use crate::base::failure::Failure;
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long an import caches the relay's answer that it has no clients.
 const IDLE_FOR: Duration = Duration::from_millis(100);
-/// How long a command caches the relay's answer that it has clients, and an export any answer.
+/// How long a command caches the relay's answer that it has clients. An export caches every answer for this long.
 const BUSY_FOR: Duration = Duration::from_secs(1);
 
 /// Whether a relay is running on this machine and has clients, as far as the command knows.
@@ -39,7 +39,7 @@ pub(super) struct RelayWatch<'a> {
     config: &'a Config,
     /// The relay's last answer, and when it came.
     last: Cell<(Relay, Instant)>,
-    /// How long the answer holds that the relay has no clients.
+    /// How long this watch caches the relay's answer that it has no clients.
     idle_for: Duration,
     /// Whether the relay is of an earlier release, which accepts import steps only in JSON and not in CBOR.
     takes_only_json: Cell<bool>,

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// With fewer free inodes, a disk counts as having none. A write that has failed may have given a few back.
+/// A disk with fewer free inodes than this counts as having none, since a failed write may have given a few back.
 const FREE_MIN: u64 = 16;
 /// How the system and Rust's `ErrorKind` describe `ENOSPC`.
 const NO_SPACE: [&str; 2] = ["No space left on device", "no storage space"];

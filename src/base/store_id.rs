@@ -1,5 +1,5 @@
-//! Tells whether a command and a relay mean the same store. Two relays on one data folder have the same operator key, so
-//! each accepts it only for its own store.
+//! Tells whether a command and a relay mean the same store. Two relays on one data folder have the same operator key,
+//! so each relay accepts that key only in requests for its own store.
 //!
 //! Nothing on the disk can tell two stores apart, since a snapshot of the volume copies even the inode numbers. So a
 //! relay draws a random *token*, and locks the byte at that offset of its store's `LOCK` file. Whoever reaches that file,

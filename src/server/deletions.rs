@@ -1,4 +1,4 @@
-//! Finds the workspaces that are marked for deletion, and seldom lists all the others for that.
+//! Finds the workspaces that are marked for deletion, while listing all workspaces as rarely as possible.
 //!
 //! A node notes each request to delete a workspace. It can learn only from a listing what an earlier process or another
 //! node has marked, so it lists once when it has gained slots.
@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A node that has gained slots lists at the latest when it has gained no more for this long. Shares can stay uneven for
-/// hours, since slots with calls do not move. This is longer than a node waits before it moves slots with connections.
+/// A node that has gained slots lists all workspaces once it has gained no further slot for this long, even if the
+/// nodes' shares of the slots are still uneven. They can stay uneven for hours, since slots with calls do not move.
+/// This time is longer than a node waits before it moves slots with connections.
 const QUIET: Duration = Duration::from_secs(60);
 
-/// Which workspaces may be marked for deletion.
+/// Which workspaces are checked for a mark of deletion: all, or only those that have been noted.
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
     All,
@@ -26,7 +27,7 @@ pub(super) enum Scope {
 #[derive(Default)]
 pub(super) struct Deletions {
     requested: Mutex<BTreeSet<RealmId>>,
-    /// Wakes the task that removes them.
+    /// Wakes the task that removes the marked workspaces.
     pub(super) wake: tokio::sync::Notify,
 }
 
@@ -44,7 +45,7 @@ impl Deletions {
         };
         entries.retain(|entry| entry.value == DELETING);
 
-        // A removal that fails is then continued without another listing.
+        // The marked workspaces are noted, so that a removal that fails can be continued without another listing.
         self.requested()
             .extend(entries.iter().map(|entry| entry.realm.clone()));
         Ok(entries)
@@ -71,7 +72,8 @@ impl Deletions {
 /// What the schedule of listings needs to know of the slots that a node serves.
 #[derive(Clone, Copy)]
 pub(super) struct Served {
-    /// The highest generation among them, if there are any. A slot that is gained has a higher one than all before it.
+    /// The highest generation among the served slots, if there are any. A newly gained slot has a higher generation
+    /// than all slots that were gained before it.
     pub(super) newest: Option<Generation>,
     /// Whether every node has its share, so that no further slots are on their way.
     pub(super) is_even: bool,

@@ -1,11 +1,12 @@
-//! What the death of a thread leads to. A process has one watcher and one first death, so this suite has one test.
+//! What the death of a thread leads to. A process can install only one watcher, which hears only of the first death, so
+//! this suite has a single test.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use drover_storage::internal::threads::{self, Thread};
 use drover_test_features::wait::until;
 use std::sync::mpsc;
 
-/// Its destructor blocks until the channel's sender is dropped.
+/// A value whose destructor blocks until the channel's sender is dropped.
 struct Blocker(mpsc::Receiver<()>);
 
 impl Drop for Blocker {

@@ -358,7 +358,7 @@ async fn a_url_lives_as_long_as_announced() {
 #[tokio::test]
 async fn the_client_asks_for_a_new_url_when_the_store_calls_one_expired() {
     for provider in [Provider::Aws, Provider::Gcs, Provider::Garage, Provider::R2] {
-        // Clients reach a bucket on which every URL has expired, the relay one that is in order.
+        // Clients reach a bucket on which every URL has expired, while the relay reaches one that works.
         let (double, late) = (Double::start(provider), Double::start(provider));
         let mut site = site(&double, &[]).await;
         let hash = site.member.upload(b"data").await.unwrap();

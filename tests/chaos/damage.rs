@@ -26,7 +26,7 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-/// What is different is written; what came is removed.
+/// Restores the folder to the files in `all`: rewrites those that differ or are missing, and removes any others.
 fn put_back(folder: &Path, all: &BTreeMap<PathBuf, Vec<u8>>) {
     for (path, bytes) in files(folder) {
         match all.get(&path) {
@@ -50,7 +50,7 @@ async fn a_damaged_byte_in_any_file_is_refused_or_harmless() {
         let bytes = if n % 10 == 0 { 900_000 } else { 2_000 };
         assert_eq!(ledger.send(&relay, bytes).await, Fate::Acknowledged);
     }
-    // A segment with a torn end is not gone on with: the next start seals it.
+    // A segment with a torn end takes no further commits, so the next start seals it.
     faults.begin("write ENOSPC half in .seg");
     while ledger.send(&relay, 20_000).await == Fate::Acknowledged {}
     relay.kill();
@@ -160,7 +160,7 @@ async fn a_lost_segment_is_told_and_no_number_is_given_twice() {
     fs::remove_dir_all(&store).unwrap();
     copy(&repaired, &store);
     relay.restart();
-    // The ledger has all numbers there were, and takes none twice.
+    // The ledger knows every number that was ever acknowledged, and fails if one is given out again.
     for _ in 0..60 {
         ledger.send_until_acknowledged(&relay).await;
     }
@@ -175,7 +175,7 @@ async fn a_lost_segment_is_told_and_no_number_is_given_twice() {
     );
 }
 
-/// The commit that deleted is damaged: a repair knows of the DROP all the same, and nothing of it comes back.
+/// The commit with a DROP's deletions is damaged. A repair still knows of the DROP, and no deleted envelope comes back.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_deleted_does_not_come_back_with_a_repair() {
     let mut relay = Relay::start(&OPEN_BUDGETS);
@@ -190,7 +190,7 @@ async fn what_was_deleted_does_not_come_back_with_a_repair() {
     let mut damaged = 0;
     for (path, mut bytes) in files(&store.join("log")) {
         for at in (0..bytes.len().saturating_sub(48)).step_by(8) {
-            // A commit's number of deletions, and its metadata.
+            // Byte 20 of a commit is in its number of deletions, and byte 60 is in its metadata.
             if bytes[at..].starts_with(b"CMT1") && bytes[at + 20] > 0 {
                 bytes[at + 60] ^= 1;
                 damaged += 1;
@@ -252,7 +252,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The whole log, or the refusal.
+/// Fetches the group's whole log, or returns the code with which the relay refuses that.
 async fn fetch(relay: &Relay, ledger: &Ledger) -> Result<MemoryStore, Code> {
     let held = MemoryStore::new();
     let fetched = async {

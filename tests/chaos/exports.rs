@@ -1,4 +1,4 @@
-//! More exports than a relay streams at once.
+//! What happens to an export when the relay already streams as many as it allows at once.
 
 use drover_test_support::http;
 use drover_test_support::relay::{Process, Relay};
@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Stdio;
 
-/// The number that the manual promises.
+/// How many exports a relay streams at once, according to the manual.
 const AT_ONCE: u64 = 4;
 
 #[test]
@@ -54,7 +54,7 @@ fn a_further_export_says_that_it_waits_and_runs_when_a_place_is_free() {
     assert!(export.try_wait().unwrap().is_none());
     assert_eq!(running(), AT_ONCE);
 
-    // The pipe ends without a content, which fails the increments.
+    // Closing the pipe without writing to it makes the hanging increments fail, which frees their places.
     let pipe = File::options().write(true).open(&since).unwrap();
     fs::remove_file(&since).unwrap();
     drop(pipe);

@@ -26,7 +26,7 @@ async fn send_until_refused(ledger: &mut Ledger, relay: &Relay, bytes: usize) ->
     panic!("the disk was never full");
 }
 
-/// What holds while the disk is full, and after there is room again.
+/// Checks how the relay behaves while the disk is full, and that it recovers after `make_room`.
 async fn lasts_and_heals(relay: &mut Relay, ledger: &mut Ledger, make_room: impl FnOnce(&Relay)) {
     until("readiness says no", || !is_ready(relay)).await;
     assert!(relay.private("/healthz").starts_with("HTTP/1.1 200"));
@@ -35,7 +35,7 @@ async fn lasts_and_heals(relay: &mut Relay, ledger: &mut Ledger, make_room: impl
     ledger.check(relay).await;
     assert!(!is_ready(relay));
     make_room(relay);
-    // Nobody writes: it notices by itself.
+    // The relay must notice the free space by itself, since nobody writes.
     until("readiness says yes", || is_ready(relay)).await;
     ledger.send_until_acknowledged(relay).await;
     assert!(
@@ -47,7 +47,7 @@ async fn lasts_and_heals(relay: &mut Relay, ledger: &mut Ledger, make_room: impl
     ledger.check(relay).await;
 }
 
-/// The system refuses, before anything is written or halfway through.
+/// The system fails a write, either before anything is written or halfway through.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_fail_are_refused_and_the_relay_heals() {
     for words in [
@@ -91,7 +91,8 @@ async fn one_write_that_fails_costs_one_refusal() {
     }
 }
 
-/// Not even what a failed write has left can be cut off: the connection may end, but nothing else.
+/// Even truncating what a failed write has left fails. The client's connection may end, but the relay keeps running and
+/// loses nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_can_not_be_cut_off_yet_is_cut_off_later() {
     let faults = Faults::new();
@@ -118,7 +119,7 @@ async fn what_can_not_be_cut_off_yet_is_cut_off_later() {
 async fn the_limit_on_file_sizes_is_no_signal_and_heals() {
     let mut relay = Relay::start(&OPEN_BUDGETS);
     let mut ledger = Ledger::open(&relay).await;
-    // So that there is a segment to write to.
+    // This SEND creates a segment for the later ones to write to.
     assert_eq!(ledger.send(&relay, 100).await, Fate::Acknowledged);
     let pid = Pid::from_child(&relay.child);
     let limit = |current| {
@@ -141,7 +142,7 @@ async fn the_limit_on_file_sizes_is_no_signal_and_heals() {
     lasts_and_heals(&mut relay, &mut ledger, |_| limit(None)).await;
 }
 
-/// A file system of its own.
+/// A file system that is mounted for one test.
 pub(crate) struct Mounted {
     pub(crate) place: TempDir,
 }

@@ -8,7 +8,7 @@ use drover_test_support::relay::Relay;
 use drover_test_support::wait::{eventually, soon};
 use std::collections::BTreeMap;
 
-/// Budgets that this test's writer would meet.
+/// Settings that lift the limits which this writer would otherwise reach.
 pub(crate) const OPEN_BUDGETS: [(&str, &str); 5] = [
     ("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "100000000"),
     ("WEALD_RELAY_SEND_BYTES_PER_MINUTE", "100000000000"),
@@ -42,7 +42,7 @@ impl Ledger {
         Self::of(workspace.root(), device)
     }
 
-    /// Of a member of a workspace.
+    /// A ledger for a device that is a member of a workspace already.
     pub(crate) fn of(root: GroupId, device: Identity) -> Self {
         Self {
             root,
@@ -118,12 +118,12 @@ impl Ledger {
         self.acknowledged.len()
     }
 
-    /// The newest that was acknowledged.
+    /// The newest envelope that was acknowledged.
     pub(crate) fn newest(&self) -> Option<&SealedEnvelope> {
         self.acknowledged.last_key_value().map(|(_, envelope)| envelope)
     }
 
-    /// All but the newest was deleted; how many these are.
+    /// Forgets all envelopes but the newest, after a DROP has deleted them. Returns how many it has forgotten.
     pub(crate) fn keep_newest(&mut self) -> u64 {
         let newest = self.acknowledged.pop_last();
         let deleted = self.acknowledged.len() as u64;
@@ -149,7 +149,7 @@ impl Ledger {
         }
     }
 
-    /// All of it is in what a client fetched.
+    /// Asserts that `store`, which a client has fetched, has every acknowledged envelope.
     pub(crate) fn check_held(&self, store: &MemoryStore) {
         for (seq, envelope) in &self.acknowledged {
             let held = store

@@ -8,7 +8,7 @@ use scylla::client::session_builder::SessionBuilder;
 use scylla::response::query_result::QueryResult;
 use scylla::value::{CqlValue, Row};
 
-/// Weald alone is enough here.
+/// The settings for a cluster that serves only Weald, which is enough for these tests.
 pub(crate) const WEALD: [(&str, &str); 3] = [
     ("DROVER_SKALD", "off"),
     ("DROVER_TRUESEAL", "off"),
@@ -48,7 +48,7 @@ impl Keyspace {
         snapshot
     }
 
-    /// As the database's tools do it: the rows come back with old timestamps.
+    /// Restores a snapshot as the database's own tools do: the rows come back with old timestamps.
     async fn restore(&self, snapshot: &Snapshot) {
         for (table, ..) in TABLES {
             self.run(&format!("TRUNCATE $.{table}")).await;
@@ -90,13 +90,13 @@ async fn no_number_is_given_twice_after_the_database_went_back_in_time() {
     given.push(team.put(&at, 1).await);
     assert_eq!(cluster[0].run(&["node", "raise-floors"]).status.code(), Some(69));
 
-    // Under a stopped node, whose data folder remembers.
+    // The snapshot is restored while the node is stopped. Its data folder remembers how far the database had come.
     cluster[0].stop();
     keyspace.restore(&snapshot).await;
     cluster[0].start();
     given.push(team.put(&at, 2).await);
 
-    // Under a running one. Neither it nor a new node serves before the command.
+    // The snapshot is restored while the node runs. Neither it nor a new node serves before `node raise-floors`.
     cluster[0].cut();
     keyspace.restore(&snapshot).await;
     cluster[0].database.heal();
@@ -121,7 +121,7 @@ async fn a_node_outside_the_home_is_refused_and_a_damaged_row_stops_nobody() {
     cluster.add(&[("DROVER_SCYLLA_CONSISTENCY", "quorum")]).start();
     let (team, keyspace) = (Team::found(&cluster[0]).await, Keyspace::of(&cluster).await);
 
-    // As if the running nodes were in another datacenter.
+    // Change the keyspace's home, as if the running nodes were in another datacenter.
     let elsewhere = "UPDATE $.meta SET map_data = textAsBlob('datacenter west') WHERE id = 1 IF EXISTS";
     keyspace.run(elsewhere).await;
     assert_refused(cluster.add(&[]), "datacenter west");
@@ -133,7 +133,7 @@ async fn a_node_outside_the_home_is_refused_and_a_damaged_row_stops_nobody() {
         );
     }
 
-    // Also without a member in sight.
+    // The node is refused even when no other member is running.
     (0..2).for_each(|node| cluster[node].stop());
     assert_refused(&mut cluster[2], "drover node move-home");
     cluster[2].command(&["node", "move-home"]);
@@ -150,7 +150,7 @@ async fn a_node_outside_the_home_is_refused_and_a_damaged_row_stops_nobody() {
     };
     crate::WAIT.eventually(has_lease).await;
 
-    // One row is what a beat leaves of a deleted one, and the other has lost its beat.
+    // Damage both nodes' rows. One is left as if a beat had written to a deleted row, and the other loses its beat.
     (0..2).for_each(|node| cluster[node].kill());
     for (id, cells) in ids.iter().zip([
         "fenced, lease_ms, settings, release, schema_version",

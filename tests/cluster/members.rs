@@ -225,12 +225,13 @@ async fn workspaces_are_listed_once_after_a_gain_of_slots_in_steps_and_not_after
     until("the idle slots have moved", || slots() >= 1000);
     let (name, _) = create_workspace(&cluster[1]).await;
     let listed_early = cluster[1].database.listings();
-    // On a very slow machine, the busy slots have begun to move unasked.
+    // On a very slow machine, the busy slots may have begun to move before `node balance` is run.
     let is_early = slots() < 1014;
     cluster[1].command(&["node", "balance"]);
     until("the busy slots have moved", || slots() == 1014);
 
-    // The task that removes the workspace is the one that lists, and it does that first.
+    // One task both lists and removes workspaces, and it lists first. So once this workspace is removed, any listing
+    // that was due has happened.
     let path = format!("/workspaces/{name}");
     until("the deletion is accepted", || {
         cluster[1].operator("DELETE", &path, "").unwrap().0 < 300

@@ -251,7 +251,7 @@ async fn url(connection: &mut Connection, request: Request<'_>) -> String {
     }
 }
 
-/// With the threads of the id files, it would need more.
+/// The node runs without id files, because their threads would not fit into 15 tasks.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs DROVER_TEST_CQL, the right to change user, prlimit"]
 async fn a_node_of_one_shard_takes_an_upload_within_15_tasks_and_keeps_no_old_id_files() {
@@ -343,7 +343,7 @@ async fn a_blob_url_works_on_every_node(cluster: &Cluster, team: &Team) {
             (206, vec![1, 1, 2, 2])
         );
     }
-    // The export need not carry it.
+    // Remove the object, so that the later export need not copy it.
     let name = download.trim_start_matches("/blob/").split('?').next().unwrap();
     std::fs::remove_file(cluster.folder.path().join("blobs").join(name.replace("%3A", ":"))).unwrap();
 }

@@ -16,12 +16,12 @@ const LOAD: &str = "--seconds 0.3 --calls 2 --participants 3 --frames 10";
 pub(crate) fn command(line: &str) -> Command {
     let mut command = Command::new(program());
     command.arg("bench").args(line.split_whitespace());
-    // The bench's relays inherit this. Otherwise each of them would hash the unoptimised executable.
+    // The bench's relays inherit this variable. Otherwise each of them would hash the unoptimised executable.
     command.env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00");
     command
 }
 
-/// Runs it; fails the test unless it ends with this code.
+/// Runs `drover bench` with these arguments, and fails the test unless it exits with `code`.
 pub(crate) fn bench(line: &str, code: i32) -> Output {
     let done = command(line).output().unwrap();
     let said = String::from_utf8_lossy(&done.stderr);
@@ -100,7 +100,8 @@ fn spawned_relays_over_ws_and_wss_their_files_and_their_comparison() {
     bench(&format!("compare {json} {json} --tolerance 0"), 0);
     let mut worse = document.clone();
     let row = worse["rows"].as_array_mut().unwrap();
-    // A factor would widen the spread too, and two noisy runs could then hide it.
+    // A constant is added, because a factor would widen the spread too, and two noisy runs could then hide the
+    // regression.
     for run in row[0]["runs"].as_array_mut().unwrap() {
         run["cpu_ms_per_1000"] = (run["cpu_ms_per_1000"].as_f64().unwrap() + 1e6).into();
     }
@@ -187,7 +188,7 @@ fn a_relay_that_runs_already_is_measured_by_its_url_in_one_process_and_in_two() 
         assert!(figure(near, "round_trip_p50_ms") > 0.0);
         assert!(near["median"].get("cpu_ms_per_1000").is_none());
         assert!(figure(near, "ops") > 0.0 && figure(far, "ops") > 0.0);
-        // As every other row, it is that of a side.
+        // Each row's settings name the side that it was measured on.
         assert_eq!(
             (&near["settings"]["side"], &far["settings"]["side"]),
             (&"near".into(), &"far".into())

@@ -213,7 +213,8 @@ fn all_limits_that_would_end_a_run_are_named_at_once_with_values_that_suffice() 
         ("WEALD_RELAY_GROUP_BACKLOG_BYTES", "300"),
         ("WEALD_RELAY_LIVE_FRAMES_PER_MINUTE", "1"),
     ];
-    // `hosted` meets all of the limits.
+    // Each load comes with the number of the low limits that it exceeds. `hosted` exceeds all of them, so it comes
+    // first and the default run has it.
     let loads = [
         ("hosted --workspaces 2 --rate 100", 7),
         ("media --calls 16 --participants 6 --senders 1 --frames 2", 3),

@@ -17,7 +17,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::Duration;
 
-/// A rule that is not kept is told with its reason and is exit code 1, unless only this project decides it.
+/// A broken rule is reported with its reason and gives exit code 1, unless the rule is specific to Drover.
 #[test]
 fn what_counts_decides_the_exit_code() {
     let relay = Relay::start(&[]);
@@ -78,7 +78,7 @@ fn an_invite_is_not_spent_on_a_run_without_a_report() {
     assert_ne!(std::fs::metadata(&json).unwrap().len(), 0);
 }
 
-/// What it said on stderr, which has to be one line.
+/// Returns the command's standard error, and asserts that it is one line.
 fn sentence(done: &Output) -> String {
     let said = String::from_utf8_lossy(&done.stderr).into_owned();
     assert_eq!(said.trim_end().lines().count(), 1, "{said}");
@@ -171,7 +171,7 @@ async fn an_ordinary_invite_is_told_apart() {
     assert!(said.contains("the invite founds no workspace"), "{said}");
 }
 
-/// Both ways between two sockets, until one ends.
+/// Copies bytes in both directions between two sockets, until one ends.
 fn forward(client: &TcpStream, relay: &TcpStream) {
     for (from, to) in [(client, relay), (relay, client)] {
         let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
@@ -204,7 +204,8 @@ fn a_relay_that_dies_midway_ends_the_run() {
         .spawn()
         .unwrap();
     thread::spawn(move || {
-        // Connections it makes before: more than it takes to found, fewer than all rules take.
+        // The relay dies after 80 connections. That is more than founding a workspace takes, and fewer than all rules
+        // take.
         for _ in 0..80 {
             let (client, _) = listener.accept().unwrap();
             forward(&client, &TcpStream::connect(relay.address()).unwrap());
@@ -276,7 +277,7 @@ async fn a_crash_is_no_end_of_one_connection() {
     let report: Json = serde_json::from_slice(&std::fs::read(&json).unwrap()).unwrap();
     let rules = |verdict| -> Vec<String> { lines(&report, verdict).into_iter().map(|line| line.0).collect() };
     assert_eq!(rules("kept"), ["push.in-order", "send.acknowledged"], "{table}");
-    // In the order of the files; the first of them is the last that was run.
+    // Rules run in the order of their files, so the one that failed is the last that was run.
     assert_eq!(rules("failed"), ["auth.one-proof"], "{table}");
     assert_eq!(rules("not_run"), ["bye.ready", "websocket.text"], "{table}");
     assert!(
@@ -285,7 +286,7 @@ async fn a_crash_is_no_end_of_one_connection() {
     );
 }
 
-/// What whoever checks a foreign relay types, on a relay with two workspaces; the JSON it wrote.
+/// Runs `drover conform` as a user would, on a relay with two workspaces, and returns the JSON report.
 fn run(relay: &Relay, arguments: &[&str]) -> Json {
     let folder = tempfile::tempdir().unwrap();
     let (log, json, junit) = (
@@ -346,8 +347,9 @@ fn lines(report: &Json, verdict: &str) -> BTreeSet<(String, String)> {
         .collect()
 }
 
-/// Every script in both forms: what one relay's settings leave out, the other's show. Only what waits out real time and
-/// what is not built yet is left. The default run has the map form only for the rules that the second relay gets.
+/// Runs every script in both forms. A second relay with other settings covers the rules that the first one's settings
+/// leave out. Only scripts that wait for real time to pass, or that test what is not built yet, are not run. The
+/// default run has the map form only for the rules that are run on the second relay.
 #[test]
 fn drover_keeps_every_rule_in_both_forms() {
     let usual = Relay::start(&[
@@ -395,7 +397,7 @@ fn invite(banner: &Banner) -> Invite {
     }
 }
 
-/// A fresh workspace of `relay`, seen through a proxy that does this.
+/// Checks the rules in `only` on a fresh workspace of `relay`, through a proxy that commits this `sabotage`.
 async fn through(relay: &Relay, name: &str, sabotage: Sabotage, only: &[&str]) -> Report {
     let said = relay.command(&["workspace", "new", name]);
     let said: Vec<String> = said.lines().map(str::to_owned).collect();

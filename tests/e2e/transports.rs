@@ -57,7 +57,7 @@ async fn a_quic_client_catches_up_and_resumes_after_restarts() {
     });
     let send =
         |number: u32| writer.send(SealedEnvelope::new(group, 1, number.to_be_bytes().to_vec()).unwrap());
-    // More than one replay holds.
+    // These are more envelopes than one replay holds.
     futures_util::future::try_join_all((0..600).map(send))
         .await
         .unwrap();

@@ -45,7 +45,7 @@ struct Model {
     random: fastrand::Rng,
     place: tempfile::TempDir,
     data: Data,
-    /// Each one's data, and the point that it follows.
+    /// For each restore point, its data and the point that it follows.
     points: Vec<(Data, Option<usize>)>,
     files: BTreeMap<Number, Content>,
     /// The archives that exports have deleted.
@@ -189,7 +189,7 @@ impl Model {
 
     fn back_up(&mut self) {
         let done = self.timer().output().unwrap();
-        // Only damage that it finds before it prunes may fail it.
+        // An export may fail only because of a damaged archive that it finds before it prunes.
         let is_rotten = self.files.values().any(|it| matches!(it, Content::Rotten(_)));
         assert!(
             done.status.success() || (is_rotten && done.status.code() == Some(65)),
@@ -199,7 +199,7 @@ impl Model {
     }
 
     fn race(&mut self) {
-        // Neither prunes, so each archive is still there to be learnt.
+        // Neither export prunes, so the model still finds every archive that they write.
         let runs = [(); 2].map(|()| {
             self.command("export", &["--increments", "2", "--keep", "99"])
                 .spawn()

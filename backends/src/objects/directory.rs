@@ -271,7 +271,8 @@ impl Directory {
         let staged = self.root.join(key);
         let path = self.root.join(name.as_str());
 
-        // `prune` takes this lock too. That of another process may still remove an empty directory before the rename.
+        // The lock keeps `prune` from removing the object's empty directory before the rename. Another process may
+        // still remove it, so the move is tried a second time if a path is missing.
         let publishing = lock(&self.publishing);
         match self.move_into_place(&staged, name) {
             Err(error) if error.kind() == ErrorKind::NotFound => self.move_into_place(&staged, name)?,

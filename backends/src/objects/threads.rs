@@ -31,7 +31,7 @@ pub(super) fn runtime() -> io::Result<&'static Handle> {
     Ok(&threads.drivers[turn % threads.drivers.len()].handle)
 }
 
-/// Runs a job that blocks on a thread of the workers.
+/// Runs a blocking job on one of the worker threads, and returns its result.
 pub(super) async fn on_worker<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     Ok(Threads::get()?.workers.handle.spawn_blocking(job).await?)
 }

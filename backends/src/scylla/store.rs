@@ -175,7 +175,7 @@ impl Scylla {
             let start = || {
                 let further = Thread::start_further(options.threads)?;
                 let runtime = threads::runtime()?;
-                // DNS lookups and the writes of the witness file block.
+                // The runtime needs a thread for blocking work, which runs DNS lookups and writes the witness file.
                 keep_blocking_thread(threads::NAME, runtime.handle(), runtime.handle())?;
                 Ok((further, runtime))
             };

@@ -11,7 +11,7 @@ use drover_storage::{Generation, Health, Partition, Store};
 use drover_test_features::wait::until;
 use std::time::{Duration, Instant};
 
-/// In every control record, and in nothing else.
+/// The value of every control record in these tests. No other request contains these bytes.
 const VALUE: &[u8] = b"a control value";
 /// The payload of the records whose writes are left unanswered.
 const HANGS: &[u8] = b"a record that hangs";
@@ -206,7 +206,8 @@ fn a_late_deletion_of_the_newest_record_does_not_free_its_number() {
         assert_eq!(outcomes(&store, vec![deletion]), [Err(Unknown)]);
         proxy.heal();
 
-        // After the unknown outcome, this seals the stream's bucket, which takes several queries.
+        // After the unknown outcome, `head` seals the stream's bucket, which takes several queries. The delayed
+        // deletion arrives at another point among them in each round.
         proxy.deliver_late_after_queries(&[key; 32], queries.into());
         let head = wait(|done| store.head(queue(key), done));
         assert_eq!(head, Ok(Some(2)), "after {queries} queries");
@@ -405,7 +406,7 @@ fn an_unusable_keyspace_is_refused_with_the_remedy() {
     assert!(keyspace.execute("UPDATE $.meta SET version = 99 WHERE id = 0 IF EXISTS"));
     assert!(unusable(&keyspace.0).contains("upgrade Drover"));
     assert!(keyspace.execute(&advice[advice.find("ALTER KEYSPACE").unwrap()..advice.find(';').unwrap()]));
-    // Now only the nodes are missing.
+    // The keyspace now has the demanded replication, but the database has too few nodes for it.
     assert!(matches!(
         Scylla::open(demanding),
         Err(ConnectError::Unavailable(_))
@@ -449,7 +450,7 @@ fn lookups_of_many_names_hold_up_no_other_request() {
     for _ in 0..LOOKUPS {
         store.lookup((0..=u8::MAX).map(token).collect(), Box::new(drop));
     }
-    // A request that follows them shares the session's capacity with them, as a write does.
+    // A read that follows the lookups competes with them for the session's capacity, as a write would.
     let executed = wait(|done| {
         let proxy = proxy.clone();
         let count = move |usage: Result<u64, _>| done(usage.map(|_| proxy.executed() - before));

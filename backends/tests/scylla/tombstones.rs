@@ -183,7 +183,8 @@ fn new_tables_have_the_options_that_the_manual_gives_to_old_ones() {
         ))
     };
 
-    // The manual has a statement for each database, which the other rejects.
+    // The manual has one `ALTER TABLE` statement for ScyllaDB and one for Cassandra. Each database accepts only its
+    // own.
     assert!(keyspace.execute("CREATE TABLE $.old (id int PRIMARY KEY)"));
     let manual = include_str!("../../../docs/operating/scylladb.md");
     let mut accepted = 0;

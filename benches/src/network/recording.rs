@@ -29,7 +29,7 @@ struct Way {
     busiest_quic_share: Option<f64>,
     /// The longest wait of a TCP sender for its peer's receive window, summed over the intervals.
     receive_window_wait_us: u64,
-    /// The same for its own send buffer.
+    /// The longest wait of a TCP sender for room in its own send buffer, summed over the intervals.
     send_buffer_wait_us: u64,
     /// The packets that did not fit the buffers of the receiving UDP sockets.
     overflows: u64,
@@ -265,7 +265,7 @@ impl Recording {
     pub(super) fn new(shapes: &Shapes, windows: [Windows; 2], trace_share: f64) -> Self {
         let mut parts = [&shapes.up, &shapes.down].map(Parts::of);
         if let Some(handover) = &shapes.handover {
-            // A run has a capacity only if both of its paths have one.
+            // A run with a handover reports a capacity only if the paths before and after it both have a bottleneck.
             parts[0].has_bottleneck &= handover.next.up.has_bottleneck();
             parts[1].has_bottleneck &= handover.next.down.has_bottleneck();
         }

@@ -304,8 +304,8 @@ impl Shapes {
         Duration::from_secs_f64((slow_start_ms + losses_ms.min(SETTLING_LOSSES_MS_MAX)) / 1e3)
     }
 
-    /// The most bytes of one direction that a round trip and a full queue hold, on either path of a handover. A direction
-    /// without a bottleneck has no such number, and does not count.
+    /// The most bytes that the link holds in one direction: its rate times the round trip, plus a full queue. With a
+    /// handover, the path that holds more counts. A direction without a bottleneck has no rate, and is ignored.
     pub(super) fn held_bytes(&self) -> f64 {
         let round_trip_ms = self.up.delay_ms + self.down.delay_ms;
         let next_bytes = self

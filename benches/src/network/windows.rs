@@ -11,7 +11,7 @@ const BYTES_MAX: u64 = 8 << 20;
 /// for a further round trip.
 const HEADROOM: f64 = 2.0;
 
-/// One of QUIC's windows, with its sizes at both ends if its setting is not stated.
+/// One of QUIC's windows: the setting that controls it, and its default sizes at the client and at the relay.
 struct Window {
     setting: &'static str,
     client_bytes: u64,

@@ -85,7 +85,8 @@ fn other_clients(meter: &Meter) -> Option<(u64, f64)> {
     Some((last.connections, cores))
 }
 
-/// Halts the load when the disk's free space falls below [`floor_bytes`], unless the returned reason was dropped.
+/// Halts the load when the disk's free space falls below [`floor_bytes`]. Returns the reason that is then reported.
+/// Watching stops when the caller drops the returned `Arc`.
 fn watch_disk(meter: Meter, mut disk: Disk) -> Arc<String> {
     let floor = floor_bytes(disk);
     let reason = Arc::new(format!(

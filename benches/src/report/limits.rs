@@ -1,23 +1,24 @@
-//! Says when a window or a buffer has kept a row from filling the emulated link, so that nobody takes that for the doing
-//! of the congestion controller.
+//! Reports when a window or a buffer has kept a measurement from filling the emulated link, so that the low rate is not
+//! blamed on the congestion controller.
 
 use super::document::RowDocument;
 use super::figures::DIRECTIONS;
 use super::labels;
 use std::ops::Range;
 
-/// A direction that is used to this percentage was itself the limit.
+/// If a direction of the link is used to this percentage or more, the link itself has limited the rate.
 const FULL_PERCENT: f64 = 90.0;
-/// The bytes in flight of a connection that a window holds back, in per cent of that window. A receiver renews its window
-/// in steps of an eighth, and the link counts headers too. Far more in flight means that several streams share the load.
+/// A window counts as the limit if the bytes in flight are within this range, in per cent of the window. The range
+/// extends below 100 because a receiver renews its window in steps of an eighth, and above 100 because the link counts
+/// headers too. Far more in flight means that several streams share the load.
 const FILLED_PERCENT: Range<f64> = 70.0..120.0;
 const MOST_OF_THE_TIME: Range<f64> = 50.0..f64::INFINITY;
 
-/// Something that can hold a row back.
+/// A window or a buffer that can limit the rate of a measurement.
 struct Limit {
-    /// The name of the figure that shows it, without the direction.
+    /// The name of the figure that shows whether this limit was reached, without the direction.
     figure: &'static str,
-    /// The figure's values at which it has.
+    /// The values of the figure that mean that this limit was reached.
     binds: Range<f64>,
     words: &'static str,
 }

@@ -51,7 +51,7 @@ pub(crate) struct Dialed {
     pub(crate) socket: Socket,
     /// The features that the relay granted, if the transport is QUIC.
     pub(crate) quic_features: Option<Features>,
-    /// Changes when the connection could not follow a change of network, which a WebSocket never can.
+    /// Is notified when the connection could not follow a change of network. A WebSocket can never follow one.
     pub(crate) stranded: watch::Receiver<()>,
 }
 

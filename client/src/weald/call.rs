@@ -51,7 +51,8 @@ pub enum CallEvent {
 /// [`Dialer::network_changed`](crate::Dialer::network_changed), a call over QUIC migrates, and any other moves at once.
 pub struct Call {
     connection: Connection,
-    /// Boxed, so that its interior mutability does not change the auto traits of this promised type.
+    /// Opens a new connection when the call needs one. It is boxed, so that its interior mutability does not change the
+    /// auto traits of `Call`, which are part of the public API.
     rejoin: Box<Rejoin>,
     call_id: CallId,
     group: GroupId,
@@ -154,7 +155,8 @@ impl Call {
         loop {
             let unanswered_since = self.connection.unanswered_since();
             tokio::select! {
-                // An answer that has arrived while the caller was busy shows that there is no stall.
+                // The connection is polled first, because an answer that has arrived while the caller was busy shows
+                // that there is no stall.
                 biased;
                 received = self.connection.listen() => match received {
                     Ok(Some(incoming)) => return Ok(incoming),

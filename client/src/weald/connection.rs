@@ -161,7 +161,7 @@ pub struct Connection {
     dialer: Dialer,
     /// The granted features, if the transport is QUIC.
     quic: Option<Features>,
-    /// Changes when this connection could not follow a change of network.
+    /// Is notified when this connection could not follow a change of network.
     stranded: watch::Receiver<()>,
     info: Option<SessionInfo>,
     /// How this connection has authenticated, so that a call can open another like it.
@@ -401,7 +401,7 @@ impl Connection {
             None => Ok(self.socket.next().await),
         };
         let Ok(message) = message else {
-            // The speaker has stopped in the middle of a pause.
+            // Audio frames were held back, and no further frame has come to take them along, so send them now.
             self.feed_waiting_media().await?;
             self.socket.flush().await?;
             return Ok(None);

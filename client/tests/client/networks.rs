@@ -34,7 +34,7 @@ async fn join(dialer: &Dialer) -> Call {
         .unwrap()
 }
 
-/// The old connections keep answering, so no timeout can have replaced them.
+/// The old connections keep answering in this test, so only the change of network, and no timeout, can replace them.
 #[tokio::test]
 async fn a_client_and_its_call_connect_again_without_waiting_for_a_stall() {
     let relay = FakeRelay::start().await;

@@ -45,8 +45,8 @@ export function fileView(room: Room, file: Attachment): HTMLElement {
   button.onclick = () => run(isPicture ? showPicture() : save(room, file));
   if (!isPicture || file.size > PICTURE_BYTES_MAX) return view;
 
-  // The row has a picture's greatest height until it has the picture. If it grew later, it would push rows out of the
-  // view that already count as read.
+  // Until the picture has loaded, its row has the greatest height that a picture can have. If the row grew later, it
+  // would push rows that already count as read out of the view.
   view.classList.add("awaited");
 
   // A relay allows 50 requests for files a minute, so a picture is fetched only when it comes into view.

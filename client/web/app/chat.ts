@@ -87,7 +87,8 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     else putUnderUnreadLine(message);
     if (!isWatching) return unread.add(conversation, message);
 
-    // The message is counted only once it has a row. The counts would otherwise flash up for each that comes in sight.
+    // The message is counted as unread only once it has a row. Otherwise the unread counts would flash up for every
+    // message, even one that appears in sight.
     void timeline.render().then(() => {
       const isBeyondStop = !timeline.isEndInSight && !timeline.idsInSight().has(message.id);
       if (conversation === current && isBeyondStop) putUnderUnreadLine(message);
@@ -134,7 +135,8 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     byId("to-unread").hidden = id === undefined;
     if (id === undefined) return;
 
-    // A message that the history does not show, such as a repeated one, could never be read.
+    // A message that the history does not show, such as a repeated one, could never come in sight. So it is marked as
+    // read when the button fails to find it.
     const conversation = current;
     const onMissing = () => unread.markRead(conversation, [id]);
     setText("to-unread", `${ids.length} new${ARROWS[timeline.sideOf(id)]}`);

@@ -78,7 +78,7 @@ export class Composer {
       if (event.dataTransfer?.types.includes("Files")) event.preventDefault();
     };
 
-    // A file is saved only once it has been uploaded.
+    // Warn before the page is left during an upload, because a file is saved only once it has been uploaded.
     addEventListener("beforeunload", (event) => {
       if (this.uploads > 0) event.preventDefault();
     });
@@ -98,7 +98,7 @@ export class Composer {
     this.text.focus();
   }
 
-  /** A quotation belongs to its conversation's draft, and lasts as long as that. */
+  /** Saves the message that a conversation's draft answers, and shows its quotation if that conversation is open. */
   private keepAnswered(answered: Answered | undefined, conversation = this.conversation): void {
     if (conversation === this.conversation) this.showAnswered(answered);
     saveAnswered(this.savedId, conversation.id, answered);
@@ -110,13 +110,15 @@ export class Composer {
     if (answered) byId("answered").replaceChildren(nameOf(answered), " ", answered.excerpt);
   }
 
-  /** Each conversation has its own unsent text, which must not go to the wrong people, and which outlasts a reload. */
+  /**
+   * Saves the open conversation's unsent text. Each conversation has its own, so that none goes to the wrong people.
+   */
   private keepDraft(): void {
     saveDraft(this.savedId, this.conversation.id, this.text.value);
     this.fitHeight();
   }
 
-  /** This is for the browsers that lack the style `field-sizing`. */
+  /** Fits the box's height to its lines, for the browsers that lack the style `field-sizing`. */
   private fitHeight(): void {
     this.text.rows = this.text.value.split("\n").length;
   }

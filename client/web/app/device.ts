@@ -34,7 +34,10 @@ export function showDevice(): () => void {
   return render;
 }
 
-/** The browser may otherwise delete the keys when its disk runs low. Firefox asks the user, who may never answer. */
+/**
+ * Asks the browser to keep the storage. It may otherwise delete the keys when its disk runs low. Firefox asks the user,
+ * who may never answer.
+ */
 async function askToKeepStorage(): Promise<void> {
   render();
   isStorageKept = "storage" in navigator && (await navigator.storage.persist());

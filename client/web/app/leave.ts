@@ -42,7 +42,9 @@ export function showLeaving(room: Room, savedId: string): () => void {
   return render;
 }
 
-/** A device whose store has failed can still be erased. */
+/**
+ * Whether a message is still pending. Read errors are ignored, so that a device whose store has failed can be erased.
+ */
 async function hasUnsent(room: Room): Promise<boolean> {
   const pages = await Promise.all([room, ...room.conversations].map((one) => one.page().catch(() => [])));
   return pages.flat().some((entry) => "pending" in entry && entry.pending);

@@ -63,8 +63,9 @@ export function quoteFiles(rows: Map<Entry["id"], HTMLElement>, around: Surround
 }
 
 /**
- * Lets consecutive messages of one author share a heading. `lines` has the ids of those with a line above them. Only the
- * row before it decides for each, so the headings stay where they are when the window moves.
+ * Lets consecutive messages of one author share a heading. `lines` has the ids of the entries with a line above them.
+ * Whether a row has a heading depends only on the row before it, so the headings stay where they are when the window
+ * moves.
  */
 export function joinRows(rows: Map<Entry["id"], HTMLElement>, entries: Entry[], lines: Map<Entry["id"], unknown>) {
   let previous: Entry | undefined;

@@ -1,6 +1,6 @@
 // What the app keeps in `localStorage` about the devices in this browser. Their keys and histories are in their stores.
 
-/** This prefix and a device's id lead to the name with which it has joined. */
+/** The key of the name with which a device has joined is this prefix, followed by the device's id. */
 const NAME = "drover-device-";
 const UNREAD = "drover-unread-";
 const FIRST_UNREAD = "drover-first-unread-";
@@ -110,7 +110,7 @@ export function forgetDevice(id: string): void {
   if (lastUsedId() === id) localStorage.removeItem(LAST_USED);
 }
 
-/** The page of a device that has just been erased must not leave anything behind. */
+/** Saves a value for a device, unless the device has been erased: its page must then leave nothing behind. */
 function keep(prefix: string, id: string, value: string): void {
   if (localStorage.getItem(NAME + id) !== null) localStorage.setItem(prefix + id, value);
 }

@@ -14,7 +14,10 @@ const EDGE_PIXELS = 600;
 /** A reader who is this close to the end is following the conversation. */
 const FOLLOW_PIXELS = 60;
 
-/** What has to stay in sight stops this far below the top, which leaves room for the day's line. */
+/**
+ * Following the end stops when a row that must stay in sight is this far below the top, which leaves room for the day's
+ * line.
+ */
 const STOP_PIXELS = 36;
 
 /** A new message stays in the view for at least this long after the reader could first see it. */
@@ -309,7 +312,8 @@ export class Timeline {
     this.noticeScrolling();
     const anchor = this.topInSight();
 
-    // A message that is sorted in above the view does not draw the view up. The count leads to it.
+    // A message that is sorted in above the view does not scroll the view up. The button with the unread count leads to
+    // it.
     const anchorPlace = entries.findIndex(({ id }) => id === anchor?.id);
     for (const { id } of entries.slice(0, Math.max(anchorPlace, 0))) this.held.delete(id);
 

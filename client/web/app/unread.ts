@@ -7,7 +7,7 @@ import { asShown, pagesBefore, type Shown } from "./reply.js";
 import { loadUnread, saveUnread, type SavedUnread } from "./saved.js";
 
 export class Unread {
-  /** Resolves when the counts that an earlier release has saved have been turned into messages. */
+  /** Resolves when the unread counts that an earlier release has saved have been converted to the ids of messages. */
   readonly loaded: Promise<unknown>;
 
   /** The ids of each conversation's unread entries, in the order of their arrival. No set is empty. */
@@ -68,7 +68,10 @@ export class Unread {
     newest.clear();
   }
 
-  /** Takes over the saved ids. Releases up to 0.6.0 saved only a count, which stands for the others' latest messages. */
+  /**
+   * Loads the saved ids of a conversation's unread messages. Releases up to 0.6.0 saved a count instead. That many of
+   * the latest messages from other devices are then taken to be unread.
+   */
   private async load(conversation: Conversation, { count, firstId, ids }: SavedUnread): Promise<void> {
     if (count === 0) return;
     if (ids) return void this.byConversation.set(conversation, new Set(ids));

@@ -125,7 +125,7 @@ test("a message is unread until its row has been in sight, and the count leads t
   const link = await world.link();
   const cleo = await world.add(ana, "Cleo", { relay: link.url });
 
-  // Cleo's message is sorted in above thirty that Ben has watched coming.
+  // Cleo's message arrives late, and is sorted in above thirty messages that Ben has already seen.
   await ben.setGlance(0);
   link.isDown = true;
   cleo.useTransport("websocket");
@@ -199,7 +199,8 @@ test("pictures push no message out of the view that counts as read", SLOW, async
   await page.getByText("Below the icons").scrollIntoViewIfNeeded();
   await hasUnread(ben, 0);
 
-  // Pictures that fail give their place back, and the reader can pass those that never come.
+  // A picture that fails to load gives up the height reserved for it, and the reader can move past pictures that never
+  // load.
   await page.evaluate("window.fetch = () => Promise.reject(new Error('no network')); undefined");
   await missPictures("failures", 3);
   await hasUnread(ben, 0);

@@ -292,7 +292,7 @@ test("a room that has given up its founder's recovery key takes no host that nee
   );
   assert.equal(await admitsKeptKey(), false);
 
-  // Bob opens 0.6.0 while Alice is away, and she asks before she has read that.
+  // Bob updates to 0.6.0 while Alice is away, and she asks to make him a host before she has read of his update.
   await alice.close();
   const updated = await (await Release.load(world, "0.6.0")).reopen("Bob");
   await updated.refreshKeys();

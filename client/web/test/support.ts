@@ -61,7 +61,7 @@ export async function seenBy(room: Room, { id }: { id: string }): Promise<Conver
   return find() as Conversation;
 }
 
-/** The same, once it has a text there. */
+/** As `seenBy`, but also waits until `text` has arrived in that conversation. */
 export async function reads(room: Room, conversation: Conversation, text: string): Promise<Conversation> {
   const own = await seenBy(room, conversation);
   await until(`${text} has arrived`, async () => (await textsIn(own)).includes(text));

@@ -114,7 +114,8 @@ impl Index {
         }
     }
 
-    /// Whether the index lists the older records too. Positions and ranks are the stream's only if it does.
+    /// Whether the index also lists the older records, which a load from id files skips. If false, positions and ranks
+    /// count from the first loaded record, not from the stream's start.
     pub(crate) fn is_complete(&self) -> bool {
         !self.lacks_older
     }

@@ -282,7 +282,8 @@ impl Outbox {
     }
 }
 
-/// The items that the crate's `internal` module exports. In this public module itself they would be promised.
+/// The items that the crate's `internal` module exports. Declared directly in this public module, they would be part of
+/// the public API.
 pub(crate) mod internal {
     use super::*;
 

@@ -129,7 +129,7 @@ impl Scene {
         most
     }
 
-    /// Gives each of so many groups a history and a connection.
+    /// Creates a group for each of the `histories`, with that many stored envelopes, and logs a connection in for it.
     fn take_over(&mut self, histories: impl Iterator<Item = usize>) -> Vec<(GroupId, C)> {
         let mut groups = Vec::new();
         for (n, history) in histories.enumerate() {
@@ -209,8 +209,9 @@ impl drover_storage::Store for Counted {
     }
 }
 
-/// The bound is twice the entries below the barrier plus 50 000, which the usual run scales down with its pages. The
-/// files are used first as the DROP has left them, and then as the eraser has, each time before and after a restart.
+/// The entries read must not exceed twice those below the barrier plus 50 000. The usual run scales that allowance down
+/// with its pages. The id files are used first as the DROP has left them, and then as the eraser has left them, each
+/// time before and after a restart.
 #[test]
 fn a_drop_with_its_erasure_and_the_next_sends_reads_little_more_than_it_deletes() {
     let page = usual_or_long(256, FULL_PAGE);

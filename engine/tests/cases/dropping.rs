@@ -74,8 +74,8 @@ impl Scene {
         assert_eq!(self.w.ask1(self.c, destruction(&d)), acked(d.digest()));
     }
 
-    /// Ten old envelopes of 10 to 19 bytes around a snapshot, a checkpoint and two newer: numbers 1 to 14, the
-    /// snapshot's 6, the checkpoint's 12.
+    /// Stores envelopes 1 to 14: ten old ones of 10 to 19 bytes with a snapshot among them (number 6), a checkpoint
+    /// (number 12), and two newer ones.
     fn fill(&mut self) {
         for n in 0..10_u8 {
             if n == 5 {
@@ -100,7 +100,7 @@ impl Scene {
         self.w.ask1(self.c, drop_frame(request))
     }
 
-    /// Numbers and contents a newcomer is sent.
+    /// The numbers and contents of the envelopes that a new device gets when it reconciles group 1.
     fn held(&mut self) -> Vec<(u64, Vec<u8>)> {
         let c = self.w.login(&Device::new(5), &[group(1)]);
         let (pushed, _) = self.w.reconcile(c, group(1), &mut Vec::new());
@@ -225,7 +225,7 @@ fn anchors_are_permanent() {
     s.w.restart();
     s.c = s.w.login(&s.ws.founder, &[group(1)]);
     s.w.stored(s.c, group(1), b"second"); // 15
-    // Snapshot and checkpoint of the first, then 13 and 14 go.
+    // The first DROP's snapshot and checkpoint stay, and envelopes 13 and 14 are deleted.
     let second = s.chain.drop(hash_of(group(1), b"second"), &[]);
     assert_eq!(s.drop(&second), ran(2, 11, 2));
     assert_eq!(s.seqs(), [6, 12, 15]);
@@ -622,7 +622,7 @@ fn a_failed_part_ends_the_drop() {
             let gone = 2048 * (parts + usize::from(fault == Fault::UnknownKept));
             let left = (MANY - gone) as u64;
             assert_eq!(s.counted(), 10 + left * 8);
-            // The first was deleted if anything was; it is fresh then.
+            // If anything was deleted, the first envelope was, and sending it again gives it a new number.
             let seq = s.w.stored(s.c, group(1), &distinct(0));
             let fresh = gone > 0;
             assert_eq!(seq, if fresh { MANY as u64 + 2 } else { 1 }, "{fault:?} {parts}");

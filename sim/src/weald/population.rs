@@ -19,7 +19,7 @@ const GROUP_LEAK_BYTES: usize = 7;
 /// A log line with this many leading bytes of an invite token or a device's key fails the run. That is as much as the
 /// `Debug` output of an id shows.
 const SECRET_LEAK_BYTES: usize = 6;
-/// The further actions of a founder in a run with id files.
+/// How many more actions a founder takes in a run with id files, so that the files get trimmed.
 const TRIMMING_ACTIONS: u32 = 150;
 
 /// Creates the clients of all workspaces and registers their devices and groups in `out`. A client's number is its

@@ -67,7 +67,8 @@ fn empty_transient_streams_are_removed() {
     contract::empty_transient_streams_are_removed(&Keyspace::default());
 }
 
-/// A process has only one first death, so the test runs itself again. `FAULTS_PANIC` works only in a debug build.
+/// Only the first death of a thread or task is reported in a process, so the test runs itself in a child process.
+/// `FAULTS_PANIC` works only in a debug build.
 #[cfg(debug_assertions)]
 #[test]
 fn the_panic_of_the_memberships_task_is_a_death() {

@@ -128,7 +128,7 @@ fn runs_reach_the_situations_they_are_meant_to_cover() {
     }
 }
 
-/// The eraser trims id files beside DROPs, and the model finds every duplicate still exact.
+/// The eraser trims id files while DROPs run, and the relay still recognises duplicates exactly as the model does.
 #[test]
 fn id_files_are_trimmed() {
     let seeds = (0..).map(Seed::new).filter(|seed| Plan::draw(seed).has_id_files);

@@ -39,7 +39,7 @@ pub(super) fn budget(
     let mut room_bytes = move || {
         let gauge = Gauge::of(&folder);
         if !gauge.is_known() {
-            // Pushes are then refused only when the store's write fails.
+            // The free space is unknown, so pushes are refused only when the store's write fails.
             return u64::MAX;
         }
         let pushes = Purpose::Pushes {

@@ -147,7 +147,8 @@ impl Ringer {
             return Ok(None);
         };
 
-        // A stated bound needs a single queue, because the workspace that has most wakes of all is to lose one.
+        // A configured bound needs a single queue, because a full queue drops a wake of the workspace that has the
+        // most, and that must be judged over all wakes.
         let shards = config.shards();
         let (queues, bound) = match config.limit(Key::PushQueue) {
             Some(bound) => (1, usize::try_from(bound).unwrap_or(usize::MAX)),

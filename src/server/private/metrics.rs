@@ -354,7 +354,8 @@ fn frames(page: &mut Page, counters: &Counters) {
         "counter",
         "Frames received, by type, and frames sent, of all types together.",
     );
-    // `frames_in` is promised at its length, so a frame with a higher tag needs a counter and a sample of its own.
+    // The length of `frames_in` is part of the public API and cannot grow, so a frame with a higher tag needs a counter
+    // and a sample of its own.
     const COUNTED_TAGS: usize = 26;
     for (tag, label) in FRAME_NAMES.iter().enumerate().take(COUNTED_TAGS) {
         let count = sum(&counters.engines, |e| &e.frames_in[tag]);

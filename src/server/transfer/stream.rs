@@ -144,7 +144,8 @@ impl Sender {
         }
     }
 
-    /// Queues a part for the command. It gives up if the relay needs the space back that the `frozen` store holds.
+    /// Queues a part of the response for the export command. Fails if the relay needs back the disk space that the
+    /// `frozen` store holds.
     fn send(&self, tag: u8, content: &[u8], frozen: Option<&dyn Store>) -> io::Result<()> {
         let mut part = encode(tag, content)?;
         let began = Instant::now();

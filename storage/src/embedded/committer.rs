@@ -328,8 +328,8 @@ impl Committer<'_> {
                 changed.extend(group.overlay.keys().cloned());
             }
 
-            // The counts of names are put back only if this group's outcome is certain. A probe follows one whose
-            // outcome was not.
+            // The counts of names are put back only if this group's outcome is certain. A probe (an empty group that
+            // tests whether writes work) discards them, because it follows a group whose outcome was not.
             let mut name_counts = self.name_counts.lock();
             let mut counts = name_counts.take();
             counts.take_if(|counts| is_probe || counts.follow(tables, &group.overlay).is_err());

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 /// How often the thread looks at the disk's free space, and whether a backup has ended.
 const WATCH: Duration = Duration::from_secs(3);
-/// The longest pause after an attempt to free space, whose time includes any for which the process was suspended.
+/// The longest pause after an attempt to free space. The pause grows with the time that the attempt took, and needs
+/// this bound because that time includes any suspension of the process.
 const WATCH_MAX: Duration = Duration::from_secs(300);
 
 /// The handle of the thread that erases deleted data from the disk. Drop it after the log is closed, since closing the
@@ -108,10 +109,11 @@ impl Drop for Eraser {
 /// When the next erasure pass begins.
 struct Schedule {
     interval: Duration,
-    /// When the last pass began, or else the thread.
+    /// When the last pass began. Before the first pass, it is when the thread started.
     last_pass: Instant,
-    /// Whether the last pass has failed. The first one counts as overdue too: the store may have been closed for a long
-    /// time, or the process may never run for a whole interval.
+    /// Whether the next pass is due early, because the last one has failed for a reason other than damage. It is also
+    /// set before the first pass: the store may have been closed for a long time, or the process may never run for a
+    /// whole interval.
     is_overdue: bool,
 }
 

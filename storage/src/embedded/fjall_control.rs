@@ -73,7 +73,7 @@ pub(super) struct Health {
     damaged: AtomicBool,
     /// The control store's folder, for checking free space and noticing a move.
     pub(super) folder: Anchor,
-    /// The store's reserve, from which the levels of the gauge follow.
+    /// The disk space that the store keeps free. The free space that each kind of write must leave is derived from it.
     reserve_bytes: u64,
     /// Records may have been deleted since the last attempt to free their space.
     pub(super) has_deleted: AtomicBool,
@@ -348,7 +348,7 @@ fn open_failed(folder: &Path, error: &fjall::Error) -> OpenError {
         _ => None,
     };
     match io {
-        // No operation on a file fails in this way, but the start of a thread does.
+        // `WouldBlock` never comes from a file operation. It means that the system has refused fjall a thread.
         Some(e) if e.kind() == WouldBlock => format::io(folder, threads::refusal(threads::FJALL_WORKER, e)),
         // The excluded kinds mean damage: fjall's own files are missing, cut short, or hold invalid data or offsets.
         Some(e) if !matches!(e.kind(), NotFound | UnexpectedEof | InvalidData | InvalidInput) => {

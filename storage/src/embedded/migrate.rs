@@ -33,7 +33,8 @@ const OLD_KEYSPACES: usize = 3;
 const OLD_USAGE: u8 = 1;
 /// The most control records that are copied in one batch.
 const BATCH_RECORDS: usize = 1024;
-/// The bytes at which such a batch ends beside clients, whose commits wait behind its sync.
+/// While clients are being served, a batch of copied control records ends at this many bytes, because their commits
+/// wait behind its sync.
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The old log's keys: kind (1) ‖ group (32) ‖ seq (8, BE) ‖ id (32) ‖ length (4, BE) ‖ budget bytes (4, BE).

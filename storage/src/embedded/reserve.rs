@@ -62,7 +62,7 @@ impl Urgency {
         }
     }
 
-    /// What the gauge is asked for, on behalf of a request of this urgency.
+    /// The `Purpose` that decides how much disk space a request of this urgency must leave free.
     pub(super) fn purpose(self, database_bytes: impl FnOnce() -> u64) -> Purpose {
         match self {
             Self::Bulk => Purpose::Bulk {

@@ -107,7 +107,7 @@ struct LongFile(PacedWriter<File>);
 
 impl Write for LongFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // The stream's newer ids stay in memory until this file is complete.
+        // The write is urgent, because the stream's newer ids stay in memory until this file is complete.
         self.0.write(bytes, Pace::Urgent)
     }
 

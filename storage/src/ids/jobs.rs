@@ -20,7 +20,8 @@ const RUN_RATIO: u64 = 2;
 const SHORT_RUN_PAIRS: u64 = 4096;
 /// About how many records a merge holds in memory at a time.
 const MERGE_STEP_PAIRS: u64 = 4096;
-/// The most that a run's summary, its last block on the disk and its folder take.
+/// The most disk space that a run takes beyond its pairs: for its summary, the unused rest of its last block, and the
+/// stream's folder.
 const FILE_OVERHEAD_BYTES: u64 = 10 << 10;
 
 /// A request to the id files.
@@ -93,7 +94,7 @@ pub(super) struct Files {
     drawn: AtomicU64,
     /// The bytes that have been written since the files' share of the disk was last checked.
     pub(super) written_bytes: AtomicU64,
-    /// A lock for each first byte of a stream's key.
+    /// The locks under which the streams' files are changed. The first byte of a stream's key selects its lock.
     locks: [Mutex<()>; 256],
 }
 
@@ -283,7 +284,8 @@ impl Files {
         self.write_run(summary, &contents)
     }
 
-    /// Writes all runs into one new run that has only the remainder below its barrier, and updates the summary.
+    /// Merges all runs into one new run, and updates the summary. Below the barrier of `remainder`, the new run keeps
+    /// only the records that `remainder` lists.
     pub(super) fn trim(&self, summary: &mut Summary, remainder: &Remainder) -> Result<(), Fault> {
         // A run's layout depends on its length, so the pairs that stay are counted first.
         let mut pairs = 0;
@@ -297,7 +299,7 @@ impl Files {
                     }
                 })?;
         }
-        // Files that lack a stored record would let its duplicate in.
+        // Trimming fails if the files lack a record that the store has, because they would let its duplicate in.
         if pairs == 0 || pairs_below != remainder.records || summary.end() < remainder.barrier {
             return Err(Fault::Unreadable);
         }

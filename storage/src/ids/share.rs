@@ -11,12 +11,12 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The files may take one of this many parts of their disk.
+/// The id files may take 1/`SHARE_PARTS` of their disk.
 const SHARE_PARTS: u64 = 4;
-/// The files of other nodes' streams leave one of this many parts of the disk free. By default, a kubelet evicts pods
-/// once less than a tenth is.
+/// The files of other nodes' streams are erased while less than 1/`FREE_PARTS` of the disk is free. By default, a
+/// kubelet evicts pods once less than a tenth is free.
 const FREE_PARTS: u64 = 5;
-/// How often the files are counted while the disk is that short of space.
+/// How often the files' sizes are added up while less than 1/`FREE_PARTS` of the disk is free.
 const SHORT_DISK_INTERVAL: Duration = Duration::from_secs(600);
 /// The usual unit in which a file system gives space to files and folders.
 const BLOCK_BYTES: u64 = 4096;
@@ -33,7 +33,7 @@ pub(super) struct Share {
     counted_at: Option<Instant>,
 }
 
-/// One stream's files.
+/// The disk space that one stream's files take, and when they were last written.
 struct Usage {
     stream: Stream,
     bytes: u64,
@@ -50,7 +50,8 @@ impl Share {
         }
     }
 
-    /// Erases files if they take too much of the disk. It costs one system call unless they may do so.
+    /// Erases files if they take too much of the disk. Usually this costs one system call, because the files' sizes are
+    /// added up only if they may exceed their share, or now and then on a disk that is short of space.
     pub(super) fn enforce(&mut self, files: &Files, store: &Weak<dyn Store>) {
         if let Some(space) = Space::of(&self.folder.0) {
             self.enforce_within(space, files, store);
@@ -87,7 +88,8 @@ impl Share {
             {
                 Some(Ok(true)) => self.erase(usage, files),
                 Some(Ok(false)) => {}
-                // Each further question might wait for a timeout, while the files grow.
+                // After an error, the store is asked about no further streams. Each lookup might wait for a timeout,
+                // while the files go on growing.
                 Some(Err(_)) => break,
                 None => return,
             }

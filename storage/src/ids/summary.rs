@@ -99,8 +99,9 @@ enum Expected<'a> {
 }
 
 impl Probe<'_> {
-    /// Whether the files may be used, given the store's answer. Older records may have been deleted, because the store
-    /// confirms each match. If one of the newest has been, so little is left that new files cost next to nothing.
+    /// Whether the id files may be used, given the store's answer to this probe. Older records may have been deleted,
+    /// which does no harm because the store confirms each match. If one of the newest records has been deleted, the
+    /// files are rejected. So little of the stream is left then that new files cost next to nothing.
     pub fn accepts(&self, stored: &[IndexEntry]) -> bool {
         let mut stored = stored.iter().map(|entry| Entry {
             seq: entry.seq,
@@ -162,7 +163,8 @@ impl Summary {
         size_of::<Self>() + lists
     }
 
-    /// Orders the summaries in a stream's folder, of which the highest holds. It covers most, or is trimmed most.
+    /// A sort key for the summaries in a stream's folder, of which the highest is the current one. That is the summary
+    /// that covers the most records, and among those the one that has been trimmed furthest.
     pub(super) fn precedence(&self) -> impl Ord + use<> {
         (self.end(), self.trimmed_below, Reverse(self.records_left))
     }
@@ -232,7 +234,8 @@ impl Summary {
             self.cover_seqs(seqs.clone());
         }
 
-        // The barrier is a record's number. If that record is in none of the spans, it gets one for the gap before it.
+        // The barrier is the number of a record. If no span covers that record, it gets a span of its own, so that the
+        // gap of deleted records before it is probed too.
         if above.first().is_some_and(|first| first.gap_from > barrier) {
             self.cover_seqs(barrier..barrier + 1);
         }

@@ -21,7 +21,8 @@ const IDLE_STEP_BYTES: usize = 8 << 20;
 /// steps of a fixed size, the work would take far too long there.
 const STEP_BYTES_PER_MS: usize = 128 << 10;
 const SLOW_SYNC: Duration = Duration::from_millis(2);
-/// A sync that takes longer than a hard disk's has waited for other work, and does not enlarge the steps further.
+/// The longest sync time that enlarges the steps. It is about that of a hard disk, so a sync that takes longer has
+/// waited for other work.
 const SYNC_MAX: Duration = Duration::from_millis(16);
 
 /// How fast background work runs at the moment.
@@ -144,7 +145,8 @@ pub struct PacedWriter<W> {
     unsynced_bytes: usize,
     /// The time that writing the unsynced bytes has taken.
     writing_time: Duration,
-    /// Only the quickest sync counts, or large steps and slow syncs would drive each other up.
+    /// The time of the quickest sync so far, which decides the size of a step. If slower syncs counted, large steps and
+    /// slow syncs would drive each other up.
     quickest_sync: Option<Duration>,
 }
 

@@ -15,16 +15,17 @@ const OPEN_FILES_PER_SHARD: usize = 256;
 /// The open files that the database threads and the link threads need for one shard: their event loops, the links'
 /// sockets, and a connection to each of about five nodes of the database.
 const NODE_FILES_PER_SHARD: usize = 16;
-/// The same for the embedded store: the segments that its writers fill, prepare and seal, and their indexes.
+/// The open files that the embedded store needs for one shard: the segments that its writers fill, prepare and seal,
+/// and their indexes.
 const LOG_FILES_PER_SHARD: usize = 3;
 /// The memory that allows one more thread to hash invite codes. Together, they then use less than a sixth of it.
 const MEMORY_BYTES_PER_HASHER: usize = 128 << 20;
-/// The threads beside the shards without which a relay on the embedded store cannot take an upload.
+/// The fewest threads, not counting the shards, that a relay on the embedded store needs to take an upload.
 const FEWEST_TASKS: usize = 20;
 /// The tasks that are set aside for the threads that every relay has beside its shards, and for a few requests.
 const FIXED_TASKS: usize = 32;
-/// The pools grow only for as many shards as have this many further tasks each. They take about four for a shard. The
-/// others are left to transfers, which have a thread each, and to the processes that share the limit.
+/// The pools grow by one shard's worth for each this many spare tasks. The pools themselves take about four of them.
+/// The others are left to transfers, which have a thread each, and to the processes that share the limit.
 const TASKS_PER_SHARD: usize = 16;
 
 /// See [`Pools::set_shards`].
@@ -54,7 +55,7 @@ pub struct Pools {
     pub(crate) id_writers: usize,
     /// The threads that read the embedded store's log. A replay costs them two thirds of what it costs the shards.
     pub(crate) log_readers: usize,
-    /// The threads that read its control store.
+    /// The threads that read the embedded store's control store.
     pub(crate) control_readers: usize,
     /// The threads that flush and merge the control store's tables.
     pub(crate) control_workers: usize,

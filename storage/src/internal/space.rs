@@ -5,8 +5,8 @@ use super::shares::may_take_more;
 use crate::folder::Space;
 use std::path::Path;
 
-/// The space that messages leave free. The control store needs it for flushes and compactions, and does not recover from
-/// running out. Deletions need it too, before they can free any.
+/// The disk space that writes of messages must leave free. The control store needs it for flushes and compactions, and
+/// does not recover from running out. Deletions also need some space before they can free any.
 pub const RESERVE_BYTES: u64 = 256 << 20;
 /// A disk is *short* of space once less than this is left above its reserve. From there on, the workspaces that store
 /// most are refused. Together with the reserve, it is the 1 GiB that the alert `DroverDiskAlmostFull` names.
@@ -14,20 +14,20 @@ pub const SHORT_BYTES: u64 = SHORT_RESERVES * RESERVE_BYTES;
 const SHORT_RESERVES: u64 = 3;
 /// The most space that is kept for a compaction of the control store, which needs room for a copy of what it merges.
 const COMPACTION_BYTES_MAX: u64 = 512 << 20;
-/// The most space above the reserve that anonymous pushes leave to others by default. It is a quarter of a smaller disk.
+/// By default, anonymous pushes leave a quarter of the disk's size above the reserve free, but at most this much.
 const PUSHES_MARGIN_BYTES_MAX: u64 = 2 << 30;
 /// The least space above the reserve that media objects leave, since the store may be on the same disk.
 const OBJECTS_MARGIN_BYTES: u64 = 16 << 20;
-/// The most space that media objects leave. It is a twentieth of a smaller disk.
+/// Media objects leave a twentieth of the disk free, but at most this much.
 const OBJECTS_FLOOR_BYTES_MAX: u64 = 512 << 20;
 
 /// What space is wanted for, which decides how much must stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// TrueSeal's pushes. Their refusal does not make the disk short: anybody may push, and could otherwise keep the
-    /// compactor at full speed and have backups ended.
+    /// TrueSeal's pushes. By default, they are refused before a disk of the usual size is short of space. Anybody may
+    /// push, and could otherwise keep the compactor at full speed and cause backups to be ended.
     Pushes {
-        /// The operator's choice of the space that they leave free.
+        /// The space that pushes must leave free, if the operator has set it.
         min_free_bytes: Option<u64>,
     },
     /// Work that can be left undone, such as sorting. It must not make the disk short.

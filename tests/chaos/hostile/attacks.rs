@@ -41,7 +41,7 @@ impl Scene {
 
     async fn open_with(settings: &[(&str, &str)]) -> Self {
         raise_open_files();
-        // Attackers are to be let go of by nothing but their own end: none of these tests waits for a deadline.
+        // The timeouts are so long that the relay never closes an attacker's connection because of a deadline.
         let mut all = vec![
             ("WEALD_RELAY_HANDSHAKE_TIMEOUT_MS", "3600000"),
             ("WEALD_RELAY_IDLE_TIMEOUT_MS", "3600000"),
@@ -70,7 +70,7 @@ impl Scene {
         scene
     }
 
-    /// The well-behaved client.
+    /// Sends an envelope as the well-behaved client, and waits for its acknowledgement.
     async fn send(&mut self, bytes: usize) {
         self.sent += 1;
         let ct = [self.sent.to_be_bytes().to_vec(), vec![3; bytes]].concat();
@@ -119,7 +119,7 @@ fn raise_open_files() {
     let _ = setrlimit(Resource::Nofile, limit);
 }
 
-/// Runs one for each of the connections at once, and gives them back.
+/// Calls `run` for all connections at once. Returns the connections, and the sum of the counts that `run` returned.
 async fn each<F, R>(raws: Vec<Raw>, run: F) -> (Vec<Raw>, usize)
 where
     F: Fn(Raw) -> R,
@@ -137,7 +137,8 @@ where
     (raws, sum)
 }
 
-/// Pushes the same bytes into each, all at once, as far as it takes them; what they took in all.
+/// Writes the same bytes to all connections at once, as far as each accepts them. Returns the connections, and the
+/// total of the bytes that they accepted.
 async fn flood(raws: Vec<Raw>, bytes: impl Into<Arc<[u8]>>) -> (Vec<Raw>, usize) {
     let bytes: Arc<[u8]> = bytes.into();
     each(raws, move |mut raw| {
@@ -158,7 +159,7 @@ async fn slow_upgrades() {
     for n in 0..1_500 {
         open.extend(raw::connect(&scene.relay, 10 + (n / 250) as u8).await.ok());
     }
-    // All but the last byte, in small pieces.
+    // Each connection sends all of the upgrade request but its last byte, in small pieces.
     let pieces = raw::UPGRADE[..raw::UPGRADE.len() - 1].chunks(usual_or_long(16, 1));
     for (number, piece) in pieces.enumerate() {
         for raw in &mut open {
@@ -297,7 +298,8 @@ async fn a_source_beyond_its_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_byte_fragments() {
-    // They get a twentieth of the shard, and a debug build has microseconds of work with each.
+    // Unauthenticated connections get a twentieth of the shard's time, and a debug build needs microseconds for each
+    // fragment.
     let fragments = usual_or_long(640, 5_120);
     let mut scene = Scene::open().await;
     let strangers = scene.strangers(128).await;
@@ -322,8 +324,8 @@ async fn one_byte_fragments() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ping_floods() {
-    // Members, who are received from as fast as they send. Nobody reads a pong: their sockets fill, and then nothing more
-    // is taken from them.
+    // The attackers are members, so the relay reads as fast as they send. They never read a pong, so their sockets
+    // fill, and the relay then stops reading from them.
     let mut scene = Scene::open().await;
     let mut members = scene.strangers(128).await;
     for raw in &mut members {
@@ -453,7 +455,7 @@ async fn reconciliation_of_maximum_cost() {
 async fn join_guesses() {
     let mut scene = Scene::open().await;
     let strangers = scene.strangers(64).await;
-    // One that is open: a workspace nobody has founded yet.
+    // The guesses need an open invite, so create a workspace that nobody has founded yet.
     let said = scene.relay.command(&["workspace", "new", "other.example"]);
     let lines: Vec<String> = said.lines().map(Into::into).collect();
     let link = drover_test_support::relay::banner(&lines).unwrap().link;
@@ -492,7 +494,7 @@ async fn join_guesses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn huge_declared_lengths() {
     let mut scene = Scene::open().await;
-    // Beyond what a frame may declare: let go of at once.
+    // A connection that declares more than a frame may have is closed at once.
     for length in [1_056_769, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX] {
         let mut raw = raw::upgraded(&scene.relay, 10).await.unwrap();
         raw.push(&head(0x82, length)).await;
@@ -501,12 +503,12 @@ async fn huge_declared_lengths() {
     let strangers = scene.strangers(250).await;
     let gauge = Gauge::start(&scene.relay);
     let before = scene.bytes_in();
-    // Within it, and all but the last byte comes.
+    // These connections declare the largest allowed length, and send all but the last byte.
     let mut frame = head(0x82, 1_056_768);
     frame.resize(frame.len() + 1_056_767, 7);
     let (strangers, taken) = flood(strangers, frame).await;
     let _ = (before, taken);
-    // Declared inside a frame: a byte string, a list.
+    // These lengths are declared inside a frame, for a byte string and for a list.
     let mut inner = raw::upgraded(&scene.relay, 20).await.unwrap();
     for lie in [
         &[0x82, 0x00, 0x5b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff][..],

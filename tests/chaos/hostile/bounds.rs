@@ -2,15 +2,18 @@
 
 use drover_test_support::memory::{Bound, bound};
 
-/// 1024 places before the upgrade, each a connection (about 1 KiB) and the begun head (at most some hundred bytes here).
+/// The relay admits 1024 connections that have not upgraded yet. Each takes about 1 KiB, and at most some hundred bytes
+/// for its unfinished request head.
 pub(crate) const SLOW_UPGRADES: Bound = bound("slow upgrades", 2);
-/// The same places, each with a head of at most 16 KiB in a buffer that doubles.
+/// Each of the 1024 connections that have not upgraded yet has a request head of at most 16 KiB, in a buffer that
+/// doubles.
 pub(crate) const ENDLESS_HEADERS: Bound = bound("headers without end", 32);
-/// The same places; who comes beyond them is closed at once.
+/// The relay admits 1024 connections that have not upgraded yet, and closes any further one at once.
 pub(crate) const HALF_OPEN: Bound = bound("half-open connections", 2);
-/// 64 upgraded connections (a quarter of 256) and 256 places of one address.
+/// One address may have 64 upgraded connections (a quarter of 256), and 256 that have not upgraded yet.
 pub(crate) const ONE_SOURCE: Bound = bound("a source beyond its share", 1);
-/// 128 messages of up to 5 KiB in buffers that double, and what is received and waits, each with a WebSocket reader of its own.
+/// There are 128 unfinished messages of up to 5 KiB, in buffers that double. Each connection also has a WebSocket
+/// reader of its own, and bytes that were received and wait for their turn.
 pub(crate) const FRAGMENTS: Bound = bound("one-byte fragments", 12);
 /// For each of 128 connections 256 pongs of 127 bytes with their bookkeeping, and 64 KiB that wait for their turn; beyond
 /// that 4 MiB for each of two shards, and the buffers of a receive for each connection. What waits lies in buffers that double.
@@ -24,7 +27,7 @@ pub(crate) const DEAF_SUBSCRIBERS: Bound = bound("subscribers that never read", 
 pub(crate) const RECON: Bound = bound("RECON of maximum cost", 16 * 4);
 /// One Argon2 at a time on each of two threads, 19 MiB each; four wait with nothing but their code.
 pub(crate) const JOIN_GUESSES: Bound = bound("JOIN guesses", 2 * 19);
-/// The places before the upgrade once more, each with a TLS session and a record of 16 KiB that is never whole.
+/// Each of the 1024 connections that have not upgraded yet has a TLS session, and an unfinished record of 16 KiB.
 pub(crate) const TLS_HELLOS: Bound = bound("TLS hellos without end", 1024 * 48 / 1024);
 /// 64 KiB for each of 256 connections that have not authenticated, and 16 MiB for each of two shards for what goes beyond.
 /// Buffers double as they grow, and while one does its old half is there too.

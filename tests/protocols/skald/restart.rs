@@ -95,7 +95,7 @@ async fn the_log_holds_no_secret_and_shutdown_sends_close_frames() {
             .spawn()
             .unwrap(),
     );
-    // It holds the pipe open.
+    // `command` holds the pipe's writing end open.
     drop(command);
     let (mut reader, mut log) = (BufReader::new(reader), String::new());
     while !log.contains("wealdrelay listening") {

@@ -108,8 +108,9 @@ impl MediaHold {
         }
     }
 
-    /// Offers a frame for recipient `id`, whose frames wait until their deadline from the load `in_full_from` on. Returns
-    /// whether it is held. If not, the caller must first send the frames that [`Self::take`] returns, and then this one.
+    /// Offers a frame for recipient `id`, and returns whether it is held. If not, the caller must first send the frames
+    /// that [`Self::take`] returns, and then this one. At or above the load `in_full_from`, a frame that may be held
+    /// waits until its deadline. Below that load, it is held only if another frame is expected by then.
     pub(crate) fn offer(&mut self, id: ConnId, in_full_from: Load, frame: &Bytes, now_ms: u64) -> bool {
         self.count(now_ms);
         if self.load == Load::Light || self.budget_ms == 0 {

@@ -9,7 +9,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-/// Why a directory may stay: it is in use or already gone, or the operator has made it a mount or a symbolic link.
+/// The errors from removing a directory that are no failure: it is in use or already gone, or the operator has made it
+/// a mount or a symbolic link.
 const STAYS: [ErrorKind; 5] = [
     ErrorKind::DirectoryNotEmpty,
     ErrorKind::AlreadyExists,
@@ -45,7 +46,7 @@ fn remove_groups(realm: &Path, publishing: &Mutex<()>) -> io::Result<usize> {
     Ok(removed)
 }
 
-/// Returns whether it has removed the directory.
+/// Removes the directory if it is empty, and returns whether it has done so.
 fn remove_if_empty(directory: &Path, publishing: &Mutex<()>) -> io::Result<bool> {
     let _publishing = lock(publishing);
     match fs::remove_dir(directory) {

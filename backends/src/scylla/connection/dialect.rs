@@ -13,7 +13,8 @@ pub(crate) const IN_VALUES: usize = 100;
 /// The keyspace option that turns tablets off. Before release 2025.4, ScyllaDB has no lightweight transactions on tablets.
 /// Cassandra rejects the option.
 pub(crate) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
-/// The options of a new table, in the order in which they are tried. Each database rejects those of the other.
+/// The sets of options for a new table, in the order in which they are tried. ScyllaDB rejects the set for Cassandra,
+/// and Cassandra rejects those for ScyllaDB.
 ///
 /// A database erases deleted rows when a compaction meets them together with their tombstone. One tombstone of ours
 /// covers thousands of rows, which lie in files without any tombstone, so by default that may never happen. These
@@ -30,7 +31,7 @@ pub(crate) const TABLE_OPTIONS: [TableOptions; 4] = [
                  'tombstone_compaction_interval': '604800'}",
         erases_in_time: true,
     },
-    // ScyllaDB's open-source releases, up to 6.2, lack that strategy.
+    // This set is for ScyllaDB's open-source releases, up to 6.2, which lack `IncrementalCompactionStrategy`.
     TableOptions {
         clause: " WITH tombstone_gc = {'mode': 'timeout'}",
         erases_in_time: false,
@@ -45,7 +46,7 @@ pub(crate) const TABLE_OPTIONS: [TableOptions; 4] = [
                  'provide_overlapping_tombstones': 'cell'}",
         erases_in_time: true,
     },
-    // A guardrail or a hosted database may forbid these options.
+    // The last resort has no options, because a guardrail or a hosted database may forbid all of the above.
     TableOptions {
         clause: "",
         erases_in_time: false,

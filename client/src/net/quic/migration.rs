@@ -11,8 +11,8 @@ use super::socket;
 /// enough for a few lost packets.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Migrates `connection` at each of the `changes`, until it is closed. The result changes whenever the relay has not
-/// answered a migration, as on a network that blocks UDP or lacks the relay's address family.
+/// Migrates `connection` at each of the `changes`, until it is closed. The returned receiver is notified whenever the
+/// relay has not answered a migration, as on a network that blocks UDP or lacks the relay's address family.
 pub(super) fn follow(
     endpoint: quinn::Endpoint,
     connection: quinn::Connection,
@@ -43,7 +43,8 @@ async fn migrate_at_each(
                     return;
                 }
                 acks_before = Some(connection.stats().frame_rx.acks);
-                // quinn sends a PING from the new socket. Without a new socket, the old one may still work.
+                // quinn sends a PING from the new socket. A failure to open one is ignored, since the old socket may
+                // still work.
                 let _ = socket::rebind(endpoint, connection.remote_address());
             }
             () = sleep(ANSWER_WITHIN + 3 * connection.rtt()), if acks_before.is_some() => {

@@ -31,7 +31,7 @@ enum Attempt {
 
 /// Opens the connections that replace those of one call.
 pub(super) struct Rejoin {
-    /// `None` if the caller has authenticated with frames of its own.
+    /// What it takes to log in again. `None` if the caller has authenticated with frames of its own.
     login: Option<Login>,
     /// The CALL frame that joins.
     answer: Bytes,
@@ -60,8 +60,9 @@ impl Rejoin {
         }
     }
 
-    /// Waits until the old connection has stalled or lost its network, and a new one is in the call. `unanswered_since` is
-    /// the old one's, and the wait must be begun anew when that changes. Cancel-safe.
+    /// Waits until the old connection has stalled or lost its network, and a new one has joined the call.
+    /// `unanswered_since` is the time since which the old connection has waited for an answer. The caller must call
+    /// this again whenever that time changes. Cancel-safe.
     ///
     /// # Errors
     /// Only those that are [final](Error::is_final).
@@ -80,7 +81,8 @@ impl Rejoin {
         }
     }
 
-    /// Starts over if the network has changed, since an attempt on the old one would only time out.
+    /// Abandons the current attempt to connect if the network has changed, since on the old network it would only time
+    /// out. Also decides whether the call's present connection has to be replaced.
     fn follow_network(&mut self) {
         if !self.network_changes.borrow_and_update().has_changed() || self.login.is_none() {
             return;
@@ -100,7 +102,8 @@ impl Rejoin {
             unanswered_since.map(|since| since + STALL + 2 * self.round_trip)
         };
 
-        // A join is completed even if the old connection has answered, because in a full call it ends that connection.
+        // A join is completed even if the old connection has answered meanwhile, because in a call that is full, the
+        // join ends the old connection.
         if stalled_at.is_none_or(|at| Instant::now() < at) {
             self.attempt
                 .take_if(|attempt| matches!(attempt, Attempt::LoggingIn(_)));
@@ -154,7 +157,8 @@ impl Rejoin {
         let (Some(stalled_at), Some(login)) = (stalled_at, &self.login) else {
             return pending().await;
         };
-        // A timer whose time has passed need not be ready at its first poll, and a speaker polls it only once.
+        // Skip the sleep if it is already due: an expired timer may return `Pending`, and the sending path polls only
+        // once.
         let due_at = stalled_at.max(self.retry_at);
         if Instant::now() < due_at {
             sleep_until(due_at.into()).await;

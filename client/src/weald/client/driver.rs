@@ -96,7 +96,7 @@ impl Driver {
                 Exit::Error(error) => break (Some(error), None),
             };
 
-            // What failed on the old network says nothing about a new one.
+            // A change of network ends the wait early, because the next attempt may succeed on the new network.
             let pause = tokio::time::timeout(wait, network_changes.changed());
             if let Err(close_reply) = self.unless_closed(pause).await {
                 break (None, close_reply);

@@ -205,7 +205,7 @@ impl Handshake {
                         server_time_ms: now,
                         min_enc: state.min_enc,
                     }),
-                    // No encoder makes this.
+                    // The encoder cannot produce an invalid version, so this frame is written by hand.
                     odd => vec![0x82, 0x02, 0x83, odd as u8, 0x00, 0x00],
                 };
                 (

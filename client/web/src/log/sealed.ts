@@ -77,8 +77,8 @@ export function noteEcho(channel: Channel, sealed: Sealed, seq: number): void {
 /** The last link of the own chain that the relay has, and that has not been withdrawn. */
 export function acknowledgedHead({ state }: Channel): Head | undefined {
   const [first] = state.sealed;
-  // A pending reset names that link, or has a hash of zeros if there is none. Without a reset, it is the link before
-  // the first sealed envelope.
+  // A pending reset records the last acknowledged link, and a hash of zeros means none. Otherwise, use the link before
+  // the first unacknowledged envelope.
   const reset = first?.reset ?? state.reset;
   if (reset) return reset.hash.some((byte) => byte !== 0) ? reset : undefined;
   return headOf(first?.position ?? state.ownChain);

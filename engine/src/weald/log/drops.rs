@@ -227,7 +227,7 @@ pub(crate) struct Ended {
 pub(crate) enum Ending {
     Ran(Response),
     Refused(Refusal),
-    /// Of the envelopes that it names, `missing` are not stored.
+    /// The DROP names the envelopes in `named`, and `missing` of them are not stored.
     Incomplete {
         realm: RealmIdx,
         named: HashSet<Hash>,
@@ -276,7 +276,8 @@ impl Log {
         }
         // If the index is not in memory, this requests it and parks the frame.
         self.with_index(member, (group, Kind::ENVELOPES), message, env, fx, |_| Ok(()))?;
-        // A RECON's load of the older records could add envelopes to the index after their deletion.
+        // The DROP waits for a RECON's load of the older records. That load could otherwise add envelopes to the index
+        // after the DROP has deleted them.
         if self.groups[group].read(Kind::ENVELOPES, Need::Older).is_some() {
             self.wait_for(member, group, Kind::ENVELOPES, Need::Older, env, fx);
             member.session.park(message);
@@ -564,7 +565,8 @@ impl Log {
             .backlog
             .sent(0, run.progress.barrier - 1, except_writer);
 
-        // The totals include earlier DROPs with this checkpoint. Each counts the same anchors, so `kept` is no sum.
+        // The totals include earlier DROPs with this checkpoint. `kept` is replaced and not added up, because each of
+        // those DROPs counts the same anchors.
         let progress = Checkpoint {
             deleted: run.progress.deleted + deleted,
             bytes: run.progress.bytes + bytes,

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Whether a stream has a record with some id.
 pub(super) enum Original {
-    /// It is not known yet, and the frame has been parked.
+    /// The answer is not known yet, and the frame has been parked.
     Unknown,
     Absent,
     At {

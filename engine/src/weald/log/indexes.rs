@@ -68,7 +68,8 @@ impl Log {
         let look_up = |index: &Index| Ok(index.is_complete());
         let is_complete = self.with_index(member, (group, Kind::ENVELOPES), message, env, fx, look_up);
         if is_complete == Some(false) {
-            // Older records that were read during a DROP could be deleted before they are added to the index.
+            // If a DROP is running, the older records are loaded only after it has ended. It could otherwise delete
+            // some of them between their read and their addition to the index.
             if !self.drops.wait_for_end(group, member.conn) {
                 self.wait_for(member, group, Kind::ENVELOPES, Need::Older, env, fx);
             }

@@ -419,11 +419,13 @@ pub(crate) struct IndexRead {
 /// The steps by which a load reads a stream's index, once it has dealt with the id files that it has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoadStep {
-    /// A whole page, in the load's turn.
+    /// The load has a turn, and reads a whole page.
     Page,
-    /// A few entries from this number on, for which a load needs no turn. They are all that most groups have.
+    /// The load reads a few entries from the number `from` on, for which it needs no turn. Most groups have no more
+    /// than those.
     Glance { from: u64 },
-    /// One entry a page further on, which tells whether the rest of the stream is short. The load continues at `from`.
+    /// The load reads one entry a page further on, to learn whether the rest of the stream is short or long. It then
+    /// continues at `from`.
     Measure { from: u64 },
     /// The stream has been read to its end, and the load ends when its ids are filed.
     LastFiling,

@@ -65,7 +65,8 @@ impl Weald {
                 .submit_batches(&mut self.realms, &self.loads, &self.env, fx);
         }
 
-        // After a takeover, thousands of loads may wait for a place. They are not looked at for each realm's commit.
+        // After a takeover, thousands of loads may be deferred. So a realm's own commit has them checked again only if
+        // that realm's load was waiting for a batch.
         let may_free_a_load = match track {
             Track::Common => true,
             Track::Own(realm) => self.loads.io[realm].after_batch > durable_to,

@@ -92,7 +92,8 @@ impl RetentionAdmin {
             .iter()
             .map(|(id, seq)| (*seq, *id))
             .collect();
-        // A DROP that reaches the newest records of the id files has them erased, so most stop short of those.
+        // If a DROP deletes the newest records that the id files list, the files are erased instead of trimmed. So most
+        // DROPs choose their checkpoint among the oldest third of the envelopes.
         if out.host.plan.has_id_files && out.host.rng.chance(0.8) {
             held.sort_unstable();
             held.truncate(held.len() / 3);

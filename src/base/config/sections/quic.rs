@@ -141,7 +141,7 @@ fn recovery(profile: &Config) -> Recovery {
     }
 }
 
-/// Gives the settings that depend on the recovery, and that are not stated, the defaults of the profile's recovery.
+/// Sets the defaults that depend on the profile's `DROVER_QUIC_RECOVERY`. Settings that are stated keep their values.
 pub(crate) fn apply_recovery_defaults(profile: &mut Config) {
     for (key, of_rfc) in RFC_9002_DEFAULTS {
         if profile.is_stated(key) {

@@ -279,7 +279,8 @@ impl Endpoints {
             return Err(Refused::new(FORBIDDEN, Cause::TransferBarred));
         }
 
-        // A call at the client's address has its frames in the same queues as the object, whichever group it is of.
+        // The frames of any call at the client's address share the network's queues with this transfer, whichever group
+        // the call belongs to.
         let calls = self.calls.clone();
         exchange.keep_queues_short(Box::new(move |source, mono_ms| {
             calls.has_media_at(source, mono_ms)

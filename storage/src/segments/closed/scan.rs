@@ -150,7 +150,8 @@ pub(super) fn scan_log(
             scanned.newest_segment[writer] = *number;
             scanned.found[writer] = *last_lsn;
         }
-        // That segment may have been replaced and forgotten, and its numbers must still not be used again.
+        // The writer's newest segment may have been replaced and removed from the manifest. Its segment number and its
+        // commit numbers must still not be used again.
         scanned.next_number = scanned.next_number.max(number + 1);
         scanned.last_lsn = scanned.last_lsn.max(*last_lsn);
     }

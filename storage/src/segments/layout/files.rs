@@ -57,7 +57,7 @@ impl Files {
             return Ok(file.clone());
         }
 
-        // All readers share the lock, so files are opened and closed without it.
+        // All readers share the cache's lock, so it is released while files are opened and closed.
         let closes = open.closes;
         drop(open);
         let file = self.disk.open(path)?;
@@ -65,7 +65,7 @@ impl Files {
 
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.closes != closes {
-            // The file may have been replaced or removed meanwhile.
+            // The file may have been replaced or removed meanwhile, so this handle is not cached.
             return Ok(file);
         }
         if open.files.len() >= OPEN_FILES_MAX {

@@ -84,7 +84,8 @@ impl Placement {
 
     /// The placement of this many streams and bytes under `node`, if each stream's records lie together.
     pub(crate) fn sorted(node: Node, streams: u64, bytes: u64, segment_bytes: u64) -> Self {
-        // A realm's node is not refined by its streams if those are few, so that its small segments can be merged.
+        // A segment with only a few streams of one realm is placed at the realm's node and no deeper, so that the
+        // realm's small segments can be merged.
         let has_few_streams = streams * segment_bytes <= FINAL_STREAMS_MAX * bytes;
         let is_final = node.depth == STREAM_DEPTH || (node.depth >= REALM_DEPTH && has_few_streams);
         Self {

@@ -78,7 +78,7 @@ impl Route {
     }
 
     fn add_extent(&mut self, segment: &Arc<Sealed>, row: Row) {
-        // A `Vec` would double, and leave up to half of the catalog's memory unused.
+        // Grow by a quarter. Left to itself, a `Vec` would double, and leave up to half of the catalog's memory unused.
         if self.extents.len() == self.extents.capacity() {
             self.extents.reserve_exact(1 + self.extents.len() / 4);
         }
@@ -224,8 +224,8 @@ impl Catalog {
             }
         }
 
-        // A floor must rise before the queues and inboxes that it stands in for are removed. Its kind has a higher
-        // number than theirs.
+        // A kind's floor remembers the highest number of its removed queues or inboxes, so it must rise before they are
+        // removed. Floors have higher kind numbers, so the edits are applied in descending order of kind.
         edits.sort_by_key(|(stream, _)| (Reverse(stream.kind), stream.key));
 
         let mut by_stream = edits.chunk_by(|(a, _), (b, _)| a == b).peekable();

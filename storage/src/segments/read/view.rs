@@ -117,7 +117,8 @@ pub(crate) struct Sealed {
     pub(crate) is_rewritten: bool,
     /// Whether the segment holds any deletions.
     pub(crate) has_deletions: bool,
-    /// Whether it holds deletions of a queue or an inbox, which name a stream that an erasure may have to remove.
+    /// Whether the segment holds deletions of a queue or an inbox. Those name their stream, so an erasure may have to
+    /// remove them.
     pub(crate) has_transient_deletions: bool,
     /// Where the segment belongs in the trie. The compactor works that out when it first needs it.
     pub(crate) placement: OnceLock<Placement>,
@@ -170,7 +171,8 @@ impl Sealed {
         self.summary.record_bytes.saturating_sub(dead)
     }
 
-    /// The live bytes, if the segment is as its writer left it and sorting would gain anything.
+    /// The bytes that wait to be sorted. They are the segment's live bytes, or 0 if it has been rewritten already or
+    /// sorting it would gain nothing.
     pub(crate) fn unsorted_bytes(&self) -> u64 {
         let is_final = self.placement.get().is_some_and(|placement| placement.is_final);
         if self.is_rewritten || is_final {

@@ -58,7 +58,8 @@ fn crash_during_maintenance(seed_count: u64, crashes_min: u64) {
 #[test]
 fn recovery_survives_a_crash_at_any_step() {
     const CRASH_CYCLES: u64 = 5;
-    // The work that a seed leaves to a start depends on the timing of threads, so seeds are tried until there was enough.
+    // The number of steps in a seed's recovery depends on the timing of threads, so seeds are tried until enough starts
+    // have been checked.
     let starts_min = 30 * run_length(10);
     let mut starts = 0;
     for seed in seeds(100) {

@@ -117,7 +117,8 @@ impl Year {
             return;
         }
 
-        // A probe of readiness comes, and the exports that the log has ended let go of it.
+        // As in a relay, a readiness probe asks the log for its problem, and the backups that the log has ended are
+        // dropped.
         self.host.log.problem();
         self.host.log.reclaim();
         self.host.settle();

@@ -110,7 +110,8 @@ impl Ages {
         // The other kinds of stream lose their records within moments, and have segments of their own.
         if records > 0 && [Kind::ENVELOPES, Kind::HANDSHAKES].contains(&stream.kind) {
             let drops = self.0.entry(stream).or_default();
-            // Checkpoints lie between the dropped records, and take numbers too. A wider gap has other reasons.
+            // A DROP spans more numbers than it deletes records, because it spares the checkpoints between them. If it
+            // has advanced by more than twice its records, the gap has another cause, and only the records count.
             let passed = through.saturating_sub(drops.through);
             drops.numbers_today += if passed <= 2 * records {
                 passed.max(records)

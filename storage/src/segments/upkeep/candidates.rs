@@ -23,7 +23,8 @@ const INPUTS_MAX: usize = 24;
 /// A compaction that frees space copies at most this many segments' worth of live records. That bounds the disk space
 /// that it takes before its inputs are freed.
 const FREEING_SEGMENTS_MAX: u64 = 2;
-/// The same for a compaction that sorts or erases. The more it takes, the further down the trie it moves the records.
+/// A compaction that sorts or erases copies at most this many segments' worth of live records. The more it copies at
+/// once, the further down the trie it moves the records.
 const SORTING_SEGMENTS_MAX: u64 = 8;
 /// A node's capacity is 1/`CAPACITY_DIVISOR` of the log's size, within limits.
 const CAPACITY_DIVISOR: u64 = 256;
@@ -31,8 +32,9 @@ const CAPACITY_DIVISOR: u64 = 256;
 /// The segments that one compaction rewrites. Empty if there is nothing to do.
 pub(super) type Inputs = Vec<Arc<Sealed>>;
 
-/// Segments that are [mostly dead](is_mostly_dead). Failing that, it is the deadest one if the disk is short, or else small
-/// ones to merge. None of them is held by a backup.
+/// Chooses the inputs of a compaction that frees space. Segments that are [mostly dead](is_mostly_dead) come first.
+/// Failing that, it chooses the one that frees most per byte copied if the disk is short of space, or else small
+/// segments to merge. None of them is held by a backup.
 pub(super) fn to_free(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped> {
     // An import runs without compactions to save memory.
     if core.is_importing.load(Relaxed) {
@@ -96,7 +98,8 @@ pub(super) fn tolerated_bytes(core: &Core) -> u64 {
     core.options.segment_bytes / TOLERATED_DIVISOR
 }
 
-/// Some of the segments with these numbers. If the disk has little room, it is a single one, which may not fit.
+/// Chooses the inputs of a compaction for an erasure pass, among the segments with these numbers. If the disk has
+/// little room, it returns a single segment, and the caller must check whether that fits.
 pub(super) fn to_erase(core: &Core, steps: &Steps<'_>, numbers: &HashSet<u64>) -> Result<Inputs, Stopped> {
     let mut nodes = by_node(core, steps, &|segment| numbers.contains(&segment.of.number))?;
     let Some((_, segments)) = nodes.pop_first() else {
@@ -114,7 +117,7 @@ pub(super) fn to_erase(core: &Core, steps: &Steps<'_>, numbers: &HashSet<u64>) -
     Ok(inputs)
 }
 
-/// Segments of the highest node that holds more than its capacity.
+/// Chooses the inputs of a compaction that sorts: segments of the highest node that holds more than its capacity.
 pub(super) fn to_sort(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped> {
     let capacity = node_capacity(core);
     let room = sorting_room(core);
@@ -125,7 +128,8 @@ pub(super) fn to_sort(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped>
     for mut segments in by_node(core, steps, &|segment| !is_kept_apart(segment))?.into_values() {
         segments.retain(|segment| segment.placement.get().is_some_and(|placed| !placed.is_final));
 
-        // Inputs that fit the node would only return to it.
+        // Sorting helps only if the inputs exceed the node's capacity. Otherwise the output would belong to the same
+        // node again.
         let inputs = fitting(segments, room);
         if live_bytes(&inputs) > capacity {
             return Ok(inputs);

@@ -171,7 +171,8 @@ impl Compaction<'_> {
             for stream in &output.streams {
                 self.copy_records(*stream, &cohort.ages)?;
             }
-            // A stream can be in a share of each age. Its deletions go to the first.
+            // A stream can be in several shares, one for each age of its records. Its deletions are copied only with
+            // the first of them.
             output.streams.retain(|stream| met.insert(*stream));
             self.copy_deletions(&output.streams)?;
             self.finished.extend(self.rewriter.finish()?);
@@ -208,8 +209,9 @@ impl Compaction<'_> {
             Age::ALL.map(|age| owned.iter().map(|(_, _, by_age)| by_age[age as usize]).sum());
         let bytes_min = segment_bytes / APART_DIVISOR;
 
-        // A segment of old records leaves only its checkpoints in the end. In a node, such a remnant would count towards
-        // a merge of much larger segments, so it waits with the unowned records until there is more.
+        // Once a segment's old records have been dropped, only its checkpoints remain. In a node of the trie, such a
+        // remnant would count towards a merge of much larger segments. So it is placed with the records that no
+        // workspace owns, until there is more.
         if total_bytes.iter().sum::<u64>() < bytes_min {
             unowned.extend(owned.drain(..).map(|(stream, ..)| stream));
         }

@@ -17,7 +17,8 @@ use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// How often the thread reads the gauge. Other files can make the disk short, and the log then gets no requests.
+/// How often the thread reads the disk's free space. It cannot wait for a request, because other files can fill the
+/// disk, and the log then gets no requests.
 const WATCH: Duration = Duration::from_secs(1);
 /// Sorting follows each erasure pass. It begins earlier once new segments have added this many rows to the catalog, which
 /// take about 50 MiB of memory.

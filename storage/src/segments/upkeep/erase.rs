@@ -91,7 +91,8 @@ pub(super) struct Pass {
 impl Pass {
     /// Begins a pass for these callers. `counted` is the result of counting all deletions, which must come first.
     pub(super) fn begin(core: &Core, mut waiters: Vec<ErasureWaiter>, counted: Result<(), Stopped>) -> Self {
-        // A pass covers only the segments that are sealed when it begins. The other callers fail.
+        // A pass covers only the segments that are sealed when it begins. A caller whose segments are not sealed yet is
+        // dropped here, which makes its call fail.
         let unsealed: Vec<u64> = core.view.read().hot.iter().map(|hot| hot.number).collect();
         waiters.retain(|waiter| !waiter.ended.iter().any(|number| unsealed.contains(number)));
 
@@ -149,7 +150,7 @@ impl Pass {
 
     /// Ends a stage. Returns whether another follows.
     fn begin_next_stage(&mut self, core: &Core) -> bool {
-        // The segments that are still there have been passed over.
+        // A pending segment that still exists could not be rewritten, so the pass fails.
         for segment in core.sealed().iter() {
             if !self.pending.contains(&segment.of.number) {
                 continue;
@@ -172,14 +173,15 @@ impl Pass {
 
     /// Notes that the segments with these numbers could not be rewritten.
     pub(super) fn note_failure(&mut self, numbers: &[u64], stopped: Stopped) {
-        // After damage, the healthy ones among them are chosen again.
+        // After damage, the segments stay pending, so that the undamaged ones among them are chosen again.
         if !stopped.is_damage() {
             self.pending.retain(|number| !numbers.contains(number));
         }
         self.fail(stopped);
     }
 
-    /// Keeps the first failure. Any other outranks damage, because only damage is not retried soon.
+    /// Records a failure. The first one is kept, except that any later failure replaces one for damage. A pass is
+    /// retried soon only if it has failed for a reason other than damage.
     fn fail(&mut self, stopped: Stopped) {
         if self.result.as_ref().err().is_none_or(Stopped::is_damage) {
             self.result = Err(stopped);

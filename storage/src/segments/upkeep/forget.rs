@@ -24,8 +24,8 @@ pub(super) struct EmptyRealms {
 }
 
 impl EmptyRealms {
-    /// Finds the empty realms of which no hot segment can have an earlier usage. Without the manifest's entry, a restart
-    /// would take that one for the latest.
+    /// Finds the realms whose usage is 0, except those for which a hot segment may still hold an earlier usage. Once
+    /// the manifest's entry is removed, a restart would take that earlier usage for the latest.
     pub(super) fn find(core: &Core) -> Result<Self, Stopped> {
         let Manifest { usage, segments, .. } = manifest::load(&*core.control)?;
         let hot = core.view.read().hot.clone();
@@ -38,7 +38,8 @@ impl EmptyRealms {
             }
         }
 
-        // Of each writer's segments, only the first that ends with or after a commit can hold it.
+        // Find the segments that may hold the commits which set those usages to 0. For each writer, that is the first
+        // segment whose last commit has the same number or a higher one.
         let mut by_writer = HashMap::<u64, BTreeMap<u64, u64>>::new();
         for (number, state) in segments {
             if let State::Sealed { writer, last_lsn, .. } = state
@@ -66,7 +67,8 @@ impl EmptyRealms {
         if self.realms.is_empty() {
             return Ok(());
         }
-        // A start derives the next commit number from the usages too, so `SYNCED` must not fall behind them.
+        // A start derives the next commit number from the manifest's usages too. `SYNCED` is made durable before they
+        // are removed, so that it still accounts for their commit numbers after a power cut.
         writing.synced.sync()?;
 
         let control = &*writing.core.control;
@@ -88,7 +90,8 @@ impl EmptyRealms {
 /// Makes the removal of the replaced segments' files durable, and then removes their marks from the manifest.
 pub(super) fn replaced_segments(core: &Core) -> Result<(), Stopped> {
     let mut gone = manifest::load(&*core.control)?.segments;
-    // A file without its mark would be taken for an unsealed segment. So the listing comes before the sync.
+    // A segment file without its mark would be taken for an unsealed segment, so a mark may go only once the file's
+    // removal is durable. Listing the files before the sync ensures that for every file that is missing from the list.
     let files = segment_paths(&core.files)?;
     core.files.disk.sync_folder(&core.files.folder)?;
     gone.retain(|(number, state)| *state == State::Removed && !files.contains_key(number));

@@ -60,7 +60,8 @@ pub(super) fn of(
         return Ok(*placement);
     }
     let placement = match derive(core, segment, paths, steps) {
-        // Such a segment cannot be rewritten either, and must not keep the others from it.
+        // A segment with a damaged index cannot be rewritten. It counts as unowned, so that its error does not keep the
+        // other segments from being rewritten.
         Err(Stopped::Store(StoreError::Damaged)) => Placement::UNOWNED,
         derived => derived?,
     };

@@ -34,8 +34,8 @@ pub(super) fn end_open_segments(writing: &Writing, with_dead: &mut HashSet<u64>)
     }
 }
 
-/// Ends the running backups if somebody's writes are refused, and would not be without the deleted data that the backups
-/// hold. Call it when nothing else can be freed.
+/// Ends the running backups if the deleted data that they keep on the disk is the reason why somebody's writes are
+/// refused. Call it when nothing else can be freed.
 pub(super) fn end_backups(core: &Core) {
     let gauge = core.gauge();
     if !gauge.is_short() {

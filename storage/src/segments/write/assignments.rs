@@ -132,7 +132,8 @@ impl Writing {
         }
 
         self.assignments.release(realms);
-        // This writer checks its queue next. Another one may have ended if it was idle and the log is closing.
+        // Held-back batches that may go to any writer go to this one, because it checks its queue next. Another writer
+        // may have ended, if it was idle and the log is closing.
         self.pass_on_held(writer);
     }
 

@@ -10,15 +10,19 @@ use crate::RealmId;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The time from the start of one commit to the start of the next, while quiet realms are expected.
+/// The least time from the start of one commit to the start of the next, while the writer expects requests from many
+/// realms that each write a little.
 const INTERVAL: Duration = Duration::from_millis(1);
-/// A realm is busy for this long after a commit. A client that sends its next record when the last is acknowledged is back
-/// within that time, if the network is so fast that a wait would slow it down noticeably.
+/// A realm counts as busy for this long after a commit, and its requests then do not wait for `INTERVAL`. This spares a
+/// client that sends each record when the last is acknowledged, on a network so fast that the wait would slow it down
+/// noticeably.
 const BUSY_FOR: Duration = Duration::from_millis(5);
 
-/// The answered shards get 1/`RETURN_DIVISOR` of the last sync's time to come back.
+/// After a commit, the writer waits 1/`RETURN_DIVISOR` of its sync's time for the next batches of the shards that it
+/// has just answered.
 const RETURN_DIVISOR: u32 = 8;
-/// Only a disk whose syncs take this long is worth that wait. A thread cannot sleep for an eighth of a shorter one.
+/// The writer waits for the shards that it has just answered only if the last sync took at least this long. A thread
+/// cannot sleep for as little as an eighth of a shorter sync.
 const SLOW_SYNC: Duration = Duration::from_millis(1);
 /// The longest wait for the answered shards.
 const RETURN_MAX: Duration = Duration::from_millis(5);

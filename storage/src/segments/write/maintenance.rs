@@ -112,7 +112,8 @@ impl Maintenance {
         }
     }
 
-    /// The number of a writer's sealer. The first writers are the busiest, so neighbours have different ones.
+    /// The number of the sealer that serves a writer. The first writers are the busiest, so consecutive writers have
+    /// different sealers.
     fn sealer_of(&self, writer: usize) -> usize {
         writer % self.sealers.len()
     }

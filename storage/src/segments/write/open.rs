@@ -127,7 +127,8 @@ impl Open {
             return Err(io::Error::new(io::ErrorKind::StorageFull, what));
         }
 
-        // Only steps as small as the first may take space that the disk is short of.
+        // A step larger than the first is taken only from the room for optional work, so that it never makes the disk
+        // short of space.
         let first_step = core.options.segment_bytes / FIRST_STEP_DIVISOR;
         let doubling = self
             .reserved

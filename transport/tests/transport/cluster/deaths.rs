@@ -6,7 +6,7 @@ use drover_storage::internal::threads;
 use std::env;
 use std::process::{self, Command};
 
-/// A process has only one first death, so the test runs itself again for each.
+/// Only the first death is reported in a process, so the test runs itself in a child process for each thread and task.
 #[test]
 fn the_panic_of_a_thread_or_task_of_the_links_is_a_death() {
     if env::var_os("FAULTS_PANIC").is_some() {

@@ -23,7 +23,7 @@ pub(super) struct Deletion {
     next_seq: u64,
     /// How many envelopes are durably deleted.
     pub(super) deleted: u64,
-    /// The size of their ciphertext.
+    /// The bytes of ciphertext in the envelopes that are durably deleted.
     pub(super) bytes: u64,
     /// How many envelopes below the barrier are kept because they are anchors.
     pub(super) kept: u64,
@@ -62,7 +62,7 @@ impl Deletion {
         self.committed = 0;
     }
 
-    /// Returns the next entries to delete, and at most `max`.
+    /// Returns up to `max` further entries to delete, and counts them as submitted.
     pub(super) fn submit(&mut self, max: usize) -> &[IndexEntry] {
         let first = self.submitted;
         self.submitted = self.page.len().min(first + max);

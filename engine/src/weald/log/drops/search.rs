@@ -98,7 +98,8 @@ impl Log {
                 return;
             }
             Answer::Index(Ok(entries)) => {
-                // After a deleted candidate, the read goes on to envelopes that may not be durable yet.
+                // If a candidate has been deleted, the read returns later envelopes in its place. Those are ignored,
+                // because they may not be durable yet.
                 let asked = entries.iter().take_while(|entry| entry.seq <= search.asked_to);
                 let named = asked.filter(|entry| run.named.contains(&entry.id));
                 search.found.extend(named.map(|entry| (entry.id, entry.seq)));
@@ -113,7 +114,7 @@ impl Log {
 
     /// Has the DROP dispatched again, after the search of this version of the id files has failed.
     fn search_failed(&mut self, group_idx: GroupIdx, run: RunningDrop, version: u64) {
-        // The failure says nothing about files that have been written since.
+        // The files count as lost only if they are still the version that was searched. Newer ones may be intact.
         if let Loaded::Warm(index) = &mut self.groups[group_idx].envelopes
             && index.files().is_some_and(|files| files.version() == version)
         {

@@ -44,8 +44,8 @@ pub(super) struct Loading<'a> {
 }
 
 impl Log {
-    /// Requests a load's next page, from the number `from` on. If the load has no turn and none is free, it only
-    /// glances at that page.
+    /// Requests a load's next page, from the number `from` on. If the load has no turn and none is free, it requests
+    /// only the first few entries of that page (`LoadStep::Glance`).
     pub(super) fn request_page(
         &mut self,
         group: GroupIdx,
@@ -85,7 +85,8 @@ impl Loading<'_> {
             Answer::Ids(Output::Open(Some(summary))) if summary.epoch() != self.epoch => self.start_over(),
             Answer::Ids(Output::Open(Some(summary))) => self.probe(summary, 0, &[]),
             Answer::Ids(Output::Add(Err(Fault::Unreadable))) => {
-                // These may be the files that this load has written, so writing them again might never end.
+                // The unreadable files may be the ones that this load has written. It starts over without writing
+                // files, because it might otherwise repeat for ever.
                 self.read.may_file = false;
                 self.start_over()
             }
@@ -100,7 +101,8 @@ impl Loading<'_> {
                     return self.finish(index);
                 }
 
-                // The load takes least memory now, so this is where it lets others have its turn.
+                // The load holds the least memory just after it has filed its ids, so this is where it may pass its
+                // turn to a waiting load.
                 let from = index.head().map_or(0, |head| head + 1);
                 self.read.partial = Some(index);
                 self.yield_turn(from).unwrap_or_else(|| self.ask_page(from))
@@ -174,7 +176,8 @@ impl Loading<'_> {
         }
     }
 
-    /// Gives up the load's turn if it is over, and queues the page at `from` for the next.
+    /// If the load's turn is over, passes it on and queues the request for the page at `from` until the load's next
+    /// turn. Returns `None` if the load may go on at once.
     fn yield_turn(&mut self, from: u64) -> Option<Progress> {
         let turn = self.turn.take_if(|turn| self.log.turns.is_over(turn))?;
         self.log.end_turn(Some(turn), self.env, self.fx);

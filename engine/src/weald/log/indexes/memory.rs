@@ -47,7 +47,7 @@ struct Sweep {
     groups: usize,
     /// The total size of the indexes of the groups that this sweep has visited so far.
     bytes: usize,
-    /// The same for their filters alone.
+    /// The total size of the filters of the groups that this sweep has visited so far.
     filters: usize,
 }
 
@@ -207,7 +207,8 @@ impl Log {
         let IndexMemory { counted, grown, .. } = &self.index_memory;
         let budget = self.index_memory.budget(env);
         let is_over_budget = counted + grown > budget && *grown > budget / 32;
-        // Other shards see only what has been counted, so without a count they would all take the same free memory.
+        // Other shards see only the memory that has been counted. Without regular counts, all shards would take the
+        // same free memory.
         let is_count_due = equal_share(env).is_some_and(|share| *grown > share / 4);
         if *grown > SLACK_BYTES_MIN && (is_over_budget || is_count_due) {
             self.evict_indexes(sessions, env, fx);
@@ -311,12 +312,13 @@ impl Log {
                         continue;
                     };
 
-                    // A settled index has only committed records, so all of it can be read from the store again.
-                    // During a DROP, it might then list envelopes whose deletion is in flight.
+                    // A settled index has only committed records, so all of it can be read from the store again. It
+                    // still stays during a DROP, because an index that is read again then might list envelopes whose
+                    // deletion is in flight.
                     let is_in_use = is_read || is_filing || self.drops.is_running(group_idx);
                     let may_go = index.is_settled() && !is_protected_as_last_used && !is_in_use;
-                    // An index with files is tiny by the last pass, and takes several requests to load. So it stays
-                    // even under a smaller budget than the slack.
+                    // An index with id files is tiny by the last pass, and takes several requests to load again. So it
+                    // stays while all indexes together fit into `SLACK_BYTES_MIN`, even if the budget is smaller.
                     let is_spared = index.files().is_some() && staying <= SLACK_BYTES_MIN;
 
                     let before = index.bytes();

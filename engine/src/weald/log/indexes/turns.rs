@@ -13,14 +13,16 @@ use crate::weald::log::Log;
 use drover_storage::internal::shares::{Bounds, Shares};
 use hashbrown::HashMap;
 
-/// The most memory that a turn takes, for each record of a page: five pages of 40 bytes a record, and the ids of six.
+/// The most memory that a load takes during its turn, divided by the records in a page. It allows for five pages at 40
+/// bytes a record, and for the ids of six pages.
 const TURN_BYTES_PER_PAGE_ITEM: usize = 320;
 /// The fewest turns in a lane. With one, a workspace whose reads hang would stop the loads of its neighbour.
 const TURNS_MIN: usize = 2;
 /// The most turns in a lane. More would not make the shard's thread any faster.
 const TURNS_MAX: usize = 32;
 
-/// A load reads at least this many pages in a turn. Loads that need no more end one after the other, not all at last.
+/// A load may read at least this many pages before it has to pass its turn on. Loads that need no more thus finish one
+/// after the other. If they alternated page by page, all of them would finish late.
 const PAGES_PER_TURN: usize = 8;
 
 /// The two queues of loads.
@@ -120,8 +122,8 @@ impl Log {
         }
     }
 
-    /// The turns of one lane, which take a quarter of the memory for indexes. They are elastic, because a workspace's
-    /// reads may hang.
+    /// How many turns one lane has: as many as fit into a quarter of the memory for indexes. The bound is elastic, so
+    /// that other workspaces still get their share of turns while one workspace's reads hang.
     fn turn_bounds(&self, env: &Env) -> Bounds {
         let fitting = self.index_memory.budget(env) / 4 / (TURN_BYTES_PER_PAGE_ITEM * page_items(env));
         Bounds::Elastic {
