@@ -42,33 +42,55 @@ impl<T, E: Debug> Outcome for Result<T, E> {
 
 /// A timeout, and the pause between two attempts.
 #[derive(Clone, Copy)]
-pub struct Wait(Duration, Duration);
+pub struct Wait {
+    timeout: Duration,
+    /// `None` for a pause that grows as the wait goes on.
+    fixed_pause: Option<Duration>,
+}
 
 impl Wait {
-    /// Tries every 10 ms, for [`TIMEOUT`].
-    pub const USUAL: Self = Self(TIMEOUT, Duration::from_millis(10));
+    /// Tries for [`TIMEOUT`]: at first every 10 ms, and later up to 100 ms apart. The pause grows because many attempts
+    /// ask a relay for its metrics, which takes an unoptimised build several milliseconds of CPU time.
+    pub const USUAL: Self = Self {
+        timeout: TIMEOUT,
+        fixed_pause: None,
+    };
     /// Only yields between attempts.
     pub const BUSY: Self = Self::USUAL.every_ms(0);
 
     /// With another timeout.
     pub const fn at_most_s(self, seconds: u64) -> Self {
-        Self(Duration::from_secs(seconds), self.1)
+        Self {
+            timeout: Duration::from_secs(seconds),
+            ..self
+        }
     }
 
-    /// With another pause.
+    /// With a fixed pause.
     pub const fn every_ms(self, pause_ms: u64) -> Self {
-        Self(self.0, Duration::from_millis(pause_ms))
+        Self {
+            fixed_pause: Some(Duration::from_millis(pause_ms)),
+            ..self
+        }
+    }
+
+    /// The pause before the next attempt of a wait that started at `began`.
+    fn pause(self, began: Instant) -> Duration {
+        let growing = (began.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(100));
+        self.fixed_pause.unwrap_or(growing)
     }
 
     /// See [`until`].
     #[track_caller]
     pub fn until<O: Outcome>(self, mut attempt: impl FnMut() -> O) -> O::Value {
-        let (Self(timeout, pause), began) = (self, Instant::now());
+        let began = Instant::now();
         loop {
             match attempt().into_result() {
                 Ok(value) => return value,
-                Err(why) => assert!(began.elapsed() < timeout, "timed out: {why}"),
+                Err(why) => assert!(began.elapsed() < self.timeout, "timed out: {why}"),
             }
+
+            let pause = self.pause(began);
             if pause.is_zero() {
                 std::thread::yield_now()
             } else {
@@ -83,8 +105,9 @@ impl Wait {
         self,
         mut attempt: impl AsyncFnMut() -> O,
     ) -> impl Future<Output = O::Value> {
-        let (Self(timeout, pause), caller) = (self, Location::caller());
+        let caller = Location::caller();
         async move {
+            let began = Instant::now();
             let mut last = String::from("the first attempt did not end");
             let attempts = async {
                 loop {
@@ -92,6 +115,8 @@ impl Wait {
                         Ok(value) => return value,
                         Err(why) => last = why,
                     }
+
+                    let pause = self.pause(began);
                     if pause.is_zero() {
                         tokio::task::yield_now().await
                     } else {
@@ -99,7 +124,7 @@ impl Wait {
                     }
                 }
             };
-            let ended = tokio::time::timeout(timeout, attempts).await;
+            let ended = tokio::time::timeout(self.timeout, attempts).await;
             ended.unwrap_or_else(|_| panic!("timed out at {caller}: {last}"))
         }
     }
@@ -109,7 +134,7 @@ impl Wait {
     pub fn soon<T>(self, future: impl IntoFuture<Output = T>) -> impl Future<Output = T> {
         let caller = Location::caller();
         async move {
-            let ended = tokio::time::timeout(self.0, future).await;
+            let ended = tokio::time::timeout(self.timeout, future).await;
             ended.unwrap_or_else(|_| panic!("timed out at {caller}"))
         }
     }
