@@ -14,7 +14,8 @@ const SEEDS_MAX: u64 = 200;
 #[test]
 fn same_seed_same_trace() {
     let mut hashes = BTreeSet::new();
-    for number in 0..usual_or_long(2, 12) {
+    // The worlds of seeds 3 to 5 are among the smallest.
+    for number in usual_or_long(3..6, 0..12) {
         let seed = Seed::new(number);
         let (first, second) = (
             WEALD.run(&seed, None, Text::Dropped),

@@ -502,12 +502,11 @@ async fn huge_declared_lengths() {
     }
     let strangers = scene.strangers(250).await;
     let gauge = Gauge::start(&scene.relay);
-    let before = scene.bytes_in();
-    // These connections declare the largest allowed length, and send all but the last byte.
+    // These connections declare the largest allowed length, and send all but the last byte. The relay reads only what
+    // its budget allows, so there is no count of bytes to wait for.
     let mut frame = head(0x82, 1_056_768);
     frame.resize(frame.len() + 1_056_767, 7);
-    let (strangers, taken) = flood(strangers, frame).await;
-    let _ = (before, taken);
+    let (strangers, _taken) = flood(strangers, frame).await;
     // These lengths are declared inside a frame, for a byte string and for a list.
     let mut inner = raw::upgraded(&scene.relay, 20).await.unwrap();
     for lie in [
