@@ -4,21 +4,39 @@
 pub(crate) type Segments = Vec<String>;
 
 /// The words and punctuation of `text`, without comments. `::` is one token.
+///
+/// It works on bytes, because iterators over characters are many times slower in an unoptimised build.
 pub(crate) fn tokens(text: &str) -> Vec<&str> {
-    let mut tokens = Vec::new();
-    for line in text.lines() {
-        let mut rest = line.split("//").next().unwrap().trim_start();
-        while let Some(first) = rest.chars().next() {
-            let length = match rest.find(|c| !is_word(c)).unwrap_or(rest.len()) {
-                0 if rest.starts_with("::") => 2,
-                0 => first.len_utf8(),
-                word => word,
-            };
-            tokens.push(&rest[..length]);
-            rest = rest[length..].trim_start();
+    let (bytes, end) = (text.as_bytes(), text.len());
+    let (mut tokens, mut at) = (Vec::new(), 0);
+    while at < end {
+        let (start, first) = (at, bytes[at]);
+        at += 1;
+        let is_doubled = at < end && bytes[at] == first;
+        match first {
+            b' ' | b'\t' | b'\r' | b'\n' => continue,
+            b'/' if is_doubled => {
+                while at < end && bytes[at] != b'\n' {
+                    at += 1;
+                }
+                continue;
+            }
+            b':' if is_doubled => at += 1,
+            _ if is_word_byte(first) => {
+                while at < end && is_word_byte(bytes[at]) {
+                    at += 1;
+                }
+            }
+            _ => {}
         }
+        tokens.push(&text[start..at]);
     }
     tokens
+}
+
+/// Every byte outside ASCII counts, so that no token ends within a character.
+fn is_word_byte(byte: u8) -> bool {
+    matches!(byte, b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' | 0x80..)
 }
 
 fn is_word(c: char) -> bool {
