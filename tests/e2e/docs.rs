@@ -90,6 +90,9 @@ fn sources_cite_only_pages_of_this_repository_and_rfcs() {
                 .any(|base| base.join(page).exists())
         };
         let text = read(&file);
+        if !text.contains(".md") && !text.contains('\u{a7}') {
+            continue;
+        }
         for line in text.lines() {
             let words = line.split(|c: char| !c.is_alphanumeric() && !"/.-_".contains(c));
             let mut pages = words
@@ -97,7 +100,7 @@ fn sources_cite_only_pages_of_this_repository_and_rfcs() {
                 .filter(|word| word.len() > 3 && word.ends_with(".md"));
             let cites_section = line.contains('\u{a7}') && !line.contains("RFC");
             let is_prose = line.contains("//") || line.contains("\"spec\"");
-            if cites_section || (is_prose && !pages.all(exists)) {
+            if cites_section || (is_prose && line.contains(".md") && !pages.all(exists)) {
                 broken.push(format!("{}: {line}", file.display()));
             }
         }

@@ -106,11 +106,12 @@ fn every_cause_has_a_name_of_its_own_and_is_reported_somewhere() {
 #[test]
 fn the_relay_closes_no_connection_without_a_cause() {
     let names_promised_effects = |text: &str| {
-        paths(text).iter().any(|path| {
-            let is_from_engine = ["crate", "drover_engine"].contains(&path[0].as_str());
-            let has = |name: &str| path.iter().any(|segment| segment == name);
-            is_from_engine && has("Effects") && !has("internal")
-        })
+        text.contains("Effects")
+            && paths(text).iter().any(|path| {
+                let is_from_engine = ["crate", "drover_engine"].contains(&path[0].as_str());
+                let has = |name: &str| path.iter().any(|segment| segment == name);
+                is_from_engine && has("Effects") && !has("internal")
+            })
     };
     assert!(names_promised_effects("use crate::core::{Cause, Effects};"));
 

@@ -29,6 +29,10 @@ const STARTERS: [&str; 3] = [
 /// The first way in which `text` starts a thread, before its module of tests.
 fn own_start(text: &str) -> Option<String> {
     let code = text.split("mod tests {").next().unwrap();
+    // Parsing is slow, and most files never mention a thread.
+    if !code.contains("thread") {
+        return None;
+    }
     if tokens(code).contains(&"new_multi_thread") {
         return Some("new_multi_thread".into());
     }
