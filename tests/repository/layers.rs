@@ -127,14 +127,21 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The imports between the children of `parent`, from files named relative to `src`. Tests and `compat` modules do not
+/// The imports between the children of `parent`, from files named relative to `src`.
+fn imports(files: &[(PathBuf, String)], parent: &[&str]) -> Graph {
+    between_children(&imported_paths(files, parent), parent)
+}
+
+/// The child of `parent` that `path` leads into.
+fn child<'a>(parent: &[&str], path: &'a [String]) -> Option<&'a String> {
+    let is_within = path.iter().zip(parent).all(|(segment, name)| segment == name);
+    path.get(parent.len()).filter(|_| is_within)
+}
+
+/// Each module below `parent`, with the paths of its own crate that it names. Tests and `compat` modules do not
 /// count, and neither does a crate's `internal.rs`, which like its `lib.rs` re-exports from all of them.
 /// An import of a name that `lib.rs` re-exports counts for the module that defines it.
-fn imports(files: &[(PathBuf, String)], parent: &[&str]) -> Graph {
-    let child = |path: &[String]| {
-        let is_within = path.iter().zip(parent).all(|(segment, name)| segment == name);
-        path.get(parent.len()).filter(|_| is_within).cloned()
-    };
+fn imported_paths(files: &[(PathBuf, String)], parent: &[&str]) -> Vec<(Segments, Vec<Segments>)> {
     let roots = files.iter().filter(|(file, _)| file == Path::new("lib.rs"));
     let re_exports: BTreeMap<String, Segments> = roots
         .flat_map(|(_, text)| paths(text))
@@ -142,23 +149,37 @@ fn imports(files: &[(PathBuf, String)], parent: &[&str]) -> Graph {
         .filter(|path| path.len() > 1)
         .map(|path| (path[path.len() - 1].clone(), path))
         .collect();
-    let mut graph = Graph::new();
+    let mut modules = Vec::new();
     for (file, text) in files {
         let module = module(file);
         let is_exempt = module
             .iter()
             .any(|name| name.ends_with("tests") || name == "compat")
             || module == ["internal"];
-        let Some(name) = child(&module).filter(|_| !is_exempt) else {
+        if is_exempt || child(parent, &module).is_none() {
             continue;
-        };
+        }
         let code = text.split("mod tests {").next().unwrap();
-        let imported = paths(code)
+        let imported: Vec<Segments> = paths(code)
             .into_iter()
             .filter_map(|path| absolute(&module, &path))
-            .filter_map(|path| child(re_exports.get(path.first()?).unwrap_or(&path)))
-            .filter(|other| *other != name);
-        graph.entry(name.clone()).or_default().extend(imported);
+            .filter_map(|path| Some(re_exports.get(path.first()?).unwrap_or(&path).clone()))
+            .collect();
+        modules.push((module, imported));
+    }
+    modules
+}
+
+/// The graph of the children of `parent`, from the [`imported_paths`] of it or of a module above it.
+fn between_children(modules: &[(Segments, Vec<Segments>)], parent: &[&str]) -> Graph {
+    let mut graph = Graph::new();
+    for (module, imported) in modules {
+        let Some(name) = child(parent, module) else {
+            continue;
+        };
+        let children = imported.iter().filter_map(|path| child(parent, path));
+        let others = children.filter(|other| *other != name).cloned();
+        graph.entry(name.clone()).or_default().extend(others);
     }
     graph
 }
@@ -303,10 +324,11 @@ fn no_folder_of_any_crate_has_a_new_circle() {
     let mut found = BTreeMap::new();
     for src in crates.iter().map(|path| path.join("src")) {
         let files = files(&src);
+        let modules = imported_paths(&files, &[]);
         let folders = files.iter().flat_map(|(file, _)| file.ancestors().skip(1));
         for folder in BTreeSet::from_iter(folders) {
             let parent = Vec::from_iter(folder.iter().map(|name| name.to_str().unwrap()));
-            let circles = circles(imports(&files, &parent));
+            let circles = circles(between_children(&modules, &parent));
             if !circles.is_empty() {
                 found.insert(src.strip_prefix(ROOT).unwrap().join(folder), circles);
             }
