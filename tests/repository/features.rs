@@ -3,6 +3,10 @@
 use crate::cargo;
 use drover_test_support::runs::usual_or_long;
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+/// What the tests of the whole workspace build.
+static ALL: LazyLock<BTreeSet<String>> = LazyLock::new(|| built(&["--workspace"]));
 
 /// Each package that a selection builds, with its features.
 fn built(selection: &[&str]) -> BTreeSet<String> {
@@ -23,7 +27,6 @@ fn tree(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
-    let all = built(&["--workspace"]);
     let members = tree(&["--workspace", "--depth", "0"]);
     let names = members.iter().filter_map(|line| line.split(' ').next());
     // The first three have no tests, and the last only needs the C library.
@@ -38,7 +41,7 @@ fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
     let tested = tested.filter(|name| usual_or_long(*name == "drover-wire", true));
     for selection in tested.map(|name| ["-p", name]).chain([["--edges", "no-dev"]]) {
         let own = built(&selection);
-        let other: Vec<_> = own.difference(&all).collect();
+        let other: Vec<_> = own.difference(&ALL).collect();
         assert!(
             other.is_empty(),
             "with {selection:?}, these have fewer features than with --workspace. Ask for the rest in \
@@ -49,9 +52,8 @@ fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
 
 #[test]
 fn the_demo_builds_only_the_program_and_its_importer_with_other_features() {
-    let all = built(&["--workspace"]);
     let demo = built(&["--no-default-features", "--edges", "no-dev"]);
-    let other = demo.difference(&all).filter_map(|line| line.split(' ').next());
+    let other = demo.difference(&ALL).filter_map(|line| line.split(' ').next());
     assert_eq!(
         BTreeSet::from_iter(other),
         BTreeSet::from(["drover", "drover-import"]),
