@@ -434,6 +434,7 @@ fn first_opportunity(times: &[u64], ms: u64) -> u64 {
 mod tests {
     use super::super::shape::tests::{parse, with_trace};
     use super::*;
+    use drover_test_features::runs::usual_or_long;
 
     impl Model {
         /// When a packet without ECN arrives.
@@ -502,21 +503,26 @@ mod tests {
 
     #[test]
     fn loss_and_bursts_have_the_means_that_were_asked() {
+        // The means of fewer packets scatter more.
+        let (packets, tolerance): (u64, f64) = usual_or_long((100_000, 0.2), (400_000, 0.08));
         // In the last, a run goes on if the state stays bad and the packet is lost: 0.9 * 0.5.
         for (list, percent, burst) in [
             ("loss=2", 2.0, 1.0 / 0.98),
             ("loss=2,burst=4", 2.0, 4.0),
             ("loss=5,burst=10,bad-loss=50", 5.0, 1.0 / 0.55),
         ] {
-            let (found_percent, found_burst) = statistics(&losses(model(list, 1), 400_000));
+            let (found_percent, found_burst) = statistics(&losses(model(list, 1), packets));
             assert!(
-                (found_percent / percent - 1.0).abs() < 0.08,
+                (found_percent / percent - 1.0).abs() < tolerance,
                 "{list}: {found_percent}"
             );
-            assert!((found_burst / burst - 1.0).abs() < 0.08, "{list}: {found_burst}");
+            assert!(
+                (found_burst / burst - 1.0).abs() < tolerance,
+                "{list}: {found_burst}"
+            );
         }
-        let (percent, _) = statistics(&losses(model("loss=3,burst=5,good-loss=1", 1), 400_000));
-        assert!((percent - 3.0).abs() < 0.2, "{percent}");
+        let (percent, _) = statistics(&losses(model("loss=3,burst=5,good-loss=1", 1), packets));
+        assert!((percent - 3.0).abs() < 2.5 * tolerance, "{percent}");
         assert!(!losses(model("loss=0,burst=4", 1), 10_000).contains(&true));
         assert!(!losses(model("loss=100", 1), 10_000).contains(&false));
     }
