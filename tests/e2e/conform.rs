@@ -5,8 +5,9 @@ use crate::sabotage::{Proxy, Sabotage};
 use drover_client::invites::{InviteDraft, create_invite};
 use drover_client::joining::SealedBundle;
 use drover_client::{Connection, Hello, InviteLink};
-use drover_test_support::relay::{Banner, Relay, banner, program};
+use drover_test_support::relay::{Banner, Relay, banner, program, test_database};
 use drover_test_support::runs::usual_or_long;
+use drover_vectors::script::Script;
 use drover_vectors::{ANSWER_TIMEOUT, Form, Invite, Mode, Options, Report, Target, Verdict, conform};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
@@ -347,16 +348,70 @@ fn lines(report: &Json, verdict: &str) -> BTreeSet<(String, String)> {
         .collect()
 }
 
+/// The rules that take long in an unoptimised build, for the codes that they hash or the bytes that they send, and that
+/// the engine's own tests check too. Only the long runs and the runs on a database have them.
+const COSTLY: [&str; 11] = [
+    "invite.authority",
+    "invite.clamped",
+    "invite.create-again",
+    "invite.create-refusals",
+    "invite.last-seat",
+    "invite.park",
+    "invite.refresh",
+    "invite.revoke",
+    "invite.two-scopes",
+    "invite.wrong-codes",
+    "limit.ingress-group",
+];
+
+/// The rules that need the second relay's settings, and a few that show the map form at work.
+const ON_SECOND_RELAY: [&str; 7] = [
+    "--only=live.off",
+    "--only=send.plaintext-refused",
+    "--only=wake.capability-off",
+    "--only=wake.not-configured",
+    "--only=send.acknowledged",
+    "--only=send.duplicate",
+    "--only=send.hash-mismatch",
+];
+
+/// The arguments that select these scripts. A family without a costly rule is named as a whole, since each word is compared
+/// with each rule.
+fn selection(scripts: &[Script]) -> BTreeSet<String> {
+    let argument = |script: &Script| {
+        let family = script.rule.split_inclusive('.').next().unwrap();
+        let is_divided = COSTLY.iter().any(|rule| rule.starts_with(family));
+        format!(
+            "--only={}",
+            if is_divided { script.rule.as_str() } else { family }
+        )
+    };
+    scripts.iter().map(argument).collect()
+}
+
 /// Runs every script in both forms. A second relay with other settings covers the rules that the first one's settings
 /// leave out. Only scripts that wait for real time to pass, or that test what is not built yet, are not run. The
 /// default run has the map form only for the rules that are run on the second relay.
 #[test]
 fn drover_keeps_every_rule_in_both_forms() {
-    let usual = Relay::start(&[
+    let is_whole = usual_or_long(test_database().is_some(), true);
+    let mut scripts = drover_vectors::script::all(None).unwrap();
+    scripts.retain(|script| !script.probe && !script.slow);
+    scripts.retain(|script| is_whole || !COSTLY.contains(&script.rule.as_str()));
+
+    let mut settings = vec![
         ("WEALD_RELAY_PUSH", "on"),
         ("WEALD_RELAY_PUSH_URL", "http://127.0.0.1:9/v1/wake"),
-    ]);
-    let report = run(&usual, usual_or_long(&["--form", "array"][..], &[]));
+    ];
+    let mut arguments = usual_or_long(vec!["--form", "array"], Vec::new());
+    let selected = selection(&scripts);
+    if !is_whole {
+        // The rule about this limit sends until it is refused, and accepts any limit that the refusal names.
+        settings.push(("WEALD_RELAY_SEND_FRAMES_PER_MINUTE", "600"));
+        arguments.extend(selected.iter().map(String::as_str));
+    }
+    let usual = Relay::start(&settings);
+    let report = run(&usual, &arguments);
     // An unoptimised build beside other tests takes as long as the machine makes it.
     assert!(
         cfg!(debug_assertions) || report["seconds"].as_f64().unwrap() < 180.0,
@@ -367,15 +422,18 @@ fn drover_keeps_every_rule_in_both_forms() {
         ("WEALD_RELAY_MIN_ENC", "mls"),
         ("WEALD_RELAY_LIVE", "off"),
     ]);
-    let rest = run(&other, &["--only", "wake", "--only", "send", "--only", "live"]);
+    let only: &[&str] = if is_whole {
+        &["--only=wake", "--only=send", "--only=live"]
+    } else {
+        &ON_SECOND_RELAY
+    };
+    let rest = run(&other, only);
     let kept: BTreeSet<_> = lines(&report, "kept")
         .union(&lines(&rest, "kept"))
         .cloned()
         .collect();
-    let scripts = drover_vectors::script::all(None).unwrap();
     let left: Vec<_> = scripts
         .iter()
-        .filter(|script| !script.probe && !script.slow)
         .flat_map(|script| {
             script
                 .forms
@@ -416,27 +474,29 @@ async fn through(relay: &Relay, name: &str, sabotage: Sabotage, only: &[&str]) -
     conform(&options).await.unwrap()
 }
 
-/// Each way of being broken, with a rule that has to notice it.
+/// Each way of being broken, with a rule that has to notice it. The default run has the first four: a wrong frame, a
+/// wrong refusal, a frame too many, and a wait in vain.
 const WAYS: [(Sabotage, &str); 10] = [
     (Sabotage::FlipsABitOfPushes, "push.to-others-only"),
+    (Sabotage::ChangesCodes, "send.hash-mismatch"),
+    (Sabotage::DoublesPushes, "push.to-others-only"),
+    (Sabotage::KeepsOpen, "auth.one-proof"),
     (Sabotage::DropsPushes, "push.to-others-only"),
     (Sabotage::SwapsPushes, "push.in-order"),
     (Sabotage::DropsAcks, "send.acknowledged"),
-    (Sabotage::ChangesCodes, "send.hash-mismatch"),
-    (Sabotage::DoublesPushes, "push.to-others-only"),
     (Sabotage::ChangesSeqs, "send.duplicate"),
     (Sabotage::ClosesInsteadOfRefusing, "send.hash-mismatch"),
-    (Sabotage::KeepsOpen, "auth.one-proof"),
     (Sabotage::DelaysBeats, "live.order-with-push"),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_broken_in_any_of_ten_ways_is_noticed() {
     let relay = Relay::start(&[]);
-    let rules: Vec<&str> = WAYS.iter().map(|(_, rule)| *rule).collect();
+    let ways = &WAYS[..usual_or_long(4, WAYS.len())];
+    let rules: Vec<&str> = ways.iter().map(|(_, rule)| *rule).collect();
     let sound = through(&relay, "sound.example", Sabotage::None, &rules).await;
     assert_eq!(sound.failures(Mode::Strict).count(), 0, "{}", sound.table());
-    for (number, (sabotage, rule)) in WAYS.into_iter().enumerate() {
+    for (number, (sabotage, rule)) in ways.iter().copied().enumerate() {
         let report = through(&relay, &format!("w{number}.example"), sabotage, &[rule]).await;
         let line = report.lines.iter().find(|line| line.rule == rule).unwrap();
         assert!(
