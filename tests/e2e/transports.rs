@@ -7,6 +7,7 @@ use drover_client::{
     Transport, call,
 };
 use drover_test_support::relay::{Relay, program};
+use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::soon;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::BTreeSet;
@@ -161,9 +162,20 @@ async fn a_call_carries_frames_that_fit_a_datagram_and_frames_that_do_not() {
 fn conform_passes_over_quic() {
     let relay = Relay::start(&QUIC);
     let (url, ca) = (quic(&relay).url.to_string(), certificate(&relay));
+    // A transport carries every form and every malformed frame alike, so the default run has the smallest and largest.
+    let frames: &[&str] = usual_or_long(
+        &[
+            "--form=array",
+            "--only=frame.empty",
+            "--only=frame.truncated",
+            "--only=frame.size",
+        ][..],
+        &["--only=frame"][..],
+    );
     let done = Command::new(program())
         .args(["conform", &url, "--ca", &ca, "--invite", &relay.link, &relay.code])
-        .args(["websocket", "bye", "frame", "sub", "access.admits"].map(|rules| format!("--only={rules}")))
+        .args(["websocket", "bye", "sub", "access.admits"].map(|rules| format!("--only={rules}")))
+        .args(frames)
         .output()
         .unwrap();
     let printed = String::from_utf8_lossy(&done.stdout);
@@ -198,7 +210,8 @@ fn bench_takes_a_quic_url_and_verifies_the_certificate_or_warns() {
 
 #[test]
 fn media_in_datagrams_is_compared_with_both_quic_forwarders() {
-    let report = measured("media --spawn --calls 2 --transports quic-datagrams");
+    let load = usual_or_long("--calls 1 --participants 2", "--calls 2");
+    let report = measured(&format!("media --spawn {load} --transports quic-datagrams"));
     for name in ["media", "raw-quinn-proto", "raw-quinn-tokio"] {
         assert!(figure(rows(&report, name)[0], "ops") > 0.0, "{name}");
     }
