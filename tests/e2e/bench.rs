@@ -119,7 +119,8 @@ fn spawned_relays_over_ws_and_wss_their_files_and_their_comparison() {
 
 #[test]
 fn a_relay_that_runs_already_is_measured_by_its_url_in_one_process_and_in_two() {
-    for tls in ["off", "dev"] {
+    // Other tests of the default run measure a running relay without TLS.
+    for tls in ["off", "dev"].into_iter().skip(usual_or_long(1, 0)) {
         let relay = Relay::start(&[
             ("WEALD_RELAY_TLS", tls),
             ("WEALD_RELAY_MAX_CONCURRENT_CALLS", "4"),
@@ -281,9 +282,21 @@ fn arguments_that_cannot_be_used_are_told_at_once() {
 
 /// Runs a short measurement and returns its JSON report.
 pub(crate) fn measured(line: &str) -> Value {
+    measured_for(0.5, line)
+}
+
+/// Like [`measured`], but shorter in the default run. It is for tests that count no frames.
+fn measured_briefly(line: &str) -> Value {
+    measured_for(usual_or_long(0.2, 0.5), line)
+}
+
+fn measured_for(seconds: f64, line: &str) -> Value {
     let files = Files::new();
     bench(
-        &format!("{line} --seconds 0.5 --runs 1 --json {}", files.shown("a.json")),
+        &format!(
+            "{line} --seconds {seconds} --runs 1 --json {}",
+            files.shown("a.json")
+        ),
         0,
     );
     read(&files.path("a.json"))
@@ -291,7 +304,7 @@ pub(crate) fn measured(line: &str) -> Value {
 
 #[test]
 fn history_reports_the_first_send_and_its_neighbours() {
-    let report = measured("history --spawn --envelopes 500");
+    let report = measured_briefly("history --spawn --envelopes 500");
     let send = rows(&report, "history-send")[0];
     assert!(figure(send, "p50_ms") > 0.0 && figure(send, "others_max_ms") > 0.0);
     assert_eq!(figure(rows(&report, "history-recon")[0], "ops"), 1.0);
@@ -299,7 +312,10 @@ fn history_reports_the_first_send_and_its_neighbours() {
 
 #[test]
 fn hosted_reports_each_shard_and_compares_numbers_of_workspaces() {
-    let report = measured("hosted --spawn --workspaces 1,2 --rate 50 --env DROVER_SHARDS=3");
+    let rate = usual_or_long(10, 50);
+    let report = measured_briefly(&format!(
+        "hosted --spawn --workspaces 1,2 --rate {rate} --env DROVER_SHARDS=3"
+    ));
     let row = rows(&report, "hosted")[1];
     assert_eq!(row["settings"]["transport"], "wss");
     assert!(figure(row, "catch_up_p99_ms") > 0.0 && figure(row, "memory_mib") > 0.0);
@@ -315,9 +331,11 @@ fn hosted_reports_each_shard_and_compares_numbers_of_workspaces() {
 #[test]
 fn hosted_measures_what_operating_it_costs() {
     let parts = usual_or_long("console,delete", "console,pages,flood,delete");
-    let report = measured(&format!(
-        "hosted --spawn --workspaces 2 --rate 50 --parts {parts} --envelopes 500 --transports ws"
-    ));
+    let load = usual_or_long(
+        "--workspaces 1 --rate 10 --envelopes 100",
+        "--workspaces 2 --rate 50 --envelopes 500",
+    );
+    let report = measured(&format!("hosted --spawn {load} --parts {parts} --transports ws"));
     for (part, row, name) in [
         ("console", "hosted-console", "cpu_ratio"),
         ("pages", "hosted-workspaces-page", "p50_ratio"),
@@ -344,7 +362,7 @@ const FANOUT_OVER_TLS: &str = "peers --spawn --parts fanout --transports wss --c
 
 #[test]
 fn one_kind_of_work_is_measured_over_tls() {
-    let report = measured(FANOUT_OVER_TLS);
+    let report = measured_briefly(FANOUT_OVER_TLS);
     assert_eq!(rows(&report, "fanout")[0]["settings"]["transport"], "wss");
     assert!(rows(&report, "ingest").is_empty() && rows(&report, "media").is_empty());
 }

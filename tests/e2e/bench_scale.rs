@@ -16,6 +16,8 @@ fn bench_with_few_files(line: &str) -> Output {
         .args(["--spawn", "--runs", "1", "--env", "DROVER_SHARDS=2"])
         // A debug build on a busy machine is slow to log in many devices together.
         .args(["--env", "WEALD_RELAY_HANDSHAKE_TIMEOUT_MS=600000"])
+        // Otherwise each relay would hash the unoptimised executable.
+        .env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00")
         .output()
         .unwrap()
 }
