@@ -2,7 +2,7 @@
 
 use crate::bench::{Files, command, figure, read};
 use drover_test_support::relay::{Process, Relay, program};
-use drover_test_support::runs::run_length;
+use drover_test_support::runs::{run_length, usual_or_long};
 use drover_test_support::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -101,12 +101,14 @@ fn each_scenario_reports_the_whole_relay_and_removes_its_workspaces() {
     relay.command(&["workspace", "new", "drover_bench_fans"]);
     let tenants = names(&relay);
 
-    for line in [
+    // The first three spread their load over the workspaces in the same way, so the default run has one of them.
+    let lines = [
         "media --calls 2 --participants 2 --frames 10",
         "ingest --connections 2 --window 1",
         "fanout --connections 2 --rate 20",
         "hosted --workspaces 2 --rate 20",
-    ] {
+    ];
+    for line in lines.into_iter().step_by(usual_or_long(3, 1)) {
         let report = report(&relay, line);
         let row = &report["rows"][0];
         assert_eq!(row["settings"]["workspaces"], 2.0, "{line}");
