@@ -2,6 +2,7 @@
 
 use drover_client::{Connection, Cursor, Event, Hello, Identity, MemoryStore, SealedEnvelope, Subscription};
 use drover_test_support::relay::Relay;
+use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::Wait;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -67,7 +68,7 @@ async fn crashes_lose_and_double_nothing() {
         relay.client(&workspace, &founder),
     );
     let mut events = reader.subscribe(root, Cursor::Stored).await.unwrap();
-    let total = 3_000u64;
+    let total: u64 = usual_or_long(1_000, 3_000);
     let writing = tokio::spawn(async move {
         let mut sends = tokio::task::JoinSet::new();
         for n in 0..total {

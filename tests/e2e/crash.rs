@@ -6,7 +6,7 @@ use drover_client::wire::frame::{Frame, Wake};
 use drover_client::wire::id::{GroupId, Hash};
 use drover_client::{Connection, Hello, Identity, SealedEnvelope};
 use drover_test_support::relay::Relay;
-use drover_test_support::runs::run_length;
+use drover_test_support::runs::usual_or_long;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -130,7 +130,7 @@ async fn read_all(relay: &Relay, device: &Identity, group: GroupId) -> HashMap<H
 /// keeps it, handshakes stay dense from 0.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_kills_lose_nothing_that_was_acknowledged() {
-    crash_under_load(run_length(KILLS), Failure::Relay, |relay, _| {
+    crash_under_load(usual_or_long(5, KILLS), Failure::Relay, |relay, _| {
         relay.kill_and_restart()
     })
     .await;
