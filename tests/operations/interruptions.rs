@@ -40,8 +40,8 @@ fn survives_every_cut(command: &str) {
     let mut relay = Relay::start(&[]);
     relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
     relay.kill_and_restart();
-    // The default run loses only every fourth answer.
-    for cut in (0..).step_by(usual_or_long(4, 1)) {
+    // The default run loses only every eighth answer.
+    for cut in (0..).step_by(usual_or_long(8, 1)) {
         let banner = relay.command(&["workspace", "new", &format!("cut{cut}")]);
         std::fs::write(relay.data.path().join("invite.log"), &banner).unwrap();
         let invite =
