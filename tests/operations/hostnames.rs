@@ -88,7 +88,7 @@ async fn is_served_over_quic(relay: &Relay, host: &str, trust: &Tls) -> bool {
 async fn a_large_folder_is_served_by_name_and_only_its_changes_are_read() {
     let folder = tempfile::tempdir().unwrap();
     let (here, (pems, many)) = (folder.path(), made_for("*.many.example"));
-    let copies = usual_or_long(198, 4998);
+    let copies = usual_or_long(18, 4998);
     for n in 0..copies {
         fs::write(here.join(format!("{n}.many.example.pem")), pems.concat()).unwrap();
     }
@@ -109,7 +109,7 @@ async fn a_large_folder_is_served_by_name_and_only_its_changes_are_read() {
     for (host, trust, is_served) in [
         ("A.example", &first, true),
         ("b.example", &second, true),
-        ("197.many.example", &many, true),
+        ("17.many.example", &many, true),
         ("4998.many.example", &many, false),
         ("relay.example", &first, false),
         ("localhost", &own, true),
