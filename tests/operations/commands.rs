@@ -360,3 +360,22 @@ fn interrupted_copies_can_be_repeated_and_leave_nothing_behind() {
     crate::until(|| !export.exists());
     assert!(relay.command(&["snapshot", "copy"]).starts_with("copied"));
 }
+
+#[test]
+fn commands_show_the_text_of_a_refused_upgrade() {
+    let relay = Relay::start(&[("WEALD_RELAY_TRUSTED_PROXY_HOPS", "2")]);
+    let url = relay.url().to_string();
+    for command in [&["put", "blob.key", "--url"][..], &["conform"]] {
+        assert_ends(
+            relay
+                .prepare(command)
+                .args([&url, "--invite", &relay.link, &relay.code]),
+            69,
+            "forwarded chain is not trusted",
+        );
+    }
+    assert!(
+        !relay.data.path().join("drover-device.json").exists(),
+        "it would keep a URL that never worked"
+    );
+}

@@ -186,25 +186,6 @@ fn a_key_that_changed_while_the_relay_was_stopped_is_announced_once() {
 }
 
 #[test]
-fn commands_show_the_text_of_a_refused_upgrade() {
-    let relay = Relay::start(&[("WEALD_RELAY_TRUSTED_PROXY_HOPS", "2")]);
-    let url = relay.url().to_string();
-    for command in [&["put", "blob.key", "--url"][..], &["conform"]] {
-        assert_ends(
-            relay
-                .prepare(command)
-                .args([&url, "--invite", &relay.link, &relay.code]),
-            69,
-            "forwarded chain is not trusted",
-        );
-    }
-    assert!(
-        !relay.data.path().join("drover-device.json").exists(),
-        "it would keep a URL that never worked"
-    );
-}
-
-#[test]
 fn conform_tells_a_full_skald_relay_from_a_broken_one() {
     let relay = Relay::start(&[("DROVER_SKALD", "on"), ("DROVER_SKALD_MAX_CONNECTIONS", "1")]);
     assert_ends(
