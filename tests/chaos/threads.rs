@@ -38,6 +38,17 @@ const NEEDED: [&str; 27] = [
     "acme",
 ];
 
+/// The part of [`NEEDED`] that the default run tries. All of them report their death in the same way.
+#[cfg(debug_assertions)]
+const REPRESENTATIVES: [&str; 6] = [
+    "drover-logging",
+    "drover-commit",
+    "drover-id-write",
+    "drover-shard-1",
+    "trueseal-health",
+    "upkeep",
+];
+
 /// The beginnings of the other threads' names. Those are the main thread, threads that have tests of their own below,
 /// threads that a library or the kernel starts, and threads that the relay can do without.
 #[cfg(debug_assertions)]
@@ -55,6 +66,7 @@ const OTHERS: [&str; 6] = [
 #[test]
 fn the_panic_of_any_needed_thread_ends_the_relay_with_its_name() {
     use drover_test_support::relay::{Process, free_address, program, settings};
+    use drover_test_support::runs::usual_or_long;
     use std::fs::{self, File};
     use std::net::TcpListener;
     use std::os::fd::OwnedFd;
@@ -87,8 +99,9 @@ fn the_panic_of_any_needed_thread_ends_the_relay_with_its_name() {
 
     // The relays run side by side, since some wait for the dead thread until their deadline.
     let all_parts = all_parts.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let names = NEEDED
-        .into_iter()
+    let names = usual_or_long(&REPRESENTATIVES[..], &NEEDED[..])
+        .iter()
+        .copied()
         .filter(|name| *name != "acme" || cfg!(feature = "acme"));
     let relays = Vec::from_iter(names.map(|name| {
         let data = tempfile::tempdir().unwrap();
