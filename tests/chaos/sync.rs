@@ -3,18 +3,20 @@
 
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};
 use drover_test_support::faults::{Faults, until};
+use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::Wait;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_failed_sync_nothing_is_acknowledged() {
-    for words in [
-        "sync EIO in /store/",
+    let cases = [
         // The second one would succeed, and mean nothing.
         "sync EIO times 1 in /store/",
-        "sync EIO skip 5 times 1 in .seg",
         "sync ENOSPC times 1 in .seg",
+        "sync EIO in /store/",
+        "sync EIO skip 5 times 1 in .seg",
         "sync EDQUOT times 1 in .seg",
-    ] {
+    ];
+    for words in cases.into_iter().take(usual_or_long(2, cases.len())) {
         let faults = Faults::new();
         let mut relay = faults.start(&OPEN_BUDGETS);
         let mut ledger = Ledger::open(&relay).await;
@@ -37,7 +39,8 @@ async fn after_a_failed_sync_nothing_is_acknowledged() {
             }
             relay.child.try_wait().unwrap().ok_or(words)
         };
-        let ended = Wait::BUSY.eventually(send_and_look).await;
+        let wait = usual_or_long(Wait::USUAL.every_ms(10), Wait::BUSY);
+        let ended = wait.eventually(send_and_look).await;
         assert!(faults.has_hit() && refused > 0, "{words}");
         assert_eq!(ended.code(), Some(69), "{words}");
         faults.end();
