@@ -6,6 +6,7 @@ use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};
 use drover_test_support::faults::{Faults, until};
 use drover_test_support::http;
 use drover_test_support::relay::{Banner, Relay};
+use drover_test_support::runs::usual_or_long;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::process::Command;
 use std::time::Duration;
@@ -50,12 +51,13 @@ async fn lasts_and_heals(relay: &mut Relay, ledger: &mut Ledger, make_room: impl
 /// The system fails a write, either before anything is written or halfway through.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_fail_are_refused_and_the_relay_heals() {
-    for words in [
+    let cases = [
         "write ENOSPC in /store/",
+        "write EIO half in .seg",
         "write ENOSPC half in /store/",
         "write EDQUOT half in .seg",
-        "write EIO half in .seg",
-    ] {
+    ];
+    for words in cases.into_iter().take(usual_or_long(2, cases.len())) {
         let faults = Faults::new();
         let mut relay = faults.start(&OPEN_BUDGETS);
         let mut ledger = Ledger::open(&relay).await;
@@ -73,7 +75,7 @@ async fn writes_that_fail_are_refused_and_the_relay_heals() {
 /// A single write fails, in the middle of a load.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_write_that_fails_costs_one_refusal() {
-    for nth in [0, 1, 2, 7] {
+    for nth in usual_or_long(vec![0, 2], vec![0, 1, 2, 7]) {
         let faults = Faults::new();
         let mut relay = faults.start(&OPEN_BUDGETS);
         let mut ledger = Ledger::open(&relay).await;
