@@ -78,6 +78,10 @@ async fn a_damaged_byte_in_any_file_is_refused_or_harmless() {
         let length = bytes.len();
         let used = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1);
         let mut places = vec![0, used / 3, used.saturating_sub(1)];
+        // The default run damages only one byte of a file that is neither a segment nor an index.
+        if !name.ends_with(".seg") && !name.ends_with(".idx") {
+            places = usual_or_long(vec![used / 3], places);
+        }
         places.retain(|&at| at < length);
         places.dedup();
         for at in places {
@@ -128,7 +132,7 @@ async fn a_damaged_byte_in_any_file_is_refused_or_harmless() {
         "{} files: refused {refused}, found when read {found}, harmless {harmless}",
         before.len()
     );
-    assert!(refused > 10 && found > 0);
+    assert!(refused > usual_or_long(2, 10) && found > 0);
 }
 
 /// The segment with the last acknowledged records is gone. A start refuses, `verify` says why, `repair` saves the rest,
