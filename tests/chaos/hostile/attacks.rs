@@ -272,7 +272,7 @@ async fn a_source_beyond_its_share() {
     let mut scene = Scene::open().await;
     let gauge = Gauge::start(&scene.relay);
     let (mut held, mut refused) = (Vec::new(), 0);
-    for _ in 0..600 {
+    for _ in 0..usual_or_long(100, 600) {
         match raw::upgraded(&scene.relay, 10).await {
             Ok(raw) => held.push(raw),
             Err(status) => {
@@ -378,12 +378,13 @@ async fn subscribers_that_never_read() {
         raw.push(&sub).await;
     }
     scene.has_read(before, deaf.len() * sub.len()).await;
-    for _ in 0..200 {
+    let live_envelopes = usual_or_long(80, 200);
+    for _ in 0..live_envelopes {
         scene.send(250_000).await;
     }
     gauge.judge(
         &bounds::DEAF_SUBSCRIBERS,
-        &format!("{} behind a log of 60 MB", deaf.len()),
+        &format!("{} behind a log of {} MB", deaf.len(), 10 + live_envelopes / 4),
     );
 }
 
@@ -469,7 +470,7 @@ async fn join_guesses() {
     let gauge = Gauge::start(&scene.relay);
     let (strangers, answered) = each(strangers, move |mut raw| async move {
         let mut answered = 0;
-        for n in 0..20u8 {
+        for n in 0..usual_or_long(5u8, 20) {
             let body = Request::Reserve {
                 token: &token,
                 code: "AAAA-BBBB-CCCC",
