@@ -6,6 +6,7 @@ use drover_client::blob::Transfer;
 use drover_import::sample::Sample;
 use drover_test_support::faults::{Faults, until};
 use drover_test_support::relay::Relay;
+use drover_test_support::runs::usual_or_long;
 use std::fs;
 
 const TOKEN: &str = "operator-secret-0123456789abcdef";
@@ -135,7 +136,8 @@ async fn whatever_the_limit_on_locked_memory_it_serves() {
         format!("ulimit -l {kib}; {give_up}")
     };
     let mut drivers = Vec::new();
-    for kib in [16, 256, 384, 448, 512, 576, 640, 768, 1_024] {
+    let limits_kib = [16, 256, 384, 448, 512, 576, 640, 768, 1_024];
+    for kib in limits_kib.into_iter().step_by(usual_or_long(2, 1)) {
         relay.set("DROVER_IO", "auto");
         relay.kill_and_restart_in(&limited(kib));
         let ready = relay.private_as(TOKEN, "/readyz");

@@ -26,7 +26,7 @@ async fn a_start_may_be_killed_at_any_moment() {
     let faults = Faults::new();
     let mut relay = faults.start(&OPEN_BUDGETS);
     let mut ledger = Ledger::open(&relay).await;
-    for _ in 0..100 {
+    for _ in 0..run_length(100) {
         assert_eq!(ledger.send(&relay, 50_000).await, Fate::Acknowledged);
     }
     for round in 0..run_length(KILLS) {
