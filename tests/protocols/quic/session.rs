@@ -92,7 +92,9 @@ fn vanished_peers_are_dropped_long_before_the_idle_timeout_and_sooner_at_the_lim
     });
     let _second = vanished(&dialer);
     runtime.block_on(async {
-        until("the keep-alive's end", || dropped(2)).await;
+        // The keep-alive takes half a minute to give up.
+        let wait = wait::Wait::USUAL.every_ms(500);
+        wait.eventually(async || dropped(2)).await;
         live.sync().await;
     });
 }
