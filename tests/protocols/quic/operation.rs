@@ -4,6 +4,7 @@ use crate::quic::peer::*;
 use drover_client::Tls;
 use drover_test_support::faults::until;
 use drover_test_support::relay::Relay;
+use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::Wait;
 use drover_wire::quic::Features;
 use serde_json::Value;
@@ -111,8 +112,9 @@ async fn packets_grow_up_to_the_setting_in_both_directions() {
             .await;
         }
         let mut stream = reader.follow(A, 0).await;
-        writer.put(A, 20, 100_000).await;
-        stream.pushes(1..=20).await;
+        let envelopes = usual_or_long(4, 20);
+        writer.put(A, envelopes, 100_000).await;
+        stream.pushes(1..=envelopes as u64).await;
         assert!(mtu() <= Some(expected));
     }
 }

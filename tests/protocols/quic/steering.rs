@@ -2,6 +2,7 @@
 
 use crate::quic::peer::*;
 use drover_test_support::faults::Faults;
+use drover_test_support::runs::usual_or_long;
 use drover_wire::quic::Features;
 use std::net::UdpSocket;
 
@@ -10,7 +11,7 @@ use std::net::UdpSocket;
 async fn percent_forwarded(settings: &[(&str, &str)]) -> u64 {
     let (relay, dialer) = start(&[settings, &[("DROVER_SHARDS", "4")]].concat()).await;
     let mut peers = Vec::new();
-    for _ in 0..24 {
+    for _ in 0..usual_or_long(12, 24) {
         peers.push(dialer.session(Features::ALL).await);
     }
     assert!(relay.metric("weald_relay_connections_migrated_total") > 0);
