@@ -2,6 +2,7 @@
 
 use crate::trueseal::device::*;
 use crate::trueseal::fixture::*;
+use drover_test_support::runs::usual_or_long;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -94,7 +95,8 @@ fn a_rate_may_be_below_one_a_second() {
 /// The costliest use of the limit: empty envelopes, each in an inbox of its own.
 #[test]
 fn the_store_limit_bounds_the_disk_however_small_the_blobs_are() {
-    let stored = [70_000, 700_000].map(|limit| {
+    let cases = [(70_000, 233), (700_000, 2333)];
+    for (limit, expected) in cases.into_iter().take(usual_or_long(1, 2)) {
         let mut relay = Fixture::embedded(&format!("MAX_STORE_BYTES={limit}"));
         let mut pusher = relay.session(None, TSEAL).unwrap();
         let to_anybody = |_| frame(1, &[(); 32].map(|()| fastrand::u8(..)));
@@ -112,9 +114,8 @@ fn the_store_limit_bounds_the_disk_however_small_the_blobs_are() {
         );
         relay.restart();
         assert_eq!(relay.pusher().ask(push(Device::new(), "")), error(0x83));
-        replies.iter().filter(|reply| *reply == ACK).count()
-    });
-    assert_eq!(stored, [233, 2333]);
+        assert_eq!(replies.iter().filter(|reply| *reply == ACK).count(), expected);
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::trueseal::device::*;
 use crate::trueseal::fixture::*;
+use drover_test_support::runs::usual_or_long;
 use std::fs;
 
 /// What `--check-config` says to this `[trueseal]` table and environment, with single blanks.
@@ -70,7 +71,7 @@ fn each_earlier_name_works_wherever_the_current_one_does() {
         ("push_burst", "push_rate_burst", "7"),
         ("max_receive_sessions", "max_receive_sessions_per_device", "7"),
     ] {
-        for name in [earlier, current] {
+        for name in usual_or_long(vec![earlier], vec![earlier, current]) {
             let variable = |prefix| format!("{prefix}{}", name.to_uppercase());
             let from_env = ["TRUESEAL_RELAY_", "DROVER_TRUESEAL_"]
                 .map(|prefix| check("", &[(&variable(prefix), value)]));
