@@ -75,6 +75,7 @@ fn blob_ids_count_one_inbox_and_never_restart() {
         assert_eq!(session.blob().0, id);
         session.ack(id);
         session.beat();
+        drop(session);
         relay.stop();
         relay.restart();
     }
