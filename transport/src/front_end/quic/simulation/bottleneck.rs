@@ -8,6 +8,7 @@ use bytes::Bytes;
 use drover_engine::Inbound;
 use drover_engine::core::outbox::{Outbound, Outbox, cost};
 use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_test_features::runs::usual_or_long;
 use drover_wire::quic::{self, Features};
 use quinn_proto::{Dir, StreamId};
 use std::ops::Range;
@@ -261,7 +262,8 @@ fn download(kbit_per_s: u64) -> Setup {
 #[test]
 fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
     for features in [STREAMS, Features::ALL] {
-        for (kbit_per_s, gap_ms) in [(120, 10), (160, 5), (240, 5), (1200, 1)] {
+        let paths = [(120, 10), (240, 5), (160, 5), (1200, 1)];
+        for (kbit_per_s, gap_ms) in paths.into_iter().take(usual_or_long(2, paths.len())) {
             let outcome = run(10, call(features, kbit_per_s, gap_ms));
             let used_percent = outcome.passed * 8 * 100 / (kbit_per_s * 10_000);
             let found = (outcome.age_ms(50), outcome.age_ms(99), used_percent);
@@ -274,7 +276,8 @@ fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
 #[test]
 fn a_deep_queue_in_the_network_is_not_filled() {
     for features in [Features::NONE, STREAMS, Features::ALL] {
-        for (kbit_per_s, gap_ms) in [(64, 20), (240, 5), (160, 5)] {
+        let paths = [(160, 5), (64, 20), (240, 5)];
+        for (kbit_per_s, gap_ms) in paths.into_iter().take(usual_or_long(1, paths.len())) {
             let setup = Setup {
                 queue_ms: 2000,
                 ..call(features, kbit_per_s, gap_ms)
@@ -294,7 +297,7 @@ fn a_deep_queue_in_the_network_is_not_filled() {
 #[test]
 fn a_queue_on_the_way_back_costs_no_frame() {
     for features in [Features::NONE, STREAMS, Features::ALL] {
-        for gap_ms in [20, 5] {
+        for gap_ms in usual_or_long(vec![5], vec![20, 5]) {
             let setup = Setup {
                 upload_ms: 2000..4000,
                 pause_ms: 11_000..12_000,

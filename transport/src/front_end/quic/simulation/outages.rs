@@ -8,6 +8,7 @@ use super::bottleneck::{framed, message};
 use super::*;
 use crate::front_end::framing::{Framed, Framer};
 use drover_engine::core::outbox::Outbox;
+use drover_test_features::runs::usual_or_long;
 use drover_wire::quic::{self, Features};
 use quinn_proto::{Dir, StreamId};
 use std::mem;
@@ -217,7 +218,7 @@ impl World {
 fn speech_resumes_within_a_second_after_an_outage() {
     for alpn in [quic::ALPN, webtransport::ALPN] {
         for features in [Features::NONE, Features::ALL] {
-            for seconds in [2, 6, 12] {
+            for seconds in usual_or_long(vec![6], vec![2, 6, 12]) {
                 let mut world = World::new(alpn, features, DELAY);
                 world.speech = Some([0; 8]);
                 world.run(SECOND);
@@ -314,7 +315,8 @@ fn three_lost_packets_after_a_change_of_address_cost_less_than_two_seconds() {
             assert!(world.pair.link.quic.current_mtu() > 1200);
         };
 
-        for losses in (0..1_u32 << 6).filter(|losses| losses.count_ones() == 3) {
+        let patterns = (0..1_u32 << 6).filter(|losses| losses.count_ones() == 3);
+        for losses in patterns.step_by(usual_or_long(4, 1)) {
             let mut world = World::new(quic::ALPN, Features::NONE, DELAY);
             world.losses = losses;
             assert_resumes(world, &format!("packets {losses:06b}"));
