@@ -2,6 +2,7 @@
 
 use super::{Driver, Ready, Waker};
 use crate::driver::epoll::Epoll;
+use drover_test_features::runs::{run_length, usual_or_long};
 use socket2::SockRef;
 use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -97,6 +98,7 @@ fn pattern(from: usize, len: usize) -> Vec<u8> {
 fn receives_resume_after_the_buffer_pool_ran_out<D: Driver>(mut world: World<D>) {
     const SOCKETS: usize = 300;
     const BYTES: usize = 40_000;
+    let all = pattern(0, BYTES);
     for is_settled in [false, true] {
         let mut open: Vec<_> = (0..SOCKETS)
             .map(|conn_index| world.open(conn_index as u32))
@@ -105,13 +107,13 @@ fn receives_resume_after_the_buffer_pool_ran_out<D: Driver>(mut world: World<D>)
             if is_settled {
                 world.driver.mark_authenticated(*socket);
             }
-            client.write_all(&pattern(0, BYTES)).unwrap();
+            client.write_all(&all).unwrap();
         }
         let (mut got, mut left) = (vec![0; SOCKETS], SOCKETS);
         world.until(|_, ready| {
             if let Ready::Received { conn_index, data } = ready {
                 let at = &mut got[conn_index as usize];
-                assert_eq!(data, pattern(*at, data.len()));
+                assert_eq!(data[..], all[*at..*at + data.len()]);
                 *at += data.len();
                 left -= usize::from(*at == BYTES);
             }
@@ -146,6 +148,7 @@ fn a_socket_in_a_call_holds_one_unsent_write<D: Driver>(mut world: World<D>) {
 /// After a short write, writing continues at the right byte.
 fn a_short_write_resumes_where_it_stopped<D: Driver>(mut world: World<D>) {
     const BYTES: usize = 16 << 20;
+    let all = pattern(0, BYTES);
     for is_settled in [false, true] {
         let (mut client, socket) = world.open(3);
         if is_settled {
@@ -154,14 +157,14 @@ fn a_short_write_resumes_where_it_stopped<D: Driver>(mut world: World<D>) {
         }
         // Nobody reads until the socket is full.
         let (full, is_full) = mpsc::channel();
+        let expected = all.clone();
         let reader = thread::spawn(move || {
             is_full.recv().unwrap();
-            let mut all = vec![0; BYTES];
-            client.read_exact(&mut all).unwrap();
-            assert!(all == pattern(0, BYTES));
+            let mut received = vec![0; BYTES];
+            client.read_exact(&mut received).unwrap();
+            assert!(received == expected);
             client
         });
-        let all = pattern(0, BYTES);
         let (mut at, mut stops) = (0, 0);
         let mut write = |driver: &mut D| {
             while at < BYTES {
@@ -203,7 +206,7 @@ fn a_short_write_resumes_where_it_stopped<D: Driver>(mut world: World<D>) {
 /// A socket is released and adopted while its peer sends: no byte is lost or repeated.
 fn a_socket_migrates_while_receiving<D: Driver>(mut world: World<D>) {
     const BYTES: usize = 200_000;
-    for round in 0..50 {
+    for round in 0..run_length(50) {
         let (mut client, socket) = world.open(1);
         let sending = thread::spawn(move || {
             for at in (0..BYTES).step_by(1_000) {
@@ -265,14 +268,14 @@ fn a_reused_conn_index_gets_no_events_of_its_previous_socket<D: Driver>(mut worl
 
 /// A paused socket reports only a bounded number of bytes, and the rest once it is resumed.
 fn a_paused_socket_is_not_read<D: Driver>(mut world: World<D>) {
-    const BYTES: usize = 24 << 20;
+    let bytes: usize = usual_or_long(2 << 20, 24 << 20);
     let (mut sender, paused) = world.open(1);
     let (mut other, pinged) = world.open(2);
     world.driver.mark_authenticated(paused);
     world.driver.mark_authenticated(pinged);
     world.driver.pause(paused);
     let sending = thread::spawn(move || {
-        sender.write_all(&pattern(0, BYTES)).unwrap();
+        sender.write_all(&pattern(0, bytes)).unwrap();
         sender
     });
     let mut at = 0;
@@ -290,7 +293,7 @@ fn a_paused_socket_is_not_read<D: Driver>(mut world: World<D>) {
     }
     assert!(at <= 8 << 14, "{at} bytes of a socket that is paused");
     world.driver.resume(paused);
-    world.read_pattern(1, at, BYTES);
+    world.read_pattern(1, at, bytes);
     drop(sending.join().unwrap());
 }
 
