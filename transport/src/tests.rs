@@ -1,5 +1,6 @@
 //! The shard loop through real sockets, with the engine's [fake](crate::shard::fake) behind it.
 
+mod closed_windows;
 mod front_ends;
 mod logins;
 mod media;
@@ -11,6 +12,7 @@ use crate::{Bound, Io, PublicListener, Relay, RelayOptions, Snapshot, TlsSource}
 use drover_engine::Config;
 use drover_storage::embedded::Embedded;
 use drover_test_features::http::{self, Answer};
+use drover_test_features::runs::usual_or_long;
 use drover_test_features::wait::Wait;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -253,10 +255,10 @@ fn a_broken_frame_is_answered_with_its_close_code() {
 /// answered.
 #[test]
 fn a_flood_gets_one_share_per_turn() {
-    const COUNT: u64 = 20_000;
+    let count: u64 = usual_or_long(6_000, 20_000);
     let served = Served::new();
     let mut flood = Vec::new();
-    for n in 0..COUNT {
+    for n in 0..count {
         // A mix of frames that cost the loop about the same: whole messages, fragments and pongs.
         let frame: &[&[u8]] = match n % 3 {
             0 => &[&[0x82, 0x84, 0, 0, 0, 0], b"noop"],
@@ -271,9 +273,9 @@ fn a_flood_gets_one_share_per_turn() {
     say(&mut client, "the end");
     assert_eq!(receive(&mut client), b"the end"[..]);
     let m = served.relay().metrics();
-    assert!(m.messages_in >= COUNT * 2 / 3);
+    assert!(m.messages_in >= count * 2 / 3);
     // At most four reads per turn, of 64 frames each.
-    assert!(m.turns - turns >= COUNT / 256, "{}", m.turns - turns);
+    assert!(m.turns - turns >= count / 256, "{}", m.turns - turns);
 
     let mut clients: Vec<Client> = (0..8).map(|_| served.client()).collect();
     let large = [b"noop ".to_vec(), vec![b'x'; 100_000]].concat();
@@ -317,7 +319,7 @@ fn unproductive_frames_are_deferred() {
         &[&[0x02, 0x82, 0, 0, 0, 0], b"no", &[0x80, 0x82, 0, 0, 0, 0], b"op"],
         &[&[0x82, 0x86, 0, 0, 0, 0], b"refuse"],
     ];
-    for kind in kinds.map(<[&[u8]]>::concat) {
+    let flood = |kind: Vec<u8>| {
         let served = Served::new();
         let mut client = served.client();
         for _ in 0..20 {
@@ -325,12 +327,19 @@ fn unproductive_frames_are_deferred() {
             say(&mut client, "there");
             while client.read().unwrap() != Message::binary("there") {}
         }
-        assert_eq!(served.relay().metrics().deferred_idle, 0);
+        assert_eq!(served.relay().metrics().deferred_idle, 0, "{kind:?}");
         tcp(&client).write_all(&kind.repeat(5_000)).unwrap();
         say(&mut client, "the end");
         while client.read().unwrap() != Message::binary("the end") {}
-        assert!(served.relay().metrics().deferred_idle > 0);
-    }
+        assert!(served.relay().metrics().deferred_idle > 0, "{kind:?}");
+    };
+
+    // The floods run side by side, since each spends most of its time deferred.
+    std::thread::scope(|scope| {
+        for kind in kinds.map(<[&[u8]]>::concat) {
+            scope.spawn(move || flood(kind));
+        }
+    });
 }
 
 /// A full queue does not keep an evicted connection open.
