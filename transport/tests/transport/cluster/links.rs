@@ -1,6 +1,7 @@
 //! Who gets a link, and how links end.
 
 use crate::cluster::nodes::{LEASE, Node, SECRET, TIMEOUT, WAIT, form, map, pair};
+use drover_test_features::runs::usual_or_long;
 use std::collections::HashSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -181,11 +182,11 @@ fn a_link_takes_more_connections_than_its_first_limit_on_streams() {
 
 #[test]
 fn large_and_small_nodes_forward_to_each_other() {
-    for (first, owner) in [
-        (Node::large(1), Node::large(2)),
-        (Node::large(1), Node::new(2)),
-        (Node::new(1), Node::large(2)),
-    ] {
+    let node = |id, is_large: bool| if is_large { Node::large(id) } else { Node::new(id) };
+    let cases = [(true, false), (false, true), (true, true)];
+    for (is_first_large, is_owner_large) in cases.into_iter().take(usual_or_long(2, cases.len())) {
+        let first = node(1, is_first_large);
+        let owner = node(2, is_owner_large);
         form(&[&first, &owner]);
         let clients = Vec::from_iter((0..20).map(|_| first.join()));
         assert_eq!(owner.link.metrics().connections_in, 20);
