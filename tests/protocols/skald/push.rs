@@ -4,6 +4,7 @@ use crate::skald::support::*;
 use aws_lc_rs::{hmac, signature};
 use base64::prelude::*;
 use bytes::Bytes;
+use drover_test_support::runs::usual_or_long;
 use drover_wire::hex;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, http::request::Parts};
@@ -21,7 +22,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Accepts `dead` connections that it never reads from, then serves.
+    /// Accepts `dead` connections that it never reads from, then serves. The default run closes them at once, and the
+    /// long runs leave the relay to its timeout of ten seconds.
     pub(crate) async fn start(dead: usize) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -38,7 +40,7 @@ impl Service {
             let mut ignored = Vec::new();
             while let Ok((stream, _)) = listener.accept().await {
                 if ignored.len() < dead {
-                    ignored.push(stream);
+                    ignored.push(usual_or_long(None, Some(stream)));
                     continue;
                 }
                 let server = Builder::new(TokioExecutor::new());
