@@ -300,6 +300,7 @@ fn run(flow: &Flow) {
     ] {
         for skip in 0.. {
             assert!(skip < 40, "{} never ends", flow.name);
+            reuse_invites();
             let mut case = (flow.prepare)();
             case.w.store.fail_write(skip, fault, dies);
             (flow.act)(&mut case);

@@ -437,6 +437,7 @@ fn a_workspace_with_a_long_queue_of_reads_gets_no_new_connections() {
         }
         w.say(c, send(g, b"needs an index"));
         w.hang_up(c);
+        w.retire_connections();
     }
     assert_retry(&only(answer), Code::Backpressure);
     n.quiet_device();

@@ -31,7 +31,7 @@ thread_local! {
     static CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Like [`bootstrap::mint`]. No test gets the same invite twice, but another test may have had it.
+/// Like [`bootstrap::mint`]. No test gets the same invite twice without [`reuse_invites`], but another test may have had it.
 pub(super) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
     let call = Call {
         realm: realm.clone(),
@@ -43,6 +43,11 @@ pub(super) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
     minted
         .get_or_init(|| bootstrap::mint(realm, now_ms, first).expect("a mint"))
         .clone()
+}
+
+/// Lets the calling test get its earlier invites again, which saves hashing. It must have no world left that holds them.
+pub fn reuse_invites() {
+    CALLS.set(0);
 }
 
 /// Like [`code::matches`], which runs once for each check that any test makes.

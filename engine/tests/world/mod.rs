@@ -16,6 +16,7 @@ pub use access::*;
 pub use chain::*;
 pub use control::*;
 pub use drive::*;
+pub use invites::reuse_invites;
 pub use store::{Fault, Kind, Store};
 
 use bytes::Bytes;
@@ -78,6 +79,8 @@ enum ShardEvent {
 /// Everything outside the shards.
 struct Outside {
     conns: Vec<Conn>,
+    /// Turns skip the connections before this index, which have ended.
+    retired: usize,
     by_id: HashMap<(usize, ConnId), usize>,
     /// Per shard, the freed connection slots with their next generation.
     free: Vec<Vec<ConnId>>,
@@ -316,6 +319,13 @@ impl World {
     /// The client sends a close frame and still reads the remaining output.
     pub fn push_close(&mut self, c: C) {
         self.out.conns[c.0].inbox.push_back(Input::Left);
+    }
+
+    /// Has later turns skip all connections so far, which must have ended. Thousands of them would slow every turn.
+    pub fn retire_connections(&mut self) {
+        let conns = &self.out.conns[self.out.retired..];
+        assert!(conns.iter().all(|conn| matches!(conn.phase, Phase::Gone)));
+        self.out.retired = self.out.conns.len();
     }
 
     /// The client drops the connection.
@@ -566,7 +576,7 @@ impl World {
         }
         kept.append(&mut self.out.jobs);
         self.out.jobs = kept;
-        for at in 0..self.out.conns.len() {
+        for at in self.out.retired..self.out.conns.len() {
             busy |= self.read(at, self.reads_per_turn) > 0;
         }
         for shard in 0..self.shards.len() {
@@ -584,7 +594,7 @@ impl World {
             self.shards[shard].end_of_turn(now, &mut view);
         }
         self.settle();
-        for at in 0..self.out.conns.len() {
+        for at in self.out.retired..self.out.conns.len() {
             if std::mem::take(&mut self.out.conns[at].dirty) {
                 busy |= self.out.flush(at);
             }
@@ -766,6 +776,7 @@ impl Outside {
     fn new(shards: usize) -> Self {
         Self {
             conns: Vec::new(),
+            retired: 0,
             by_id: HashMap::new(),
             free: vec![Vec::new(); shards],
             slots: vec![0; shards],
