@@ -4,6 +4,7 @@ use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
 use drover_storage::stream::{self, Stream};
+use drover_test_features::runs::usual_or_long;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::drop::{Request, Response, Verdict};
 use drover_wire::weald::error::Code;
@@ -580,7 +581,7 @@ fn a_large_drop_delays_no_other_request() {
 /// and says so.
 #[test]
 fn a_crash_between_parts_is_finished_by_a_repeat() {
-    for parts in 0..3 {
+    for parts in usual_or_long(1..2, 0..3) {
         let mut s = Scene::new();
         let request = s.fill_many();
         s.w.hold(Kind::Append);
@@ -603,7 +604,9 @@ fn a_crash_between_parts_is_finished_by_a_repeat() {
 #[test]
 fn a_failed_part_ends_the_drop() {
     for fault in [Fault::NotCommitted, Fault::UnknownLost, Fault::UnknownKept] {
-        for parts in 0..2 {
+        // The default run fails the first part with an unknown outcome that is lost, and the second otherwise.
+        let usual = usize::from(fault != Fault::UnknownLost);
+        for parts in usual_or_long(usual..usual + 1, 0..2) {
             let mut s = Scene::new();
             let request = s.fill_many();
             s.w.hold(Kind::Append);
