@@ -343,11 +343,10 @@ mod tests {
     use super::*;
     use crate::plan::Seed;
     use crate::trace::Text;
+    use drover_test_features::runs::run_length;
 
     #[test]
     fn the_rules_hold_under_faults() {
-        let totals = SIMULATION.run_all(0..24, None);
-        assert_eq!(totals.failed, None);
         let faults = [Fault::Crash, Fault::FailedWrite, Fault::UnknownWrite].map(Fault::name);
         let outcomes = [
             "applied",
@@ -358,9 +357,7 @@ mod tests {
             "restores",
             "edge crashes",
         ];
-        for what in faults.into_iter().chain(outcomes) {
-            assert!(totals.coverage.of(what) > 0, "{what}");
-        }
+        SIMULATION.assert_reaches(&[&faults[..], &outcomes[..]].concat(), 24);
         let [first, again] = [1, 1].map(|seed| SIMULATION.run(&Seed::new(seed), None, Text::Dropped).hash);
         assert_eq!(first, again);
     }
@@ -368,10 +365,12 @@ mod tests {
     #[test]
     fn each_saboteur_breaks_its_rule() {
         use model::{APPLIED, DURABLE, EPOCH, ORDER, ROUTING};
+        let rules = [DURABLE, APPLIED, APPLIED, ROUTING, EPOCH, ORDER];
         for (saboteur, rule) in SIMULATION
             .saboteurs
             .iter()
-            .zip([DURABLE, APPLIED, APPLIED, ROUTING, EPOCH, ORDER])
+            .zip(rules)
+            .take(run_length(rules.len()))
         {
             let broken = |seed| {
                 SIMULATION

@@ -66,6 +66,23 @@ impl Simulation {
             self.run(seed, saboteur, text)
         })
     }
+
+    /// Asserts that the first seeds break no rule, and together reach all `situations`. The long runs try `seeds_max`
+    /// seeds. The default run tries a quarter of them, and more only while a situation is missing.
+    #[cfg(test)]
+    pub(crate) fn assert_reaches(&self, situations: &[&str], seeds_max: usize) {
+        let seeds_min = drover_test_features::runs::run_length(seeds_max);
+        let mut missing = situations.to_vec();
+        for number in 0..seeds_max {
+            if number >= seeds_min && missing.is_empty() {
+                break;
+            }
+            let summary = self.run(&Seed::new(number as u64), None, Text::Dropped);
+            assert_eq!(summary.violation, None, "seed {number}");
+            missing.retain(|what| summary.coverage.of(what) == 0);
+        }
+        assert!(missing.is_empty(), "never reached: {missing:?}");
+    }
 }
 
 /// One protocol's simulated clients, and the model that checks the relay's behaviour.

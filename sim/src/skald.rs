@@ -330,6 +330,7 @@ mod tests {
     use super::*;
     use crate::plan::Seed;
     use crate::trace::Text;
+    use drover_test_features::runs::run_length;
 
     fn run(seed: u64, saboteur: Option<&str>) -> crate::harness::Summary {
         SIMULATION.run(
@@ -344,25 +345,14 @@ mod tests {
 
     #[test]
     fn the_relay_keeps_the_model_and_a_seed_repeats() {
-        let mut coverage = crate::coverage::Coverage::default();
-        for seed in 0..12 {
-            let summary = run(seed, None);
-            assert!(
-                summary.violation.is_none(),
-                "seed {seed}: {:?}",
-                summary.violation
-            );
-            coverage.merge(&summary.coverage);
-        }
-        for what in [
+        let outcomes = [
             "pairings",
             "revocations",
             "queued messages",
             "refused messages",
             "repeated deliveries",
-        ] {
-            assert!(coverage.of(what) > 0, "no {what}");
-        }
+        ];
+        SIMULATION.assert_reaches(&outcomes, 12);
         assert_eq!(run(0, None).hash, run(0, None).hash);
     }
 
@@ -375,7 +365,12 @@ mod tests {
             "one OFFLINE per transition",
             "a pairing window has one winner",
         ];
-        for (saboteur, rule) in SIMULATION.saboteurs.iter().zip(rules) {
+        for (saboteur, rule) in SIMULATION
+            .saboteurs
+            .iter()
+            .zip(rules)
+            .take(run_length(rules.len()))
+        {
             let mut violations = (0..60).filter_map(|seed| run(seed, Some(saboteur)).violation);
             assert!(violations.any(|violation| violation.rule == rule), "{saboteur}");
         }

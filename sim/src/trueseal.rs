@@ -304,8 +304,7 @@ mod tests {
 
     #[test]
     fn the_rules_hold_under_every_fault() {
-        let totals = SIMULATION.run_all(0..60, None);
-        assert_eq!(totals.failed, None);
+        let faults = Fault::ALL.map(Fault::name);
         let outcomes = [
             "stored",
             "delivered",
@@ -314,9 +313,7 @@ mod tests {
             "misaddressed",
             "moves between shards",
         ];
-        for what in Fault::ALL.map(Fault::name).into_iter().chain(outcomes) {
-            assert!(totals.coverage.of(what) > 0, "{what}");
-        }
+        SIMULATION.assert_reaches(&[&faults[..], &outcomes[..]].concat(), 60);
         let [first, again, other] =
             [1, 1, 2].map(|seed| SIMULATION.run(&Seed::new(seed), None, Text::Dropped).hash);
         assert!(first == again && first != other);
