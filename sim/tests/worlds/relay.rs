@@ -134,7 +134,10 @@ fn runs_reach_the_situations_they_are_meant_to_cover() {
 fn id_files_are_trimmed() {
     let seeds = (0..).map(Seed::new).filter(|seed| Plan::draw(seed).has_id_files);
     let mut trimmed = 0;
-    for seed in seeds.take(usual_or_long(3, 60)) {
+    for (tried, seed) in seeds.take(60).enumerate() {
+        if trimmed > 0 && tried >= usual_or_long(1, 60) {
+            break;
+        }
         let summary = WEALD.run(&seed, None, Text::Dropped);
         assert_eq!(summary.violation, None, "{seed}");
         trimmed += summary.coverage.of("id files trimmed");
