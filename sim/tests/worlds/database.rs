@@ -3,7 +3,7 @@
 use drover_sim::Seed;
 use drover_sim::database::faults::{SABOTEURS, run};
 use drover_sim::trace::Text;
-use drover_test_features::runs::run_length;
+use drover_test_features::runs::usual_or_long;
 
 /// Seeds with its fault within which a saboteur is found.
 const SEEDS_MAX: usize = 6;
@@ -19,7 +19,7 @@ fn saboteurs_are_found() {
         (3, "every realm is served again"),
     ];
     assert_eq!(SABOTEURS.len(), rules.len());
-    for (saboteur, (fault, rule)) in SABOTEURS.iter().zip(rules).take(run_length(rules.len())) {
+    for (saboteur, (fault, rule)) in SABOTEURS.iter().zip(rules).take(usual_or_long(1, rules.len())) {
         let mut seeds = (fault..).step_by(4).take(SEEDS_MAX).map(Seed::new);
         let breaks = |seed: &Seed| {
             run(seed, Some(saboteur), Text::Dropped)
@@ -35,6 +35,8 @@ fn saboteurs_are_found() {
 
 #[test]
 fn same_seed_same_trace() {
-    let [first, second] = [Text::Dropped, Text::Kept].map(|text| run(&Seed::new(2), None, text));
+    // Seed 2 has a silent replica, which takes longer than the restore of seed 0.
+    let seed = Seed::new(usual_or_long(0, 2));
+    let [first, second] = [Text::Dropped, Text::Kept].map(|text| run(&seed, None, text));
     assert_eq!((first.hash, first.coverage), (second.hash, second.coverage));
 }
