@@ -297,6 +297,7 @@ async fn neighbours_are_served_beside(troubled: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
 async fn neighbours_are_served_beside_a_workspace_that_hangs() {
     neighbours_are_served_beside(1).await;
 }
