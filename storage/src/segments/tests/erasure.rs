@@ -8,6 +8,7 @@ use crate::segments::layout::disk::Disk as _;
 use crate::segments::layout::parse::read_all;
 use crate::segments::{Batch, SegmentLog};
 use crate::stream::{Delete, Kind, Stream};
+use std::io::BufRead as _;
 use std::path::Path;
 
 const RECORD_BYTES: usize = 500;
@@ -54,8 +55,19 @@ pub(super) fn is_on_disk(sim: &Sim, bytes: &[u8]) -> bool {
             .open(path)
             .and_then(|file| read_all(&*file))
             .unwrap_or_default();
-        file.windows(bytes.len()).any(|window| window == bytes)
+        contains(&file, bytes)
     })
+}
+
+/// Whether `text` contains `needle`. Without optimisation, `skip_until` is many times faster than `windows`.
+fn contains(mut text: &[u8], needle: &[u8]) -> bool {
+    assert!(needle.len() > 1, "an empty rest would match at the end");
+    while text.skip_until(needle[0]).expect("reads") > 0 {
+        if text.starts_with(&needle[1..]) {
+            return true;
+        }
+    }
+    false
 }
 
 fn check_erased(sim: &Sim, log: &SegmentLog, count: u64) {
