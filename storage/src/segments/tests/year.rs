@@ -9,7 +9,7 @@ use crate::contract::{realm, sample, wait};
 use crate::internal::shares::may_take_more;
 use crate::segments::backup::frozen::FrozenLog;
 use crate::segments::{ManifestStore as _, PARTITION};
-use drover_test_features::runs::run_length;
+use drover_test_features::runs::{run_length, usual_or_long};
 
 /// The sizes are a thousandth of the real ones.
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -52,6 +52,12 @@ struct Tally {
     ended_backups: u64,
     erased_tenants: u64,
     crashes: u64,
+}
+
+impl Tally {
+    fn has_met_the_essentials(&self) -> bool {
+        self.completed_backups > 0 && self.erased_tenants > 0 && self.crashes > 0
+    }
 }
 
 struct Year {
@@ -200,7 +206,11 @@ fn a_host_can_leave_its_store_alone_for_a_year() {
             unerased: Vec::new(),
             tally: Tally::default(),
         };
-        for day in 0..run_length(365) {
+        for day in 0..365 {
+            // 36 days are twice the longest history that a tenant keeps.
+            if day >= usual_or_long(36, 365) && year.tally.has_met_the_essentials() {
+                break;
+            }
             year = year.live_day(day, &format!("seed {seed}, day {day}"));
         }
 
@@ -215,6 +225,6 @@ fn a_host_can_leave_its_store_alone_for_a_year() {
 
         let tally = year.tally;
         println!("seed {seed}: {tally:?}");
-        assert!(tally.completed_backups > 0 && tally.erased_tenants > 0 && tally.crashes > 0);
+        assert!(tally.has_met_the_essentials());
     }
 }
