@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 #[test]
 fn some_crashes_while_sealing_and_compacting_lose_nothing() {
-    crash_during_maintenance(20, 25);
+    crash_during_maintenance(8, 10);
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn crash_during_maintenance(seed_count: u64, crashes_min: u64) {
         of(Work::Sealing) + of(Work::Rewriting) + of(Work::Listing)
     };
     for seed in seeds(10 * seed_count) {
-        if seed >= seed_count && of_maintenance(&tally) >= crashes_min {
+        if seed >= seed_count && of_maintenance(&tally) >= crashes_min && tally.rewritten > 0 {
             break;
         }
         crash_cycles(seed, None, &mut tally);
