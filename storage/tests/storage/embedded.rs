@@ -6,6 +6,7 @@ use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome
 use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::stream::{Kind, Part};
 use drover_storage::{Done, Generation, Partition, Store};
+use drover_test_features::runs::usual_or_long;
 use std::fs;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
@@ -101,7 +102,7 @@ fn command(folder: &Path) -> Child {
 fn acknowledged_records_survive_kill_9() {
     let folder = tempfile::tempdir().expect("temporary folder");
     let mut acknowledged = 0;
-    for round in 0..10 {
+    for round in (0..10).step_by(usual_or_long(4, 1)) {
         let mut child = command(folder.path());
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut controls = Vec::new();
