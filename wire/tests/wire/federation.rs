@@ -1,5 +1,6 @@
 //! The federation scanner against independent implementations, and the text formats.
 
+use drover_test_features::runs::usual_or_long;
 use drover_wire::federation::text::{format_time, normalize_time, parse_time};
 use drover_wire::federation::{Identity, Trust, Uuid, json};
 use proptest::prelude::*;
@@ -23,7 +24,7 @@ fn values() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 1000, rng_seed: RngSeed::Fixed(23), failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config { cases: usual_or_long(250, 1000), rng_seed: RngSeed::Fixed(23), failure_persistence: None, ..Config::default() })]
 
     #[test]
     fn the_canonical_form_is_that_of_rfc_8785(value in values()) {

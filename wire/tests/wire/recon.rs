@@ -230,7 +230,7 @@ fn world() -> impl Strategy<Value = (Vec<Item>, Vec<Item>)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(usual_or_long(24, 96)))]
 
     #[test]
     fn random_pairs_converge_and_move_the_symmetric_difference((client, relay) in world()) {
