@@ -3,12 +3,13 @@
 use crate::double::{Double, Provider};
 use crate::support::*;
 use drover_test_support::relay::{Relay, banner};
+use drover_test_support::runs::usual_or_long;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-fn names() -> Vec<String> {
+fn all_names() -> Vec<String> {
     let short = ["acme", "acme/web", "..", "a\\b/", "ü %2F+#?&<*>"];
     short
         .map(String::from)
@@ -17,11 +18,12 @@ fn names() -> Vec<String> {
         .collect()
 }
 
-/// Uploads, archives and removes in each workspace.
-fn work_everywhere(mut relay: Relay) {
+/// Uploads, archives and removes in each workspace. The default run has only the `usual` names.
+fn work_everywhere(mut relay: Relay, usual: &[&str]) {
+    let names = usual_or_long(usual.iter().copied().map(String::from).collect(), all_names());
     let (url, source) = (relay.url().to_string(), file(b"sealed"));
     let hash = blake3::hash(b"sealed").to_hex();
-    for (n, name) in names().iter().enumerate() {
+    for (n, name) in names.iter().enumerate() {
         let said = relay.command(&["workspace", "new", name]);
         let invite = banner(&said.lines().map(String::from).collect::<Vec<_>>()).unwrap();
         let (source, device) = (source.path().to_str().unwrap(), n.to_string());
@@ -47,13 +49,13 @@ fn work_everywhere(mut relay: Relay) {
     no_orphans(&relay);
     relay.command(&["export", "backup.tar"]);
     relay.kill();
-    for (n, name) in names().iter().enumerate() {
+    for (n, name) in names.iter().enumerate() {
         relay.command(&["workspace", "remove", "--yes", name]);
         if n == 0 {
             relay.command(&["export", "others.tar"]);
             let others = relay.command(&["import", "--check", "others.tar"]);
             assert!(
-                others.contains(&format!(" {} blob(s)", names().len() - 1)),
+                others.contains(&format!(" {} blob(s)", names.len() - 1)),
                 "{others}"
             );
         }
@@ -62,22 +64,23 @@ fn work_everywhere(mut relay: Relay) {
     relay.command(&["import", "--replace", "backup.tar"]);
     relay.restart();
     no_orphans(&relay);
-    for n in 0..names().len() {
+    for n in 0..names.len() {
         relay.command(&["get", &hash, "copy", "--device", &n.to_string()]);
     }
 }
 
 #[test]
 fn every_name_works_in_a_folder() {
-    work_everywhere(relay(&[]));
+    work_everywhere(relay(&[]), &["..", &"x".repeat(252), &"x".repeat(253)]);
 }
 
 #[test]
 fn every_name_works_in_a_bucket() {
     let double = Double::start(Provider::Aws);
-    work_everywhere(relay(
-        &[&double.env(), &[("WEALD_RELAY_STORAGE_URL", "s3://media/a")][..]].concat(),
-    ));
+    work_everywhere(
+        relay(&[&double.env(), &[("WEALD_RELAY_STORAGE_URL", "s3://media/a")][..]].concat()),
+        &["acme", "acme/web", "ü %2F+#?&<*>"],
+    );
 }
 
 #[tokio::test]
