@@ -38,7 +38,8 @@ pub(crate) async fn site(double: &Double, env: &[(&str, &str)]) -> Site {
 
 #[test]
 fn parts_are_joined_whatever_the_provider_refuses() {
-    for (provider, lengths, is_streamed) in [
+    // The first three are the relay's three ways: it copies, the parts are too small for that, or the copy is refused.
+    let cases = [
         (Provider::Aws, &[6 * MIB, 5 * MIB, 7][..], false),
         (Provider::Aws, &[7, 9 * MIB], true),
         (Provider::Gcs, &[9 * MIB, 7], true),
@@ -47,8 +48,13 @@ fn parts_are_joined_whatever_the_provider_refuses() {
         (Provider::Garage, &[9 * MIB, 7], true),
         (Provider::R2, &[5 * MIB, 5 * MIB, 7], false),
         (Provider::R2, &[6 * MIB, 5 * MIB, 6 * MIB], true),
-    ] {
+    ];
+    for (provider, lengths, is_streamed) in cases.into_iter().take(usual_or_long(3, cases.len())) {
         let (double, upload) = (Double::start(provider), UploadId([1; 16]));
+        if provider == Provider::Gcs {
+            // Joining needs nothing outside the store's prefix.
+            double.state().allowed = "a/".into();
+        }
         let store = store(&double);
         let parts: Vec<_> = (1..).zip(lengths.iter().map(|bytes| *bytes as u64)).collect();
         let send = |number, content: &[u8]| {
@@ -80,8 +86,10 @@ fn parts_are_joined_whatever_the_provider_refuses() {
 
 #[test]
 fn a_write_has_one_part_size_that_fits_its_length() {
-    let (double, content) = (Double::start(Provider::R2), content(25 * MIB));
-    for (bytes, parts) in [(25 * MIB, 4), (100_000 * MIB, 3)] {
+    // The parts have 8 MiB, and 10 MiB if the write is announced with 100 000 MiB.
+    let (length, small_parts) = usual_or_long((17 * MIB, 3), (25 * MIB, 4));
+    let (double, content) = (Double::start(Provider::R2), content(length));
+    for (bytes, parts) in [(length, small_parts), (100_000 * MIB, small_parts - 1)] {
         double.state().seen.clear();
         store(&double)
             .write_sized("backup", &mut &content[..], bytes as u64)
@@ -146,7 +154,7 @@ async fn a_key_that_is_limited_to_its_prefix_is_enough() {
     double.state().allowed = "a/".into();
     let mut site = site(&double, &[]).await;
     assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 200"));
-    let content = content(PART + 7);
+    let content = content(usual_or_long(7, PART + 7));
     assert_eq!(site.member.download(hash(&content)).await, None);
     let hash = site.member.upload_and_claim(&content).await;
     assert!(site.member.download(hash).await == Some(content));
@@ -357,7 +365,9 @@ async fn a_url_lives_as_long_as_announced() {
 
 #[tokio::test]
 async fn the_client_asks_for_a_new_url_when_the_store_calls_one_expired() {
-    for provider in [Provider::Aws, Provider::Gcs, Provider::Garage, Provider::R2] {
+    // The first two answer with the two statuses that occur, 403 and 400.
+    let providers = [Provider::Aws, Provider::Gcs, Provider::Garage, Provider::R2];
+    for provider in providers.into_iter().take(usual_or_long(2, providers.len())) {
         // Clients reach a bucket on which every URL has expired, while the relay reaches one that works.
         let (double, late) = (Double::start(provider), Double::start(provider));
         let mut site = site(&double, &[]).await;
