@@ -4,6 +4,7 @@ use crate::support::*;
 use drover_client::wire::weald::error::Code;
 use drover_storage::blob::{Access, Grant, ObjectName, UrlSigner};
 use drover_test_support::http::Answer;
+use drover_test_support::runs::usual_or_long;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::sync::mpsc::channel;
@@ -13,7 +14,7 @@ async fn objects_come_back_as_they_were_sent() {
     for tls in ["off", "dev"] {
         let mut site = Site::new(&[("WEALD_RELAY_TLS", tls)]).await;
         let (member, mut listing, mut stored) = (&mut site.member, Vec::new(), 0);
-        for bytes in [1, 100_000, PART + 5] {
+        for bytes in [1, 100_000, usual_or_long(3 << 20, PART + 5)] {
             let content = content(bytes);
             let hash = member.upload_and_claim(&content).await;
             assert_eq!(member.put_url(&content).await, "", "it exists");
