@@ -4,6 +4,7 @@ use drover_client::blob;
 use drover_client::{Connection, Hello, Identity, SealedEnvelope, invites, joining, keys, retention};
 use drover_import::sample::{HANDSHAKE, OBJECT, Sample, TIMES_MS, Tenant};
 use drover_test_support::relay::Relay;
+use drover_test_support::runs::usual_or_long;
 use drover_wire::id::{GroupId, Hash, WrapTag};
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::wrap::Wrap;
@@ -236,7 +237,7 @@ async fn a_backup_of_a_serving_relay_may_have_later_tables_that_are_ahead() {
 #[tokio::test]
 async fn rows_that_do_not_fit_in_memory_are_sorted_on_disk() {
     let (relay, said) = imported(&backup(&Sample {
-        ct_bytes: 100_000,
+        ct_bytes: usual_or_long(50_000, 100_000),
         ..Sample::new(2, 50)
     }));
     assert!(said.contains(" 100 envelopes\n"), "{said}");
