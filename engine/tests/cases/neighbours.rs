@@ -203,7 +203,7 @@ fn a_neighbour_is_served_beside_a_workspace_whose_reads_hang_and_fill_the_pools(
 fn a_neighbour_is_served_beside_twenty_workspaces_whose_reads_hang() {
     let mut w = World::cluster(1, one_shard());
     for number in 1..=20 {
-        hanging_readers(&mut w, number * 1000, 12);
+        hanging_readers(&mut w, number * 100, 12);
     }
     // Ten have found the pools free, and each of the others has got the share that was due when it came.
     let shares: usize = (11..=20).map(|holders| POOL / holders).sum();

@@ -5,11 +5,11 @@ use drover_engine::core::effects::CodeCheck;
 use drover_engine::weald::bootstrap::{self, Minted};
 use drover_engine::weald::code;
 use drover_storage::RealmId;
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 
-/// The arguments of [`mint`], and how many calls its test has made before.
+/// The arguments of [`mint`], and how many calls its test has made for that realm before.
 #[derive(Eq, Hash, PartialEq)]
 struct Call {
     realm: RealmId,
@@ -28,16 +28,18 @@ static MINTED: Results<Call, Minted> = LazyLock::new(Mutex::default);
 static VERDICTS: Results<Check, bool> = LazyLock::new(Mutex::default);
 
 thread_local! {
-    static CALLS: Cell<usize> = const { Cell::new(0) };
+    static CALLS: RefCell<Vec<RealmId>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Like [`bootstrap::mint`]. No test gets the same invite twice without [`reuse_invites`], but another test may have had it.
 pub(super) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
+    let number = CALLS.with_borrow(|calls| calls.iter().filter(|it| *it == realm).count());
+    CALLS.with_borrow_mut(|calls| calls.push(realm.clone()));
     let call = Call {
         realm: realm.clone(),
         now_ms,
         first,
-        number: CALLS.replace(CALLS.get() + 1),
+        number,
     };
     let minted = MINTED.lock().unwrap().entry(call).or_default().clone();
     minted
@@ -47,7 +49,7 @@ pub(super) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
 
 /// Lets the calling test get its earlier invites again, which saves hashing. It must have no world left that holds them.
 pub fn reuse_invites() {
-    CALLS.set(0);
+    CALLS.set(Vec::new());
 }
 
 /// Like [`code::matches`], which runs once for each check that any test makes.
