@@ -5,6 +5,7 @@ use crate::Store;
 use crate::contract::{Subject, a_snapshot_is_one_moment, append_part, part, realm, sample, stream_of, wait};
 use crate::control::Write;
 use crate::stream::Delete;
+use drover_test_features::runs::usual_or_long;
 use drover_test_features::wait::Wait;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -222,7 +223,7 @@ fn damage_in_tables_is_noticed_at_opening_or_reading() {
     for path in &inside {
         let length = before[*path].len();
         for at in (0..length)
-            .step_by((length / 25).max(1))
+            .step_by((length / usual_or_long(6, 25)).max(1))
             .chain(length.saturating_sub(8)..length)
         {
             let mut bytes = before[*path].clone();
