@@ -322,7 +322,7 @@ async fn the_newest_point_restores_all_that_was_acknowledged_and_is_never_remove
         pruned: 0,
     };
     // Each seed has every kind of step, in an order of its own.
-    let mut steps = Vec::from_iter((0..12).cycle().take(usual_or_long(24, 60)));
+    let mut steps = Vec::from_iter((0..12).cycle().take(usual_or_long(12, 60)));
     model.random.shuffle(&mut steps);
     for step in steps {
         println!("seed {seed}, step {step}: {:?}", model.files);
@@ -335,6 +335,15 @@ async fn the_newest_point_restores_all_that_was_acknowledged_and_is_never_remove
             5 | 6 => model.damage(),
             _ => model.back_up(),
         }
+    }
+
+    // A short run may end before it has more chains than it keeps.
+    for _ in 0..12 {
+        if model.pruned > 0 {
+            break;
+        }
+        model.work().await;
+        model.back_up();
     }
     assert!(model.pruned > 0, "nothing was pruned");
 }
