@@ -154,7 +154,7 @@ async fn a_key_that_is_limited_to_its_prefix_is_enough() {
     double.state().allowed = "a/".into();
     let mut site = site(&double, &[]).await;
     assert!(site.relay.private("/readyz").starts_with("HTTP/1.1 200"));
-    let content = content(usual_or_long(7, PART + 7));
+    let content = content(PART + 7);
     assert_eq!(site.member.download(hash(&content)).await, None);
     let hash = site.member.upload_and_claim(&content).await;
     assert!(site.member.download(hash).await == Some(content));

@@ -282,21 +282,9 @@ fn arguments_that_cannot_be_used_are_told_at_once() {
 
 /// Runs a short measurement and returns its JSON report.
 pub(crate) fn measured(line: &str) -> Value {
-    measured_for(0.5, line)
-}
-
-/// Like [`measured`], but shorter in the default run. It is for tests that count no frames.
-fn measured_briefly(line: &str) -> Value {
-    measured_for(usual_or_long(0.2, 0.5), line)
-}
-
-fn measured_for(seconds: f64, line: &str) -> Value {
     let files = Files::new();
     bench(
-        &format!(
-            "{line} --seconds {seconds} --runs 1 --json {}",
-            files.shown("a.json")
-        ),
+        &format!("{line} --seconds 0.5 --runs 1 --json {}", files.shown("a.json")),
         0,
     );
     read(&files.path("a.json"))
@@ -304,7 +292,7 @@ fn measured_for(seconds: f64, line: &str) -> Value {
 
 #[test]
 fn history_reports_the_first_send_and_its_neighbours() {
-    let report = measured_briefly("history --spawn --envelopes 500");
+    let report = measured("history --spawn --envelopes 500");
     let send = rows(&report, "history-send")[0];
     assert!(figure(send, "p50_ms") > 0.0 && figure(send, "others_max_ms") > 0.0);
     assert_eq!(figure(rows(&report, "history-recon")[0], "ops"), 1.0);
@@ -313,7 +301,7 @@ fn history_reports_the_first_send_and_its_neighbours() {
 #[test]
 fn hosted_reports_each_shard_and_compares_numbers_of_workspaces() {
     let rate = usual_or_long(10, 50);
-    let report = measured_briefly(&format!(
+    let report = measured(&format!(
         "hosted --spawn --workspaces 1,2 --rate {rate} --env DROVER_SHARDS=3"
     ));
     let row = rows(&report, "hosted")[1];
@@ -362,7 +350,7 @@ const FANOUT_OVER_TLS: &str = "peers --spawn --parts fanout --transports wss --c
 
 #[test]
 fn one_kind_of_work_is_measured_over_tls() {
-    let report = measured_briefly(FANOUT_OVER_TLS);
+    let report = measured(FANOUT_OVER_TLS);
     assert_eq!(rows(&report, "fanout")[0]["settings"]["transport"], "wss");
     assert!(rows(&report, "ingest").is_empty() && rows(&report, "media").is_empty());
 }

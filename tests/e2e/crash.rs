@@ -5,7 +5,7 @@ use drover_client::wire::error::Code;
 use drover_client::wire::frame::{Frame, Wake};
 use drover_client::wire::id::{GroupId, Hash};
 use drover_client::{Connection, Hello, Identity, SealedEnvelope};
-use drover_test_support::relay::Relay;
+use drover_test_support::relay::{Relay, test_database};
 use drover_test_support::runs::usual_or_long;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -130,7 +130,13 @@ async fn read_all(relay: &Relay, device: &Identity, group: GroupId) -> HashMap<H
 /// keeps it, handshakes stay dense from 0.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_kills_lose_nothing_that_was_acknowledged() {
-    crash_under_load(usual_or_long(5, KILLS), Failure::Relay, |relay, _| {
+    // The runs on a database are never long ones, so they have more kills than the default run.
+    let usual = if test_database().is_some() {
+        KILLS / 4
+    } else {
+        KILLS / 10
+    };
+    crash_under_load(usual_or_long(usual, KILLS), Failure::Relay, |relay, _| {
         relay.kill_and_restart()
     })
     .await;
