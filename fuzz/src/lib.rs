@@ -19,9 +19,9 @@ pub mod targets;
 
 // The engine's tests and this crate share one world.
 #[path = "../../engine/tests/world/mod.rs"]
-#[allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+#[allow(dead_code, missing_docs, unreachable_pub, unused_imports, clippy::unwrap_used)]
 mod world;
 
 #[path = "../../engine/tests/nodes/mod.rs"]
-#[allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+#[allow(dead_code, missing_docs, unreachable_pub, unused_imports, clippy::unwrap_used)]
 mod nodes;
