@@ -208,13 +208,19 @@ impl Host {
             let usage = wait(|done| self.log.usage(tenant.realm(), done));
             assert_eq!(usage, Ok(self.usage(number)), "{what}");
         }
-        self.check_backup(&self.log.freeze(|| ()).0, &self.tenants, what);
+        let backup = self.log.freeze(|| ()).0;
+        self.check_backup(&backup, &self.tenants, what).expect(what);
     }
 
-    /// Asserts that a backup has the records of these tenants.
-    pub(super) fn check_backup(&self, backup: &FrozenLog, tenants: &[Tenant], what: &str) {
+    /// Asserts that a backup has the records of these tenants. Returns the error if it cannot be read.
+    pub(super) fn check_backup(
+        &self,
+        backup: &FrozenLog,
+        tenants: &[Tenant],
+        what: &str,
+    ) -> Result<(), StoreError> {
         for tenant in tenants {
-            let records = backup.read(tenant.stream, 0, usize::MAX, usize::MAX).expect(what);
+            let records = backup.read(tenant.stream, 0, usize::MAX, usize::MAX)?;
             let (checkpoints, records): (Vec<_>, Vec<_>) =
                 records.iter().partition(|it| it.bytes.len() == CHECKPOINT_BYTES);
             assert!(
@@ -227,5 +233,6 @@ impl Host {
                 assert!(record.bytes == written.bytes, "{what}");
             }
         }
+        Ok(())
     }
 }

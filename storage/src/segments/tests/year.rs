@@ -13,15 +13,23 @@ use drover_test_features::runs::{run_length, usual_or_long};
 
 /// The sizes are a thousandth of the real ones.
 const SEGMENT_BYTES: u64 = 64 << 10;
+const COMMIT_BYTES: u64 = 8 << 10;
 const RESERVE_BYTES: u64 = 256 << 10;
 const SHORT_BYTES: u64 = 1 << 20;
 const RECORD_BYTES: usize = 4000;
 const TENANTS: usize = 10;
+/// The most records that a tenant writes on a day. They are one commit, so they all go into one segment.
+const DAY_RECORDS_MAX: u64 = 40;
 
 /// What a record takes beyond its bytes, in its segment and in the index.
 const RECORD_OVERHEAD_BYTES: u64 = 150;
 /// The least that a segment's header and its index take.
 const SEGMENT_OVERHEAD_BYTES: u64 = 4400;
+/// With this much free space, erasure has room for any segment. It needs twice a segment's records, beside the last
+/// eighth of the reserve. At this scale, the headers and indexes of the dozens of segments that it creates count too.
+const ERASURE_FREE_BYTES: u64 = 2 * DAY_RECORDS_MAX * (RECORD_BYTES as u64 + RECORD_OVERHEAD_BYTES)
+    + RESERVE_BYTES / 8
+    + 50 * SEGMENT_OVERHEAD_BYTES;
 
 /// Whether the relay refuses a tenant that stores `usage`, on a disk with this much free space.
 fn is_refused(usage: u64, free_bytes: u64) -> bool {
@@ -100,8 +108,12 @@ impl Year {
         self.host.settle();
         self.drop_ended_backups();
         for backup in self.backups.extract_if(.., |backup| backup.last_day <= day) {
-            self.host.check_backup(&backup.log, &backup.tenants, what);
-            self.tally.completed_backups += 1;
+            // The log watches the disk, so it may still end a backup while that is being read.
+            match self.host.check_backup(&backup.log, &backup.tenants, what) {
+                Ok(()) => self.tally.completed_backups += 1,
+                Err(_) if backup.is_ended() => self.tally.ended_backups += 1,
+                Err(error) => panic!("{what}: a backup cannot be read: {error}"),
+            }
         }
 
         if self.random.below(10) == 0 {
@@ -114,7 +126,7 @@ impl Year {
     /// Writes a tenant's day. A refusal may outlast the background work only if the live records really leave no room.
     fn write(&mut self, tenant: usize, what: &str) {
         // The first tenant is much larger than the others.
-        let records = 1 + self.random.below(if tenant == 0 { 40 } else { 5 });
+        let records = 1 + self.random.below(if tenant == 0 { DAY_RECORDS_MAX } else { 5 });
         let usage = self.host.usage(tenant);
         let attempt = |host: &mut Host| {
             !is_refused(usage, host.free_bytes()) && host.write_day(tenant, records).is_ok()
@@ -143,8 +155,15 @@ impl Year {
         let wasted_bytes = self.host.used_bytes().saturating_sub(needed_bytes);
         let free_bytes = self.host.free_bytes();
         let day_bytes = records * (RECORD_BYTES as u64 + RECORD_OVERHEAD_BYTES);
+        let lacks_room = is_refused(usage, (free_bytes + wasted_bytes).saturating_sub(day_bytes));
+
+        // A day is one commit here, and can be far larger than a real one. The log does not end a backup for that.
+        let room = free_bytes.saturating_sub(RESERVE_BYTES);
+        let fits_only_real_commits = (COMMIT_BYTES..day_bytes + SEGMENT_OVERHEAD_BYTES).contains(&room);
+        let waits_for_backup =
+            !self.backups.is_empty() && fits_only_real_commits && !is_refused(usage, free_bytes);
         assert!(
-            is_refused(usage, (free_bytes + wasted_bytes).saturating_sub(day_bytes)),
+            lacks_room || waits_for_backup,
             "{what}: a tenant of {usage} bytes is refused with {free_bytes} bytes free and {wasted_bytes} wasted, \
              beside {} backups",
             self.backups.len()
@@ -159,8 +178,12 @@ impl Year {
     }
 
     fn erase(&mut self, what: &str) {
-        if self.host.erase().is_err() {
-            assert!(!self.backups.is_empty(), "{what}: only a backup puts erasure off");
+        let free_bytes = self.host.free_bytes();
+        if let Err(error) = self.host.erase() {
+            assert!(
+                !self.backups.is_empty() || free_bytes < ERASURE_FREE_BYTES,
+                "{what}: erasure fails without a backup, and with {free_bytes} bytes free: {error}"
+            );
             return;
         }
         if !self.backups.is_empty() {
