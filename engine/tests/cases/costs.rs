@@ -19,6 +19,7 @@ const MIB: usize = 1 << 20;
 /// The records in a page of the relay's indexes, by default.
 const FULL_PAGE: usize = 4096;
 const APPENDS_PER_PART: usize = 1 << 16;
+const APPEND_ATTEMPTS_MAX: usize = 30;
 /// Long enough for a sweep of the indexes.
 const SWEEP_MS: u64 = 11_000;
 
@@ -82,18 +83,25 @@ impl Scene {
         };
         for first in (1..=count).step_by(APPENDS_PER_PART) {
             let seqs = (first as u64..=count as u64).take(APPENDS_PER_PART);
+            self.append(seqs.map(append).collect());
+        }
+    }
+
+    /// Stores these records. Millions of them come faster than an unoptimised store seals its segments, so it refuses
+    /// some after a wait. They are then sent again, as a client's would be.
+    fn append(&self, appends: Vec<Append>) {
+        let store = &self.w.store.inner;
+        for _ in 0..APPEND_ATTEMPTS_MAX {
             let parts = vec![Part {
-                appends: seqs.map(append).collect(),
+                appends: appends.clone(),
                 ..Part::new(RealmId("ws:one".into()), Generation::FIRST)
             }];
-            wait(|done| {
-                self.w
-                    .store
-                    .inner
-                    .append(parts, Box::new(|outcomes| done(outcomes[0])))
-            })
-            .unwrap();
+            let outcome = wait(|done| store.append(parts, Box::new(|outcomes| done(outcomes[0]))));
+            if outcome != Err(StoreError::NotCommitted) {
+                return outcome.unwrap();
+            }
         }
+        panic!("the store keeps refusing records");
     }
 
     fn login(&mut self, group: GroupId) -> C {
