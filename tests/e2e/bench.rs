@@ -299,6 +299,12 @@ fn history_reports_the_first_send_and_its_neighbours() {
 }
 
 #[test]
+fn blob_collect_deletes_its_objects_after_a_restart() {
+    let report = measured("blob-collect --spawn --envelopes 50");
+    assert_eq!(figure(rows(&report, "blob-collect")[0], "ops"), 50.0);
+}
+
+#[test]
 fn hosted_reports_each_shard_and_compares_numbers_of_workspaces() {
     let rate = usual_or_long(10, 50);
     let report = measured(&format!(
