@@ -104,7 +104,8 @@ pub(crate) fn tls_error(reason: String) -> Error {
         return Error::Tls(reason);
     };
     Error::Tls(format!(
-        "the server's certificate is not trusted ({cause}): name it or its authority with --ca FILE, or for a gateway in DROVER_FEDERATION_CA_FILE"
+        "the server's certificate is not trusted ({cause}): name it or its authority with --ca FILE, or for a gateway \
+         in DROVER_FEDERATION_CA_FILE. Any other program that uses this library can name it in SSL_CERT_FILE"
     ))
 }
 
