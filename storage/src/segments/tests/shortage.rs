@@ -66,7 +66,8 @@ fn a_backup_is_left_alone_and_newer_segments_are_freed() {
     assert_eq!(host.erase(), Err(StoreError::NotCommitted));
     assert!(sealed_numbers(&host).starts_with(&held));
     assert!(host.log.core.holds.bytes(&host.log.core.sealed()) > 6 * 40 * RECORD_BYTES as u64 * 3 / 4);
-    host.check_backup(&backup, &tenants, "held").unwrap();
+    host.check_backup(&backup, &tenants, "held")
+        .expect("the backup can be read");
 
     drop(backup);
     host.settle();
@@ -233,7 +234,8 @@ fn a_backup_that_begins_during_a_compaction_keeps_the_replaced_segments() {
 
     assert!(host.log.core.sealed().iter().any(|segment| segment.is_rewritten));
     assert!(host.sim.paths("seg").contains(&first));
-    host.check_backup(&backup, &tenants, "replaced").unwrap();
+    host.check_backup(&backup, &tenants, "replaced")
+        .expect("the backup can be read");
     drop(backup);
     until(|| !host.sim.paths("seg").contains(&first));
 }
