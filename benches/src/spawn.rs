@@ -226,8 +226,7 @@ impl Relay {
         self.start_again()
     }
 
-    /// Replaces the process, which has exited, and waits until the new one is ready. It listens before it has opened its
-    /// store, and a command that ran in between would take the store for itself.
+    /// Replaces the process, which has exited, and waits until the new one is ready.
     fn start_again(&mut self) -> Result<(), Error> {
         children::forget(self.child.id());
         // The kernel tears down an io_uring only after its process has exited, and the old listener stays open until

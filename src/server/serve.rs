@@ -235,6 +235,10 @@ impl Server {
         options.wakes = ringer.as_ref().map(Ringer::sink);
         let source = tls::source(&config)?;
         options.tls = source.clone();
+
+        // The key is renewed before any port is bound. A command that runs as soon as a port is open would otherwise read
+        // the last start's key, and conclude from its refusal that this relay runs on another store.
+        let key = hold_operator_key(&config)?;
         let mut bound = Bound::new(options).map_err(bind_failure)?;
         bound.inherit(sockets.0.clone().unwrap_or_default());
 
@@ -266,7 +270,6 @@ impl Server {
             listening => listening?,
         };
 
-        let key = hold_operator_key(&config)?;
         let public = bound.local_addr();
         let running = Arc::new(Running::new(
             config,
