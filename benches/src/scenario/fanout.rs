@@ -428,7 +428,7 @@ pub(super) fn push_seq(message: &[u8]) -> Result<u64, Error> {
     match peer::decode(message)? {
         Frame::SubAck { head_seq: 0, .. } => Err(Error::Unexpected(
             "a subscriber was downgraded: the relay could not send as fast as it accepted, and its queue for the \
-             subscriber overflowed. Lower --window or --rate; to fill a long link, raise --size instead"
+             subscriber overflowed. In fanout, lower --window or --rate; to fill a long link, raise --size instead"
                 .into(),
         )),
         frame => Err(peer::unexpected(&frame)),
