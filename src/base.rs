@@ -15,6 +15,7 @@
 //! | [`signals`] | signal handlers |
 //! | [`database`] | opening and probing the embedded store or a keyspace |
 //! | [`store_id`] | whether a command and a relay mean the same store |
+//! | [`store_lock`] | waiting for the process that holds the store |
 //! | [`member`] | the relay as a member of a cluster |
 //! | [`folder`] | creating and probing data folders |
 //! | [`private_file`] | files and folders that only their owner may read |
@@ -51,6 +52,7 @@ pub(crate) mod sandbox;
 pub(crate) mod signals;
 pub(crate) mod size;
 pub(crate) mod store_id;
+pub(crate) mod store_lock;
 pub(crate) mod syscall_filter;
 pub(crate) mod tenant_queue;
 

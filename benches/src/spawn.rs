@@ -205,13 +205,13 @@ impl Relay {
         with_arguments(&self.command, arguments)
     }
 
-    /// Kills the relay and starts it again on the same data and addresses. Returns once it is ready.
+    /// Kills the relay and starts it again on the same data and addresses.
     pub(crate) fn restart(&mut self) -> Result<(), Error> {
         self.child.end();
         self.start_again()
     }
 
-    /// As [`Self::restart`], but with SIGTERM.
+    /// As [`Self::restart`], but with SIGTERM, and waits until it is ready.
     pub(crate) fn restart_gracefully(&mut self) -> Result<(), Error> {
         let signalled = kill_process(Pid::from_child(&self.child), Signal::TERM);
         signalled.map_err(std::io::Error::from).doing("stop the relay")?;
@@ -223,10 +223,11 @@ impl Relay {
             )));
         }
 
-        self.start_again()
+        self.start_again()?;
+        self.await_ready()
     }
 
-    /// Replaces the process, which has exited, and waits until the new one is ready.
+    /// Replaces the process, which has exited.
     fn start_again(&mut self) -> Result<(), Error> {
         children::forget(self.child.id());
         // The kernel tears down an io_uring only after its process has exited, and the old listener stays open until
@@ -238,9 +239,7 @@ impl Relay {
         command.stdout(Stdio::null()).stderr(log);
         self.child = network::at_relay(|| command.spawn().map(Process).doing("spawn the relay"))?;
         children::remember(self.child.id(), Some(self.dir.path()));
-        wait_for_listener(&self.address, Instant::now() + START_TIMEOUT)
-            .map_err(|what| self.failure(what))?;
-        self.await_ready()
+        wait_for_listener(&self.address, Instant::now() + START_TIMEOUT).map_err(|what| self.failure(what))
     }
 
     /// The segment files of the relay's log.

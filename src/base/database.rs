@@ -10,6 +10,8 @@ use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::folder::make_private;
 use crate::base::owner::owner_hint;
+use crate::base::store_id::StoreId;
+use crate::base::store_lock::{self, Wait};
 use drover_backends::internal::{OptionsExt as _, keyspace};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, Options, Scylla};
 use drover_storage::embedded::Embedded;
@@ -49,7 +51,7 @@ pub(crate) fn try_open(config: &Config) -> Result<Opened, Failure> {
 }
 
 /// Opens the embedded store for a command, creating its folder if needed. It refuses the default store if the relay has
-/// moved to another. The inner error lets callers handle a store that is in use.
+/// moved to another. The inner error lets callers handle a store that a relay holds.
 pub(crate) fn open_embedded(config: &Config) -> Result<Result<Embedded, OpenError>, Failure> {
     config.refuse_former_store()?;
     open_embedded_to_serve(config)
@@ -82,7 +84,21 @@ pub(crate) fn open_embedded_to_serve(config: &Config) -> Result<Result<Embedded,
     };
     make_private(named_by, &folder)?;
 
-    let opened = drover_storage::internal::embedded::open(&folder, config.shards());
+    // A command that holds the store usually ends soon, and a relay soon shows itself by its token or its listener.
+    let is_relays =
+        || StoreId::find(config).is_some_and(|id| id.has_token()) || store_lock::is_listening(config);
+    let mut wait = Wait::begin();
+    let opened = loop {
+        match drover_storage::internal::embedded::open(&folder, config.shards()) {
+            Err(error @ OpenError::Locked(_)) if !is_relays() => {
+                if !wait.pause() {
+                    return Err(store_failure(error));
+                }
+            }
+            opened => break opened,
+        }
+    };
+
     if let Ok(store) = &opened {
         store.set_erase_interval(config.duration(Key::EraseInterval));
         let mib_per_s = config.limit(Key::DirectIoMibPerS);
@@ -186,15 +202,22 @@ fn with_identity<T>(
     open: impl FnOnce(Options) -> Result<T, ConnectError>,
 ) -> Result<Result<T, ConnectError>, Failure> {
     make_private(Key::DataDir, &config.data_dir())?;
-    let path = lock_path(config, &options.keyspace);
+    let path = store_lock::keyspace_path(config, &options.keyspace);
     options.set_shards(config.shards());
     // The witness file records how far the database had advanced, so that a restore from a snapshot is noticed.
     options.set_witness(path.with_extension("seen"));
 
     let file = File::create(&path)
         .map_err(|error| Failure::unavailable(format!("{}: {error}", path.display())).writing(&error))?;
+    let mut wait = Wait::begin();
+    let mut locked = file.try_lock();
+    while matches!(locked, Err(TryLockError::WouldBlock)) && !store_lock::is_listening(config) && wait.pause()
+    {
+        locked = file.try_lock();
+    }
+
     match (
-        file.try_lock(),
+        locked,
         file.metadata(),
         fs::read("/proc/sys/kernel/random/boot_id"),
     ) {
@@ -217,13 +240,6 @@ fn with_identity<T>(
         std::mem::forget(file);
     }
     Ok(opened)
-}
-
-/// The file that [`with_identity`] locks.
-pub(crate) fn lock_path(config: &Config, keyspace: &str) -> std::path::PathBuf {
-    config
-        .data_dir()
-        .join(format!("{}.lock", keyspace.to_ascii_lowercase()))
 }
 
 /// Whether the embedded store is configured and its folder is not there.

@@ -55,16 +55,16 @@ impl Payload for Vec<u8> {
 /// Sends a request to the private listener, and waits up to `timeout` for each piece of the response.
 ///
 /// # Errors
-/// If nothing listens there, a step times out, or the response is not HTTP.
+/// If a step times out, or the response is not HTTP.
 pub(crate) fn ask(
-    listener: &HostPort,
+    mut stream: TcpStream,
     method: &str,
     path: &str,
     credentials: &Credentials,
     body: &(impl Payload + ?Sized),
     timeout: Duration,
 ) -> io::Result<Response> {
-    let mut stream = connect(listener, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     send(
         &mut stream,
         &format!("{method} {path} HTTP/1.1"),
@@ -91,16 +91,16 @@ impl Download {
 /// response has status 200 and this `content_type`. The body ends with the connection, so it has to mark its own end.
 ///
 /// # Errors
-/// If nothing listens there, or a step times out.
+/// If a step times out.
 pub(crate) fn download(
-    listener: &HostPort,
+    mut stream: TcpStream,
     path: &str,
     credentials: &Credentials,
     body: &str,
     content_type: &str,
     timeout: Duration,
 ) -> io::Result<Option<Download>> {
-    let mut stream = connect(listener, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     // HTTP/1.0 has no chunked encoding.
     send(&mut stream, &format!("POST {path} HTTP/1.0"), credentials, body)?;
 
@@ -120,14 +120,12 @@ pub(crate) fn download(
     Ok(is_wanted.then_some(Download { head, body: response }))
 }
 
-fn connect(listener: &HostPort, timeout: Duration) -> io::Result<TcpStream> {
+/// Opens the connection for one request, to the first of the listener's addresses that accepts it.
+pub(crate) fn connect(listener: &HostPort) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (listener.host.trim_matches(['[', ']']), listener.port).to_socket_addrs()? {
         match TcpStream::connect_timeout(&reachable(address), STEP) {
-            Ok(stream) => {
-                stream.set_read_timeout(Some(timeout))?;
-                return Ok(stream);
-            }
+            Ok(stream) => return Ok(stream),
             Err(error) => last = error,
         }
     }

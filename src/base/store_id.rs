@@ -58,6 +58,11 @@ impl StoreId {
         Some(id)
     }
 
+    /// Whether a relay has claimed the store. A command never does.
+    pub(crate) fn has_token(&self) -> bool {
+        self.token != NO_TOKEN
+    }
+
     /// The header lines with which a request says that it is meant for this store.
     pub(crate) fn header_lines(&self) -> String {
         format!(
@@ -72,7 +77,7 @@ impl StoreId {
             if *token != self.token.to_string() {
                 return false;
             }
-            if self.token != NO_TOKEN {
+            if self.has_token() {
                 return true;
             }
         }

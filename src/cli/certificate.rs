@@ -6,7 +6,7 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::private_client::STEP;
 use crate::protocols::weald::workspace::now_ms;
-use crate::server::remote::{ask, request_with_retries, unexpected};
+use crate::server::remote::{await_relay, request_with_retries, unexpected};
 use crate::server::tls::RENEWAL_WAIT;
 use serde_json::{Value, json};
 
@@ -31,7 +31,7 @@ impl Command {
         let Self::Certificate(Action::Renew { hostname }) = self;
         let config = context.config_for_requests()?;
         let host = hostname.unwrap_or_else(|| own_host(&config));
-        ask(&config, "GET", "/healthz", None, "").map_err(|failure| {
+        await_relay(&config).map_err(|failure| {
             Failure::unavailable(format!("this command needs a running relay: {failure}"))
         })?;
 

@@ -8,7 +8,7 @@ use crate::base::private_client::{ANSWER_BYTES_MAX, Response, STEP};
 use crate::base::push_client::{BodyLost, Options, PushClient};
 use crate::base::runtime::runtime;
 use crate::server::operator_key;
-use crate::server::remote::{ask, request_with_retries, unexpected};
+use crate::server::remote::{await_relay, request_with_retries, unexpected};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -75,7 +75,7 @@ impl<'a> Listener<'a> {
     /// Exit code 64 if the relay refuses the request as wrong, 78 if it refuses the token, and otherwise 69.
     pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Result<Value, Failure> {
         if !self.is_remote() && operator_key::read(&self.config.data_dir()).is_err() {
-            ask(self.config, "GET", "/healthz", None, "").map_err(|failure| {
+            await_relay(self.config).map_err(|failure| {
                 Failure::unavailable(format!("this command needs a running relay: {failure}"))
             })?;
         }

@@ -14,7 +14,7 @@ use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::{blob, workspace};
-use crate::server::remote::{no_store, refuse_beside_a_relay, unexpected};
+use crate::server::remote::{no_store, refuse_a_stray_store, refuse_beside_a_relay, unexpected};
 use drover_engine::weald::removal;
 use drover_engine::weald::transfer::UNFINISHED;
 use drover_storage::control::DirectoryKind;
@@ -158,7 +158,7 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
     // A relay that answers although this store is missing runs on another one, which the operator probably meant. This
     // is checked first, because opening would create the store.
     if is_new_store {
-        refuse_beside_a_relay(config)?;
+        refuse_a_stray_store(config)?;
     }
 
     let opened = if relay.is_remote() {

@@ -201,7 +201,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     )?;
     if let Some((_, keyspace)) = config.keyspace() {
         check_owner(
-            &crate::base::database::lock_path(config, keyspace),
+            &crate::base::store_lock::keyspace_path(config, keyspace),
             write,
             PATH_ONLY,
         )?;

@@ -87,10 +87,10 @@ struct Surface {
     names: listing::Names,
 }
 
-/// All routes. `key` is the content of `operator.key`.
-pub(crate) fn router(running: Arc<Running>, key: &str) -> Router {
+/// All routes. `key` is the content of `operator.key`, which is accepted only in requests for the store `store_id`.
+pub(crate) fn router(running: Arc<Running>, key: &str, store_id: Option<StoreId>) -> Router {
     let surface = Arc::new(Surface {
-        store_id: StoreId::claim(&running.current()),
+        store_id,
         running,
         pending_imports: Arc::default(),
         key: blake3::hash(key.as_bytes()),

@@ -10,10 +10,12 @@ use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::private_client::{self, Credentials, Payload};
 use crate::base::store_id::StoreId;
+use crate::base::store_lock;
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
 use drover_storage::Store;
 use drover_storage::embedded::{Embedded, OpenError};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,10 +55,7 @@ pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
     }
     config.refuse_former_store()?;
     refuse_beside_a_relay(config).or_else(|refusal| {
-        let folder = config.store_dir();
-        let is_held =
-            Embedded::is_in(&folder) && matches!(Embedded::open(&folder), Err(OpenError::Locked(_)));
-        if is_held {
+        if store_lock::is_held(config) {
             Ok(())
         } else {
             check_owners(config).and(Err(refusal))
@@ -134,7 +133,7 @@ pub(crate) fn open_for_reading(config: &Config) -> Result<StoreAccess, Failure> 
         return read_keyspace(options).map(StoreAccess::Live);
     }
     refuse_a_stray_store(config)?;
-    if !Embedded::is_in(&config.store_dir()) {
+    if !store_lock::is_held(config) && !Embedded::is_in(&config.store_dir()) {
         return Err(no_store(config));
     }
     match open_embedded(config)? {
@@ -154,7 +153,7 @@ pub(crate) fn ask_as_operator(
 }
 
 /// Sends a request with the operator key, for a caller that expects a relay to be running on the store. Only connecting
-/// is retried, once for each of the listener's addresses. `timeout` applies to each read of the answer.
+/// is retried, while that relay is starting. `timeout` applies to each read of the answer.
 pub(crate) fn request_with_retries(
     config: &Config,
     method: &str,
@@ -162,8 +161,9 @@ pub(crate) fn request_with_retries(
     body: &(impl Payload + ?Sized),
     timeout: Duration,
 ) -> Result<private_client::Response, Failure> {
-    let key = read_key(config)?;
-    let answer = ask_with_timeout(config, method, path, &key, body, timeout)?;
+    let (stream, key) = connect_as_operator(config)?;
+    let answer = private_client::ask(stream, method, path, &key, body, timeout);
+    let answer = answer.map_err(|error| no_answer(config, &error))?;
     if answer.status == 401 && !config.is_embedded() {
         return Err(Failure::unavailable(format!(
             "the relay at {} does not run on {}: {} and {} must be those of one node",
@@ -180,8 +180,16 @@ pub(crate) fn request_with_retries(
     Ok(answer)
 }
 
-/// The operator key of the relay that has the store.
-pub(crate) fn read_key(config: &Config) -> Result<Credentials, Failure> {
+/// Fails unless a relay listens, or begins to while it holds the store.
+pub(crate) fn await_relay(config: &Config) -> Result<(), Failure> {
+    let connected = store_lock::connect_to_holder(config);
+    connected.map(drop).map_err(|error| no_answer(config, &error))
+}
+
+/// Connects to the relay that has the store, and returns the connection with the credentials for it.
+pub(crate) fn connect_as_operator(config: &Config) -> Result<(TcpStream, Credentials), Failure> {
+    // A relay has its key and token before it listens, so those that are read after connecting are current.
+    let connected = store_lock::connect_to_holder(config);
     let key = operator_key::read(&config.data_dir()).or_else(|error| {
         // If the data folder has files of another user, that is the more helpful error.
         check_owners(config)?;
@@ -191,10 +199,13 @@ pub(crate) fn read_key(config: &Config) -> Result<Credentials, Failure> {
             Key::DataDir.name()
         )))
     })?;
-    Ok(Credentials {
+    let credentials = Credentials {
         bearer: Some(key),
         store: StoreId::find(config),
-    })
+    };
+
+    let stream = connected.map_err(|error| no_answer(config, &error))?;
+    Ok((stream, credentials))
 }
 
 pub(crate) fn unexpected(answer: &private_client::Response) -> Failure {
@@ -212,26 +223,10 @@ pub(crate) fn ask(
     bearer: Option<&str>,
     body: &str,
 ) -> Result<private_client::Response, Failure> {
-    ask_with_timeout(
-        config,
-        method,
-        path,
-        &Credentials::of(bearer),
-        body,
-        private_client::STEP,
-    )
-}
-
-pub(crate) fn ask_with_timeout(
-    config: &Config,
-    method: &str,
-    path: &str,
-    credentials: &Credentials,
-    body: &(impl Payload + ?Sized),
-    timeout: Duration,
-) -> Result<private_client::Response, Failure> {
-    let listener = config.address(Key::ObservabilityListen);
-    let answer = private_client::ask(listener, method, path, credentials, body, timeout);
+    let credentials = Credentials::of(bearer);
+    let answer = private_client::connect(config.address(Key::ObservabilityListen)).and_then(|stream| {
+        private_client::ask(stream, method, path, &credentials, body, private_client::STEP)
+    });
     answer.map_err(|error| no_answer(config, &error))
 }
 

@@ -25,6 +25,7 @@ use crate::base::owner::owner_hint;
 use crate::base::purge;
 use crate::base::runtime::runtime;
 use crate::base::signals::Signals;
+use crate::base::store_id::StoreId;
 use crate::protocols::service::{Service, Setup, bind_failure};
 use crate::protocols::weald::gap;
 use crate::protocols::weald::handoff::HandoffPage;
@@ -236,8 +237,9 @@ impl Server {
         let source = tls::source(&config)?;
         options.tls = source.clone();
 
-        // The key is renewed before any port is bound. A command that runs as soon as a port is open would otherwise read
-        // the last start's key, and conclude from its refusal that this relay runs on another store.
+        // The key and the token exist before any port is bound. A command that runs as soon as a port is open would
+        // otherwise be refused, and conclude that this relay runs on another store.
+        let store_id = StoreId::claim(&config);
         let key = hold_operator_key(&config)?;
         let mut bound = Bound::new(options).map_err(bind_failure)?;
         bound.inherit(sockets.0.clone().unwrap_or_default());
@@ -344,7 +346,7 @@ impl Server {
 
         // The private listener begins to answer only now, so any response from it implies that the "listening" line has
         // been logged.
-        let router = private::router(running.clone(), &running.operator_key.key);
+        let router = private::router(running.clone(), &running.operator_key.key, store_id);
         let (stop_private, ended) = oneshot::channel();
         let read_timeout = listener::HEADERS;
         let private_task = tokio::spawn(listener::serve(listener, router, read_timeout, ended));

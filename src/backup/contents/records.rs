@@ -8,12 +8,12 @@ mod staged;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
-use crate::base::config::{Config, Key};
+use crate::base::config::Config;
 use crate::base::failure::Failure;
 use crate::base::private_client;
 use crate::server::identity::Identity;
 use crate::server::remote::{
-    StoreAccess, no_answer, open_for_reading, read_key, request_with_retries, unexpected,
+    StoreAccess, connect_as_operator, no_answer, open_for_reading, request_with_retries, unexpected,
 };
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{CLAIMS_PAGE, Claim, PREVIOUS_FILE, check_leaves_free, claims};
@@ -340,10 +340,11 @@ fn request_stream(
         None
     };
 
+    let (connection, key) = connect_as_operator(config)?;
     let response = private_client::download(
-        config.address(Key::ObservabilityListen),
+        connection,
         "/export",
-        &read_key(config)?,
+        &key,
         &body.to_string(),
         stream::CONTENT_TYPE,
         SNAPSHOT_TIMEOUT,

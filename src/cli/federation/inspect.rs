@@ -33,7 +33,7 @@ fn ask(config: &Config, path: &str) -> Result<Value, Failure> {
 }
 
 pub(super) fn status(config: &Config, as_json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
-    remote::ask(config, "GET", "/healthz", None, "")?;
+    remote::await_relay(config)?;
     let status = ask(config, "/federation/status")?;
     let text = if as_json {
         format!("{status}\n")

@@ -56,7 +56,7 @@ async fn request(
     let (path, bearer, body) = (path.to_owned(), bearer.map(str::to_owned), body.to_owned());
     let answer = tokio::task::spawn_blocking(move || {
         ask(
-            &listener,
+            crate::base::private_client::connect(&listener)?,
             method,
             &path,
             &Credentials::of(bearer.as_deref()),
@@ -76,7 +76,7 @@ async fn public(server: &Server, path: &str, bearer: Option<&str>) -> Response {
     let (path, bearer) = (path.to_owned(), bearer.map(str::to_owned));
     let answer = tokio::task::spawn_blocking(move || {
         ask(
-            &listener,
+            crate::base::private_client::connect(&listener)?,
             "GET",
             &path,
             &Credentials::of(bearer.as_deref()),

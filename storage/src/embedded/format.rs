@@ -223,8 +223,11 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
             sync_folder(parent)?;
         }
     }
-    if !is_store(folder)? {
-        refuse_unexpected_entries(folder)?;
+    // A folder of other files must not get a lock file. If it has one, another process may be creating a store there, so
+    // its entries are judged only under the lock.
+    let is_empty = refuse_unexpected_entries(folder);
+    if !is_store(folder)? && !exists(&folder.join(LOCK))? {
+        is_empty?;
     }
 
     let lock = lock(folder)?;
