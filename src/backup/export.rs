@@ -31,6 +31,7 @@ use super::repository::{Policy, Repository};
 use crate::base::config::Config;
 use crate::base::database;
 use crate::base::failure::Failure;
+use crate::base::file_user;
 use crate::base::output::Output;
 use crate::protocols::weald::workspace;
 use drover_backends::internal::BucketExt as _;
@@ -148,6 +149,7 @@ pub(crate) fn run(config: &Config, options: &Options, reporter: &dyn Reporter) -
 
     let mut chain = None;
     if let Some(policy) = &options.chain {
+        let _operator = options.to.enter();
         let mut repository = Repository::open(access, &options.to)?;
         repository.lock()?;
         chain = Some((repository, policy));
@@ -179,6 +181,9 @@ pub(crate) fn run(config: &Config, options: &Options, reporter: &dyn Reporter) -
         to: options.to.clone(),
         label: Label::default(),
     };
+
+    // An archive for a pipe or a bucket may still follow one that is in a file.
+    let _operator = options.to.enter().or_else(|| options.since.as_ref()?.enter());
     match chain {
         Some((repository, policy)) => chain::to_repository(export, repository, policy, options.takes_over),
         None => single_file::to_file(export, options),
@@ -212,6 +217,7 @@ impl Export<'_> {
             }
         }
 
+        let _relay = file_user::for_relay();
         // The history names the exported store, so that a relay that is restored in this folder recognises its backups.
         let writer = self.subject.identity.as_ref().and_then(|it| it.instance.clone());
         // `NotFound` is ignored: if the store is a database, the export may run on a machine that has no relay and no

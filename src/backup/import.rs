@@ -41,7 +41,7 @@ use super::repository::Repository;
 use super::repository::restore_points::show_time;
 use crate::base::config::{Config, Environment};
 use crate::base::failure::Failure;
-use crate::base::file_user::for_operator;
+use crate::base::file_user;
 use crate::protocols::weald::blob;
 use crate::server::identity::Instance;
 use crate::server::remote::{refuse_a_stray_default_store, refuse_to_replace_nothing};
@@ -88,6 +88,7 @@ pub(crate) fn run(
         return import(config, environment, options, options.files.clone(), reporter);
     };
 
+    let _operator = place.enter();
     let access = Access::new(config, reporter)?;
     let repository = Repository::open(&access, place)?;
     let point = repository.point(options.at_ms)?;
@@ -114,6 +115,7 @@ fn import(
     files: Vec<Location>,
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
+    let _relay = file_user::for_relay();
     if !options.only_checks {
         // Opening the store would refuse this too, but only after the whole archive has been read.
         config.refuse_former_store()?;
@@ -291,6 +293,7 @@ fn refuse_overwriting_receipt(
     receipt: &Location,
     files: &[Location],
 ) -> Result<(), Failure> {
+    let _operator = receipt.enter();
     refuse_the_backup_key(config, receipt)?;
     if files.iter().any(|file| file.is_same(receipt)) {
         return Err(Failure::usage(format!(
@@ -302,6 +305,7 @@ fn refuse_overwriting_receipt(
 
 /// Fails if `--receipt` names a new file in a folder that cannot be written.
 fn check_receipt_folder(receipt: &Location) -> Result<(), Failure> {
+    let _operator = receipt.enter();
     if let Location::File(path) = receipt
         && !path.exists()
     {
@@ -326,9 +330,12 @@ fn write_receipt(
     });
     let receipt = format!("{receipt:#}\n");
 
+    let _operator = to.enter();
     let written = match to {
         Location::Pipe => reporter.report(&receipt),
-        Location::File(path) => for_operator(path, || std::fs::write(path, receipt)),
+        Location::File(path) => {
+            std::fs::write(path, receipt).inspect(|()| file_user::give_to_folder_owner(path))
+        }
         Location::S3 { bucket, key } => blob::bucket(config, bucket, "")?.write(key, &mut receipt.as_bytes()),
     };
     written.map_err(|error| unusable(format!("the import is complete, but the receipt {to}"), &error))?;

@@ -135,7 +135,14 @@ fn list_folder(folder: &Path) -> io::Result<BTreeMap<Number, Archive>> {
         // An export may be deleting this chain.
         let files = match fs::read_dir(chain.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            files => files?,
+            Err(error) => {
+                let hint = crate::base::owner::owner_hint(&chain.path(), &error);
+                return Err(io::Error::new(
+                    error.kind(),
+                    format!("its folder {name}: {error}{hint}"),
+                ));
+            }
+            Ok(files) => files,
         };
         for file in files {
             let file = file?;

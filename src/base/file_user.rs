@@ -1,16 +1,20 @@
-//! Makes the files that root creates for another user's relay belong to that user.
+//! Makes the files that root creates belong to the owner of the folder that they are in.
 //!
-//! The process changes its *file user*, which is the user that the kernel gives its new files to. So the files are right
-//! from the start, also if the command is killed, and whichever library creates them. The process keeps root's rights,
-//! since an archive or a certificate may be where only root can reach it. Each thread has a file user of its own, and
-//! passes it on to the threads that it starts.
+//! For the relay's data, the process changes its *file user*, which is the user that the kernel gives its new files to.
+//! So the files are right from the start, also if the command is killed, and whichever library creates them. Each thread
+//! has a file user of its own, and passes it on to the threads that it starts.
+//!
+//! The process keeps root's rights on local disks, but a file server sees only the file user. So a thread is root again
+//! while it works on [the operator's files](for_operator), and [gives away](give_to_folder_owner) those that it creates.
 
 use crate::base::config::{Config, Storage};
 use crate::base::logging::complain;
 use crate::base::owner::user;
-use std::fs::Metadata;
+use rustix::fs::{Mode, OFlags};
+use std::cell::Cell;
+use std::fs::{File, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -21,6 +25,11 @@ const BLOBS_LINK_DEPTH: u8 = 2;
 
 /// Set once the process creates files as another user.
 static ADOPTED: OnceLock<Adopted> = OnceLock::new();
+
+thread_local! {
+    /// Whether a [`Scope`] has made this thread root again.
+    static IS_ROOT: Cell<bool> = const { Cell::new(false) };
+}
 
 struct Adopted {
     owner: Owner,
@@ -60,25 +69,94 @@ pub(crate) fn adopt(config: &Config) {
     }
 }
 
-/// Calls `create`, which creates `path` for the operator and not for the relay. Outside the data folder, it then belongs
-/// to root, so that the relay's user cannot read or change a backup.
-pub(crate) fn for_operator<T>(path: &Path, create: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let Some(Adopted { owner, data_dir }) = ADOPTED.get() else {
-        return create();
-    };
-    let path = std::path::absolute(path)?;
-    let existing = path.ancestors().find_map(|path| path.canonicalize().ok());
-    if existing.is_some_and(|existing| existing.starts_with(data_dir)) {
-        return create();
-    }
+/// A change of the calling thread's file user, which lasts until this is dropped.
+#[must_use]
+pub(crate) struct Scope {
+    was_root: bool,
+}
 
-    system::switch_to(Owner {
-        uid: 0,
-        gid: rustix::process::getegid().as_raw(),
-    })?;
-    let created = create();
-    system::switch_to(*owner)?;
-    created
+impl Scope {
+    fn enter(is_root: bool) -> Self {
+        Self {
+            was_root: set_root(is_root),
+        }
+    }
+}
+
+impl Drop for Scope {
+    fn drop(&mut self) {
+        set_root(self.was_root);
+    }
+}
+
+/// Makes the file user root, or else the relay's user. Returns whether it was root.
+fn set_root(is_root: bool) -> bool {
+    if let Some(adopted) = ADOPTED.get() {
+        let root = Owner {
+            uid: 0,
+            gid: rustix::process::getegid().as_raw(),
+        };
+        // `adopt` has shown that the process may switch between these two.
+        let _ = system::switch_to(if is_root { root } else { adopted.owner });
+    }
+    IS_ROOT.replace(is_root)
+}
+
+/// Makes the thread root, for work on a file or folder of the operator's, such as an archive. It stays the relay's user if
+/// `path` is in the data folder, or on a share that denies root.
+pub(crate) fn for_operator(path: &Path) -> Scope {
+    let scope = Scope::enter(true);
+    if let Some(adopted) = ADOPTED.get()
+        && let Some(existing) = nearest_existing(path)
+        && (existing.starts_with(&adopted.data_dir)
+            || rustix::fs::access(&existing, rustix::fs::Access::READ_OK).is_err())
+    {
+        set_root(false);
+    }
+    scope
+}
+
+/// Makes the thread the relay's user, for work in the data folder that may happen within [`for_operator`].
+pub(crate) fn for_relay() -> Scope {
+    Scope::enter(false)
+}
+
+/// Chooses the user who writes a copy of the store to `folder`. The relay must be able to start on it, so that is the
+/// relay's user, unless a share lets only root write there.
+pub(crate) fn for_copy(folder: &Path) -> Scope {
+    let is_denied = |existing| tempfile::tempfile_in(existing).is_err();
+    Scope::enter(ADOPTED.get().is_some() && nearest_existing(folder).is_some_and(is_denied))
+}
+
+/// The canonical path of `path`, or of its nearest parent that can be seen.
+fn nearest_existing(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    path.ancestors().find_map(|path| path.canonicalize().ok())
+}
+
+/// Gives a file or folder that root has just created to the owner of the folder that it is in. It stays root's on a file
+/// system that refuses that.
+pub(crate) fn give_to_folder_owner(path: &Path) {
+    let give = || -> io::Result<()> {
+        let folder = File::open(path.with_file_name("."))?;
+        let owner = folder.metadata()?;
+        if owner.uid() == 0 || !crate::base::syscall_filter::may_change_owner() {
+            return Ok(());
+        }
+
+        // The folder's owner may have replaced the entry with a link, and must not gain a file elsewhere by that.
+        let name = path.file_name().unwrap_or_default();
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let entry = File::from(rustix::fs::openat(&folder, name, flags, Mode::empty())?);
+        let found = entry.metadata()?;
+        if found.uid() == 0 && (found.is_dir() || (found.is_file() && found.nlink() == 1)) {
+            fchown(&entry, Some(owner.uid()), Some(owner.gid()))?;
+        }
+        Ok(())
+    };
+    if rustix::process::geteuid().is_root() {
+        let _ = give();
+    }
 }
 
 /// The user that the relay runs as. Each start writes `operator.key` anew, so that file's owner is the best evidence.

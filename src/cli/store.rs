@@ -6,6 +6,7 @@ use super::context::Context;
 use crate::base::config::Config;
 use crate::base::database;
 use crate::base::failure::Failure;
+use crate::base::file_user;
 use crate::base::output::Output;
 use crate::cli::store_check;
 use crate::server;
@@ -79,7 +80,11 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     // Make the path absolute, since the relay may have a different working directory.
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
-    let existed = Embedded::is_complete(&folder);
+    let is_complete = || {
+        let _operator = file_user::for_operator(&folder);
+        Embedded::is_complete(&folder)
+    };
+    let existed = is_complete();
 
     let copied = match database::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
@@ -94,13 +99,14 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
             let store = opened.map_err(database::store_failure)?;
             // The store was not locked, so a relay that answers runs on another one, which the operator probably meant.
             refuse_beside_a_relay(config)?;
+            let _writer = file_user::for_copy(&folder);
             server::snapshot::copy(&store, &folder).map_err(database::store_failure)?
         }
     };
 
     // A copy never overwrites a store. If one was here before, the relay has written to a different folder that has the
     // same path in its view of the file system.
-    if existed || !Embedded::is_complete(&folder) {
+    if existed || !is_complete() {
         return Err(Failure::output(format!(
             "the relay wrote the copy, but it is not visible at {}: the relay has its own view of the file system \
              (PrivateTmp, a container). Choose a folder that both see: /var/lib/drover-snapshots/NAME with the supplied \

@@ -81,6 +81,7 @@ fn listed(damage: &[Damage]) -> String {
 pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
     // If the settings name no store and a relay's data is elsewhere, the default store is probably the wrong one.
     crate::server::remote::refuse_a_stray_default_store(config)?;
+    let _writer = crate::base::file_user::for_copy(to);
     let mut deleted = 0;
     let mut advice = "";
     let saved = embedded::repair(&config.store_dir(), to, |new, has_lost_control_commits| {

@@ -7,6 +7,7 @@ use drover_test_support::faults::until;
 use drover_test_support::relay::Relay;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -67,6 +68,69 @@ async fn what_root_writes_into_the_data_folder_belongs_to_the_relays_user() {
     relay.restart();
     relay.kill_and_restart_in(AS_USER);
     assert_eq!(not_owned_by(USER, relay.data.path()), "");
+    assert!(ledger.upload(&relay).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to change user"]
+async fn a_backup_by_root_does_not_stop_those_of_the_folders_owner() {
+    let (relay, _) = relay_of_user().await;
+    let backups = tempfile::tempdir().unwrap();
+    lchown(&backups, Some(USER), Some(USER)).unwrap();
+    let export = ["export", "--chain", backups.path().to_str().unwrap()];
+    let as_user = || relay.prepare(&export).uid(USER).gid(USER).output().unwrap();
+
+    for _ in 0..2 {
+        relay.command(&export);
+        assert_eq!(not_owned_by(USER, backups.path()), "");
+        let done = as_user();
+        assert!(done.status.success(), "{done:?}");
+    }
+
+    // Release 0.7.0 left root's chains to root.
+    let chain = fs::read_dir(&backups).unwrap().next().unwrap().unwrap().path();
+    lchown(&chain, Some(0), Some(0)).unwrap();
+    let said = String::from_utf8(as_user().stderr).unwrap();
+    assert!(said.contains(&format!("{chain:?} is owned by root")), "{said}");
+}
+
+/// Like a file server, `fuse2fs` knows only the caller's file user.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to change user, the right to mount, fuse2fs"]
+async fn root_has_all_its_rights_on_a_share() {
+    let (mut relay, ledger) = relay_of_user().await;
+    let image = tempfile::NamedTempFile::new().unwrap();
+    image.as_file().set_len(1 << 30).unwrap();
+    let share = Mounted {
+        place: tempfile::tempdir().unwrap(),
+    };
+    let script = r#"mkfs.ext4 -q -O ^has_journal "$0" && fuse2fs "$0" "$1" && mkdir -m 700 "$1/chain""#;
+    let mut mount = Command::new("sh");
+    mount
+        .args(["-c", script])
+        .arg(image.path())
+        .arg(share.place.path());
+    assert!(mount.status().unwrap().success());
+
+    let run = |relay: &Relay, line: &str| {
+        let line = line.replace("SHARE", share.place.path().to_str().unwrap());
+        relay.command(&Vec::from_iter(line.split(' ')));
+        assert_eq!(not_owned_by(USER, relay.data.path()), "", "{line}");
+    };
+    run(&relay, "export SHARE/all.tar");
+    run(&relay, "export --since SHARE/all.tar SHARE/increment.tar");
+    run(&relay, "export --chain SHARE/chain");
+    run(&relay, "import --check SHARE/all.tar SHARE/increment.tar");
+    run(&relay, "federation keygen main --key-file SHARE/hub.key");
+    relay.stop();
+    run(&relay, "export --chain SHARE/chain");
+    run(&relay, "snapshot SHARE/copy");
+    run(
+        &relay,
+        "import --replace --chain SHARE/chain --receipt SHARE/receipt",
+    );
+
+    relay.kill_and_restart_in(AS_USER);
     assert!(ledger.upload(&relay).await);
 }
 

@@ -155,6 +155,7 @@ impl<'a> Origin<'a> {
             &body.to_string(),
             SNAPSHOT_TIMEOUT,
         );
+        let _relay = crate::base::file_user::for_relay();
         let answer = match answer {
             Ok(answer) => answer,
             // The relay may have stopped since the export began, in which case its store can now be opened.
@@ -363,6 +364,7 @@ fn request_stream(
 
 /// Writes the `state` that an export starts from into the data folder, for the relay. Dropping the result removes it.
 fn leave_previous(config: &Config, state: &[u8]) -> Result<NamedTempFile, Failure> {
+    let _relay = crate::base::file_user::for_relay();
     let data_dir = config.data_dir();
     // A killed export may have left this file, and it may belong to another user.
     let _ = fs::remove_file(data_dir.join(PREVIOUS_FILE));

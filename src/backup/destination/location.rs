@@ -17,6 +17,14 @@ pub(crate) enum Location {
 }
 
 impl Location {
+    /// Lets the calling thread work on this location with the operator's rights, until the result is dropped.
+    pub(crate) fn enter(&self) -> Option<crate::base::file_user::Scope> {
+        match self {
+            Self::File(path) => Some(crate::base::file_user::for_operator(path)),
+            Self::S3 { .. } | Self::Pipe => None,
+        }
+    }
+
     /// The last part of the path or key.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {

@@ -7,7 +7,7 @@ use crate::backup::fault::Fault;
 use crate::backup::format::manifest::Label;
 use crate::backup::format::reader;
 use crate::base::failure::{Failure, Kind};
-use crate::base::file_user::for_operator;
+use crate::base::file_user::give_to_folder_owner;
 use crate::base::folder::warning_if_temporary;
 use drover_backends::internal::BucketExt as _;
 use drover_storage::folder::sync_if_supported;
@@ -115,7 +115,8 @@ impl StagedArchive {
             .create(true)
             .mode(0o600)
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
-        let file = for_operator(&partial, || options.open(&partial)).map_err(unwritable)?;
+        let file = options.open(&partial).map_err(unwritable)?;
+        give_to_folder_owner(&partial);
 
         // Give up if another export holds the lock. Also give up if the inodes differ: another export then held the
         // lock until just now, and has renamed the opened file to be its finished archive. Other errors of the lock are

@@ -40,6 +40,7 @@ impl BackupKey {
         };
         let unusable = |what: &str| Failure::config(format!("{}: {path} {what}", Key::BackupKeyFile.name()));
 
+        let _operator = crate::base::file_user::for_operator(path.as_ref());
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))

@@ -140,6 +140,7 @@ impl<'a> Source<'a> {
         let mut newest_holders = HashMap::new();
 
         for from in locations {
+            let _operator = from.enter();
             let file = fetch(config, &from, reporter)?;
             // A read error is ignored here: `file` may be a folder with the data of another relay implementation, which
             // is converted below.

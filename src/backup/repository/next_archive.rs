@@ -12,7 +12,7 @@ use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::Subject;
 use crate::backup::lineage::succession::{self, Relation};
 use crate::base::failure::Failure;
-use crate::base::file_user::for_operator;
+use crate::base::file_user::give_to_folder_owner;
 use crate::base::private_file::create_private;
 use drover_storage::folder::sync_if_supported;
 use std::fs::{File, TryLockError};
@@ -198,7 +198,8 @@ impl Repository<'_> {
             return Ok(());
         };
 
-        let made = for_operator(folder, || create_private(&file.with_file_name("")));
+        let chain_folder = file.with_file_name("");
+        let made = create_private(&chain_folder).inspect(|()| give_to_folder_owner(&chain_folder));
         made.and_then(|()| sync_if_supported(folder))
             .map_err(|error| ExportFailure::new(&to, &error))
     }

@@ -3,7 +3,7 @@
 use crate::base::config::sections::federation as settings;
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
-use crate::base::file_user::for_operator;
+use crate::base::file_user::{for_operator, give_to_folder_owner};
 use crate::base::output::Output;
 use crate::base::random;
 use crate::protocols::federation::report;
@@ -129,15 +129,21 @@ impl Command {
             _ => {}
         }
 
+        let path = match &self {
+            Self::Keygen { key, .. } | Self::Sign { key, .. } => key_path(key)?,
+            Self::Trust(TrustCommand::Add(add)) => trust_path(&add.trust)?,
+            Self::Trust(TrustCommand::Check(trust)) | Self::Verify { trust, .. } => trust_path(trust)?,
+        };
+        let _operator = for_operator(&path);
         let text = match self {
-            Self::Keygen { edge_id, key, force } => keygen(&edge_id, &key_path(&key)?, force)?,
-            Self::Trust(TrustCommand::Add(add)) => add.run(&trust_path(&add.trust)?)?,
-            Self::Trust(TrustCommand::Check(trust)) => check(&trust_path(&trust)?)?,
-            Self::Sign { file, key } => {
-                sign(&files::read_key(&key_path(&key)?)?, &input(config, file)?).map_err(invalid)?
+            Self::Keygen { edge_id, force, .. } => keygen(&edge_id, &path, force)?,
+            Self::Trust(TrustCommand::Add(add)) => add.run(&path)?,
+            Self::Trust(TrustCommand::Check(_)) => check(&path)?,
+            Self::Sign { file, .. } => {
+                sign(&files::read_key(&path)?, &input(config, file)?).map_err(invalid)?
             }
-            Self::Verify { file, trust } => {
-                verify(&files::read_trust(&trust_path(&trust)?)?, &input(config, file)?).map_err(invalid)?
+            Self::Verify { file, .. } => {
+                verify(&files::read_trust(&path)?, &input(config, file)?).map_err(invalid)?
             }
         };
         // `out` remembers a failed write, which becomes the exit code when the command ends.
@@ -193,7 +199,8 @@ fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), F
         // Replace a symbolic link's target, not the link. A file that does not exist yet has no canonical path.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let dir = path.parent().unwrap_or(&path);
-        let mut file = for_operator(&path, || tempfile::NamedTempFile::new_in(dir))?;
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        give_to_folder_owner(file.path());
         if let Ok(old) = path.metadata()
             && crate::base::syscall_filter::may_change_owner()
         {

@@ -101,6 +101,7 @@ fn open_with(config: &Config, key: [u8; 32]) -> Result<BlobStore, Failure> {
             // Only the default folder is created. A folder that the operator has configured must exist already, since
             // its absence may mean that a file system is not mounted.
             if !config.is_stated(Key::StorageUrl) {
+                let _relay = crate::base::file_user::for_relay();
                 crate::base::folder::make_private(Key::DataDir, &folder)?;
             }
             BlobStore::directory(&folder, UrlSigner::new(key)).map_err(|error| unavailable(config, &error))

@@ -53,6 +53,7 @@ fn read_snapshot<T, E: From<Failure>>(
     folder: &Path,
     reader: impl FnOnce(Records<'_>) -> Result<T, E>,
 ) -> Result<(T, Recheck), E> {
+    let _relay = crate::base::file_user::for_relay();
     let store = snapshot(config, folder)?;
     let before = Incarnations::with_objects(&store).map_err(|error| unreadable(&store, error))?;
     let read = reader(Records::Store(&store, Source::Frozen))?;
