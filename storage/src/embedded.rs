@@ -499,6 +499,10 @@ impl StoreExt for Embedded {
         self.inner.log.note_clients();
     }
 
+    fn note_refusal(&self, needed_bytes: u64) {
+        self.inner.log.note_refusal(needed_bytes);
+    }
+
     fn version(&self) -> Option<Version> {
         Some(Version {
             current: self.inner.marker.version(),

@@ -123,6 +123,7 @@ impl SegmentLog {
             reader: Reader::new(view.clone(), recovered.catalog),
             view,
             holds: Arc::new(Holds::new(agenda.clone())),
+            refusals: Default::default(),
             agenda,
             clients: Clients::default(),
             is_importing: AtomicBool::new(false),

@@ -302,6 +302,10 @@ pub(crate) mod internal {
         /// slows down for a few seconds.
         fn note_clients(&self) {}
 
+        /// Notes that the caller has refused a client's write, which it would have accepted with `needed_bytes` free on the
+        /// store's disk. The store ends backups if that frees enough.
+        fn note_refusal(&self, _needed_bytes: u64) {}
+
         /// The store's format or schema version, if it has one. Answers without a request to the database.
         fn version(&self) -> Option<Version>;
 
@@ -339,6 +343,12 @@ pub(crate) mod internal {
         fn note_clients(&self) {
             if let Some(own) = self.as_internal() {
                 own.note_clients();
+            }
+        }
+
+        fn note_refusal(&self, needed_bytes: u64) {
+            if let Some(own) = self.as_internal() {
+                own.note_refusal(needed_bytes);
             }
         }
 

@@ -342,8 +342,13 @@ fn a_nearly_full_disk_refuses_the_workspace_that_stores_most() {
     );
     w.stored(quiet, group(90), b"news");
 
-    w.directory.set_disk_room(Some(200_000), None);
+    // The store is told how much space the refused writes need.
+    let needed_bytes = w.directory.take_disk_refusal().unwrap();
+    let room_bytes = needed_bytes - drover_storage::internal::space::RESERVE_BYTES;
+    assert!(room_bytes < 200_000);
+    w.directory.set_disk_room(Some(room_bytes), None);
     w.stored(busy, group(1), b"more");
+    assert_eq!(w.directory.take_disk_refusal(), None);
     assert_eq!(n.refusals("ws:busy"), [("disk_share", 3)]);
     assert_eq!(n.refusals("ws:quiet"), []);
 }

@@ -1,5 +1,5 @@
 //! Tells the shards how much room is left on the disks that workspaces share. When a disk is nearly full, they refuse
-//! the workspaces that store most first (docs/reference/shares.md).
+//! the workspaces that store most first (docs/reference/shares.md). The store is told of those refusals in return.
 
 use crate::base::config::Config;
 use crate::base::failure::Failure;
@@ -7,6 +7,8 @@ use drover_backends::internal::DirectoryExt as _;
 use drover_backends::objects::BlobStore;
 use drover_engine::Directory;
 use drover_engine::internal::DirectoryExt as _;
+use drover_storage::Store;
+use drover_storage::internal::StoreExt as _;
 use drover_storage::internal::space::{Gauge, Purpose};
 use drover_storage::internal::threads::Thread;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// results from `directory`, the registry of workspaces that they share.
 pub(crate) fn watch(
     config: &Config,
+    store: &Arc<dyn Store>,
     objects: &Arc<BlobStore>,
     directory: &Arc<Directory>,
 ) -> Result<(), Failure> {
@@ -30,6 +33,7 @@ pub(crate) fn watch(
         return Ok(());
     }
 
+    let store = Arc::downgrade(store);
     let objects = Arc::downgrade(objects);
     let directory = Arc::downgrade(directory);
     // This returns `None` only once the relay has stopped. A disk that cannot be measured is reported as unknown.
@@ -43,7 +47,11 @@ pub(crate) fn watch(
             .as_directory()
             .and_then(|folder| folder.room_bytes());
 
-        directory.upgrade()?.set_disk_room(store_bytes, object_bytes);
+        let directory = directory.upgrade()?;
+        directory.set_disk_room(store_bytes, object_bytes);
+        if let Some(needed_bytes) = directory.take_disk_refusal() {
+            store.upgrade()?.note_refusal(needed_bytes);
+        }
         Some(())
     };
 

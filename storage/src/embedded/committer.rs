@@ -282,6 +282,10 @@ impl Committer<'_> {
         let purpose = urgency.purpose(database_bytes);
         let reserve_bytes = gauge.floor(purpose);
         let has_room = gauge.allows(purpose, bytes);
+        // Bulk writes are refused early so that they disturb nothing else, which includes backups.
+        if !has_room && urgency != Urgency::Bulk {
+            self.health.refusals.note(reserve_bytes + bytes);
+        }
 
         let had_room = !std::mem::replace(&mut self.full[urgency as usize], !has_room);
         if has_room == had_room {

@@ -1,8 +1,10 @@
 //! Removes deleted data from the disk, where a deletion alone leaves it in the files. A pass rewrites the log's affected
 //! segments and then the control store's database ([`super::rewrite`]), unless that has had no commit since the last
 //! pass. A thread runs a pass at every interval. After a start, or a failure other than damage, the next pass comes
-//! within [`ERASE_RETRY`]. A pass that is due during a backup begins when that has ended. In between, the thread frees
-//! the space of deleted control records whenever the disk is short of it.
+//! within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records whenever the disk is short of it.
+//!
+//! The log is erased beside backups if the disk has ample room. The control store's rewrite, and with it the end of the
+//! pass, waits until no backup runs.
 
 use super::fjall_control::FjallControl;
 use crate::internal::pace::PAUSE_FACTOR;
@@ -11,7 +13,7 @@ use crate::segments::LogEraser;
 use crate::{ERASE_INTERVAL, ERASE_RETRY, StoreError};
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,8 @@ struct Parts {
     /// The number of the control store's last commit group when it was last rewritten. While that is still its last
     /// group, there is nothing new to erase, and the rewrite is skipped.
     rewritten_at: Option<u64>,
+    /// When the pass began that has erased the log, and whose rewrite of the control store a backup has put off.
+    put_off: Option<Instant>,
     /// See [`Eraser::erased_through`].
     erased_through: Arc<Mutex<Instant>>,
 }
@@ -50,6 +54,7 @@ impl Eraser {
             log,
             control,
             rewritten_at: None,
+            put_off: None,
             erased_through: erased_through.clone(),
         }));
 
@@ -65,11 +70,11 @@ impl Eraser {
     }
 
     pub(super) fn interval(&self) -> Duration {
-        *self.interval.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.interval)
     }
 
     pub(super) fn set_interval(&self, interval: Duration) {
-        *self.interval.lock().unwrap_or_else(PoisonError::into_inner) = interval;
+        *lock(&self.interval) = interval;
         if let Some((sender, _)) = &self.thread {
             let _ = sender.send(interval);
         }
@@ -77,15 +82,12 @@ impl Eraser {
 
     /// The time since the last complete pass began, or else since the store was opened.
     pub(super) fn age(&self) -> Duration {
-        self.erased_through
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .elapsed()
+        lock(&self.erased_through).elapsed()
     }
 
     /// [`crate::Store::erase`].
     pub(super) fn erase(&self) -> Result<(), StoreError> {
-        pass(&self.parts)
+        lock(&self.parts).pass()
     }
 
     /// The control store's part of [`crate::Store::reclaim`].
@@ -120,16 +122,16 @@ struct Schedule {
 impl Schedule {
     /// The time until the next pass, which is `Duration::MAX` if that waits for a backup.
     ///
-    /// A pass fails beside a backup. If it were just tried again later, a backup that runs every ten minutes could meet
-    /// each attempt, for months.
-    fn time_left(&self, now: Instant, has_backup: bool) -> Duration {
+    /// On a tight disk, a pass fails beside a backup. If it were just tried again later, a backup that runs every ten
+    /// minutes could meet each attempt, for months.
+    fn time_left(&self, now: Instant, waits_for_backups: bool) -> Duration {
         let pause = if self.is_overdue {
             self.interval.min(ERASE_RETRY)
         } else {
             self.interval
         };
         let left = pause.saturating_sub(now - self.last_pass);
-        if left.is_zero() && has_backup {
+        if left.is_zero() && waits_for_backups {
             Duration::MAX
         } else {
             left
@@ -144,10 +146,8 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
         last_pass: Instant::now(),
         is_overdue: true,
     };
-    let time_left = |schedule: &Schedule| {
-        let parts = parts.lock().unwrap_or_else(PoisonError::into_inner);
-        schedule.time_left(Instant::now(), parts.log.has_backup())
-    };
+    let time_left =
+        |schedule: &Schedule| schedule.time_left(Instant::now(), lock(parts).log.waits_for_backups());
     let mut space_check_interval = WATCH;
     // `reclaim` keeps this flag, to log only the first failure in a row.
     let mut has_reclaim_failed = false;
@@ -158,11 +158,14 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) if time_left(&schedule).is_zero() => {
                 schedule.last_pass = Instant::now();
+                let mut parts = lock(parts);
                 // Damage is permanent, so an early retry would not help.
-                schedule.is_overdue = pass(parts).is_err_and(|error| error != StoreError::Damaged);
+                let has_failed = parts.pass().is_err_and(|error| error != StoreError::Damaged);
+                schedule.is_overdue = has_failed && parts.put_off.is_none();
             }
             Err(RecvTimeoutError::Timeout) => {
                 let began = Instant::now();
+                schedule.is_overdue |= lock(parts).resume().is_err();
                 reclaim(parts, &mut has_reclaim_failed);
                 // Freeing space reads the whole database, so a slow attempt is followed by a longer pause.
                 space_check_interval = (began.elapsed() * PAUSE_FACTOR).clamp(WATCH, WATCH_MAX);
@@ -173,7 +176,7 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
 
 /// Frees the space of deleted control records if the disk is short of it. Logs only the first failure in a row.
 fn reclaim(parts: &Mutex<Parts>, has_failed: &mut bool) {
-    let parts = parts.lock().unwrap_or_else(PoisonError::into_inner);
+    let parts = lock(parts);
     let reclaimed = parts.control.reclaim(&|| parts.log.pace());
     let had_failed = std::mem::replace(has_failed, reclaimed.is_err());
     if let Err(error) = reclaimed
@@ -183,34 +186,53 @@ fn reclaim(parts: &Mutex<Parts>, has_failed: &mut bool) {
     }
 }
 
-/// Erases deleted data from the log and from the control store.
-fn pass(parts: &Mutex<Parts>) -> Result<(), StoreError> {
-    let parts = &mut *parts.lock().unwrap_or_else(PoisonError::into_inner);
-    let began = Instant::now();
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
-    // The log goes first. Erasing its deleted records changes its manifest in the control store, and the rewrite below
-    // then erases the outdated manifest entries too.
-    let log = parts.log.erase();
-    if parts.log.is_closed() {
-        return Err(StoreError::NotCommitted);
+impl Parts {
+    /// Erases deleted data from the log and from the control store.
+    fn pass(&mut self) -> Result<(), StoreError> {
+        let began = Instant::now();
+
+        // The log goes first. Erasing its deleted records changes its manifest in the control store, and the rewrite
+        // then erases the outdated manifest entries too.
+        let log = self.log.erase();
+        if self.log.is_closed() {
+            return Err(StoreError::NotCommitted);
+        }
+        self.finish(log.is_ok().then_some(began)).and(log)
     }
 
-    let rewritten = parts.control.rewrite(parts.rewritten_at, &|| parts.log.pace());
-    let group = rewritten.map_err(|error| {
-        match error.kind() {
-            io::ErrorKind::ResourceBusy => tracing::info!(reason = %error, "erasure is put off"),
-            _ => tracing::error!(%error, "deleted records could not be erased from the control store"),
+    /// Finishes a pass that was put off, if no backup runs now. It is no failure if another one puts it off again.
+    fn resume(&mut self) -> Result<(), StoreError> {
+        if self.put_off.is_none() || self.log.has_backup() {
+            return Ok(());
         }
-        StoreError::NotCommitted
-    })?;
-    parts.rewritten_at = Some(group);
-    log?;
+        let finished = self.finish(self.put_off);
+        if self.put_off.is_some() { Ok(()) } else { finished }
+    }
 
-    *parts
-        .erased_through
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner) = began;
-    Ok(())
+    /// Rewrites the control store. That completes the pass that has erased the log through this time, if there is one.
+    fn finish(&mut self, log_erased_through: Option<Instant>) -> Result<(), StoreError> {
+        self.put_off = None;
+        let rewritten = self.control.rewrite(self.rewritten_at, &|| self.log.pace());
+        let group = rewritten.map_err(|error| {
+            if error.kind() == io::ErrorKind::ResourceBusy {
+                tracing::info!(reason = %error, "erasure is put off");
+                self.put_off = log_erased_through;
+            } else {
+                tracing::error!(%error, "deleted records could not be erased from the control store");
+            }
+            StoreError::NotCommitted
+        })?;
+
+        self.rewritten_at = Some(group);
+        if let Some(time) = log_erased_through {
+            *lock(&self.erased_through) = time;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

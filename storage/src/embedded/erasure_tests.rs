@@ -188,8 +188,8 @@ fn a_rewrite_waits_for_a_snapshot_and_skips_an_unchanged_database() {
         []
     );
     drop(snapshot);
+    until(|| !data.iter().any(|bytes| holds(&path, bytes)));
     assert_eq!(store.erase(), Ok(()));
-    assert!(!data.iter().any(|bytes| holds(&path, bytes)));
     fs::write(&marker, "").expect("writable");
     assert_eq!(store.erase(), Ok(()));
     assert!(marker.exists());

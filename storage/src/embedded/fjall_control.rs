@@ -18,7 +18,7 @@ use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, 
 use crate::folder::{Anchor, MOVED};
 use crate::internal::pace::Pace;
 use crate::internal::pools::Pools;
-use crate::internal::space::{Gauge, Purpose};
+use crate::internal::space::{Gauge, Purpose, Refusals};
 use crate::internal::threads::{self, Thread};
 use crate::segments::ManifestStore;
 use crate::wake_queue::{Parked, WakeQueue};
@@ -77,6 +77,7 @@ pub(super) struct Health {
     reserve_bytes: u64,
     /// Records may have been deleted since the last attempt to free their space.
     pub(super) has_deleted: AtomicBool,
+    pub(super) refusals: Refusals,
 }
 
 impl Health {
@@ -88,6 +89,7 @@ impl Health {
             folder,
             reserve_bytes,
             has_deleted: AtomicBool::new(true),
+            refusals: Refusals::default(),
         }
     }
 
@@ -423,6 +425,10 @@ impl ManifestStore for FjallControl {
 
     fn commit(&self, realm: RealmId, batch: ControlBatch, done: Done<Outcome>) {
         self.submit(Request::Commit(realm, batch, Responder::new(done)));
+    }
+
+    fn take_refusal(&self) -> Option<u64> {
+        self.health().refusals.take()
     }
 
     fn group_owner(&self, group: &[u8; 32]) -> Result<Option<RealmId>, StoreError> {

@@ -12,7 +12,12 @@ pub const INBOX_PREFIX: &str = "trueseal:";
 /// resource. As the rest fills, the tenants that hold most are refused first, and one that holds nothing never is.
 /// The answer does not depend on who holds the rest, so it needs no comparison between tenants.
 pub fn may_take_more(held: u64, left: u64) -> bool {
-    held <= left.saturating_mul(7)
+    left >= must_leave(held)
+}
+
+/// How much of a resource must remain free, so that a tenant that holds `held` [may take more](may_take_more).
+pub fn must_leave(held: u64) -> u64 {
+    held.div_ceil(7)
 }
 
 /// How much of a shared resource may be in use before further requests wait.

@@ -1,9 +1,9 @@
 //! The gauge of disk space (docs/reference/running.md). Whatever writes to the embedded store's disk or to the blob folder
 //! asks here how much it may take, so the order in which writes are refused stands in one place.
 
-use super::shares::may_take_more;
 use crate::folder::Space;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The disk space that writes of messages must leave free. The control store needs it for flushes and compactions, and
 /// does not recover from running out. Deletions also need some space before they can free any.
@@ -128,17 +128,38 @@ impl Gauge {
         !self.allows(Purpose::Records, 0)
     }
 
-    /// Whether a workspace that has neighbours and stores `stored_bytes` is refused.
-    pub(crate) fn refuses(self, stored_bytes: u64) -> bool {
-        self.is_full() || (self.is_short() && !may_take_more(stored_bytes, self.room(Purpose::Records)))
+    /// How many bytes must be freed until `needed_bytes` are free.
+    pub(crate) fn lacks(self, needed_bytes: u64) -> u64 {
+        needed_bytes.saturating_sub(self.free_bytes)
+    }
+}
+
+/// The writes that were refused for lack of disk space, for the sake of which the log may end a backup. Only the one
+/// that needs least is remembered, since clients repeat the others.
+#[derive(Debug)]
+pub struct Refusals {
+    /// `u64::MAX` if none was refused.
+    needed_bytes: AtomicU64,
+}
+
+impl Default for Refusals {
+    fn default() -> Self {
+        Self {
+            needed_bytes: AtomicU64::new(u64::MAX),
+        }
+    }
+}
+
+impl Refusals {
+    /// Notes a refused write that would have been accepted on a disk with this much free space.
+    pub fn note(&self, needed_bytes: u64) {
+        self.needed_bytes.fetch_min(needed_bytes, Relaxed);
     }
 
-    /// The reading as it would be with this many more bytes free.
-    pub(crate) fn after_freeing(self, bytes: u64) -> Self {
-        Self {
-            free_bytes: self.free_bytes.saturating_add(bytes),
-            ..self
-        }
+    /// The least that was noted since the last call.
+    pub fn take(&self) -> Option<u64> {
+        let needed_bytes = self.needed_bytes.swap(u64::MAX, Relaxed);
+        (needed_bytes != u64::MAX).then_some(needed_bytes)
     }
 }
 
@@ -183,6 +204,6 @@ mod tests {
     #[test]
     fn a_disk_of_unknown_size_refuses_nobody() {
         let gauge = Gauge::new(None, RESERVE_BYTES);
-        assert!(!gauge.is_short() && !gauge.refuses(u64::MAX));
+        assert!(!gauge.is_short() && !gauge.is_full());
     }
 }

@@ -157,6 +157,11 @@ impl SegmentLog {
         LogSnapshot::of(&self.core, also)
     }
 
+    /// See [`crate::internal::StoreExt::note_refusal`].
+    pub(crate) fn note_refusal(&self, needed_bytes: u64) {
+        self.core.refusals.note(needed_bytes);
+    }
+
     /// Notes that clients are being served, so that background work leaves them most of the time.
     pub(crate) fn note_clients(&self) {
         self.core.clients.note();

@@ -21,7 +21,7 @@ use super::layout::manifest_store::ManifestStore;
 use super::read::reader::Reader;
 use super::read::view::{Sealed, Shared};
 use crate::internal::pace::Pace;
-use crate::internal::space::Gauge;
+use crate::internal::space::{Gauge, Refusals};
 use drover_wire::id::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,6 +37,7 @@ pub(crate) struct Core {
     pub(crate) reader: Reader,
     pub(crate) agenda: Arc<Agenda>,
     pub(crate) holds: Arc<Holds>,
+    pub(crate) refusals: Refusals,
     pub(crate) clients: Clients,
     /// Whether an import is filling the log, which then saves memory.
     pub(crate) is_importing: AtomicBool,

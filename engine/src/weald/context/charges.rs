@@ -10,7 +10,8 @@ use crate::weald::realm::Realm;
 use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
 use crate::weald::refusal::Refusal;
-use drover_storage::internal::shares::may_take_more;
+use drover_storage::internal::shares::{may_take_more, must_leave};
+use drover_storage::internal::space::RESERVE_BYTES;
 use drover_wire::weald::error::Code;
 
 /// The refusal at a limit on bytes. A request whose `bytes` alone exceed the limit gets no retry time, since waiting does
@@ -113,6 +114,9 @@ impl Env {
             realm.allowances.disk.add(self.now.wall_ms, bytes);
             return Ok(());
         }
+
+        let needed_bytes = RESERVE_BYTES + must_leave(held_bytes).min(DISK_SHORT_BYTES);
+        self.directory.disk_room.refusals.note(needed_bytes);
         Err(self.disk_share_taken(realm))
     }
 

@@ -598,6 +598,10 @@ pub(crate) mod internal {
         /// number is not known, as for a database or a bucket.
         fn set_disk_room(&self, store_bytes: Option<u64>, object_bytes: Option<u64>);
 
+        /// If writes were refused at a workspace's share of the store's disk since the last call, returns the least free
+        /// space with which one of them would have been accepted.
+        fn take_disk_refusal(&self) -> Option<u64>;
+
         /// Sets the limits of the workspaces that have none of their own. It may be called while the shards run.
         fn set_defaults(&self, defaults: WorkspaceDefaults);
 
@@ -618,6 +622,10 @@ pub(crate) mod internal {
 
         fn set_disk_room(&self, store_bytes: Option<u64>, object_bytes: Option<u64>) {
             self.disk_room.set(store_bytes, object_bytes);
+        }
+
+        fn take_disk_refusal(&self) -> Option<u64> {
+            self.disk_room.refusals.take()
         }
 
         fn set_defaults(&self, defaults: WorkspaceDefaults) {

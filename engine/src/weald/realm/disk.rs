@@ -1,6 +1,7 @@
 //! How much more can be written to the disks that workspaces share. The engine does no I/O, so the server measures the
 //! free space, and stores the result here.
 
+use drover_storage::internal::space::Refusals;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,6 +13,8 @@ const UNKNOWN: u64 = u64::MAX;
 pub(crate) struct DiskRoom {
     store_bytes: AtomicU64,
     object_bytes: AtomicU64,
+    /// The writes that were refused at a workspace's share of the store's disk.
+    pub(crate) refusals: Refusals,
 }
 
 impl Default for DiskRoom {
@@ -19,6 +22,7 @@ impl Default for DiskRoom {
         Self {
             store_bytes: AtomicU64::new(UNKNOWN),
             object_bytes: AtomicU64::new(UNKNOWN),
+            refusals: Refusals::default(),
         }
     }
 }

@@ -275,7 +275,7 @@ impl Sealed {
     }
 
     /// Whether a compaction has replaced the segment.
-    pub(crate) fn is_replaced(&self) -> bool {
+    fn is_replaced(&self) -> bool {
         self.removed.load(Ordering::Acquire)
     }
 }

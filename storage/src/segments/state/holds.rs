@@ -1,8 +1,5 @@
-//! The segments that backups are reading. Rewriting such a *held* segment would take space and free none, so the
-//! compactor leaves it alone.
-//!
-//! A backup's data does not depend on this list. Its references to the segments keep their files, even if a compaction
-//! that had already begun replaces them.
+//! The segments that backups are reading. The files of such a *held* segment stay until those backups have ended, so a
+//! rewrite takes space at first, and frees it only then.
 
 use super::agenda::{Agenda, Waiters};
 use crate::segments::read::view::{Sealed, View};
@@ -19,6 +16,8 @@ struct Held {
     sealed: Arc<Vec<Arc<Sealed>>>,
     /// The numbers of the segments that were hot when the backup began.
     hot: Vec<u64>,
+    /// The held segments that compactions have replaced since. These references keep the files of those that were hot.
+    replaced: Mutex<Vec<Arc<Sealed>>>,
     is_ended: AtomicBool,
 }
 
@@ -31,7 +30,33 @@ impl Held {
     }
 }
 
-/// The running backups.
+/// The replaced segments that these backups keep on the disk, each once.
+fn replaced(backups: &[Arc<Held>]) -> impl Iterator<Item = Arc<Sealed>> {
+    let mut by_number = HashMap::new();
+    for held in backups {
+        for segment in lock(&held.replaced).iter() {
+            by_number.insert(segment.of.number, segment.clone());
+        }
+    }
+    by_number.into_values()
+}
+
+/// The bytes that these backups keep from being freed. `sealed` are the log's segments now.
+fn bytes_of(backups: &[Arc<Held>], sealed: &[Arc<Sealed>]) -> u64 {
+    let is_held = |segment: &&Arc<Sealed>| backups.iter().any(|held| held.contains(segment.of.number));
+    let dead = sealed
+        .iter()
+        .filter(is_held)
+        .map(|segment| segment.freeable_bytes());
+    dead.chain(replaced(backups).map(|segment| segment.of.length))
+        .sum()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The running backups, oldest first.
 pub(crate) struct Holds {
     all: Mutex<Vec<Arc<Held>>>,
     agenda: Arc<Agenda>,
@@ -50,9 +75,10 @@ impl Holds {
         let held = Arc::new(Held {
             sealed: view.sealed.clone(),
             hot: view.hot.iter().map(|hot| hot.number).collect(),
+            replaced: Mutex::default(),
             is_ended: AtomicBool::new(false),
         });
-        self.lock().push(held.clone());
+        lock(&self.all).push(held.clone());
         Hold {
             held,
             holds: self.clone(),
@@ -60,40 +86,53 @@ impl Holds {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        lock(&self.all).is_empty()
     }
 
     pub(crate) fn contains(&self, segment: &Sealed) -> bool {
-        self.lock().iter().any(|held| held.contains(segment.of.number))
+        lock(&self.all)
+            .iter()
+            .any(|held| held.contains(segment.of.number))
+    }
+
+    /// Notes that a compaction has taken these segments out of the view.
+    pub(crate) fn note_replaced(&self, segments: &[Arc<Sealed>]) {
+        for held in self.running() {
+            let own = segments.iter().filter(|segment| held.contains(segment.of.number));
+            lock(&held.replaced).extend(own.cloned());
+        }
+    }
+
+    /// The bytes of the live records that are on the disk twice, because a backup keeps their former segment.
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        replaced(&self.running())
+            .map(|segment| segment.live_bytes())
+            .sum()
     }
 
     /// The bytes that could be freed if no backup ran. `sealed` are the log's segments now.
     pub(crate) fn bytes(&self, sealed: &[Arc<Sealed>]) -> u64 {
-        // A backup begins under the view's lock, and must not wait there for this count.
-        let all = self.lock().clone();
+        bytes_of(&self.running(), sealed)
+    }
 
-        let mut by_segment = HashMap::new();
-        for held in &all {
-            for segment in sealed.iter().filter(|segment| held.contains(segment.of.number)) {
-                by_segment.insert(segment.of.number, segment.freeable_bytes());
-            }
-            for segment in held.sealed.iter().filter(|segment| segment.is_replaced()) {
-                by_segment.insert(segment.of.number, segment.of.length);
+    /// Makes backups fail, so that the others hold at most `bytes_max` together. Returns how many it has ended.
+    pub(crate) fn end_beyond(&self, bytes_max: u64, sealed: &[Arc<Sealed>]) -> usize {
+        let mut spared = Vec::new();
+        let mut ended = 0;
+        for held in self.running().iter().filter(|held| !held.is_ended.load(Relaxed)) {
+            spared.push(held.clone());
+            if bytes_of(&spared, sealed) > bytes_max {
+                spared.pop();
+                held.is_ended.store(true, Relaxed);
+                ended += 1;
             }
         }
-        by_segment.values().sum()
+        ended
     }
 
-    /// Makes all running backups fail. Returns how many were not ended yet.
-    pub(crate) fn end_all(&self) -> usize {
-        let all = self.lock();
-        all.iter()
-            .filter(|held| !held.is_ended.swap(true, Relaxed))
-            .count()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Held>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    /// A copy of the list. A backup begins under the view's lock, and must not wait there while segments are counted.
+    fn running(&self) -> Vec<Arc<Held>> {
+        lock(&self.all).clone()
     }
 }
 
@@ -112,7 +151,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.holds.lock().retain(|held| !Arc::ptr_eq(held, &self.held));
+        lock(&self.holds.all).retain(|held| !Arc::ptr_eq(held, &self.held));
         self.holds.agenda.wake(Waiters::default());
     }
 }

@@ -1,5 +1,6 @@
 //! A log that is short of disk space or memory, beside backups and damage.
 
+use super::erasure::is_on_disk;
 use super::hosting::Host;
 use super::open;
 use super::sim::Random;
@@ -47,15 +48,15 @@ fn deleted_records_are_freed_without_any_request_once_other_files_make_the_disk_
 }
 
 #[test]
-fn a_backup_is_left_alone_and_newer_segments_are_freed() {
+fn on_a_tight_disk_a_backup_is_left_alone_and_newer_segments_are_freed() {
     let mut host = mixed();
     let held = sealed_numbers(&host);
     let tenants = host.tenants.clone();
     let (backup, ()) = host.log.freeze(|| ());
+    host.leave_free(5 * RESERVE_BYTES);
     for _ in 0..6 {
         host.delete(0);
     }
-    host.leave_free(5 * RESERVE_BYTES);
 
     // This tenant writes and drops more than the disk has room for.
     for _ in 0..40 {
@@ -75,20 +76,60 @@ fn a_backup_is_left_alone_and_newer_segments_are_freed() {
 }
 
 #[test]
-fn a_backup_is_ended_only_if_what_it_holds_makes_the_log_refuse_somebody() {
-    let is_ended = |deleted_tenants: usize, free_bytes: u64| {
+fn backups_that_overlap_keep_only_what_was_deleted_while_they_ran() {
+    for (deleted_tenants, erases) in [(6, false), (1, true)] {
+        let mut host = mixed();
+        host.leave_free(100 * RESERVE_BYTES);
+        let tenants = host.tenants.clone();
+        let deleted = sample(tenants[0].stream, 2, RECORD_BYTES);
+        let (earlier, ()) = host.log.freeze(|| ());
+        for _ in 0..deleted_tenants {
+            host.delete(0);
+        }
+        if erases {
+            host.erase().expect("erases");
+        }
+        host.settle();
+
+        let (later, ()) = host.log.freeze(|| ());
+        host.check_backup(&earlier, &tenants, "earlier").expect("reads");
+        assert!(is_on_disk(&host.sim, &deleted.id.0));
+        drop(earlier);
+        until(|| !is_on_disk(&host.sim, &deleted.id.0));
+        host.check_backup(&later, &host.tenants, "later").expect("reads");
+    }
+}
+
+#[test]
+fn copies_of_held_segments_take_a_small_part_of_the_room() {
+    let mut host = mixed();
+    let _backup = host.log.freeze(|| ());
+    host.leave_free(9 * RESERVE_BYTES);
+    for _ in 0..6 {
+        host.delete(0);
+    }
+    host.settle();
+    assert!((1..=3 * SEGMENT_BYTES).contains(&host.log.core.holds.copied_bytes()));
+}
+
+#[test]
+fn a_backup_is_ended_only_for_a_refused_write_that_fits_without_it() {
+    let is_ended = |deleted_tenants: usize, free_bytes: u64, records: u64| {
         let mut host = mixed();
         let (backup, ()) = host.log.freeze(|| ());
+        host.leave_free(3 * RESERVE_BYTES);
         for _ in 0..deleted_tenants {
             host.delete(0);
         }
 
         // The first shortage ends the open segment, which changes the free space.
-        for free_bytes in [3 * RESERVE_BYTES, free_bytes] {
-            host.settle();
-            host.leave_free(free_bytes);
-            host.log.reclaim();
+        host.log.reclaim();
+        host.settle();
+        host.leave_free(free_bytes);
+        if records > 0 {
+            let _ = host.write_day(0, records);
         }
+        host.log.reclaim();
 
         let is_ended = backup.problem().is_some();
         let read = backup.index(host.tenants[0].stream, 0, 1);
@@ -96,14 +137,33 @@ fn a_backup_is_ended_only_if_what_it_holds_makes_the_log_refuse_somebody() {
         is_ended
     };
 
-    assert!(is_ended(3, RESERVE_BYTES - 1000), "everybody is refused");
+    assert!(is_ended(3, RESERVE_BYTES - 1000, 1), "the disk is full");
     assert!(
-        is_ended(3, RESERVE_BYTES + 10_000),
-        "the tenants' shares are taken"
+        is_ended(3, RESERVE_BYTES + 60_000, 40),
+        "a large batch is refused"
     );
-    assert!(!is_ended(3, 2 * RESERVE_BYTES), "nobody is refused");
-    assert!(!is_ended(0, RESERVE_BYTES - 1000), "it holds nothing deleted");
-    assert!(!is_ended(1, RESERVE_BYTES / 4), "its end would not be enough");
+    assert!(!is_ended(3, RESERVE_BYTES - 1000, 0), "nobody writes");
+    assert!(!is_ended(3, 2 * RESERVE_BYTES, 1), "nobody is refused");
+    assert!(!is_ended(0, RESERVE_BYTES - 1000, 1), "it holds nothing deleted");
+    assert!(!is_ended(1, RESERVE_BYTES / 4, 1), "its end would not be enough");
+}
+
+#[test]
+fn a_backup_that_holds_nothing_deleted_outlasts_one_that_is_ended() {
+    let mut host = mixed();
+    let (earlier, ()) = host.log.freeze(|| ());
+    host.delete(0);
+    host.erase().expect("erases");
+    let (later, ()) = host.log.freeze(|| ());
+
+    host.leave_free(RESERVE_BYTES - 1000);
+    assert!(host.write_day(0, 1).is_err());
+    host.log.reclaim();
+    assert!(earlier.problem().is_some() && later.problem().is_none());
+
+    drop(earlier);
+    host.settle();
+    host.write_day(0, 1).expect("writes");
 }
 
 #[test]
@@ -122,7 +182,8 @@ fn a_damaged_record_keeps_only_its_own_segment_from_being_freed_and_erased() {
     bytes[at + 100] ^= 1;
     host.sim.put(&path, &bytes);
 
-    // The backup makes the segments become candidates all at once.
+    // On a tight disk, the backup makes the segments become candidates all at once.
+    host.leave_free(7 * RESERVE_BYTES);
     let backup = host.log.freeze(|| ());
     for _ in 0..8 {
         host.delete(0);

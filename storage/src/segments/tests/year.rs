@@ -6,14 +6,13 @@ use super::hosting::{Host, Tenant};
 use super::sim::Random;
 use super::world::seeds;
 use crate::contract::{realm, sample, wait};
-use crate::internal::shares::may_take_more;
+use crate::internal::shares::must_leave;
 use crate::segments::backup::frozen::FrozenLog;
 use crate::segments::{ManifestStore as _, PARTITION};
 use drover_test_features::runs::{run_length, usual_or_long};
 
 /// The sizes are a thousandth of the real ones.
 const SEGMENT_BYTES: u64 = 64 << 10;
-const COMMIT_BYTES: u64 = 8 << 10;
 const RESERVE_BYTES: u64 = 256 << 10;
 const SHORT_BYTES: u64 = 1 << 20;
 const RECORD_BYTES: usize = 4000;
@@ -31,17 +30,18 @@ const ERASURE_FREE_BYTES: u64 = 2 * DAY_RECORDS_MAX * (RECORD_BYTES as u64 + REC
     + RESERVE_BYTES / 8
     + 50 * SEGMENT_OVERHEAD_BYTES;
 
-/// Whether the relay refuses a tenant that stores `usage`, on a disk with this much free space.
-fn is_refused(usage: u64, free_bytes: u64) -> bool {
-    match free_bytes.checked_sub(RESERVE_BYTES) {
-        Some(room) => free_bytes < SHORT_BYTES && !may_take_more(usage, room),
-        None => true,
-    }
+/// With this much free space, erasure has room beside any number of the year's backups.
+const AMPLE_BYTES: u64 = 1 << 30;
+
+/// The free space below which the relay refuses a tenant that stores `usage`.
+fn needed_free_bytes(usage: u64) -> u64 {
+    (RESERVE_BYTES + must_leave(usage)).min(SHORT_BYTES)
 }
 
 struct Backup {
     log: FrozenLog,
     tenants: Vec<Tenant>,
+    first_day: usize,
     last_day: usize,
 }
 
@@ -59,12 +59,16 @@ struct Tally {
     completed_backups: u64,
     ended_backups: u64,
     erased_tenants: u64,
+    erasures_beside_backups: u64,
     crashes: u64,
 }
 
 impl Tally {
     fn has_met_the_essentials(&self) -> bool {
-        self.completed_backups > 0 && self.erased_tenants > 0 && self.crashes > 0
+        self.completed_backups > 0
+            && self.erased_tenants > 0
+            && self.erasures_beside_backups > 0
+            && self.crashes > 0
     }
 }
 
@@ -74,14 +78,20 @@ struct Year {
     backups: Vec<Backup>,
     /// The names of the deleted tenants that no pass has erased yet.
     unerased: Vec<String>,
+    /// The names that a pass has erased, with its day. Only the backups that ran then may still keep them on the disk.
+    erased: Vec<(String, usize)>,
     tally: Tally,
 }
 
 impl Year {
     fn live_day(mut self, day: usize, what: &str) -> Self {
         if day.is_multiple_of(5) {
-            // The store has about 2 MiB, so the disk is between half and nine tenths full.
-            let free_bytes = RESERVE_BYTES + (100 << 10) + self.random.below(1700 << 10);
+            let free_bytes = if self.random.below(4) == 0 {
+                2 * AMPLE_BYTES
+            } else {
+                // The store has about 2 MiB, so the disk is between half and nine tenths full.
+                RESERVE_BYTES + (100 << 10) + self.random.below(1700 << 10)
+            };
             self.host.settle();
             self.host.leave_free(free_bytes);
         }
@@ -89,6 +99,7 @@ impl Year {
             self.backups.push(Backup {
                 log: self.host.log.freeze(|| ()).0,
                 tenants: self.host.tenants.clone(),
+                first_day: day,
                 last_day: day + self.random.below(3).pow(2) as usize,
             });
         }
@@ -106,20 +117,17 @@ impl Year {
         }
 
         self.host.settle();
-        self.drop_ended_backups();
         for backup in self.backups.extract_if(.., |backup| backup.last_day <= day) {
-            // The log watches the disk, so it may still end a backup while that is being read.
-            match self.host.check_backup(&backup.log, &backup.tenants, what) {
-                Ok(()) => self.tally.completed_backups += 1,
-                Err(_) if backup.is_ended() => self.tally.ended_backups += 1,
-                Err(error) => panic!("{what}: a backup cannot be read: {error}"),
-            }
+            let read = self.host.check_backup(&backup.log, &backup.tenants, what);
+            assert_eq!(read, Ok(()), "{what}");
+            self.tally.completed_backups += 1;
         }
+        self.host.settle();
 
         if self.random.below(10) == 0 {
             return self.crash_during_erasure(what);
         }
-        self.erase(what);
+        self.erase(day, what);
         self
     }
 
@@ -129,20 +137,29 @@ impl Year {
         let records = 1 + self.random.below(if tenant == 0 { DAY_RECORDS_MAX } else { 5 });
         let usage = self.host.usage(tenant);
         let attempt = |host: &mut Host| {
-            !is_refused(usage, host.free_bytes()) && host.write_day(tenant, records).is_ok()
+            if host.free_bytes() < needed_free_bytes(usage) {
+                host.log.note_refusal(needed_free_bytes(usage));
+                return false;
+            }
+            host.write_day(tenant, records).is_ok()
         };
-        if attempt(&mut self.host) {
-            return;
-        }
 
-        // As in a relay, a readiness probe asks the log for its problem, and the backups that the log has ended are
-        // dropped.
-        self.host.log.problem();
-        self.host.log.reclaim();
-        self.host.settle();
-        self.drop_ended_backups();
-        if attempt(&mut self.host) {
-            return;
+        // The write can be refused at the tenant's share and then for its size, and each refusal can end backups.
+        for _ in 0..3 + self.backups.len() {
+            assert!(
+                !self.backups.iter().any(Backup::is_ended),
+                "{what}: a backup was ended without a refusal"
+            );
+            if attempt(&mut self.host) {
+                return;
+            }
+
+            // As in a relay, a readiness probe asks the log for its problem, and the backups that the log has ended are
+            // dropped.
+            self.host.log.problem();
+            self.host.log.reclaim();
+            self.host.settle();
+            self.drop_ended_backups();
         }
 
         // The writer may have preallocated its open segment and a spare one.
@@ -155,15 +172,8 @@ impl Year {
         let wasted_bytes = self.host.used_bytes().saturating_sub(needed_bytes);
         let free_bytes = self.host.free_bytes();
         let day_bytes = records * (RECORD_BYTES as u64 + RECORD_OVERHEAD_BYTES);
-        let lacks_room = is_refused(usage, (free_bytes + wasted_bytes).saturating_sub(day_bytes));
-
-        // A day is one commit here, and can be far larger than a real one. The log does not end a backup for that.
-        let room = free_bytes.saturating_sub(RESERVE_BYTES);
-        let fits_only_real_commits = (COMMIT_BYTES..day_bytes + SEGMENT_OVERHEAD_BYTES).contains(&room);
-        let waits_for_backup =
-            !self.backups.is_empty() && fits_only_real_commits && !is_refused(usage, free_bytes);
         assert!(
-            lacks_room || waits_for_backup,
+            free_bytes + wasted_bytes < needed_free_bytes(usage) + day_bytes,
             "{what}: a tenant of {usage} bytes is refused with {free_bytes} bytes free and {wasted_bytes} wasted, \
              beside {} backups",
             self.backups.len()
@@ -177,21 +187,27 @@ impl Year {
         self.host.settle();
     }
 
-    fn erase(&mut self, what: &str) {
+    /// Runs the day's erasure, which may fail only for lack of room.
+    fn erase(&mut self, day: usize, what: &str) {
         let free_bytes = self.host.free_bytes();
+        if !self.backups.is_empty() && free_bytes < AMPLE_BYTES {
+            // The pass may wait for a backup, whose end comes only on a later day.
+            return;
+        }
         if let Err(error) = self.host.erase() {
             assert!(
-                !self.backups.is_empty() || free_bytes < ERASURE_FREE_BYTES,
-                "{what}: erasure fails without a backup, and with {free_bytes} bytes free: {error}"
+                free_bytes < ERASURE_FREE_BYTES,
+                "{what}: erasure fails with {free_bytes} bytes free: {error}"
             );
             return;
         }
-        if !self.backups.is_empty() {
-            return;
-        }
+        self.tally.erasures_beside_backups += u64::from(!self.backups.is_empty());
+        self.erased
+            .extend(self.unerased.drain(..).map(|name| (name, day)));
 
         let manifest = wait(|done| self.host.sim.load(realm(PARTITION), done)).expect("loads");
-        for name in self.unerased.drain(..) {
+        let is_kept = |erased_on: usize| self.backups.iter().any(|backup| backup.first_day <= erased_on);
+        for (name, _) in self.erased.extract_if(.., |(_, erased_on)| !is_kept(*erased_on)) {
             let is_listed = manifest.iter().any(|(key, _)| key.ends_with(name.as_bytes()));
             assert!(!is_listed, "{what}: the manifest names {name}");
             assert!(
@@ -211,10 +227,7 @@ impl Year {
         self.host.settle();
         self.tally.crashes += 1;
 
-        // The check is a backup itself, which the log could end on a full disk.
-        let capacity = self.host.sim.state().capacity.take();
         self.host.check(what);
-        self.host.sim.state().capacity = capacity;
         self
     }
 }
@@ -227,6 +240,7 @@ fn a_host_can_leave_its_store_alone_for_a_year() {
             random: Random(seed),
             backups: Vec::new(),
             unerased: Vec::new(),
+            erased: Vec::new(),
             tally: Tally::default(),
         };
         for day in 0..365 {
@@ -240,7 +254,7 @@ fn a_host_can_leave_its_store_alone_for_a_year() {
         let what = format!("seed {seed}, in the end");
         year.backups.clear();
         year.host.sim.state().capacity = None;
-        year.erase(&what);
+        year.erase(365, &what);
         year.host.check(&what);
         let tenant = &year.host.tenants[0];
         let last_dropped = sample(tenant.stream, tenant.days[0].start - 2, RECORD_BYTES);

@@ -92,6 +92,7 @@ pub(super) fn compact(
     for segment in inputs {
         segment.remove();
     }
+    core.holds.note_replaced(inputs);
     Ok(())
 }
 

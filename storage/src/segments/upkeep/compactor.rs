@@ -1,8 +1,8 @@
 //! The thread that rewrites sealed segments. Each round of its loop does at most one compaction: it frees space if it
 //! can, or else goes on with an erasure pass, or else sorts. No writer ever waits for it.
 //!
-//! It never chooses a segment that a backup holds. A backup holds all segments of its moment, so erasure and sorting wait
-//! for it to end, and only the space of newer segments is freed meanwhile.
+//! A backup holds all segments of its moment. They are rewritten only while the disk has ample room for the copies.
+//! Otherwise erasure and sorting wait for the backup to end, and only the space of newer segments is freed meanwhile.
 
 use super::candidates::{self, Inputs};
 use super::dead::Dead;
@@ -141,7 +141,7 @@ impl Compactor<'_> {
             return self.pass.is_some();
         };
 
-        if !core.holds.is_empty() {
+        if candidates::waits_for_backups(core) {
             self.pass = pass.wait_for_backups();
             return self.pass.is_none();
         }
@@ -173,7 +173,7 @@ impl Compactor<'_> {
     /// Sorts some segments. Returns whether there may be more to do.
     fn sort(&mut self) -> bool {
         let core = self.core;
-        if !self.wants_sorting || !core.holds.is_empty() {
+        if !self.wants_sorting || candidates::sorting_waits_for_backups(core) {
             return false;
         }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// How long a pass waits for a backup that has begun after it. That outlasts most increments, which would otherwise
+/// How long a pass that has begun waits for room beside a backup. That outlasts most increments, which would otherwise
 /// interrupt a long pass again and again.
 const BACKUP_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -27,10 +27,11 @@ const BACKUP_PATIENCE: Duration = Duration::from_secs(120);
 pub(crate) struct LogEraser(pub(crate) Arc<Writing>);
 
 impl LogEraser {
-    /// Removes from the files what was deleted before this call. Blocks. Fails at once while a backup runs.
+    /// Removes what was deleted before this call from all files but those that running backups keep. Blocks. Fails at
+    /// once if erasure [waits for backups](Self::waits_for_backups).
     pub(crate) fn erase(&self) -> Result<(), StoreError> {
         let writing = &*self.0;
-        if self.has_backup() {
+        if self.waits_for_backups() {
             return Err(StoreError::NotCommitted);
         }
 
@@ -63,6 +64,11 @@ impl LogEraser {
     /// Whether an export or a snapshot is reading the log.
     pub(crate) fn has_backup(&self) -> bool {
         !self.0.core.holds.is_empty()
+    }
+
+    /// Whether the disk has too little room to erase beside the running backups.
+    pub(crate) fn waits_for_backups(&self) -> bool {
+        candidates::waits_for_backups(&self.0.core)
     }
 
     /// The pace for background work that is not urgent.
@@ -117,7 +123,7 @@ impl Pass {
         }
     }
 
-    /// Notes that a backup is running. Returns the pass, unless it has waited too long.
+    /// Notes that a backup is in the way. Returns the pass, unless it has waited too long.
     pub(super) fn wait_for_backups(mut self) -> Option<Self> {
         let waits_since = *self.waits_since.get_or_insert_with(Instant::now);
         (waits_since.elapsed() < BACKUP_PATIENCE).then_some(self)

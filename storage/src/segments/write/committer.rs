@@ -144,6 +144,9 @@ impl Committer {
         } in requests
         {
             let is_refused = gauge.is_full() && !batch.appends.is_empty();
+            if is_refused {
+                self.note_refusal(gauge, Purpose::Records, COMMIT_OVERHEAD + bytes);
+            }
             if is_refused || self.writing.health.has_failed() || bytes > BATCH_BYTES_MAX {
                 refuse(done);
                 continue;
@@ -175,6 +178,18 @@ impl Committer {
         }
     }
 
+    /// Tells the compactor how much free space a refused commit of `bytes` needs, if it lacks that.
+    fn note_refusal(&self, gauge: Gauge, purpose: Purpose, bytes: usize) {
+        // The commit may have to begin a new segment.
+        let bytes = (SEGMENT_HEAD + bytes) as u64;
+        if !gauge.allows(purpose, bytes) {
+            self.writing
+                .core
+                .refusals
+                .note(gauge.floor(purpose).saturating_add(bytes));
+        }
+    }
+
     /// Whether this writer has been asked to end its open segment, so that it can be sealed and rewritten.
     fn is_end_requested(&self) -> bool {
         let through = self.writing.writers[self.writer]
@@ -203,9 +218,11 @@ impl Committer {
         // Nothing is written while the log's folder is moved or replaced. On a disk that is full for records, deletions
         // are checked against their own, smaller reserve.
         if !writing.core.files.disk.is_in_place() || !gauge.allows(purpose, 0) {
+            self.note_refusal(gauge, purpose, bytes);
             return Err(StoreError::NotCommitted);
         }
         if let Err(error) = self.make_room(bytes as u64, purpose) {
+            self.note_refusal(writing.core.gauge(), purpose, bytes);
             writing.note_write_failure(&error);
             return Err(StoreError::NotCommitted);
         }
