@@ -15,5 +15,6 @@ mod ledger;
 mod machine;
 mod shares;
 mod skald;
+mod starts;
 mod sync;
 mod threads;

@@ -4,7 +4,6 @@ use crate::{assert_ends, certificate, tls_settings, until};
 use drover_test_support::relay::{Relay, banner};
 use rustix::process::Signal;
 use std::fs;
-use std::net::TcpListener;
 
 #[test]
 fn a_missing_or_replaced_blob_folder_is_noticed() {
@@ -43,25 +42,6 @@ fn migrate_verify_and_repair_in_the_wrong_folder_say_so() {
             "its store is not the one in",
         );
     }
-}
-
-/// A script that waits for the port and then runs a command must find the new key. A busy port stops the start at the
-/// moment when the relay would begin to listen.
-#[test]
-fn the_operator_key_is_renewed_before_the_port_is_bound() {
-    let mut relay = Relay::start(&[]);
-    let key = relay.data.path().join("operator.key");
-    let former_key = fs::read(&key).unwrap();
-    relay.kill();
-
-    let busy = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = busy.local_addr().unwrap().to_string();
-    assert_ends(
-        relay.prepare(&["serve"]).env("WEALD_RELAY_LISTEN", &address),
-        69,
-        &address,
-    );
-    assert_ne!(fs::read(&key).unwrap(), former_key);
 }
 
 #[test]
