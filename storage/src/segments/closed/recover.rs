@@ -61,6 +61,11 @@ impl Scanned {
         let disk = &*files.disk;
         let folder = &*files.folder;
 
+        // These are partly written index files. They go first, because rebuilding an index uses the same name.
+        for path in &self.leftovers {
+            disk.remove(path).map_err(|e| io_error(path, e))?;
+        }
+
         let mut sealed = Vec::with_capacity(self.sealed.len());
         let catalog = Catalog::default();
         for listed in std::mem::take(&mut self.sealed) {
@@ -105,10 +110,6 @@ impl Scanned {
             // lies beyond all of them.
             self.first_seq = manifest::beyond(self.first_seq, SystemTime::now());
             self.change.resume_at(self.first_seq);
-        }
-        // These are partly written index files.
-        for path in &self.leftovers {
-            disk.remove(path).map_err(|e| io_error(path, e))?;
         }
 
         disk.sync_folder(folder).map_err(|e| io_error(folder, e))?;

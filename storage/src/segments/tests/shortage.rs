@@ -203,6 +203,20 @@ fn a_damaged_record_keeps_only_its_own_segment_from_being_freed_and_erased() {
 }
 
 #[test]
+fn a_start_rebuilds_an_index_whose_last_rebuilding_was_interrupted() {
+    let host = mixed();
+    let files = host.log.core.files.clone();
+    let index = files.index_path(sealed_numbers(&host)[0]);
+    files
+        .disk
+        .rename(&index, &index.with_extension("idx.new"))
+        .expect("renames");
+    files.disk.sync_folder(&files.folder).expect("syncs");
+
+    host.crashed(&mut Random(1)).check("after the start");
+}
+
+#[test]
 fn a_writer_takes_at_most_twice_what_it_has_written_and_zeros_only_for_small_commits() {
     const SEGMENT_BYTES: u64 = 4 << 20;
     let written_percent = |record_bytes: usize, commits: usize| {
