@@ -268,10 +268,12 @@ fn begin_creation(folder: &Path, purpose: &str) -> Result<(), OpenError> {
     let creating = folder.join(CREATING);
     match fs::read(&creating) {
         Ok(begun) if begun == COPY.as_bytes() && purpose != COPY => {
-            return Err(unusable(
-                folder,
-                "this copy was interrupted before it was complete: make it again, or remove it",
-            ));
+            let remedy = if exists(&folder.join(super::replace::STAGED))? {
+                "an import was interrupted while it replaced this store: run drover import --replace again"
+            } else {
+                "this copy was interrupted before it was complete: make it again, or remove it"
+            };
+            return Err(unusable(folder, remedy));
         }
         Ok(_) => {
             // Creation never finished, so nothing here was ever acknowledged.

@@ -51,8 +51,13 @@ impl Embedded {
             format::finish(folder, &new.format)
         });
 
-        // The staging folder is removed after a failure too.
-        swapped.and(format::remove_folder(&staged))
+        // The new store is removed after a failure too. In a folder that is left unfinished, its empty subfolder stays, so
+        // that a start can name the import as the cause.
+        let removed = format::remove_folder(&staged);
+        if swapped.is_err() && format::is_unfinished(folder).unwrap_or(false) {
+            let _ = fs::create_dir(&staged);
+        }
+        swapped.and(removed)
     }
 
     /// Creates an empty store in `staged`, with the format version of the store in `folder`. After a restore, an

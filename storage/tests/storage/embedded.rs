@@ -251,6 +251,24 @@ fn an_interrupted_copy_is_refused() {
 }
 
 #[test]
+fn an_import_that_ends_during_its_swap_is_named_and_can_be_repeated() {
+    let folder = tempfile::tempdir().expect("temporary folder");
+    drop(Embedded::open(folder.path()).expect("opens"));
+
+    // A file in the place of the log stops the swap after the control store.
+    let log = folder.path().join("log");
+    fs::remove_dir_all(&log).expect("removable");
+    fs::write(&log, "").expect("writable");
+    assert!(Embedded::replace(folder.path(), |_| Ok(0)).is_err());
+    let (_, reason) = unusable(folder.path());
+    assert!(reason.contains("import --replace"), "{reason}");
+
+    fs::remove_file(&log).expect("removable");
+    Embedded::replace(folder.path(), |_| Ok(0)).expect("replaces");
+    Embedded::open(folder.path()).expect("opens");
+}
+
+#[test]
 fn a_store_is_not_created_inside_another() {
     let folder = tempfile::tempdir().expect("temporary folder");
     let store = Embedded::open(folder.path()).expect("opens");
