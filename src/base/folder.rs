@@ -37,8 +37,14 @@ pub(crate) fn probe_folder(folder: &Path) -> std::io::Result<()> {
     // The file's name is random instead of being made from the process id, because nodes in different containers may
     // share the folder and have the same process id.
     let file = folder.join(format!(".drover-probe-{:x}", u64::from_le_bytes(super::random())));
-    std::fs::write(&file, b"probe")?;
-    std::fs::remove_file(&file)
+    let written = std::fs::write(&file, b"probe");
+    // A full disk leaves an empty file.
+    written.and(std::fs::remove_file(&file))
+}
+
+/// Whether a write has failed for lack of space.
+pub(crate) fn is_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// The warning to give if `copy` (a snapshot, a repaired store or an archive) is on tmpfs or a container's overlay.

@@ -2,6 +2,7 @@
 //! only by the relay's user. It lets anyone who can read the data folder manage the running relay without the operator
 //! token. Merely reaching the private listener is not enough.
 
+use crate::base::folder::is_full;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -24,7 +25,7 @@ pub(crate) struct Held {
 }
 
 /// Returns the operator key, and holds a shared lock on its file. The key is generated anew, unless another running
-/// relay holds the current one.
+/// relay holds the current one, or the disk is full.
 ///
 /// # Errors
 /// If the folder is not writable, or the system's random number generator fails.
@@ -34,7 +35,11 @@ pub(crate) fn hold(data_dir: &Path) -> io::Result<Held> {
     let key = if is_shared {
         read(data_dir)?
     } else {
-        renew(data_dir)?
+        renew(data_dir).or_else(|error| match read(data_dir) {
+            // A relay serves reads on a full disk, so the last start's key has to do. A crash may have left it incomplete.
+            Ok(key) if is_full(&error) && blake3::Hash::from_hex(&key).is_ok() => Ok(key),
+            _ => Err(error),
+        })?
     };
     let file = File::open(path(data_dir))?;
     // Not every file system supports locks, so a failure to lock is ignored.

@@ -17,7 +17,7 @@ use crate::base::config::sections::connections;
 use crate::base::config::{Config, HostPort, Key, Role, Storage};
 use crate::base::database;
 use crate::base::failure::Failure;
-use crate::base::folder::{make_private, probe_folder};
+use crate::base::folder::{is_full, make_private, probe_folder};
 use crate::base::http::listener::{self, listen_http};
 use crate::base::limits;
 use crate::base::logging::{self, Safe};
@@ -509,6 +509,10 @@ fn prepare_blob_folder(config: &Config) -> Result<(), Failure> {
         make_private(Key::DataDir, &folder)?;
     }
     let probed = probe_folder(&folder);
+    // A full disk still serves downloads, and the readiness check reports it.
+    if probed.as_ref().is_err_and(is_full) {
+        return Ok(());
+    }
     probed.map_err(|error| {
         Failure::unavailable(format!(
             "the blob folder {} can't be written: {error}{}",

@@ -335,6 +335,31 @@ async fn a_full_file_system_is_backpressure_and_heals() {
     drop((relay, mounted));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
+async fn a_restart_without_a_free_byte_serves_reads_and_commands() {
+    for stop in [Relay::stop, Relay::kill] {
+        let mounted = Mounted::tmpfs("300m");
+        let mut settings = OPEN_BUDGETS.to_vec();
+        settings.push(("DROVER_DATA_DIR", mounted.place.path().to_str().unwrap()));
+        let mut relay = Relay::start(&settings);
+        let mut ledger = Ledger::open(&relay).await;
+        assert_eq!(ledger.send(&relay, 1_000).await, Fate::Acknowledged);
+        stop(&mut relay);
+
+        let mut filler = tempfile::tempfile_in(mounted.place.path()).unwrap();
+        std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
+        relay.restart();
+        assert!(relay.command(&["workspace", "list"]).contains("relay.example"));
+        lasts_and_heals(&mut relay, &mut ledger, |_| drop(filler)).await;
+
+        let blobs = std::fs::read_dir(mounted.place.path().join("blobs")).unwrap();
+        let is_probe = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().contains("probe");
+        relay.stop();
+        assert!(!blobs.flatten().any(is_probe));
+    }
+}
+
 /// The first start finds no room for a workspace: its invite is printed once there is, by the same process.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the right to mount"]

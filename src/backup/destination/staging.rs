@@ -8,7 +8,7 @@ use crate::backup::format::manifest::Label;
 use crate::backup::format::reader;
 use crate::base::failure::{Failure, Kind};
 use crate::base::file_user::give_to_folder_owner;
-use crate::base::folder::warning_if_temporary;
+use crate::base::folder::{is_full, warning_if_temporary};
 use drover_backends::internal::BucketExt as _;
 use drover_storage::folder::sync_if_supported;
 use rustix::fs::{CWD, OFlags, RenameFlags};
@@ -31,7 +31,7 @@ pub(crate) enum ExportFailure {
 impl ExportFailure {
     /// The failure for an error in writing the file that becomes `to`.
     pub(crate) fn new(to: &Location, error: &io::Error) -> Self {
-        let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        let is_full = is_full(error);
         let message = match to {
             Location::S3 { .. } if is_full => {
                 format!("cannot write {to}: {error}. It is staged in TMPDIR, which needs room for it")
