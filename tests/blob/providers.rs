@@ -247,7 +247,11 @@ async fn a_refusal_is_explained_in_the_log_the_readiness_report_and_commands() {
     let double = Double::start(Provider::Aws);
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls =
+        rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider covers the default versions")
+            .with_no_client_auth();
     let tls = tls
         .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();

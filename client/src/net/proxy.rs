@@ -54,7 +54,9 @@ impl Proxy {
         let builder = || Matcher::builder().https(url.trim());
         // `Matcher` reports no parse errors. To see what it made of the URL, one without exemptions is asked for the
         // proxy of an arbitrary host.
-        let proxy = builder().build().intercept(&Uri::from_static("https://any/"));
+        let proxy = builder()
+            .build_lossy()
+            .intercept(&Uri::from_static("https://any/"));
         let is_usable = proxy.is_some_and(|proxy| {
             // If the password contains an unescaped character such as `/`, a part of the credentials is parsed as the
             // proxy's host name. To catch that, the URL must have one `@` if credentials were found, and none otherwise.
@@ -65,7 +67,7 @@ impl Proxy {
             return Err(UnusableProxy);
         }
 
-        let matcher = builder().no(exempt).build();
+        let matcher = builder().no(exempt).build_lossy();
         Ok(Some(Self(Arc::new(matcher))))
     }
 

@@ -51,9 +51,12 @@ fn packet(from: &UdpSocket, data: &[u8]) -> Packet {
 
 /// The first datagram of a new client.
 fn opening() -> Vec<u8> {
-    let mut tls = rustls::ClientConfig::builder()
-        .with_root_certificates(rustls::RootCertStore::empty())
-        .with_no_client_auth();
+    let mut tls =
+        rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider covers the default versions")
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
     tls.alpn_protocols = vec![Application::weald().alpn.to_vec()];
     let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
 

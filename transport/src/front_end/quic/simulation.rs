@@ -48,15 +48,22 @@ static IDENTITY: LazyLock<(CertificateDer<'static>, PrivateKeyDer<'static>)> = L
 static TLS: LazyLock<(rustls::ServerConfig, rustls::ClientConfig)> = LazyLock::new(|| {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(IDENTITY.0.clone()).expect("a root");
-    let mut client = rustls::ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut client =
+        rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider covers the default versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
     client.resumption = rustls::client::Resumption::disabled();
     (server_tls(vec![IDENTITY.0.clone()]), client)
 });
 
 fn server_tls(chain: Vec<CertificateDer<'static>>) -> rustls::ServerConfig {
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config =
+        rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider covers the default versions")
+            .with_no_client_auth();
     config
         .with_single_cert(chain, IDENTITY.1.clone_key())
         .expect("a matching key")
