@@ -98,12 +98,16 @@ fn answered(items: &[Item], incoming: &[Range]) {
     }
 
     // A piece at a time, with no more than can be sent, it is the same answer.
+    let mut at_once = recon::answer(items, incoming.to_vec(), sent);
+    at_once.reopen(sent);
     let mut pieces = Answering::new(items, incoming.to_vec(), sent);
     while !pieces.step(items, 1 + items.len() % 50) {}
     let mut pieces = pieces.finish();
     pieces.reopen(sent);
+    assert_eq!(pieces.ranges, at_once.ranges);
+    pieces.owed.sort_unstable();
+    answer.owed.sort_unstable();
     assert_eq!(pieces.owed, answer.owed[..sent]);
-    assert_eq!(pieces.ranges, answer.ranges);
 
     let step = allocation::within("a step", most, || client_step(items, incoming));
     assert!(step.want.is_sorted_by(|a, b| a < b) && step.send.is_sorted_by(|a, b| a < b));
@@ -112,16 +116,19 @@ fn answered(items: &[Item], incoming: &[Range]) {
     }
 }
 
-/// It fits a frame, decodes, and keeps the peer's bounds.
+/// It fits a frame, decodes, and keeps the peer's bounds, except within a skip.
 fn check_message(ranges: &[Range], incoming: &[Range]) {
     let message = encoded(ranges);
     assert!(ranges.len() <= RANGES_MAX && message.len() + 64 <= FRAME_BYTES_MAX);
     assert_eq!(decode(&message).as_deref(), Ok(ranges));
-    let kept = |range: &Range| ranges.iter().any(|answer| answer.upper == range.upper);
+    let kept = |range: &Range| {
+        let around = ranges.iter().find(|answer| answer.upper >= range.upper);
+        around.is_some_and(|answer| answer.upper == range.upper || answer.mode == Mode::Skip)
+    };
     assert!(incoming.iter().all(kept), "a bound is lost");
 }
 
-/// The list of the map form: every range that differs is answered, and no other.
+/// Checks that a RECON in the map form answers exactly the ranges that differ.
 fn list_answered(items: &[Item], incoming: &[Range]) {
     let mut lower = 0;
     let mut spans = Vec::new();
@@ -161,11 +168,12 @@ fn list_answered(items: &[Item], incoming: &[Range]) {
 
     // A piece at a time, with no more than can be sent, it is the same answer.
     let sent = answer.owed.len() / 2;
-    let mut pieces = ListAnswering::new(items, spans, sent);
+    let mut pieces = ListAnswering::new(items, spans.clone(), sent);
     while !pieces.step(items, 1 + items.len() % 50) {}
     let pieces = pieces.finish();
-    assert_eq!(pieces.owed, answer.owed[..sent]);
-    assert_eq!(pieces.spans, answer.spans);
+    assert!(pieces.owed.len() <= sent && pieces.spans.len() <= RANGES_MAX);
+    assert!(pieces.spans.iter().all(|span| span.lower < span.upper) && pieces.spans.windows(2).all(ascend));
+    assert_eq!(pieces, answer_list(items, spans, sent));
 }
 
 /// A payload.

@@ -206,6 +206,33 @@ fn a_list_in_pieces_has_the_same_answer() {
     }
 }
 
+/// A client that lacks the end of a log gets a full round each time, and sends only a few ranges. One that has a few items
+/// everywhere fills the answer's places, and must still come to an end.
+#[test]
+fn long_gaps_are_closed() {
+    const SENDS: usize = 255;
+    let relay = items(1..=70_000);
+    let catch_up = |mut client: BTreeSet<Item>| {
+        let mut asked = whole(ZERO);
+        let mut spans = 0;
+        for _ in 0..2 * relay.len() / SENDS {
+            let answer = drover_wire::weald::map::answer_list(&relay, asked, SENDS);
+            client.extend(answer.owed);
+            spans += answer.spans.len();
+            asked = answer.spans;
+            asked.retain_mut(|span| {
+                let own = fingerprint(&within(&client, span));
+                std::mem::replace(&mut span.fingerprint, own) != own
+            });
+        }
+        assert!(asked.is_empty() && client.len() == relay.len());
+        spans
+    };
+
+    assert!(catch_up(relay[..1000].iter().copied().collect()) < 4000);
+    catch_up(relay.iter().step_by(16).copied().collect());
+}
+
 /// Items are added and removed between steps. The answer still covers each requested range, and ignores later items.
 #[test]
 fn items_may_come_and_go_between_pieces_of_a_list() {

@@ -54,6 +54,8 @@ fn answer(items: &[Item], incoming: &[Range]) -> Response {
 
 struct Exchange {
     rounds: usize,
+    /// The length of both sides' payloads.
+    bytes: usize,
     pushed: Vec<Item>,
     sent: Vec<Item>,
 }
@@ -67,6 +69,7 @@ fn exchange(
 ) -> Exchange {
     let mut log = Exchange {
         rounds: 0,
+        bytes: 0,
         pushed: Vec::new(),
         sent: Vec::new(),
     };
@@ -82,6 +85,7 @@ fn exchange(
         let mut reply = recon::answer(&items, incoming, queue);
         assert!(reply.owed.is_sorted_by_key(item_id));
         reply.reopen(queue);
+        log.bytes += payload(&message).len() + payload(&reply.ranges).len();
         for &push in &reply.owed {
             assert!(client.insert(push), "pushed twice");
             log.pushed.push(push);
@@ -592,6 +596,18 @@ fn a_span_with_unsent_items_is_never_skipped() {
     );
 }
 
+/// The longer gap settles more ranges than a message has places.
+#[test]
+fn the_bytes_of_catching_up_grow_in_step_with_the_gap() {
+    for gap in [3_000, 40_000] {
+        let relay =
+            Vec::from_iter((1..=1_000 + gap as u64).map(|seq| item(seq, &Hash::of(&[&seq.to_be_bytes()]))));
+        let log = converges(&relay[..1_000], &relay, 255);
+        assert!(log.rounds <= gap / 255 + 5, "{} rounds for {gap}", log.rounds);
+        assert!(log.bytes <= 25 * gap, "{} bytes for {gap}", log.bytes);
+    }
+}
+
 /// Steps of any size give the same answer as a single step, and items beyond the push limit are not collected.
 #[test]
 fn an_answer_in_pieces_is_the_same_answer() {
@@ -620,17 +636,17 @@ fn an_answer_in_pieces_is_the_same_answer() {
     let whole = answer(&relay, &incoming);
     assert_eq!(whole.ranges.len(), 5 + 8 + 8 + 1);
     for sends in [0, 1, 7, 255, whole.owed.len(), ALL] {
-        let mut cut = answer(&relay, &incoming);
+        let mut lowest = whole.owed.clone();
+        lowest.sort_unstable();
+        lowest.truncate(sends);
+        lowest.sort_unstable_by_key(item_id);
+        let mut cut = recon::answer(&relay, incoming.to_vec(), sends);
         cut.reopen(sends);
         for size in [1, 9, 100, 1_999, ALL] {
             let mut pieces = Answering::new(&relay, incoming.to_vec(), sends);
             while !pieces.step(&relay, size) {}
             let mut pieces = pieces.finish();
-            assert_eq!(
-                pieces.owed,
-                whole.owed[..sends.min(whole.owed.len())],
-                "{sends} in {size}"
-            );
+            assert_eq!(pieces.owed, lowest, "{sends} in {size}");
             pieces.reopen(sends);
             assert_eq!(pieces.ranges, cut.ranges, "{sends} in {size}");
         }

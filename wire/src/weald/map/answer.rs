@@ -2,7 +2,7 @@
 
 use super::Span;
 use crate::weald::recon::{
-    IDLIST_ITEMS, Item, Items, RANGES_MAX, SPLIT_FACTOR, ScanBudget, bucket_bounds, copy, item_seq,
+    self, IDLIST_ITEMS, Item, Items, RANGES_MAX, SPLIT_FACTOR, ScanBudget, bucket_bounds, copy, item_seq,
 };
 
 /// The relay's answer to a RECON that carries a list of fingerprints. It has the list to send back, and the items to
@@ -25,6 +25,9 @@ pub struct ListAnswer {
 /// show which of them the peer lacks. It does the same for a longer range whose items all share one sequence number,
 /// because no split can separate them. The items to push are ordered by sequence number, not id, so that ranges
 /// complete one by one when not all can be pushed.
+///
+/// Two more rules close long gaps. Of a range in which the peer has nothing, and which is too long to be pushed whole, the
+/// first items are pushed at once. And a range for whose parts the answer has no room is pushed if it fits.
 pub fn answer_list(items: &[Item], incoming: Vec<Span>, sends: usize) -> ListAnswer {
     let mut answering = ListAnswering::new(items, incoming, sends);
     while !answering.step(items, usize::MAX) {}
@@ -120,26 +123,43 @@ impl ListAnswering {
             }
             Stage::Differ => {
                 let mine = self.scan.positions(items, lower..upper);
-                // Unlike the array form, the map form cannot list ids, so all the items of a short range are pushed.
-                // The same goes for items that share one sequence number, which cannot be split.
-                if mine.len() <= IDLIST_ITEMS || items.seq(mine.start) == items.seq(mine.end - 1) {
-                    let pushes_max = self.sends;
-                    let pushes_left = pushes_max - self.answer.owed.len();
-                    let count = mine.len().min(pushes_left);
-                    let owed = copy(items, mine.start..mine.start + count)?;
-                    self.answer.owed.extend(owed);
-                }
+                let pushes_left = self.sends - self.answer.owed.len();
 
-                // The range is returned even if its items are pushed, so that the client compares it again and asks for
-                // any items that did not fit.
-                //
                 // The answer may have at most `RANGES_MAX` spans. Split this range into so few parts that each of the
                 // remaining incoming ranges can still have one.
                 let ranges_left = self.incoming.len() - self.place - 1;
                 let parts = RANGES_MAX
                     .saturating_sub(self.answer.spans.len() + ranges_left)
                     .clamp(1, SPLIT_FACTOR);
-                Stage::Split([vec![lower], bucket_bounds(items, mine, parts, upper)].concat())
+
+                // Unlike the array form, the map form cannot list ids, so all the items of a short range are pushed.
+                // The same goes for a range that cannot be split.
+                let is_short = mine.len() <= IDLIST_ITEMS;
+                let fits = mine.len() <= pushes_left;
+                let is_long_gap = !is_short && !fits && fingerprint == recon::fingerprint(&[]);
+                if is_short
+                    || is_long_gap
+                    || (parts == 1 && fits)
+                    || items.seq(mine.start) == items.seq(mine.end - 1)
+                {
+                    let owed = copy(items, mine.start..mine.start + mine.len().min(pushes_left))?;
+                    self.answer.owed.extend(owed);
+                }
+
+                // The range is returned even if its items are pushed, so that the client compares it again and asks for
+                // any items that did not fit.
+                let mut bounds = vec![lower];
+                if is_long_gap {
+                    // Further parts would only travel to and fro until their turn comes.
+                    let first_unsent = items.seq(mine.start + pushes_left);
+                    if parts > 1 && first_unsent > items.seq(mine.start) {
+                        bounds.push(first_unsent);
+                    }
+                    bounds.push(upper);
+                } else {
+                    bounds.extend(bucket_bounds(items, mine, parts, upper));
+                }
+                Stage::Split(bounds)
             }
             Stage::Split(bounds) => {
                 while let [lower, upper, ..] = bounds[..] {

@@ -1,9 +1,14 @@
 //! Builds the relay's answer in bounded steps, since one message may cover every item of a long log
 //! (docs/protocol/recon.md).
 
-use super::{Item, Mode, Range, Reply, item_id, item_seq};
+use super::{Item, Mode, RANGES_MAX, Range, Reply, item_id, item_seq};
 use super::{Items, ScanBudget};
 use crate::id::Hash;
+
+/// An answer that leaves items unsent and has more ranges than this merges adjacent skips. Settled ranges would otherwise
+/// take all places of a long exchange, and no range could be split any more. Shorter answers keep the peer's bounds, as
+/// those of deployed relays do.
+const UNMERGED_RANGES_MAX: usize = RANGES_MAX / 2;
 
 /// The relay's answer to one message: the ranges to send back, and the items owed to the peer (those it lacks).
 #[derive(Debug, Default)]
@@ -11,8 +16,8 @@ pub struct Response {
     /// The ranges to send back: one for each range of the peer's message, or several where the relay has split that
     /// range.
     pub ranges: Vec<Range>,
-    /// The items that the peer lacks and that the relay is to push, in ascending id order. There are at most as many as
-    /// the `sends` argument of [`answer`] allows.
+    /// The items that the peer lacks and that the relay is to push, in ascending id order. If it lacks more than the
+    /// `sends` argument of [`answer`] allows, these are the ones with the lowest sequence numbers.
     pub owed: Vec<Item>,
     /// The ranges of the peer's message in which the peer lacks items, ascending. [`Self::reopen`] uses them.
     open: Vec<OwingRange>,
@@ -22,11 +27,8 @@ pub struct Response {
 #[derive(Debug)]
 struct OwingRange {
     upper: u64,
-    /// One incoming range may be answered with several ranges. This is the index of the last of them in
-    /// `Response::ranges`.
-    range: usize,
-    /// The fingerprint of the relay's items in `Response::ranges[range]`. [`Response::reopen`] puts it there if the
-    /// client has to ask again.
+    /// One incoming range may be answered with several ranges. This is the fingerprint of the relay's items in the last
+    /// of them. [`Response::reopen`] puts it there if the client has to ask again.
     own: Hash,
     /// Whether the peer lacks items in this range that are not pushed in this round.
     is_truncated: bool,
@@ -35,13 +37,28 @@ struct OwingRange {
 impl Response {
     /// Adjusts the answer when only the first `sent` items of `owed` can be pushed. The peer will then still lack items
     /// in some of the ranges that it asked about. Each such range was answered with one or more ranges, and the last of
-    /// these is set to the relay's fingerprint, so that the client sees a difference and asks again.
+    /// these is set to the relay's fingerprint, so that the client sees a difference and asks again. If such an answer has
+    /// more than 512 ranges, adjacent skips are merged.
     pub fn reopen(&mut self, sent: usize) {
         for item in self.owed.get(sent..).unwrap_or_default() {
             mark_truncated(&mut self.open, item);
         }
+
+        let mut is_truncated = false;
         for span in self.open.iter().filter(|span| span.is_truncated) {
-            self.ranges[span.range].mode = Mode::Fingerprint(span.own);
+            let place = self.ranges.partition_point(|range| range.upper < span.upper);
+            self.ranges[place].mode = Mode::Fingerprint(span.own);
+            is_truncated = true;
+        }
+
+        if is_truncated && self.ranges.len() > UNMERGED_RANGES_MAX {
+            self.ranges.dedup_by(|next, previous| {
+                let merges = previous.mode == Mode::Skip && next.mode == Mode::Skip;
+                if merges {
+                    previous.upper = next.upper;
+                }
+                merges
+            });
         }
     }
 }
@@ -56,7 +73,7 @@ fn mark_truncated(open: &mut [OwingRange], item: &Item) {
 }
 
 /// Answers `incoming`, as returned by [`decode`](super::decode), for a relay that holds `items` and can push at most
-/// `sends` of them. Hashes each item at most twice and returns at most [`RANGES_MAX`](super::RANGES_MAX) ranges.
+/// `sends` of them. Hashes each item at most twice and returns at most [`RANGES_MAX`] ranges.
 pub fn answer(items: &[Item], incoming: Vec<Range>, sends: usize) -> Response {
     let mut answering = Answering::new(items, incoming, sends);
     while !answering.step(items, usize::MAX) {}
@@ -173,7 +190,13 @@ impl Answering {
                 } else {
                     &[]
                 };
-                self.scan.visit(items, lower..upper, |run| {
+                // An empty list lacks every item, so only those have to be read that can still be pushed, and one more.
+                let mut end = upper;
+                if theirs.is_empty() {
+                    let beyond = self.scan.positions(items, lower..upper).nth(self.missing.sends);
+                    end = beyond.map_or(upper, |at| items.seq(at) + 1);
+                }
+                self.scan.visit(items, lower..end, |run| {
                     for item in run {
                         match theirs.binary_search(&item_id(item)) {
                             Ok(place) => held[place] = true,
@@ -223,8 +246,8 @@ impl Answering {
                 Stage::Done(Some(own))
             }
             Stage::Done(own) => {
-                // If the peer lacks items in this range, record the relay's fingerprint and its index in the reply.
-                // If some of them cannot be pushed, `Response::reopen` puts it there, so that the peer asks again.
+                // If the peer lacks items in this range, record the relay's fingerprint. If some of them cannot be
+                // pushed, `Response::reopen` puts it into the reply, so that the peer asks again.
                 if self.has_missing
                     && let Some(span) = self.missing.open.last_mut()
                 {
@@ -232,7 +255,6 @@ impl Answering {
                         Some(own) => own,
                         None => self.scan.fingerprint(items, lower..upper)?,
                     };
-                    span.range = self.reply.ranges.len() - 1;
                 }
 
                 self.has_missing = false;
@@ -246,7 +268,6 @@ impl Answering {
     /// Returns the answer. Call it after [`step`](Self::step) has returned `true`.
     pub fn finish(self) -> Response {
         let mut missing = self.missing;
-        missing.trim();
         missing.items.sort_unstable_by_key(item_id);
         Response {
             ranges: self.reply.ranges,
@@ -257,57 +278,34 @@ impl Answering {
 }
 
 /// Collects the items that the peer lacks, in bounded memory. At most `sends` items can be pushed, so only that many
-/// are kept: those with the smallest ids.
+/// are kept: those with the lowest sequence numbers. Ranges then settle one by one. With items from all over a gap, the
+/// peer would have to list all that it has received in every round.
 #[derive(Debug, Default)]
 struct Missing {
     /// The most items that the relay may push to the peer in this round.
     sends: usize,
-    /// The candidates for being pushed, in no order. When the list has grown to twice `sends` items, it is trimmed to
-    /// the `sends` items with the smallest ids.
+    /// The items to push, ascending.
     items: Vec<Item>,
-    /// The largest id that remained when `items` was last trimmed. An item with a larger id will not be pushed, because
-    /// enough items with smaller ids are known.
-    last: Option<Hash>,
     open: Vec<OwingRange>,
 }
 
 impl Missing {
     /// Records that the peer lacks items in the range that ends at `upper`. Items added from now on belong to it. Its
-    /// `range` and `own` are filled in once it is answered.
+    /// `own` is filled in once it is answered.
     fn begin_range(&mut self, upper: u64) {
         self.open.push(OwingRange {
             upper,
-            range: 0,
             own: Hash([0; 32]),
             is_truncated: false,
         });
     }
 
-    /// Adds an item that the peer lacks. If enough items with smaller ids are known to fill this round's pushes, this
-    /// one is dropped, and its range is marked as truncated.
+    /// Adds the next item that the peer lacks, or marks its range as truncated if this round's pushes are taken.
     fn add(&mut self, item: &Item) {
-        if self.sends == 0 || self.last.is_some_and(|last| last < item_id(item)) {
-            mark_truncated(&mut self.open, item);
-            return;
-        }
-
-        self.items.push(*item);
-        if self.items.len() / 2 >= self.sends {
-            self.trim();
-        }
-    }
-
-    /// Keeps the `sends` candidates with the smallest ids, and marks the ranges of the others as truncated.
-    fn trim(&mut self) {
-        let Some(last) = self.sends.checked_sub(1) else {
-            return;
-        };
-        if self.items.len() > self.sends {
-            let (_, item, _) = self.items.select_nth_unstable_by_key(last, item_id);
-            self.last = Some(item_id(item));
-            for item in self.items.drain(self.sends..) {
-                mark_truncated(&mut self.open, &item);
-            }
+        if self.items.len() < self.sends {
+            self.items.push(*item);
+        } else if let Some(span) = self.open.last_mut() {
+            span.is_truncated = true;
         }
     }
 }
