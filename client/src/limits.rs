@@ -55,7 +55,8 @@ pub const COMMANDS_MAX: usize = 64;
 /// The most requests other than writes that a client queues for sending. The same limit applies to its unsent LIVE
 /// frames.
 pub const REQUESTS_MAX: usize = 64;
-/// The most rounds of one reconciliation. After that, the client reads the group's log from the start with SUB instead.
+/// The most rounds in a row in which a reconciliation moves no envelope. After that, the client reads the group's log from
+/// the start with SUB instead.
 pub const RECON_ROUNDS_MAX: u32 = 64;
 
 /// Time for TCP, TLS and the upgrade together.

@@ -307,7 +307,7 @@ impl Client {
     }
 
     /// Reconciles a group with the client's store, whether or not it is subscribed. Afterwards each side holds what the
-    /// other held. After 64 rounds it falls back to reading the whole log. Survives reconnects.
+    /// other held. After 64 rounds without progress it falls back to reading the whole log. Survives reconnects.
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::Stopped`].

@@ -7,6 +7,7 @@
 mod media;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
@@ -509,10 +510,11 @@ impl Connection {
     }
 
     /// Reconciles one group with `store`: afterwards each side holds what the other held. Pushed envelopes are
-    /// stored; envelopes the relay lacks are sent when the store still has their bytes.
+    /// stored; envelopes the relay lacks are sent when the store still has their bytes. At the relay's limit of rounds in a
+    /// minute, it waits as long as the relay asks.
     ///
     /// # Errors
-    /// [`Error::Refused`], [`Error::Store`], connection failures. [`Error::Protocol`] after 64 rounds without an end.
+    /// [`Error::Refused`], [`Error::Store`], connection failures. [`Error::Protocol`] after 64 rounds without progress.
     pub async fn reconcile(&mut self, group: GroupId, store: &dyn Store) -> Result<Reconciled, Error> {
         let lowest_seq = 0;
         let mut reconciler = Reconciler::new(lowest_seq);
@@ -523,7 +525,20 @@ impl Connection {
                 payload: &payload,
             })
             .await?;
-            let answer = self.await_recon_answer(group, store, &mut reconciler).await?;
+            let answer = match self.await_recon_answer(group, store, &mut reconciler).await {
+                Err(Error::Refused(refusal))
+                    if refusal.code == Code::RateLimited && refusal.retry_after_s > 0 =>
+                {
+                    // The socket is read meanwhile, so that pings are answered and live envelopes are stored.
+                    let until =
+                        tokio::time::Instant::now() + Duration::from_secs(refusal.retry_after_s.into());
+                    while let Ok(incoming) = tokio::time::timeout_at(until, self.next()).await {
+                        self.store_or_keep(incoming?, group, store, &mut reconciler)?;
+                    }
+                    continue;
+                }
+                answer => answer?,
+            };
 
             let ranges = drover_wire::weald::recon::decode(&answer)
                 .map_err(|_| Error::Protocol("undecodable RECON"))?;
@@ -559,19 +574,31 @@ impl Connection {
         loop {
             let incoming = self.answer().await?;
             match incoming.frame()? {
-                Frame::Push { envelope } => {
-                    let envelope = SealedEnvelope::from_push(&incoming.share(envelope))?;
-                    if envelope.group() == group {
-                        if !store.contains(group, &envelope.hash()) {
-                            reconciler.received += 1;
-                        }
-                        store.put(envelope).map_err(Error::Store)?;
-                    }
-                }
                 Frame::Recon { group: g, payload } if g == group => return Ok(incoming.share(payload)),
-                _ => self.keep(incoming)?,
+                _ => self.store_or_keep(incoming, group, store, reconciler)?,
             }
         }
+    }
+
+    /// Stores an envelope of `group` that arrives during its reconciliation. Frames other than PUSH go to the inbox.
+    fn store_or_keep(
+        &mut self,
+        incoming: Incoming,
+        group: GroupId,
+        store: &dyn Store,
+        reconciler: &mut Reconciler,
+    ) -> Result<(), Error> {
+        let Frame::Push { envelope } = incoming.frame()? else {
+            return self.keep(incoming);
+        };
+        let envelope = SealedEnvelope::from_push(&incoming.share(envelope))?;
+        if envelope.group() == group {
+            if !store.contains(group, &envelope.hash()) {
+                reconciler.received += 1;
+            }
+            store.put(envelope).map_err(Error::Store)?;
+        }
+        Ok(())
     }
 
     /// Sends BYE and closes, ignoring errors.

@@ -17,7 +17,7 @@ pub struct Reconciled {
     pub received: u64,
     /// Envelopes sent because the relay lacked them.
     pub sent: u64,
-    /// Whether the reconciliation reached its limit of rounds, so that the client read the whole log with SUB instead.
+    /// Whether the reconciliation made no more progress, so that the client read the whole log with SUB instead.
     pub fell_back: bool,
 }
 
@@ -31,7 +31,7 @@ pub enum Next {
     Round(Vec<u8>),
     /// Both sides agree, or nothing further can be learnt.
     Done,
-    /// The reconciliation has not ended after 64 rounds. Read the log with SUB from the start instead.
+    /// The reconciliation has moved no envelope in 64 rounds. Read the log with SUB from the start instead.
     GiveUp,
 }
 
@@ -41,6 +41,9 @@ pub struct Reconciler {
     /// Envelopes with a sequence number below this are left out of the reconciliation.
     floor: u64,
     rounds: u32,
+    /// The last round that moved an envelope, and how many had been moved by its end.
+    progress_round: u32,
+    moved: u64,
     /// The number of envelopes received that were not held before. The caller must increment it.
     pub received: u64,
     /// The number of envelopes sent because the relay lacked them. The caller must increment it.
@@ -128,7 +131,13 @@ impl Reconciler {
             return Next::Done;
         }
 
-        if self.rounds >= RECON_ROUNDS_MAX {
+        // Live envelopes count as received too, so a round that has left the answer as it was has moved nothing.
+        let moved = self.received + self.sent;
+        let is_same_answer = self.previous.as_ref().is_some_and(|(heard, _)| *heard == answer);
+        if std::mem::replace(&mut self.moved, moved) != moved && !is_same_answer {
+            self.progress_round = self.rounds;
+        }
+        if self.rounds - self.progress_round >= RECON_ROUNDS_MAX {
             return Next::GiveUp;
         }
         self.rounds += 1;
@@ -244,6 +253,13 @@ mod tests {
             assert_eq!(done.received, theirs.difference(&mine).count() as u64);
             assert_eq!(done.sent, mine.difference(&theirs).count() as u64);
         }
+    }
+
+    #[test]
+    fn rounds_go_on_for_as_long_as_they_bring_envelopes() {
+        let (mut client, mut relay) = (set([]), set(1..=1000));
+        let (end, done) = run(&mut client, &mut relay, 0, 5);
+        assert_eq!((end, done.received), (Next::Done, 1000));
     }
 
     #[test]

@@ -366,3 +366,34 @@ async fn a_connection_reconciles_a_store() {
     assert_eq!(store.len(G), 620);
     assert_eq!(connection.reconcile(G, &store).await.unwrap().rounds, 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reconciliation_outlasts_64_rounds_and_the_relays_rate_limit() {
+    use drover_wire::weald::error::{Code, Refusal};
+    let relay = FakeRelay::start().await;
+    relay.lock().model.fill(G, 400);
+    relay.lock().model.batch = 4;
+    let limit = || {
+        relay
+            .lock()
+            .model
+            .refuse_recons
+            .push_back(Refusal::number(Code::RateLimited, 600).after(1))
+    };
+    let identity = Identity::generate();
+
+    limit();
+    let mut connection = Connection::connect(&relay.endpoint(), &identity, &Hello::groups([G]))
+        .await
+        .unwrap();
+    let done = connection.reconcile(G, &MemoryStore::new()).await.unwrap();
+    assert_eq!(done.received, 400);
+
+    limit();
+    let client = drover_client::Client::builder(relay.endpoint(), identity)
+        .groups([G])
+        .start()
+        .unwrap();
+    let done = client.reconcile(G).await.unwrap();
+    assert_eq!((done.received, done.fell_back), (400, false));
+}

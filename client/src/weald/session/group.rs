@@ -8,7 +8,7 @@
 //! prove that all earlier envelopes are held, because cursors have gaps, a client's own writes are never pushed back to
 //! it, and deployed relays may reorder envelopes. The reconciliation costs one round when nothing is missing.
 //!
-//! If a reconciliation reaches its limit of rounds, the client falls back to *paging*: it reads the log with one SUB
+//! If a reconciliation makes no more progress, the client falls back to *paging*: it reads the log with one SUB
 //! after another. The *reader* is the application's end of a subscription, and the *floor* is the lowest cursor that it
 //! has asked for.
 

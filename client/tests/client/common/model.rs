@@ -38,6 +38,8 @@ pub struct Model {
     pub refuse_sends: VecDeque<Refusal>,
     /// Answered to the next LIVEs.
     pub refuse_lives: VecDeque<Refusal>,
+    /// Answered to the next RECONs.
+    pub refuse_recons: VecDeque<Refusal>,
     /// Pushes to skip, as if the peer's queue were full.
     pub skip_pushes: usize,
     /// seqs to leave out before each envelope, as rolled-back transactions do.
@@ -58,6 +60,7 @@ impl Default for Model {
             batch: BATCH,
             refuse_sends: VecDeque::new(),
             refuse_lives: VecDeque::new(),
+            refuse_recons: VecDeque::new(),
             skip_pushes: 0,
             gap: 0,
             salt: Salt([0x5a; 32]),
@@ -238,6 +241,9 @@ impl Model {
                 self.peers.get_mut(&peer).unwrap().subscribed.insert(group);
             }
             Frame::Recon { group, payload } => {
+                if let Some(refusal) = self.refuse_recons.pop_front() {
+                    return vec![(peer, error(refusal))];
+                }
                 let log = &self.logs[&group];
                 let mut held: Vec<_> = log.envelopes.iter().collect();
                 held.sort_by_key(|(seq, hash, _)| recon::item(*seq, hash));
