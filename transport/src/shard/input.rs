@@ -29,12 +29,12 @@ const DISCARD_AFTER_UPGRADE_BYTES_MAX: usize = 2 << 20;
 const PREVIEWED_MIN: usize = 4;
 const PREVIEWED_MAX: usize = drover_wire::weald::envelope_hashes::LANES;
 
-/// The origin of the plaintext that is passed to [`Turn::messages`].
+/// Where the bytes come from that are passed to [`Turn::records`] or [`Turn::messages`].
 #[derive(Clone, Copy)]
-enum Plaintext {
-    /// It has just been received or decrypted.
+enum Origin {
+    /// They have just been received or decrypted.
     JustRead,
-    /// The plaintext was taken from the connection's own buffer, so a remainder can be put back without a copy.
+    /// They were taken from the connection's own buffer, so a remainder can be put back without a copy.
     Buffered,
 }
 
@@ -85,9 +85,9 @@ impl<D: Driver> Turn<D> {
         let is_within_share = conn.account.receive(turn);
         if is_within_share && conn.is_open() && !conn.paused {
             if conn.tls.is_some() {
-                self.charged(id, |turn| turn.records(id, data));
+                self.charged(id, |turn| turn.records(id, data, Origin::JustRead));
             } else {
-                self.charged(id, |turn| turn.messages(id, data, Plaintext::JustRead));
+                self.charged(id, |turn| turn.messages(id, data, Origin::JustRead));
             }
         } else {
             let bytes = data.len();
@@ -293,7 +293,7 @@ impl<D: Driver> Turn<D> {
             return;
         };
         let data = conn.framer.take_buffered();
-        self.messages(id, data, Plaintext::Buffered);
+        self.messages(id, data, Origin::Buffered);
 
         // The buffered TLS records come second, because they arrived after the buffered plaintext.
         let Some(conn) = self.io.conns.get_mut(id) else {
@@ -304,7 +304,7 @@ impl<D: Driver> Turn<D> {
             && !conn.account.backlogged
         {
             let cipher = tls.take_buffered();
-            self.records(id, cipher);
+            self.records(id, cipher, Origin::Buffered);
         }
         // The buffered input has changed, so update the shard's total for unauthenticated connections.
         self.io.count_preauth_bytes(id);
@@ -385,7 +385,7 @@ impl<D: Driver> Turn<D> {
     }
 
     /// Decrypts TLS records one by one and handles their plaintext.
-    fn records(&mut self, id: ConnId, mut cipher: BytesMut) {
+    fn records(&mut self, id: ConnId, mut cipher: BytesMut, origin: Origin) {
         loop {
             let Some(conn) = self.io.conns.get_mut(id) else {
                 return;
@@ -395,8 +395,10 @@ impl<D: Driver> Turn<D> {
             let may_continue = conn.accepts_input() && !is_input_postponed;
             let Some(tls) = &mut conn.tls else { return };
             if !may_continue {
-                if !discards_input {
-                    tls.keep(&mut cipher);
+                match origin {
+                    _ if discards_input => {}
+                    Origin::Buffered => tls.put_back(cipher),
+                    Origin::JustRead => tls.keep(&mut cipher),
                 }
                 return;
             }
@@ -408,7 +410,7 @@ impl<D: Driver> Turn<D> {
             }
 
             match opened {
-                Ok(Step::Plain(plain)) => self.messages(id, plain, Plaintext::JustRead),
+                Ok(Step::Plain(plain)) => self.messages(id, plain, Origin::JustRead),
                 // More ciphertext is needed, and `open` has buffered any incomplete record.
                 Ok(Step::Blocked) => {
                     if tls.has_unsent() {
@@ -436,7 +438,7 @@ impl<D: Driver> Turn<D> {
 
     /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its allowance
     /// for this turn.
-    fn messages(&mut self, id: ConnId, mut data: BytesMut, origin: Plaintext) {
+    fn messages(&mut self, id: ConnId, mut data: BytesMut, origin: Origin) {
         // The number of messages at the front of `data` that were already considered for a preview to the engine.
         let mut previewed = 0_usize;
         loop {
@@ -448,14 +450,22 @@ impl<D: Driver> Turn<D> {
                 Phase::Open if !conn.paused && self.used.is_exhausted() && !data.is_empty() => {
                     // The rest waits for the next turn. If it came from the framer's buffer, it goes back uncopied.
                     match origin {
-                        Plaintext::Buffered => *conn.framer.buffered() = data,
-                        Plaintext::JustRead => conn.framer.keep(&mut data),
+                        Origin::Buffered => *conn.framer.buffered() = data,
+                        Origin::JustRead => conn.framer.keep(&mut data),
                     }
                     self.io.sockets.pause(conn.socket);
                     self.schedule.postpone(id, &mut conn.account);
                     return;
                 }
                 Phase::Open if !conn.paused => {}
+                Phase::Open
+                    if matches!(origin, Origin::Buffered)
+                        && !data.is_empty()
+                        && conn.framer.buffered().is_empty() =>
+                {
+                    *conn.framer.buffered() = data;
+                    return;
+                }
                 Phase::Open | Phase::Migrating(_) | Phase::Detaching(_) => {
                     conn.framer.keep(&mut data);
                     return;

@@ -172,6 +172,16 @@ impl TlsSession {
         mem::take(&mut self.incoming)
     }
 
+    /// Puts back the rest of what [`Self::take_buffered`] has returned. A backlog is handled over many turns, and must not
+    /// be copied in each.
+    pub(crate) fn put_back(&mut self, mut cipher: BytesMut) {
+        if self.incoming.is_empty() && !cipher.is_empty() && !self.has_peer_ended {
+            self.incoming = cipher;
+        } else {
+            self.keep(&mut cipher);
+        }
+    }
+
     /// Encrypts as much of `pieces` as fits into `wire`. The handshake must be complete, and the bytes of
     /// [`Self::take_unsent`] must be written first.
     pub(crate) fn seal<'a>(
