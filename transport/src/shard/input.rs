@@ -10,11 +10,11 @@ use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
 use crate::front_end::tls::{Failed, Step};
 use crate::shard::connection::Phase;
-use crate::shard::schedule::Class;
+use crate::shard::schedule::{Class, Job};
 use crate::shard::turn::Turn;
 use bytes::BytesMut;
 use drover_engine::internal::Cause;
-use drover_engine::{ConnId, Event, Flow};
+use drover_engine::{ConnId, Event, Flow, federation};
 use std::time::Instant;
 
 /// The most bytes that are read and discarded from a closing connection that has not upgraded. It equals the largest request
@@ -204,24 +204,38 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Serves the fair queue of one class within its time budget. For `Class::Slow`, the engine first computes its
-    /// pending expensive answers, and the connections' new input gets the time that is left.
+    /// Serves the fair queue of one class within its time budget.
     pub(crate) fn serve_queue(&mut self, class: Class) {
-        let answering = |turn: &Self| class == Class::Slow && turn.shard.is_answering();
-        let has_answers = answering(self);
-        let Some(mut round) = self.schedule.queue(class).open(has_answers) else {
+        let Some(mut round) = self.schedule.queue(class).open() else {
             return;
         };
 
-        while answering(self) && self.schedule.queue(class).has_time(&mut round) {
+        while let Some(job) = self.schedule.queue(class).next(&mut round) {
+            // Each slow job may take the same time, so that taking turns divides the shard evenly.
+            let deadline = Instant::now() + self.schedule.queue(class).budget();
+            match job {
+                Job::Answers => self.compute_answers(deadline),
+                Job::Input(id) => {
+                    let Some(conn) = self.io.conns.get_mut(id) else {
+                        continue;
+                    };
+                    conn.account.queued = false;
+                    self.share_deadline = (class == Class::Slow).then_some(deadline);
+                    self.share(id);
+                    self.share_deadline = None;
+                    self.run_deferred();
+                }
+            }
+        }
+    }
+
+    /// Lets the engine take steps of its long computations until the deadline, and at least one.
+    fn compute_answers(&mut self, deadline: Instant) {
+        loop {
             self.shard.handle(self.io.now, Event::Answer, &mut self.io);
             self.run_deferred();
-        }
-        while let Some(id) = self.schedule.queue(class).next(&mut round) {
-            if let Some(conn) = self.io.conns.get_mut(id) {
-                conn.account.queued = false;
-                self.share(id);
-                self.run_deferred();
+            if !self.shard.is_answering() || Instant::now() >= deadline {
+                return;
             }
         }
     }
@@ -249,8 +263,20 @@ impl<D: Driver> Turn<D> {
         self.used = conn.account.share(self.io.metrics.turns.get());
         let began = Instant::now();
         work(self);
-        if let Some(conn) = self.io.conns.get_mut(id) {
-            conn.account.charge(self.used, began.elapsed());
+        let Some(conn) = self.io.conns.get_mut(id) else {
+            return;
+        };
+        conn.account.charge(self.used, began.elapsed());
+
+        // Slow work must not pause for its own sake. A request that pauses its connection, as RECON does, is about to
+        // become such work, and the hub's edges acknowledge what its slow work has delivered.
+        let is_ordinary = self.used.is_productive()
+            && conn.account.class().is_none()
+            && !conn.paused
+            && self.share_deadline.is_none()
+            && conn.reporting.facts.protocol != Some(federation::PROTOCOL);
+        if is_ordinary {
+            self.schedule.note_ordinary_input(began);
         }
     }
 
@@ -446,8 +472,9 @@ impl<D: Driver> Turn<D> {
                 return;
             };
 
+            let has_had_share = self.used.is_exhausted() || self.used.is_overdue(self.share_deadline);
             match conn.phase {
-                Phase::Open if !conn.paused && self.used.is_exhausted() && !data.is_empty() => {
+                Phase::Open if !conn.paused && has_had_share && !data.is_empty() => {
                     // The rest waits for the next turn. If it came from the framer's buffer, it goes back uncopied.
                     match origin {
                         Origin::Buffered => *conn.framer.buffered() = data,

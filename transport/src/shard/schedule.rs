@@ -4,6 +4,8 @@
 //!    [`RECEIVES_MAX`] receives. The rest is its *backlog*, served first in the next turn; until then it is not read.
 //! 2. A connection that is expensive to serve waits in the [`FairQueue`] of its [`Class`]. Each class has one time budget
 //!    per turn, however many connections are in it. Within a class, tenants take turns.
+//! 3. [`Class::Slow`] pauses between its rounds, but only for [`PAUSES_AFTER_INPUT`] after an ordinary request. Otherwise it
+//!    may take the whole shard.
 //!
 //! Ordinary input needs no queue by tenant: a share of it takes microseconds, and a tenant that sends more than its rate
 //! limits allow is refused, which makes its connections [`Class::Unproductive`]. Writing has [its own budget](super::output).
@@ -15,9 +17,9 @@ use crate::metrics::Metrics;
 use drover_engine::ConnId;
 use drover_engine::core::Counter;
 use drover_storage::RealmId;
-pub(crate) use fair_queue::FairQueue;
+pub(crate) use fair_queue::{FairQueue, Job};
 use std::mem;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The most receives that are handled for one connection in one turn.
 const RECEIVES_MAX: u32 = 4;
@@ -32,6 +34,12 @@ const BYTES_MAX: usize = 64 << 10;
 const SLOW: Duration = Duration::from_micros(100);
 const SLOW_FRAME: Duration = Duration::from_micros(5);
 const SLOW_BYTE: Duration = Duration::from_nanos(1);
+/// Each of a share's first [`BYTES_MAX`] bytes is allowed this much in addition, since a SEND is decrypted, hashed and
+/// copied. A longer share may take a millisecond, and should then wait its turn.
+const SLOW_FIRST_BYTE: Duration = Duration::from_nanos(5);
+/// How long after an ordinary request [`Class::Slow`] goes on pausing. That covers the request's commit, for which the
+/// store's threads need a core, and its answer.
+const PAUSES_AFTER_INPUT: Duration = Duration::from_millis(5);
 /// A connection becomes [`Class::Slow`] after its input was slow to handle this many times in a row. A single time may
 /// only mean that the thread was preempted.
 const SLOW_SHARES: u8 = 3;
@@ -83,8 +91,7 @@ impl Class {
     fn queue(self) -> FairQueue {
         let (budget_us, pause_factor) = match self {
             Self::Fresh => (500, 0),
-            // Pausing for three times the time spent limits this class to a quarter of the shard's time. The store's
-            // threads need a core too.
+            // Pausing for three times the time spent limits this class to a quarter of the shard's time.
             Self::Slow => (500, 3),
             Self::Long => (250, 0),
             // Pausing for 19 times the time spent limits this class to a twentieth of the shard's time, which still
@@ -108,6 +115,16 @@ pub(crate) struct Share {
 impl Share {
     pub(crate) fn is_exhausted(&self) -> bool {
         self.frames >= FRAMES_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Whether the connection has sent a message that was not refused.
+    pub(crate) fn is_productive(&self) -> bool {
+        self.frames > self.unproductive_frames
+    }
+
+    /// Whether the time is up at `deadline`, which it never is before the first frame.
+    pub(crate) fn is_overdue(&self, deadline: Option<Instant>) -> bool {
+        deadline.is_some_and(|deadline| self.frames > 0 && Instant::now() >= deadline)
     }
 
     /// Counts one frame.
@@ -180,8 +197,10 @@ impl Account {
         if used.frames > before.frames {
             self.unproductive = used.unproductive_frames >= UNPRODUCTIVE_FRAMES;
             let productive = used.frames.saturating_sub(used.unproductive_frames) as u32;
-            let allowed =
-                SLOW + SLOW_FRAME * productive + SLOW_BYTE * used.bytes.min(MESSAGE_BYTES_MAX) as u32;
+            let allowed = SLOW
+                + SLOW_FRAME * productive
+                + SLOW_BYTE * used.bytes.min(MESSAGE_BYTES_MAX) as u32
+                + SLOW_FIRST_BYTE * used.bytes.min(BYTES_MAX) as u32;
             self.slow_shares = if elapsed > allowed {
                 self.slow_shares.saturating_add(1)
             } else {
@@ -218,10 +237,18 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     pub(crate) fn new() -> Self {
+        let mut queues = Class::ALL.map(Class::queue);
+        queues[Class::Slow as usize].limit_pauses(Instant::now());
         Self {
             backlog: Vec::new(),
-            queues: Class::ALL.map(Class::queue),
+            queues,
         }
+    }
+
+    /// Notes that an ordinary request was handled at this time, for whose sake slow work pauses.
+    #[inline]
+    pub(crate) fn note_ordinary_input(&mut self, at: Instant) {
+        self.queue(Class::Slow).limit_pauses(at + PAUSES_AFTER_INPUT);
     }
 
     /// Leaves the rest of a connection's input for the next turn.
@@ -258,11 +285,9 @@ impl Schedule {
         &mut self.queues[class as usize]
     }
 
-    /// The time until the next fair queue may be served, or `None` if all are idle. `answering` says that the engine
-    /// has expensive answers to compute, which count as work of [`Class::Slow`].
-    pub(crate) fn due_in(&self, answering: bool) -> Option<Duration> {
-        let due_in = |class| self.queues[class as usize].opens_in(answering && class == Class::Slow);
-        Class::ALL.into_iter().filter_map(due_in).min()
+    /// The time until the next fair queue may be served, or `None` if all are idle.
+    pub(crate) fn due_in(&self) -> Option<Duration> {
+        self.queues.iter().filter_map(FairQueue::opens_in).min()
     }
 }
 
@@ -301,6 +326,11 @@ mod tests {
         let mut account = Account::default();
         for turn in 1..=5 {
             serve(&mut account, turn, &Item::Part(350), FRAMES_MAX, 250);
+        }
+        assert_eq!(account.class(), None);
+
+        for turn in 6..=10 {
+            serve(&mut account, turn, &Item::Part(16 << 10), FRAMES_MAX, 400);
         }
         assert_eq!(account.class(), None);
     }
@@ -348,9 +378,9 @@ mod tests {
         schedule.postpone(ID, &mut account);
         assert!(!account.receive(1) && !account.is_long(LONG_BYTES));
         assert_eq!(schedule.take_backlog(), [ID]);
-        assert_eq!(schedule.due_in(false), None);
+        assert_eq!(schedule.due_in(), None);
         assert!(schedule.enqueue(Class::Slow, None, ID, &mut account));
         assert!(!schedule.enqueue(Class::Long, None, ID, &mut account));
-        assert_eq!(schedule.due_in(false), Some(Duration::ZERO));
+        assert_eq!(schedule.due_in(), Some(Duration::ZERO));
     }
 }

@@ -85,6 +85,8 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) schedule: Schedule,
     /// The frames and bytes that the connection being served has used of its allowance of input in this turn.
     pub(crate) used: Share,
+    /// When that connection's share ends, if it is a slow one. Its full share could take many milliseconds.
+    pub(crate) share_deadline: Option<Instant>,
     /// Events that were taken from the mailbox and are not handled yet, the oldest last.
     events: Vec<ShardEvent>,
     batching: Batching,
@@ -121,6 +123,7 @@ impl<D: Driver> Turn<D> {
             listeners,
             schedule: Schedule::new(),
             used: Share::default(),
+            share_deadline: None,
             events: Vec::new(),
             batching: Batching::new(turn_max, MESSAGES_PER_S),
             multiplexer_batching: Batching::new(2 * turn_max, MESSAGES_PER_S),
@@ -253,10 +256,7 @@ impl<D: Driver> Turn<D> {
         let next = next.into_iter().flatten().min();
         let next = next.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(mono_ms)));
 
-        // The engine computes expensive answers in steps, within the time budget of the queue of `Class::Slow`. That
-        // queue is then due even if no connection waits in it.
-        let queues = self.schedule.due_in(self.shard.is_answering());
-        [next, queues].into_iter().flatten().min()
+        [next, self.schedule.due_in()].into_iter().flatten().min()
     }
 
     /// Whether the last turn left work pending.
@@ -334,6 +334,9 @@ impl<D: Driver> Turn<D> {
 
         self.fire_timers_and_release_media();
         self.flush();
+        if self.shard.is_answering() {
+            self.schedule.queue(Class::Slow).join_answers();
+        }
         self.report_settled();
         self.report_drained();
     }
