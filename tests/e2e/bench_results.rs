@@ -119,6 +119,16 @@ fn a_call_goes_on_over_the_second_path_after_a_handover() {
     assert!(figure(rows[0], "gap_from_phone_ms") >= 450.0, "{:#}", rows[0]);
 }
 
+#[test]
+#[ignore = "needs the emulated link"]
+fn a_phone_gets_back_into_a_full_call_after_a_handover() {
+    let call = "media --spawn --calls 1 --participants 5 --frames 20 --no-baselines --env DROVER_LAB=off";
+    let load = "--transports wss --playout-ms 5000 --seconds 4 --runs 1";
+    let report = report(&format!("{call} {load} --link handover=0"));
+    let row = rows(&report, "media")[0];
+    assert!(figure(row, "gap_ms") < 3950.0, "{row:#}");
+}
+
 /// Starts a long run, calls `disturb` with the bench's process after its first second, and returns the exit code and report.
 fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
     let files = Files::new();

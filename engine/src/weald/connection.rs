@@ -469,8 +469,11 @@ pub(crate) struct Session {
     pub(crate) opened_ms: u64,
     /// When the peer last showed a sign of life.
     pub(crate) active_ms: u64,
-    /// When the connection was pinged for being idle. `None` if no such ping is unanswered.
-    pub(crate) probe_ms: Option<u64>,
+    /// Set while the connection's parked CALL waits for a seat that another connection may be about to lose.
+    pub(crate) awaits_seat: bool,
+    /// When the connection is closed unless it shows a sign of life. It is set when the relay pings it for being idle, or
+    /// because its device has joined its call again.
+    pub(crate) answer_by_ms: Option<u64>,
     /// Since when a pending frame has been waiting for outbox room.
     pub(crate) stalled_ms: Option<u64>,
     /// The last time that a replay or RECON answer filled the outbox to more than three quarters. For a while after
@@ -515,7 +518,8 @@ impl Session {
             listed_in: NO_BATCH,
             opened_ms: mono_ms,
             active_ms: mono_ms,
-            probe_ms: None,
+            awaits_seat: false,
+            answer_by_ms: None,
             stalled_ms: None,
             filled_ms: None,
             armed_ms: None,

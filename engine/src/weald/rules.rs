@@ -147,7 +147,7 @@ impl Rules for Weald {
         }
 
         session.active_ms = now.mono_ms;
-        session.probe_ms = None; // any frame answers the ping that an idle connection gets
+        session.answer_by_ms = None; // any frame answers the ping that an idle connection gets
         session.refused = false;
         if let Some(realm_idx) = session.realm {
             self.tenants
@@ -267,7 +267,7 @@ impl Rules for Weald {
         }
 
         session.active_ms = now.mono_ms;
-        session.probe_ms = None;
+        session.answer_by_ms = None;
 
         // If the outbox is short of room, `fx.room` first writes to the socket, so a second attempt can succeed.
         let is_sent =
@@ -294,7 +294,7 @@ impl Rules for Weald {
         self.env.now = now;
         if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;
-            session.probe_ms = None;
+            session.answer_by_ms = None;
             // The relay does not read from a connection whose outbox is full, so progress on such a connection means
             // that the outbox is draining. The timeout for slow readers therefore starts again.
             if session.stalled_ms.is_some() {

@@ -189,23 +189,55 @@ fn frames_are_forwarded_byte_for_byte() {
 }
 
 #[test]
-fn in_a_full_call_a_new_connection_replaces_its_device_s_silent_one() {
-    let (mut w, _, c) = members(6);
-    join_all(&mut w, &c[..5]);
-    w.advance(1000);
-    w.say(c[1], audio(1));
+fn in_a_full_call_a_new_connection_waits_for_the_seat_of_its_device_s_dead_one() {
+    for (silent_ms, wait_ms) in [(0, 1550), (1000, 550)] {
+        let (mut w, _, c) = members(5);
+        join_all(&mut w, &c);
+        w.advance(silent_ms);
 
-    // One device's connection still speaks, and the other has none in the call.
-    for device in [1, 5] {
-        let second = w.login(&member(device), &[group(1)]);
-        assert_eq!(w.ask1(second, answer(CALL)), limited(Code::RateLimited, 5, 5));
+        let back = w.login(&member(0), &[group(1)]);
+        assert_eq!(w.ask(back, answer(CALL)), []);
+        w.advance(wait_ms);
+        assert_eq!(w.closed(c[0]), Some((CloseHow::Flush, CloseReason::IdleDeadline)));
+        w.say(c[1], audio(2));
+        assert_eq!(w.got(back), [heard(2)]);
     }
+}
 
+#[test]
+fn a_listener_that_answers_its_ping_keeps_its_seat() {
+    for (people, told) in [(2, vec![]), (5, vec![limited(Code::RateLimited, 5, 5)])] {
+        let (mut w, _, c) = members(people);
+        join_all(&mut w, &c);
+        w.advance(5000);
+
+        let second = w.login(&member(0), &[group(1)]);
+        w.say(second, answer(CALL));
+        assert_eq!((w.pings(c[0]), w.pings(c[1])), (1, 0));
+        w.push_pong(c[0]);
+        w.pump();
+        w.advance(50);
+        assert_eq!(w.got(second), told);
+
+        w.advance(5000);
+        w.say(c[1], audio(1));
+        assert_eq!(w.got(c[0]).last(), Some(&heard(1)));
+    }
+}
+
+#[test]
+fn a_change_of_network_in_a_call_of_four_leaves_the_fifth_seat_free() {
+    let (mut w, _, c) = members(5);
+    join_all(&mut w, &c[..4]);
     let back = w.login(&member(0), &[group(1)]);
-    assert_eq!(w.ask(back, answer(CALL)), []);
-    assert_eq!(w.closed(c[0]), Some((CloseHow::Flush, CloseReason::IdleDeadline)));
-    w.say(c[1], audio(2));
-    assert_eq!(w.got(back), [heard(2)]);
+    w.say(back, answer(CALL));
+
+    w.got(c[4]);
+    assert_eq!(w.ask(c[4], answer(CALL)), []);
+    w.advance(1550);
+    w.say(back, audio(1));
+    assert_eq!(w.got(c[4]), [heard(1)]);
+    assert!(!w.is_open(c[0]));
 }
 
 /// The sixth participant is refused and the five are unaffected. A member of a full call may offer again, and leaving

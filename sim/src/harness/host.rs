@@ -265,9 +265,18 @@ impl Host {
             .collect()
     }
 
+    /// Tells the relay that a connection has broken.
+    pub(crate) fn reset(&mut self, line: Line) {
+        let phase = std::mem::replace(&mut self.net.conns[line].phase, super::net::Phase::Gone);
+        if matches!(phase, super::net::Phase::Open) {
+            self.net.closed.push_back(line);
+            self.wake(self.net.conns[line].shard);
+        }
+    }
+
     /// Breaks a connection. The client can still read a random prefix of the bytes in its socket, and learns of the
     /// break later.
-    pub(super) fn sever(&mut self, line: Line) {
+    pub(crate) fn sever(&mut self, line: Line) {
         self.note("cut: connection", line, &[]);
         let bytes_kept = self.faults.below(self.net.unread(line) + 1);
         self.net.cut(line, bytes_kept);

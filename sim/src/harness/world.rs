@@ -278,13 +278,7 @@ impl World {
             Scheduled::RelaySeesReset(line) if matches!(host.net.conns[line].phase, Phase::InTransit) => {
                 host.after(RESET_RETRY_US_MIN, RESET_RETRY_US_MAX, event)
             }
-            Scheduled::RelaySeesReset(line) => {
-                let phase = mem::replace(&mut host.net.conns[line].phase, Phase::Gone);
-                if matches!(phase, Phase::Open) {
-                    host.net.closed.push_back(line);
-                    host.wake(host.net.conns[line].shard);
-                }
-            }
+            Scheduled::RelaySeesReset(line) => host.reset(line),
             Scheduled::Starts if self.shards.is_empty() => self.start(),
             _ => {}
         }

@@ -261,6 +261,15 @@ impl Environment<'_> {
     pub(super) fn call_ends(&mut self, shard: usize) {
         let counts = self.counts(shard);
         self.count_sessions();
+
+        // The model judges each frame as it is read, so the connection of a join that has to wait breaks instead.
+        let is_paused = |line: Line| self.host.net.conns[line].paused;
+        if let Some(line) = self.model.calls.take_waiting_join(&counts, is_paused) {
+            self.host.sever(line);
+            self.host.reset(line);
+            return;
+        }
+
         let offered = self.model.calls.ends(counts, &self.state.groups);
 
         if let Some((workspace, wall_ms)) = offered

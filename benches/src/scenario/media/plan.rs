@@ -31,7 +31,7 @@ const VIDEO: Defaults = Defaults {
 };
 
 /// The protocol's caps: participants per call, bytes per connection and minute, and streams per connection.
-const PARTICIPANTS_CAP: usize = 5;
+pub(super) const PARTICIPANTS_CAP: usize = 5;
 const BYTES_PER_MINUTE_CAP: usize = 1 << 20;
 const STREAMS_CAP: usize = 32;
 /// The most frames per second that a sender puts on one stream. It is below the protocol's cap of 60, because in

@@ -28,12 +28,19 @@ pub(super) struct Phone {
     pub(super) device: SigningKey,
     pub(super) group: GroupId,
     pub(super) call_id: CallId,
+    /// Whether the call has as many participants as a relay usually allows.
+    pub(super) is_call_full: bool,
 }
 
 impl Phone {
     fn reconnect(&self, target: &Target) -> Result<Peer, Error> {
         let mut peer = Peer::authenticated(target, &self.device, &[self.group])?;
-        peer.send(&join(self.group, self.call_id))?;
+        if self.is_call_full {
+            // The join waits for the old connection's seat. Speech would pile up behind it, and then exceed the rate limit.
+            super::join_and_wait(&mut peer, self.group, self.call_id)?;
+        } else {
+            peer.send(&join(self.group, self.call_id))?;
+        }
         Ok(peer)
     }
 }

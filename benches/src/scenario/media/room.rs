@@ -180,12 +180,17 @@ impl<'a> Room<'a> {
         let id_of = |own: usize| call_id(workspace_of(own).root(), session, share.call(own));
 
         let has_handover = network::shapes().is_some_and(|link| link.handover.is_some());
-        let peers = open_all(count, |number| {
+        // A file of keys may have fewer devices than a call has participants.
+        let shares_devices =
+            (1..plan.participants).any(|place| workspaces[0].device(place) == workspaces[0].device(0));
+        let mut peers = open_all(count, |number| {
             let (own, place) = plan.seat(first + number);
             let (group, device) = member(workspaces, plan, share, own, place);
             let enter = |target: &Target| {
                 let mut peer = Peer::authenticated(target, device, &[group])?;
-                join_and_wait(&mut peer, group, id_of(own))?;
+                if !shares_devices {
+                    join_and_wait(&mut peer, group, id_of(own))?;
+                }
                 Ok(peer)
             };
 
@@ -195,6 +200,18 @@ impl<'a> Room<'a> {
             }
             enter(&bench.target)
         })?;
+
+        // When a device joins a call again, the relay closes its other connections there unless they soon show a sign of
+        // life. Nothing answers pings during the setup, so they join call by call, and each repeats its join afterwards.
+        if shares_devices {
+            let call_of = |number: &usize| plan.seat(first + number).0;
+            for call in Vec::from_iter(0..count).chunk_by(|a, b| call_of(a) == call_of(b)) {
+                for number in call.iter().chain(call) {
+                    let own = call_of(number);
+                    join_and_wait(&mut peers[*number], workspace_of(own).root(), id_of(own))?;
+                }
+            }
+        }
         self.crew.add(peers, id_of)
     }
 
@@ -208,6 +225,7 @@ impl<'a> Room<'a> {
                     device: device.clone(),
                     group,
                     call_id,
+                    is_call_full: load.plan.participants == super::plan::PARTICIPANTS_CAP,
                 }
             });
             load.roaming = Roaming::new(&self.bench.target, phones);

@@ -28,7 +28,7 @@ const MISSED_DEADLINE_RETRY_AFTER_S: u32 = 5;
 
 /// Why a session has to end.
 enum Expired {
-    /// The session has not authenticated in time, or has not answered the ping that it got for being idle.
+    /// The session has not authenticated in time, or has not answered a ping.
     Deadline(CloseReason, Cause),
     /// The session has not authenticated in time, and its peer does not read. The connection is closed without an
     /// ERROR.
@@ -49,6 +49,9 @@ impl Weald {
             // A timer that another has replaced is ignored.
             if let Some(session) = self.sessions.get_mut(conn).filter(|s| s.armed_ms == Some(at)) {
                 session.armed_ms = None;
+                if session.awaits_seat {
+                    self.sessions.retry.push(conn);
+                }
                 self.deadline(conn, fx);
             }
         }
@@ -150,13 +153,13 @@ impl Sessions {
 
                 // An idle connection is pinged, and closed if it stays silent after that.
                 let probe_timeout_ms = PROBE_MS.min(idle_ms);
-                let idle_check_ms = match session.probe_ms {
-                    Some(sent) if now >= sent + probe_timeout_ms => {
+                let idle_check_ms = match session.answer_by_ms {
+                    Some(by_ms) if now >= by_ms => {
                         return Some(Expired::Deadline(CloseReason::IdleDeadline, Cause::PeerSilent));
                     }
-                    Some(sent) => sent + probe_timeout_ms,
+                    Some(by_ms) => by_ms,
                     None if now >= session.active_ms + idle_ms => {
-                        session.probe_ms = Some(now);
+                        session.answer_by_ms = Some(now + probe_timeout_ms);
                         fx.ping(conn);
                         now + probe_timeout_ms
                     }

@@ -315,13 +315,12 @@ impl Weald {
                     kind,
                     body_bytes,
                 };
+                let was_seated = self.realtime.is_in_call(conn, call_id);
                 let served = realtime::call(incoming, &mut self.realtime, &mut log.groups, &call, fx);
-                let is_full =
-                    matches!(&served, Err(Unserved::Refused(refusal)) if refusal.cause == Cause::CallFull);
-                if is_full && self.close_abandoned_participant(conn, call_id, fx) {
-                    return self.serve_frame(conn, message, fx);
+                if was_seated {
+                    return served;
                 }
-                served?;
+                self.check_seats(conn, call_id, message, served, fx)?;
             }
             // A MEDIA that missed the fast path: it is oversized, or was parked during AUTH.
             Frame::Media {

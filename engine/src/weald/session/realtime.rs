@@ -1,7 +1,6 @@
 //! Checks CALL, MEDIA and LIVE against their session, and hands them to [`realtime`](crate::weald::realtime).
 
 use super::incoming::{Incoming, Unserved};
-use crate::core::effects::{CloseHow, CloseReason};
 use crate::core::internal::Effects;
 use crate::core::{Cause, ConnId, Inbound};
 use crate::weald::Weald;
@@ -9,12 +8,17 @@ use crate::weald::limits::CALL_PER_MINUTE;
 use crate::weald::realm::tables::GroupTable;
 use crate::weald::realtime::calls::Call;
 use crate::weald::realtime::{Realtime, live};
+use bytes::Bytes;
 use drover_media::MediaFrame;
 use drover_wire::id::{CallId, GroupId};
 
-/// A participant must have sent nothing for this long before another connection of its device may take its place. Our
-/// clients wait as long before they replace a connection.
-const ABANDONED_AFTER_MS: u64 = 1_000;
+/// How long a participant has to show a sign of life, once another connection of its device has joined its call.
+const SEAT_PROBE_MS: u64 = 1_500;
+/// If the other connection has to wait for the seat, the participant's earlier silence counts towards that time. It
+/// still gets this long to answer.
+const SEAT_PROBE_MS_MIN: u64 = 500;
+/// How often a CALL that waits for a seat is tried again.
+const SEAT_RETRY_MS: u64 = 50;
 
 /// Handles CALL: updates the call's membership, and forwards the frame to the group.
 pub(super) fn call(
@@ -58,42 +62,65 @@ pub(super) fn live(
 }
 
 impl Weald {
-    /// Closes the participant of a full call that `conn` has come to replace, and returns whether there was one. A device
-    /// that returns from an outage would otherwise be locked out by its old connection, whose end may never arrive.
-    pub(super) fn close_abandoned_participant(
+    /// Completes the CALL of a connection that was not in the call, and has been `served` with this result.
+    ///
+    /// A device that changes its network leaves a connection behind whose end may never arrive. So a join makes the
+    /// device's other connections in the call prove that they are alive. A join of a full call waits for such a proof.
+    pub(super) fn check_seats(
         &mut self,
         conn: ConnId,
         call_id: CallId,
+        message: &Bytes,
+        served: Result<(), Unserved>,
         fx: &mut dyn Effects,
-    ) -> bool {
-        let Some(new) = self.sessions.get(conn) else {
-            return false;
-        };
-        let participants = self.realtime.calls.participants(call_id).iter();
-        let mut of_device = participants
-            .filter_map(|participant| Some((participant.id, self.sessions.get(participant.id)?)))
-            .filter(|(_, session)| session.device == new.device);
-
-        // A device that is in the call several times means to add a connection, and so does one that had this one before.
-        let (Some((old_conn, old)), None) = (of_device.next(), of_device.next()) else {
-            return false;
-        };
-        if old.paused
-            || new.opened_ms < old.active_ms
-            || self.env.now.mono_ms < old.active_ms + ABANDONED_AFTER_MS
-        {
-            return false;
+    ) -> Result<(), Unserved> {
+        let now_ms = self.env.now.mono_ms;
+        let is_full = matches!(&served, Err(Unserved::Refused(refusal)) if refusal.cause == Cause::CallFull);
+        let has_waited = self
+            .sessions
+            .get_mut(conn)
+            .is_some_and(|session| std::mem::take(&mut session.awaits_seat));
+        if !has_waited && (is_full || self.realtime.is_in_call(conn, call_id)) {
+            self.probe_other_seats(conn, call_id, is_full, fx);
         }
 
-        self.detach(old_conn);
-        self.sessions.close_when_flushed(
-            old_conn,
-            CloseHow::Flush,
-            CloseReason::IdleDeadline,
-            Cause::PeerSilent,
-            fx,
-        );
-        true
+        let participants = self.realtime.calls.participants(call_id).iter();
+        let mut deadlines =
+            participants.filter_map(|participant| self.sessions.get(participant.id)?.answer_by_ms);
+        if is_full
+            && deadlines.any(|by_ms| by_ms <= now_ms + SEAT_PROBE_MS)
+            && let Some(session) = self.sessions.get_mut(conn)
+        {
+            session.park(message);
+            session.awaits_seat = true;
+            self.sessions.arm(conn, now_ms + SEAT_RETRY_MS);
+            return Err(Unserved::Parked);
+        }
+        served
+    }
+
+    /// Pings the other connections that the device of `conn` has in the call, and sets the time by which they must answer.
+    fn probe_other_seats(&mut self, conn: ConnId, call_id: CallId, is_full: bool, fx: &mut dyn Effects) {
+        let now_ms = self.env.now.mono_ms;
+        let device = self.sessions.get(conn).map(|session| session.device);
+        for other in self.realtime.calls.participants(call_id) {
+            let Some(session) = self.sessions.get_mut(other.id) else {
+                continue;
+            };
+            // The relay does not read a connection whose request it is serving, so it would miss the answer.
+            let is_being_served = session.paused && session.stalled_ms.is_none();
+            if other.id == conn || Some(session.device) != device || is_being_served {
+                continue;
+            }
+
+            let counts_from_ms = if is_full { session.active_ms } else { now_ms };
+            let by_ms = (counts_from_ms + SEAT_PROBE_MS).max(now_ms + SEAT_PROBE_MS_MIN);
+            if session.answer_by_ms.is_none_or(|earlier| by_ms < earlier) {
+                session.answer_by_ms = Some(by_ms);
+                self.sessions.arm(other.id, by_ms);
+                fx.ping(other.id);
+            }
+        }
     }
 
     /// Forwards a MEDIA frame to its call, and counts the bytes sent as the workspace's usage.

@@ -233,6 +233,31 @@ impl Calls {
         });
     }
 
+    /// If the frame that was passed to `begins` waits for a seat in a full call, forgets it and returns its connection.
+    pub(crate) fn take_waiting_join(
+        &mut self,
+        after: &Counts,
+        is_paused: impl Fn(Line) -> bool,
+    ) -> Option<Line> {
+        let waits = |h: &mut Handling| {
+            let Ok(Frame::Call { call_id, .. }) = Frame::decode(&h.message) else {
+                return false;
+            };
+            let is_full =
+                |call: &Call| call.members.len() >= ring::PARTICIPANTS_MAX && !call.members.contains(&h.line);
+            let is_unanswered = after.refusal(&h.before).is_none() && h.reached.is_empty();
+            self.calls.get(&call_id).is_some_and(is_full) && is_unanswered && is_paused(h.line)
+        };
+        let h = self.handling.take_if(waits)?;
+
+        // Any join that the relay has looked at removes the idle calls.
+        if after.frames > h.before.frames {
+            self.remove_idle_calls(h.mono_ms);
+        }
+        self.count("joins that wait for a seat", 1);
+        Some(h.line)
+    }
+
     /// A CALL or MEDIA is queued for this connection.
     pub(crate) fn reaches(&mut self, line: Line, message: &[u8]) {
         match &mut self.handling {
@@ -247,7 +272,7 @@ impl Calls {
     /// it, and `groups` maps each group to its workspace. If the frame was an accepted CALL of the kind `OFFER`,
     /// returns its workspace and wall-clock time.
     pub(crate) fn ends(&mut self, after: Counts, groups: &BTreeMap<GroupId, usize>) -> Option<(usize, u64)> {
-        let mut handling = self.handling.take()?;
+        let handling = self.handling.take()?;
         if after.frames == handling.before.frames {
             // The relay did not count this frame, so it must have ended the sender's session without the model
             // noticing. If the model had missed no such end (`is_sure`), the relay has wrongly ignored the frame.
@@ -279,8 +304,6 @@ impl Calls {
                     kind,
                     body_bytes: body.len(),
                 };
-                // A join of a full call may itself end a connection: the one that its device has abandoned.
-                handling.is_sure &= self.is_sure();
                 self.call(&handling, &after, &frame, groups);
                 if kind == call_kind::OFFER && after.refusal(&handling.before).is_none() {
                     offered = Some((self.connections[&handling.line].workspace, handling.wall_ms));

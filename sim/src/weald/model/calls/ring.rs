@@ -14,7 +14,7 @@ use drover_wire::weald::error::Code;
 use std::collections::BTreeMap;
 
 /// The limit on participants in a call.
-const PARTICIPANTS_MAX: usize = 5;
+pub(super) const PARTICIPANTS_MAX: usize = 5;
 /// A call that has been idle for this long is removed when any connection next asks to join a call.
 const IDLE_MS: u64 = 120_000;
 /// The size limit of a CALL's body, in bytes.
@@ -110,10 +110,7 @@ impl Calls {
         }
 
         if frame.is_join() {
-            let idle = |call: &Call| h.mono_ms.saturating_sub(call.touched_ms) >= IDLE_MS;
-            let before = self.calls.len();
-            self.calls.retain(|_, call| !idle(call));
-            self.count("idle calls removed", before - self.calls.len());
+            self.remove_idle_calls(h.mono_ms);
         }
 
         match self.calls.get(&frame.call_id) {
@@ -135,6 +132,13 @@ impl Calls {
                 }
             }
         }
+    }
+
+    pub(super) fn remove_idle_calls(&mut self, mono_ms: u64) {
+        let before = self.calls.len();
+        self.calls
+            .retain(|_, call| mono_ms.saturating_sub(call.touched_ms) < IDLE_MS);
+        self.count("idle calls removed", before - self.calls.len());
     }
 
     /// Whether a workspace leaves enough calls to the others if it opens one more. The relay must have room for that call.
