@@ -1,14 +1,14 @@
-//! The Rust client over QUIC, when its app says that the network has changed.
+//! The Rust client over QUIC, when the network changes or cuts its connections short.
 
 use drover_client::call::{self, Call, CallEvent};
 use drover_client::wire::id::CallId;
 use drover_client::{Client, Connection, Dialer, Endpoint, Hello, SealedEnvelope, Status, Transport};
-use drover_test_support::relay::Relay;
+use drover_test_support::relay::{Relay, free_address};
 use drover_test_support::wait::soon;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 
 const QUIC: [(&str, &str); 2] = [("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC", "on")];
@@ -31,12 +31,17 @@ struct Network {
     second: Option<Carries>,
     /// The size of the largest packet that the second network has carried to the relay.
     largest_bytes: usize,
+    /// While this is set, the relay's packets on the first network are held. They arrive after the client has moved.
+    delays_answers: bool,
+    is_holding: bool,
+    /// How many of the relay's packets get through to each of the client's sockets.
+    packets_max: Option<usize>,
 }
 
 /// Starts a router that gives each of the client's sockets an IP address of its own. Once the second network is up,
 /// the sockets of the first are cut off in both directions.
 async fn router(relay: &Relay) -> (Endpoint, watch::Sender<Network>) {
-    let inside = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let inside = Arc::new(UdpSocket::bind(free_address()).await.unwrap());
     let endpoint = Endpoint {
         url: format!("quic://{}", inside.local_addr().unwrap())
             .parse()
@@ -58,6 +63,7 @@ async fn route_up(inside: Arc<UdpSocket>, relay: SocketAddr, network: watch::Sen
     while let Ok((bytes, client)) = inside.recv_from(&mut packet).await {
         let second = network.borrow().second;
         if !routes.contains_key(&client) {
+            network.send_modify(|network| network.delays_answers = false);
             let is_handshake = packet[0] & LONG_HEADER != 0;
             if second.is_some_and(|carries| is_handshake != (carries == Carries::OnlyNewConnections)) {
                 continue;
@@ -69,7 +75,7 @@ async fn route_up(inside: Arc<UdpSocket>, relay: SocketAddr, network: watch::Sen
                 outside.clone(),
                 inside.clone(),
                 client,
-                network.subscribe(),
+                network.clone(),
             ));
             routes.insert(client, (outside, second));
         }
@@ -88,12 +94,26 @@ async fn route_down(
     outside: Arc<UdpSocket>,
     inside: Arc<UdpSocket>,
     client: SocketAddr,
-    network: watch::Receiver<Network>,
+    network: watch::Sender<Network>,
 ) {
     let own_network = network.borrow().second;
     let mut packet = [0; 2048];
-    while let Ok(bytes) = outside.recv(&mut packet).await {
-        if network.borrow().second == own_network {
+    let mut packets_left = network.borrow().packets_max.unwrap_or(usize::MAX);
+    let mut is_delayed = false;
+    while packets_left > 0
+        && let Ok(bytes) = outside.recv(&mut packet).await
+    {
+        packets_left -= 1;
+        if network.borrow().delays_answers {
+            is_delayed = true;
+            network.send_modify(|network| network.is_holding = true);
+            network
+                .subscribe()
+                .wait_for(|network| !network.delays_answers)
+                .await
+                .unwrap();
+        }
+        if is_delayed || network.borrow().second == own_network {
             inside.send_to(&packet[..bytes], client).await.unwrap();
         }
     }
@@ -165,6 +185,16 @@ async fn a_client_whose_migration_is_not_answered_connects_again_before_it_times
     let mut client = builder.transport(Transport::Quic).start().unwrap();
     while !matches!(soon(client.status_changed()).await, Status::Online(_)) {}
 
+    // The acknowledgement of this request is still on its way when the client moves, and arrives on the old socket.
+    network.send_modify(|network| network.delays_answers = true);
+    let other = client.clone();
+    let root = workspace.root();
+    tokio::spawn(async move { other.reconcile(root).await });
+    let mut carried = network.subscribe();
+    soon(carried.wait_for(|network| network.is_holding))
+        .await
+        .unwrap();
+
     network.send_modify(|network| network.second = Some(Carries::OnlyNewConnections));
     client.dialer().network_changed();
     let status = soon(client.status_changed()).await;
@@ -175,4 +205,43 @@ async fn a_client_whose_migration_is_not_answered_connects_again_before_it_times
 
     let envelope = SealedEnvelope::new(workspace.root(), 0, &b"ciphertext"[..]).unwrap();
     soon(client.send(envelope)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_call_falls_back_to_websocket_if_each_udp_flow_is_cut_short() {
+    let relay = Relay::start(&QUIC);
+    let (workspace, founder) = relay.found(&[]).await;
+    let root = workspace.root();
+    let (endpoint, network) = router(&relay).await;
+    network.send_modify(|network| network.packets_max = Some(40));
+
+    let listener = TcpListener::bind(("127.0.0.1", endpoint.url.port()))
+        .await
+        .unwrap();
+    let dialer = Dialer::new(endpoint);
+    let mut connection = Connection::open_with(&dialer).await.unwrap();
+    assert_eq!(connection.transport(), Transport::Quic);
+    connection
+        .authenticate(&founder, &Hello::groups([root]))
+        .await
+        .unwrap();
+    let mut phone = Call::join(connection, CallId([1; 16]), root, 1, call::OFFER, b"")
+        .await
+        .unwrap();
+
+    let address = relay.address();
+    tokio::spawn(async move {
+        while let Ok((mut inside, _)) = listener.accept().await {
+            let mut outside = TcpStream::connect(&address).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut inside, &mut outside).await });
+        }
+    });
+    soon(async {
+        let mut frames = tokio::time::interval(std::time::Duration::from_millis(25));
+        for seq in (0..).take_while(|_| dialer.transport() == Some(Transport::Quic)) {
+            frames.tick().await;
+            phone.send([0; 4], seq, b"speech").await.unwrap();
+        }
+    })
+    .await;
 }

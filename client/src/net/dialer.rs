@@ -26,6 +26,12 @@ const QUIC_GRACE: Duration = Duration::from_secs(2);
 /// unavailable.
 const RESTART: Duration = Duration::from_secs(10);
 
+/// How long a stall of QUIC is remembered. One alone may be an outage, which WebSocket would have met too.
+const STALL_MEMORY: Duration = Duration::from_secs(300);
+
+/// How long WebSocket is tried alone after repeated stalls of QUIC. The network may block it.
+const WEBSOCKET_HEAD_START: Duration = Duration::from_secs(4);
+
 /// What carries a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -41,6 +47,9 @@ pub enum Transport {
 /// `ws://` and `wss://` URLs use WebSocket. `quic://` URLs choose automatically: QUIC gets a 300 ms head start, then
 /// `wss` on the same port races it and the loser is closed. After WebSocket has won, both start together until QUIC wins
 /// again, so a network that blocks UDP costs the wait only once.
+///
+/// Some firewalls let only the start of each UDP flow pass. So if a QUIC connection stalls, and a later one does too
+/// within five minutes, WebSocket gets the head start for the next five, or until [`Dialer::network_changed`].
 #[derive(Clone, Debug)]
 pub struct Dialer {
     endpoint: Endpoint,
@@ -49,12 +58,27 @@ pub struct Dialer {
     network_changes: watch::Sender<()>,
 }
 
-/// What a dialer and its clones remember of their latest attempt.
+/// What a dialer and its clones remember of their connections.
 #[derive(Debug, Default)]
 struct Memory {
     /// The transport of the latest connection that succeeded.
     chosen: Option<Transport>,
     server_text: Option<String>,
+    stall: Option<Stall>,
+}
+
+/// The latest stall of a QUIC connection.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    at: Instant,
+    /// Whether that connection was opened after another stall.
+    is_repeated: bool,
+}
+
+impl Memory {
+    fn recent_stall(&self) -> Option<Stall> {
+        self.stall.filter(|stall| stall.at.elapsed() < STALL_MEMORY)
+    }
 }
 
 impl Dialer {
@@ -84,7 +108,39 @@ impl Dialer {
     /// [`Client`](crate::Client) or a [`Call`](crate::Call) connects again at once, and so does a client that is offline.
     /// Both also connect again if the relay does not answer a migration within about two seconds.
     pub fn network_changed(&self) {
+        self.memory().stall = None;
         self.network_changes.send_replace(());
+    }
+
+    /// Notes that a connection has stopped answering. `quic_since` is when it was opened, or `None` for WebSocket.
+    pub(crate) fn note_stall(&self, quic_since: Option<Instant>) {
+        let Some(opened_at) = quic_since else {
+            return;
+        };
+        let mut memory = self.memory();
+        let earlier = memory.recent_stall();
+
+        // One outage stalls all connections that are open, and counts once.
+        if earlier.is_none_or(|earlier| earlier.at < opened_at) {
+            memory.stall = Some(Stall {
+                at: Instant::now(),
+                is_repeated: earlier.is_some(),
+            });
+        }
+    }
+
+    /// Calls [`Self::note_stall`] if a connection has failed with an error that the relay did not send.
+    pub(crate) fn note_failure(&self, quic_since: Option<Instant>, error: &Error) {
+        if matches!(error, Error::Timeout | Error::Io(_)) {
+            self.note_stall(quic_since);
+        }
+    }
+
+    /// Whether QUIC has stalled repeatedly.
+    fn prefers_websocket(&self) -> bool {
+        self.memory()
+            .recent_stall()
+            .is_some_and(|stall| stall.is_repeated)
     }
 
     /// Follows the calls of [`Dialer::network_changed`] from now on.
@@ -187,17 +243,16 @@ impl Dialer {
             Some(_) => Transport::Quic,
             None => Transport::WebSocket,
         };
-        *self.memory() = Memory {
-            chosen: Some(chosen),
-            server_text: None,
-        };
+        let mut memory = self.memory();
+        memory.chosen = Some(chosen);
+        memory.server_text = None;
         Ok(dialed)
     }
 
     /// Connects over the forced transport, or else races QUIC against WebSocket.
     async fn choose(&self, features: Features) -> Result<Dialed, Error> {
         let mut quic = pin!(quic::open(&self.endpoint, features, self.network_changes()));
-        let websocket = pin!(self.websocket());
+        let mut websocket = pin!(self.websocket());
         match self.forced {
             Some(Transport::Quic) => return quic.await,
             Some(Transport::WebSocket) => return websocket.await,
@@ -205,9 +260,16 @@ impl Dialer {
         }
 
         // `Left` means that QUIC has finished first, and `Right` that WebSocket has. Each holds the other attempt.
-        let first = match timeout(self.head_start(), &mut quic).await {
-            Ok(result) => Either::Left((result, websocket)),
-            Err(_) => select(quic, websocket).await,
+        let first = if self.prefers_websocket() {
+            match timeout(WEBSOCKET_HEAD_START, &mut websocket).await {
+                Ok(result) => Either::Right((result, quic)),
+                Err(_) => select(quic, websocket).await,
+            }
+        } else {
+            match timeout(self.head_start(), &mut quic).await {
+                Ok(result) => Either::Left((result, websocket)),
+                Err(_) => select(quic, websocket).await,
+            }
         };
 
         match first {
@@ -235,5 +297,28 @@ impl Dialer {
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stall_of_a_connection_that_has_followed_another_stall_counts_as_repeated() {
+        let url = "quic://relay.example".parse().expect("a URL");
+        let dialer = Dialer::new(Endpoint { url, tls: None });
+        let opened_at = Instant::now();
+        dialer.note_stall(Some(opened_at));
+        dialer.note_stall(Some(opened_at));
+        dialer.note_stall(None);
+        let later = Some(Instant::now() + Duration::from_secs(1));
+        dialer.note_failure(later, &Error::Closed { code: Some(1012) });
+        assert!(!dialer.prefers_websocket());
+
+        dialer.note_failure(later, &Error::Timeout);
+        assert!(dialer.prefers_websocket());
+        dialer.network_changed();
+        assert!(!dialer.prefers_websocket());
     }
 }

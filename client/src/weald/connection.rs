@@ -7,7 +7,7 @@
 mod media;
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
@@ -162,6 +162,7 @@ pub struct Connection {
     dialer: Dialer,
     /// The granted features, if the transport is QUIC.
     quic: Option<Features>,
+    opened_at: Instant,
     /// Is notified when this connection could not follow a change of network.
     stranded: watch::Receiver<()>,
     info: Option<SessionInfo>,
@@ -202,6 +203,11 @@ impl Connection {
         self.quic.map_or(Transport::WebSocket, |_| Transport::Quic)
     }
 
+    /// When the connection was opened, if its transport is QUIC.
+    pub(crate) fn quic_since(&self) -> Option<Instant> {
+        self.quic.map(|_| self.opened_at)
+    }
+
     pub(crate) fn has_group_streams(&self) -> bool {
         self.quic
             .is_some_and(|features| features.contains(Features::GROUP_STREAMS))
@@ -213,6 +219,7 @@ impl Connection {
             socket: dialed.socket,
             dialer: dialer.clone(),
             quic: dialed.quic_features,
+            opened_at: Instant::now(),
             stranded: dialed.stranded,
             info: None,
             login: None,
@@ -413,7 +420,13 @@ impl Connection {
     /// Reads the next frame from the socket with a timeout. An ERROR frame becomes an `Err`.
     async fn answer(&mut self) -> Result<Incoming, Error> {
         let timeout = ANSWER_TIMEOUT + upload_time(self.sent_bytes);
-        let incoming = self.socket.last_read().timeout(timeout, self.next()).await??;
+        let incoming = self
+            .socket
+            .last_read()
+            .timeout(timeout, self.next())
+            .await
+            .flatten();
+        let incoming = incoming.inspect_err(|error| self.dialer.note_failure(self.quic_since(), error))?;
         match refusal(&incoming) {
             Some(refusal) => Err(Error::Refused(refusal)),
             None => Ok(incoming),

@@ -34,21 +34,23 @@ async fn migrate_at_each(
     connection: &quinn::Connection,
     failures: watch::Sender<()>,
 ) {
-    // While a migration awaits its answer, this is the number of acknowledgements that had arrived before it.
-    let mut acks_before = None;
+    // The socket of a migration that awaits its answer. Only a packet on that one counts, because quinn also reads the
+    // old socket, on which the relay goes on sending until it has heard from the new one.
+    let mut new_socket = None;
     loop {
         tokio::select! {
             change = changes.changed() => {
                 if change.is_err() {
                     return;
                 }
-                acks_before = Some(connection.stats().frame_rx.acks);
-                // quinn sends a PING from the new socket. A failure to open one is ignored, since the old socket may
-                // still work.
-                let _ = socket::rebind(endpoint, connection.remote_address());
+                // quinn sends a PING from the new socket.
+                new_socket = socket::rebind(endpoint, connection.remote_address()).ok();
+                if new_socket.is_none() {
+                    failures.send_replace(());
+                }
             }
-            () = sleep(ANSWER_WITHIN + 3 * connection.rtt()), if acks_before.is_some() => {
-                if acks_before.take() == Some(connection.stats().frame_rx.acks) {
+            () = sleep(ANSWER_WITHIN + 3 * connection.rtt()), if new_socket.is_some() => {
+                if new_socket.take().is_some_and(|socket| !socket.has_received()) {
                     failures.send_replace(());
                 }
             }

@@ -5,6 +5,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
@@ -15,34 +16,49 @@ pub(super) fn endpoint(relay: SocketAddr) -> io::Result<quinn::Endpoint> {
     quinn::Endpoint::new_with_abstract_socket(Default::default(), None, bind(relay)?, Arc::new(TokioRuntime))
 }
 
-/// Moves an endpoint to a new socket that can reach `relay`.
-pub(super) fn rebind(endpoint: &quinn::Endpoint, relay: SocketAddr) -> io::Result<()> {
-    endpoint.rebind_abstract(bind(relay)?)
+/// Moves an endpoint to a new socket that can reach `relay`, and returns that socket.
+pub(super) fn rebind(endpoint: &quinn::Endpoint, relay: SocketAddr) -> io::Result<Arc<UnmarkedSocket>> {
+    let socket = bind(relay)?;
+    endpoint.rebind_abstract(socket.clone())?;
+    Ok(socket)
 }
 
-fn bind(relay: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+fn bind(relay: SocketAddr) -> io::Result<Arc<UnmarkedSocket>> {
     let local: SocketAddr = match relay {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = TokioRuntime.wrap_udp_socket(UdpSocket::bind(local)?)?;
-    Ok(Arc::new(UnmarkedSocket(socket)))
+    Ok(Arc::new(UnmarkedSocket {
+        socket,
+        has_received: AtomicBool::new(false),
+    }))
 }
 
 /// A UDP socket that removes the ECN mark from every packet that it sends.
 #[derive(Debug)]
-struct UnmarkedSocket(Arc<dyn AsyncUdpSocket>);
+pub(super) struct UnmarkedSocket {
+    socket: Arc<dyn AsyncUdpSocket>,
+    has_received: AtomicBool,
+}
+
+impl UnmarkedSocket {
+    /// Whether any packet has arrived on this socket.
+    pub(super) fn has_received(&self) -> bool {
+        self.has_received.load(Relaxed)
+    }
+}
 
 impl AsyncUdpSocket for UnmarkedSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.0.try_send(&Transmit {
+        self.socket.try_send(&Transmit {
             ecn: None,
             ..*transmit
         })
     }
 
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        self.0.clone().create_io_poller()
+        self.socket.clone().create_io_poller()
     }
 
     fn poll_recv(
@@ -51,23 +67,27 @@ impl AsyncUdpSocket for UnmarkedSocket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll_recv(cx, buffers, metas)
+        let received = self.socket.poll_recv(cx, buffers, metas);
+        if matches!(received, Poll::Ready(Ok(1..))) {
+            self.has_received.store(true, Relaxed);
+        }
+        received
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.socket.local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.0.max_transmit_segments()
+        self.socket.max_transmit_segments()
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.0.max_receive_segments()
+        self.socket.max_receive_segments()
     }
 
     fn may_fragment(&self) -> bool {
-        self.0.may_fragment()
+        self.socket.may_fragment()
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::{sleep_until, timeout, timeout_at};
 
 use crate::error::Error;
 use crate::limits::{CONNECT_TIMEOUT, HTTP_RETRY_AFTER_MAX};
-use crate::net::dialer::{Dialer, Transport};
+use crate::net::dialer::Dialer;
 use crate::weald::connection::{Connection, Login};
 use crate::weald::uplink::STALL;
 
@@ -40,8 +40,8 @@ pub(super) struct Rejoin {
     /// The earliest time for the next attempt.
     retry_at: Instant,
     network_changes: watch::Receiver<()>,
-    /// What carries the call's present connection.
-    transport: Transport,
+    /// When the call's present connection was opened, if its transport is QUIC.
+    quic_since: Option<Instant>,
     /// Set when the present connection has to be replaced even if it still answers.
     must_move: bool,
 }
@@ -55,7 +55,7 @@ impl Rejoin {
             attempt: None,
             retry_at: Instant::now(),
             network_changes: connection.dialer().network_changes(),
-            transport: connection.transport(),
+            quic_since: connection.quic_since(),
             must_move: false,
         }
     }
@@ -90,7 +90,7 @@ impl Rejoin {
 
         // A QUIC connection migrates by itself, but a join that was under way may have ended it.
         let was_joining = matches!(self.attempt.take(), Some(Attempt::Joining(_)));
-        self.must_move |= was_joining || self.transport != Transport::Quic;
+        self.must_move |= was_joining || self.quic_since.is_none();
         self.retry_at = Instant::now();
     }
 
@@ -102,8 +102,7 @@ impl Rejoin {
             unanswered_since.map(|since| since + STALL + 2 * self.round_trip)
         };
 
-        // A join is completed even if the old connection has answered meanwhile, because in a call that is full, the
-        // join ends the old connection.
+        // A join is completed even if the old connection has answered meanwhile, because the join may end it.
         if stalled_at.is_none_or(|at| Instant::now() < at) {
             self.attempt
                 .take_if(|attempt| matches!(attempt, Attempt::LoggingIn(_)));
@@ -129,7 +128,7 @@ impl Rejoin {
     /// Ends the attempt that has brought `connection` into the call.
     fn adopt(&mut self, connection: Connection) -> Connection {
         self.attempt = None;
-        self.transport = connection.transport();
+        self.quic_since = connection.quic_since();
         self.must_move = false;
         connection
     }
@@ -164,6 +163,9 @@ impl Rejoin {
             sleep_until(due_at.into()).await;
         }
 
+        if !self.must_move {
+            login.dialer.note_stall(self.quic_since);
+        }
         self.retry_at = Instant::now() + STALL;
         self.attempt = Some(Attempt::LoggingIn(log_in(login.clone()).boxed()));
     }

@@ -160,7 +160,11 @@ impl Driver {
 
         let since = Instant::now();
         let stranded = connection.stranded();
+        let quic_since = connection.quic_since();
         let exit = self.serve(connection.into_socket(), stranded).await;
+        if let Exit::Error(error) = &exit {
+            self.dialer.note_failure(quic_since, error);
+        }
         if since.elapsed() >= PROVEN_AFTER {
             self.backoff.reset();
         }
