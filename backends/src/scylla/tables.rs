@@ -9,6 +9,7 @@
 //! | `partition` | `control`: a partition's header and its records |
 //! | `names` | `names`: the lists of workspaces and of their groups, and the notes |
 //! | `origin`, `home` | `meta`: where sequence numbers start; where conditional writes are decided |
+//! | `rounds` | reading several buckets in one round trip |
 //! | `stamp` | the columns that name the last owner of a stream, a partition or a name |
 //! | `listing`, `ranges` | read tables and partitions in ranges that have few tombstones |
 
@@ -22,6 +23,7 @@ pub(super) mod origin;
 pub(super) mod packs;
 pub(super) mod partition;
 pub(super) mod ranges;
+pub(super) mod rounds;
 pub(super) mod stamp;
 
 /// How many times a conditional write is attempted when its condition comes from a read just before it. One attempt is

@@ -51,6 +51,17 @@ impl Layout {
         self.open.map(|(bucket, _)| bucket.id)
     }
 
+    /// The first and the last id of the widest range around `id` that holds no other bucket's id.
+    pub(crate) fn unused_ids_around(&self, id: i64) -> (i64, i64) {
+        let ids = || self.buckets().map(|bucket| bucket.id);
+        let below = ids().filter(|other| *other < id).max();
+        let above = ids().filter(|other| *other > id).min();
+        (
+            below.map_or(i64::MIN, |other| other + 1),
+            above.map_or(i64::MAX, |other| other - 1),
+        )
+    }
+
     /// Sets the open bucket's last position.
     pub(crate) fn end_at(&mut self, last: i32) {
         if let Some((bucket, _)) = &mut self.open {

@@ -100,9 +100,8 @@ async fn remove_if_empty(streams: &Streams, stream: Stream, floor: Stream, stamp
     if layout.open.is_some() {
         streams.seal(&mut layout).await?;
     }
-    for bucket in layout.sealed.clone().iter() {
-        streams.drop_if_empty(&mut layout, *bucket).await?;
-    }
+    let buckets = layout.sealed.clone();
+    streams.drop_if_empty(&mut layout, &buckets).await?;
 
     if layout.sealed.is_empty() {
         streams.raise_floor(floor, layout.head).await?;

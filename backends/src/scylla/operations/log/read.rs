@@ -1,21 +1,27 @@
 //! Reading records, and listing the streams.
 
 use super::streams::{Streams, View};
+use super::write::BUCKET_BYTES;
 use crate::scylla::connection::{Query, dialect};
 use crate::scylla::error::Result;
-use crate::scylla::tables::bucket::{self, Span};
-use crate::scylla::tables::{index, listing};
+use crate::scylla::tables::rounds::{self, BUCKETS_AT_ONCE, BucketRead};
+use crate::scylla::tables::{bucket, index, listing};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::Record;
 use drover_storage::stream::{Kind, Listed, Stream};
+use futures_util::future::try_join_all;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// How many records are requested from a stream whose record size is not known yet.
 const FIRST_READ_RECORDS: usize = 8;
-/// A soft limit on the bytes that one database query returns. The query's row limit is estimated from it.
+/// A soft limit on the bytes that one round of queries returns. The queries' row limits are estimated from it.
 const READ_BYTES: usize = 4 << 20;
+/// The most bytes that a round can return if that estimate is wrong, because large records follow small ones.
+const MISJUDGED_READ_BYTES: usize = 4 * BUCKET_BYTES;
+/// About the size of the largest record.
+const LARGE_RECORD_BYTES: usize = 1 << 20;
 
 /// Carries out [`drover_storage::Store::read`].
 pub(crate) async fn read(
@@ -28,23 +34,39 @@ pub(crate) async fn read(
     let view = streams.view(stream).await?;
     let mut page = Page::new(&view, max, bytes_max);
 
-    for bucket in view.layout.buckets() {
-        let Some(Span { mut first, last }) = bucket.clip(&(from..=u64::MAX)) else {
-            continue;
-        };
-        while first <= last && !page.is_full() {
-            let limit = page.wanted();
-            let query = Query::Read.with((view.layout.name, bucket.id, first, last, limit as i32));
-            let rows: Vec<(i32, Bytes)> = streams.cql.rows(query).await?;
-            // Fewer rows than the limit mean that the bucket has no more.
-            first = rows.get(limit - 1).map_or(last, |(position, _)| *position) + 1;
-            page.extend(
+    let mut next = Some(from);
+    while let Some(from) = next.take()
+        && !page.is_full()
+    {
+        let mut reads = rounds::plan(&view.layout, from, page.wanted());
+        limit_worst_case(&mut reads);
+        let requests = reads.iter().map(|&BucketRead { bucket, span, limit }| {
+            let values = (view.layout.name, bucket.id, span.first, span.last, limit as i32);
+            streams.cql.rows::<(i32, Bytes)>(Query::Read.with(values))
+        });
+        let results = try_join_all(requests).await?;
+
+        let mut found = Vec::new();
+        for (read, rows) in reads.iter().zip(results) {
+            let bucket = read.bucket;
+            next = read.next_seq(rows.iter().map(|(position, _)| bucket.seq(*position)));
+            found.extend(
                 rows.into_iter()
                     .map(|(position, bytes)| (bucket.seq(position), bytes)),
             );
         }
+        page.extend(found.into_iter());
     }
     Ok(page.records)
+}
+
+/// Shortens a round so that it returns at most [`MISJUDGED_READ_BYTES`], however large its records turn out to be.
+fn limit_worst_case(reads: &mut Vec<BucketRead>) {
+    let mut bytes = 0;
+    reads.retain(|read| {
+        bytes += read.limit.saturating_mul(LARGE_RECORD_BYTES).min(BUCKET_BYTES);
+        bytes <= MISJUDGED_READ_BYTES
+    });
 }
 
 /// Carries out [`drover_storage::Store::read_seqs`].
@@ -62,17 +84,25 @@ pub(crate) async fn read_seqs(
         let (chunk, rest) = seqs.split_at(count);
         seqs = rest;
 
-        let mut found = HashMap::new();
+        let mut reads = Vec::new();
         for bucket in view.layout.buckets() {
             let positions: Vec<_> = chunk
                 .iter()
                 .filter_map(|&seq| Some(bucket.clip(&(seq..=seq))?.first))
                 .collect();
             if !positions.is_empty() {
-                let rows: Vec<(i32, Bytes)> = streams
-                    .cql
-                    .rows(Query::ReadSome.with((view.layout.name, bucket.id, positions)))
-                    .await?;
+                reads.push((bucket, positions));
+            }
+        }
+
+        let mut found = HashMap::new();
+        for round in reads.chunks(BUCKETS_AT_ONCE) {
+            let requests = round.iter().map(|(bucket, positions)| {
+                let query = Query::ReadSome.with((view.layout.name, bucket.id, positions));
+                streams.cql.rows::<(i32, Bytes)>(query)
+            });
+            let results = try_join_all(requests).await?;
+            for ((bucket, _), rows) in round.iter().zip(results) {
                 found.extend(
                     rows.into_iter()
                         .map(|(position, bytes)| (bucket.seq(position), bytes)),
@@ -137,7 +167,7 @@ impl<'a> Page<'a> {
         self.records.len() >= self.records_max || (self.bytes_left == 0 && !self.records.is_empty())
     }
 
-    /// How many records the next request should ask for.
+    /// How many records the next round should ask for.
     fn wanted(&self) -> usize {
         let record_bytes = self.view.state.record_bytes.load(Relaxed);
         let fitting = self.bytes_left.min(READ_BYTES).checked_div(record_bytes);

@@ -10,14 +10,16 @@ use crate::scylla::error::Result;
 use crate::scylla::operations::cache::Cache;
 use crate::scylla::operations::owner::Ownership;
 use crate::scylla::tables::ATTEMPTS;
-use crate::scylla::tables::bucket::{self, Bucket};
+use crate::scylla::tables::bucket::{self, Bucket, Name};
 use crate::scylla::tables::layout::{self, Fill, Layout};
+use crate::scylla::tables::rounds::BUCKETS_AT_ONCE;
 use crate::scylla::tables::stamp::Stamp;
 use drover_storage::cluster::Slot;
 use drover_storage::stream::{Kind, Stream};
 use drover_storage::{Generation, RealmId, StoreError};
-use futures_util::future::join;
+use futures_util::future::{join, try_join_all};
 use scylla::value::Row;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use tokio::sync::{Mutex, OwnedRwLockReadGuard, RwLock};
@@ -88,10 +90,8 @@ impl Streams {
             self.seal(&mut layout).await?;
         }
         // Pass each bucket off as empty (`last: -1`), so that `drop_if_empty` drops it with all its records.
-        for bucket in layout.sealed.clone().iter() {
-            self.drop_if_empty(&mut layout, Bucket { last: -1, ..*bucket })
-                .await?;
-        }
+        let buckets = Vec::from_iter(layout.buckets().map(|bucket| Bucket { last: -1, ..bucket }));
+        self.drop_if_empty(&mut layout, &buckets).await?;
 
         layout.head = None;
         self.save_layout(&mut layout, Vec::new()).await?;
@@ -270,21 +270,40 @@ impl Streams {
         }
 
         self.save_layout(layout, changes).await?;
-        match old {
-            Some(old) => self.drop_if_empty(layout, old).await,
-            None => Ok(()),
-        }
+        self.drop_if_empty(layout, old.as_slice()).await
     }
 
-    /// Drops a sealed bucket that has no records left, so that no read meets its tombstones.
-    pub(crate) async fn drop_if_empty(&self, layout: &mut Layout, bucket: Bucket) -> Result<()> {
+    /// Drops those of these sealed buckets that have no records left, so that no read meets their tombstones.
+    pub(crate) async fn drop_if_empty(&self, layout: &mut Layout, buckets: &[Bucket]) -> Result<()> {
         let name = layout.name;
+        for round in buckets.chunks(BUCKETS_AT_ONCE) {
+            let deletions = round.iter().map(|bucket| self.delete_if_empty(name, *bucket));
+            let deleted = Vec::from_iter(try_join_all(deletions).await?.into_iter().flatten());
+            if deleted.is_empty() {
+                continue;
+            }
+            Arc::make_mut(&mut layout.sealed).retain(|bucket| !deleted.contains(&bucket.id));
+
+            // Delete each bucket's row in `streams` with a range tombstone that extends to the next remaining bucket on
+            // either side. It replaces those of neighbours dropped earlier, so reads of the layout meet few tombstones.
+            let gaps = BTreeSet::from_iter(deleted.iter().map(|id| layout.unused_ids_around(*id)));
+            let removals = gaps
+                .into_iter()
+                .map(|(from, to)| Query::RemoveBuckets.with((name, from, to)))
+                .collect();
+            self.save_layout(layout, removals).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a sealed bucket's partition if it has no records left, and in that case returns the bucket's id.
+    async fn delete_if_empty(&self, name: Name, bucket: Bucket) -> Result<Option<i64>> {
         let first_position = 0;
         let limit = 1;
         let first_record = Query::Index.with((name, bucket.id, first_position, bucket.last, limit));
         let was_sealed_empty = bucket.last < 0;
         if !was_sealed_empty && self.cql.row::<Row>(first_record).await?.is_some() {
-            return Ok(());
+            return Ok(None);
         }
 
         // Deleting an empty bucket changes no record, so even an unknown outcome counts as not committed.
@@ -292,21 +311,7 @@ impl Streams {
             .write(&[Query::DeleteBucket.with((name, bucket.id))])
             .await
             .or(Err(StoreError::NotCommitted))?;
-        Arc::make_mut(&mut layout.sealed).retain(|other| other.id != bucket.id);
-
-        // Delete the bucket's row in `streams` with a range tombstone that extends to the next remaining bucket on
-        // either side. It replaces those of neighbours dropped earlier, so reads of the layout meet few tombstones.
-        let ids = || layout.buckets().map(|other| other.id);
-        let from = ids()
-            .filter(|id| *id < bucket.id)
-            .max()
-            .map_or(i64::MIN, |id| id + 1);
-        let to = ids()
-            .filter(|id| *id > bucket.id)
-            .min()
-            .map_or(i64::MAX, |id| id - 1);
-        self.save_layout(layout, vec![Query::RemoveBuckets.with((name, from, to))])
-            .await
+        Ok(Some(bucket.id))
     }
 
     /// Commits the stream's head, its owner (`layout.stamp`) and these changes to the list of buckets. After an error,

@@ -8,6 +8,7 @@ use crate::scylla::error::Result;
 use crate::scylla::operations::all_or_unknown;
 use crate::scylla::tables::layout::Layout;
 use crate::scylla::tables::packs::{OpenPack, pack_rows};
+use crate::scylla::tables::rounds::BUCKETS_AT_ONCE;
 use crate::scylla::tables::stamp::Stamp;
 use drover_storage::stream::{Append, Kind, Part, Stream};
 use drover_storage::{Generation, StoreError};
@@ -18,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::Semaphore;
 
 /// Once a stream's open bucket holds this many bytes, it is sealed, and further records go to a new one.
-const BUCKET_BYTES: usize = 32 << 20;
+pub(super) const BUCKET_BYTES: usize = 32 << 20;
 
 const OUTDATED: &str = "refused a write from an outdated owner of a stream";
 
@@ -222,6 +223,8 @@ async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive
     // record's. Discarding them leaves that pack unwritten, and readers then use the records' own rows.
     layout.pack = OpenPack::default();
 
+    // The buckets take their tombstones one after the other, so that a failure leaves no hole behind older records.
+    let mut maybe_empty = Vec::new();
     for bucket in layout.clone().buckets() {
         let positions: Vec<_> = ranges.iter().filter_map(|range| bucket.clip(range)).collect();
         for chunk in positions.chunks(dialect::BATCH_ROWS) {
@@ -245,9 +248,14 @@ async fn delete(streams: &Streams, layout: &mut Layout, ranges: &[RangeInclusive
 
         let is_sealed = layout.open.is_none_or(|(open, _fill)| open.id != bucket.id);
         if !positions.is_empty() && is_sealed {
-            streams.drop_if_empty(layout, bucket).await?;
+            maybe_empty.push(bucket);
+        }
+        if maybe_empty.len() == BUCKETS_AT_ONCE {
+            streams.drop_if_empty(layout, &maybe_empty).await?;
+            maybe_empty.clear();
         }
     }
+    streams.drop_if_empty(layout, &maybe_empty).await?;
 
     // A range may end beyond the last record. Deleted numbers count as used, so the head then rises to its end.
     let highest = ranges.iter().map(|range| *range.end()).max();
