@@ -98,7 +98,8 @@ statements! {
     InsertPack "INSERT INTO $.records (stream, bucket, position, data) VALUES (?, ?, ?, ?)"
     Confirm "UPDATE $.records SET confirmed = ? WHERE stream = ? AND bucket = ?"
     Confirmed "SELECT DISTINCT stream, bucket, confirmed FROM $.records WHERE stream = ? AND bucket = ?"
-    Tail "SELECT position, id, size, budget, data FROM $.records WHERE stream = ? AND bucket = ? AND position > ?"
+    Tail "SELECT position, id, size, budget, data, confirmed FROM $.records \
+          WHERE stream = ? AND bucket = ? AND position > ?"
     Index "SELECT position, id, size, budget FROM $.records \
            WHERE stream = ? AND bucket = ? AND position >= ? AND position <= ? LIMIT ?"
     Read "SELECT position, data FROM $.records \

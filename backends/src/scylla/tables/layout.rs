@@ -142,7 +142,8 @@ pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
 ///
 /// Each write stores in the column `confirmed` the position up to which earlier writes had succeeded. Rows beyond it
 /// may have reached too few replicas. All their columns are read on purpose, so that the database's read repair copies
-/// the whole rows.
+/// the whole rows. So is `confirmed` itself: a deletion stores it with its tombstones, and a repair that copied only the
+/// tombstones would hide the deleted positions from every later read.
 pub(crate) async fn tail(cql: &Cql, name: Name, bucket: i64) -> Result<i32> {
     let confirmed = confirmed(cql, name, bucket).await?;
 
