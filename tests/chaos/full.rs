@@ -411,13 +411,12 @@ async fn a_start_on_a_disk_that_takes_nothing_says_so() {
     let mut ledger = Ledger::open(&relay).await;
     assert_eq!(ledger.send(&relay, 1_000).await, Fate::Acknowledged);
     faults.begin("write ENOSPC in /");
-    let (code, said) = relay.kill_and_fail_to_start();
-    assert_eq!(code, Some(69), "{said}");
-    assert!(said.contains("No space left on device"), "{said}");
-    assert_eq!(said.trim().lines().count(), 1, "{said}");
-    faults.end();
     relay.kill_and_restart();
     ledger.check(&relay).await;
+    assert_ne!(ledger.send(&relay, 1_000).await, Fate::Acknowledged);
+    until("readiness says no", || !is_ready(&relay)).await;
+
+    faults.end();
     ledger.send_until_acknowledged(&relay).await;
     tokio::time::timeout(Duration::from_secs(30), ledger.check(&relay))
         .await
