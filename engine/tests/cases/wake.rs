@@ -105,6 +105,18 @@ fn woken(w: &mut World) -> Vec<(u8, Category)> {
         .collect()
 }
 
+#[test]
+fn only_a_new_handle_changes_the_directory() {
+    let member = Device::new(5);
+    let (mut w, _ws, _founder) = founded(&[&member]);
+    for (handle, changes) in [(1, 1), (1, 0), (2, 2)] {
+        let before = w.store.directory_changes();
+        registered(&mut w, &member, handle, 1);
+        assert_eq!(w.store.directory_changes() - before, changes);
+        assert_eq!(stored(&w, &RealmId("ws:one".into())), [handle]);
+    }
+}
+
 /// A registration is stored, its expiry is echoed, and a later one replaces it. A handle that another device holds is
 /// refused and stays with its holder, in this workspace or in one on another shard.
 #[test]

@@ -64,6 +64,7 @@ struct Plan {
     index_entries: usize,
     /// The number of records in all successful appends.
     appended_records: usize,
+    directory_changes: usize,
 }
 
 /// A store and the faults planned for it.
@@ -199,6 +200,11 @@ impl Store {
         self.plan().index_entries
     }
 
+    /// The changes of the directory that commits have asked for. On a database, each takes two conditional writes.
+    pub fn directory_changes(&self) -> usize {
+        self.plan().directory_changes
+    }
+
     /// Runs a request to its end, with the fault that is planned for it.
     pub fn run(&self, mut request: Request) -> Answer {
         let kind = Kind::of(&request);
@@ -206,6 +212,7 @@ impl Store {
         match request {
             Request::Append(parts) => return self.append(parts, fault),
             Request::ReadSeqs { ref mut seqs, .. } => seqs.retain(|seq| !self.plan().hidden.contains(seq)),
+            Request::Commit(_, _, ref batch) => self.plan().directory_changes += batch.directory.len(),
             _ => {}
         }
         let Some(fault) = fault else {

@@ -1,6 +1,9 @@
-//! The simulator's stores keep the contract of all stores, and the CQL store divides its pools between workspaces.
+//! The simulator's stores keep the contract of all stores, and the CQL store makes few requests and divides its pools
+//! between workspaces.
 #![allow(clippy::unwrap_used)]
 
+mod costs;
 mod database;
 mod neighbours;
+mod relay;
 mod simulated;

@@ -1,142 +1,20 @@
 //! A workspace whose partitions do not answer holds only its share of each pool of the real CQL store, and one that is
 //! alone gets the whole (docs/internals/scylladb.md). The clock is paused, so the times are exact.
 
-use bytes::Bytes;
-use drover_backends::scylla::simulated::{self, Columns, Environment, Request, Response};
-use drover_backends::scylla::{Node, NodeOptions, Scylla};
-use drover_sim::database::{self, Database};
-use drover_storage::cluster::{Host, NodeId, Owner, Slot, Survey, View};
+use crate::relay::{HANGS, LATENCY, Relay, Workspace, ask, timed};
 use drover_storage::contract::{append_part, realm, sample};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Names, Write};
-use drover_storage::internal::StoreExt as _;
-use drover_storage::stream::{Kind, Part, Stream};
-use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError};
-use scylla::errors::ExecutionError;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use drover_storage::stream::Part;
+use drover_storage::{Done, Partition, Store, StoreError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// In the name of each workspace, stream and group whose requests are never answered.
-const HANGS: &str = "hangs";
-/// How long any other request takes.
-const LATENCY: Duration = Duration::from_millis(5);
 /// The sizes of the store's pools of requests in flight and of running reads.
 const IN_FLIGHT: usize = 512;
 const READERS: usize = 128;
 
-struct PartlySilent {
-    database: Mutex<Database>,
-    began: Instant,
-    /// Each request that hangs holds a clone.
-    hanging: Arc<()>,
-}
-
-impl Environment for PartlySilent {
-    fn boot_ms(&self) -> u64 {
-        1 + self.began.elapsed().as_millis() as u64
-    }
-
-    fn wall_us(&self) -> i64 {
-        (1 << 50) + self.began.elapsed().as_micros() as i64
-    }
-
-    fn random(&self) -> u64 {
-        fastrand::u64(..)
-    }
-
-    fn columns(&self, statement: usize) -> &Columns {
-        database::columns(statement)
-    }
-
-    fn token(&self, statement: usize, values: Bytes) -> i64 {
-        database::token(statement, values)
-    }
-
-    fn send(
-        &self,
-        request: Request,
-    ) -> Pin<Box<dyn Future<Output = Result<Response, ExecutionError>> + Send>> {
-        let (_, values) = &request.statements[0];
-        if values.windows(HANGS.len()).any(|it| it == HANGS.as_bytes()) {
-            let counted = self.hanging.clone();
-            return Box::pin(async move {
-                let _counted = counted;
-                std::future::pending().await
-            });
-        }
-
-        let response = self.database.lock().unwrap().answer(request);
-        Box::pin(async move {
-            sleep(LATENCY).await;
-            response
-        })
-    }
-}
-
-/// The test makes the store's requests itself, so the node has no shards to wait for.
-struct NoShards;
-
-impl Host for NoShards {
-    fn publish(&self, _: Arc<View>, settled: Box<dyn FnOnce() + Send>) {
-        settled();
-    }
-
-    fn renew(&self, _: u64) {}
-
-    fn survey(&self, done: Box<dyn FnOnce(Survey) + Send>) {
-        done(Survey::default());
-    }
-
-    fn reaches(&self, _: NodeId) -> bool {
-        true
-    }
-}
-
-struct Relay {
-    database: Arc<PartlySilent>,
-    store: Scylla,
-    node: Arc<Node>,
-}
-
 impl Relay {
-    async fn start() -> Self {
-        let database = Arc::new(PartlySilent {
-            database: Mutex::default(),
-            began: Instant::now(),
-            hanging: Arc::default(),
-        });
-        let options = simulated::options(database.clone());
-        let (store, node) = simulated::open_node(options, NodeOptions::default())
-            .await
-            .unwrap();
-        node.join(Arc::new(NoShards)).await.unwrap();
-        Self {
-            database,
-            store,
-            node,
-        }
-    }
-
-    fn workspace(&self, name: &str) -> Workspace {
-        let id = realm(&format!("ws:{name}"));
-        let Owner::Here(generation) = self.node.view().unwrap().owner(Slot::of(&id)) else {
-            panic!("the only node serves every slot");
-        };
-        Workspace {
-            store: self.store.for_realm(&id).unwrap(),
-            id,
-            generation,
-        }
-    }
-
-    /// The number of requests that hang, once all that can be sent have been.
-    async fn hanging(&self) -> usize {
-        sleep(20 * LATENCY).await;
-        Arc::strong_count(&self.database.hanging) - 1
-    }
-
     /// How long the store takes for what a new workspace needs: a login with its load, a SEND, a SUB, a RECON and a
     /// control record. Each must succeed.
     async fn times_of(&self, name: &str) -> [Duration; 5] {
@@ -177,28 +55,7 @@ impl Relay {
     }
 }
 
-struct Workspace {
-    id: RealmId,
-    generation: Generation,
-    /// The handle through which a shard reads for this workspace.
-    store: Box<dyn Store>,
-}
-
 impl Workspace {
-    fn main(&self) -> Partition {
-        Partition::main(self.id.clone())
-    }
-
-    fn stream(&self, number: u16) -> Stream {
-        let mut key = [0; 32];
-        key[..self.id.0.len()].copy_from_slice(self.id.0.as_bytes());
-        key[30..].copy_from_slice(&number.to_be_bytes());
-        Stream {
-            kind: Kind::ENVELOPES,
-            key,
-        }
-    }
-
     fn group(&self, number: u16) -> DirectoryKey {
         DirectoryKey {
             kind: DirectoryKind::Group,
@@ -251,18 +108,6 @@ impl Workspace {
     fn flood_with_writes(&self, done: Done<()>) {
         append_part(&*self.store, self.records(2 * IN_FLIGHT as u16), done);
     }
-}
-
-async fn ask<T: Send + 'static>(request: impl FnOnce(Done<T>)) -> T {
-    let (done, answer) = oneshot::channel();
-    request(Box::new(move |result| drop(done.send(result))));
-    answer.await.unwrap().unwrap()
-}
-
-async fn timed(work: impl Future<Output = ()>) -> Duration {
-    let began = Instant::now();
-    work.await;
-    began.elapsed()
 }
 
 async fn neighbours_are_served_beside(troubled: usize) {

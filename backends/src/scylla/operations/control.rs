@@ -169,6 +169,8 @@ impl Control {
         let is_saved_as_note = generation == old.generation
             && Box::pin(totals::note_totals(&self.cql, name, &old, &batch)).await?;
         if is_saved_as_note {
+            old.has_totals = true;
+            *cached = Some(old);
             return self.ownership.confirm(stamp).await.and(Ok(Outcome::Applied));
         }
 
@@ -191,6 +193,7 @@ impl Control {
         let removals = Box::pin(tombstones::removals(&self.cql, name, &old, &writes)).await?;
 
         let writer = Writer::new(name, stamp, &old);
+        let has_totals = totals::saved_totals(name, &batch).is_some();
         let entries = BTreeMap::from_iter(batch.directory);
         let new = Header {
             version: Some(self.cql.unique()?),
@@ -198,6 +201,7 @@ impl Control {
             generation,
             committed_on: old.version,
             prepared: entries.keys().cloned().collect(),
+            has_totals,
         };
         let prepared = entries
             .iter()

@@ -25,6 +25,9 @@ pub(crate) struct Header {
     /// The keys of the directory entries that the last commit changes. Their new values were written to `directory` as
     /// pending before the commit, and being listed here is what makes those values count.
     pub(crate) prepared: Vec<DirectoryKey>,
+    /// Whether the owner knows that the partition holds a workspace's totals. This is not stored. Only a commit can
+    /// delete that record, and each commit makes a new header.
+    pub(crate) has_totals: bool,
 }
 
 impl Header {
@@ -86,6 +89,7 @@ async fn try_header(cql: &Cql, name: &RealmId) -> Result<Option<Header>> {
         generation: generation.unwrap_or(0),
         committed_on,
         prepared: decode_prepared(&prepared.unwrap_or_default()).ok_or(StoreError::Damaged)?,
+        has_totals: false,
     }))
 }
 

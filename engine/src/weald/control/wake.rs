@@ -87,13 +87,13 @@ fn register(realm: &Realm, entry: &EntryHash, row: &WakeRow, wall_ms: u64) -> Re
         return Err(HANDLE_TAKEN); // another device of this workspace has the handle
     }
 
-    // Claim the new handle in the directory, and release the one that it replaces.
-    let mut directory = vec![(handle_key(&handle), Some(Bytes::new()))];
+    // Claim the new handle in the directory, and release the one that it replaces. A registration holds its handle
+    // there until it is deleted, so a renewal leaves the directory alone.
+    let mut directory = Vec::new();
     let earlier = realm.wakes.get(entry).map(|row| WakeHandle(row.handle));
-    if let Some(earlier) = earlier
-        && earlier != handle
-    {
-        directory.push((handle_key(&earlier), None));
+    if earlier != Some(handle) {
+        directory.push((handle_key(&handle), Some(Bytes::new())));
+        directory.extend(earlier.map(|earlier| (handle_key(&earlier), None)));
     }
 
     Ok(ControlBatch {

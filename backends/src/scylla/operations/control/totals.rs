@@ -25,6 +25,14 @@ pub(super) fn is_totals(name: &RealmId, key: &[u8]) -> bool {
             .is_some_and(|realm| realm.ends_with('/'))
 }
 
+/// The new value of a workspace's totals, if saving them is all that the batch does.
+pub(super) fn saved_totals<'a>(name: &RealmId, batch: &'a ControlBatch) -> Option<&'a [u8]> {
+    match &batch.writes[..] {
+        [Write { key, value }] if is_totals(name, key) && batch.directory.is_empty() => value.as_deref(),
+        _ => None,
+    }
+}
+
 /// If the batch only replaces a workspace's existing traffic totals, saves the new value with an unconditional write,
 /// which needs no Paxos round, and returns true. The value goes to the table `names`, whose writes are all
 /// unconditional. For any other batch this writes nothing, and the caller must commit the batch as usual.
@@ -34,16 +42,13 @@ pub(super) async fn note_totals(
     header: &Header,
     batch: &ControlBatch,
 ) -> Result<bool> {
-    let ([Write { key, value }], Some(commit)) = (&batch.writes[..], header.committed_on) else {
+    let (Some(value), Some(commit)) = (saved_totals(name, batch), header.committed_on) else {
         return Ok(false);
     };
-    let Some(value) = value else {
-        return Ok(false);
-    };
-    if !is_totals(name, key) || !batch.directory.is_empty() {
+    if !cql.is_known_to_have(PLAIN_COUNTS) {
         return Ok(false);
     }
-    if !cql.is_known_to_have(PLAIN_COUNTS) || partition::stored_value(cql, name, key).await?.is_none() {
+    if !header.has_totals && partition::stored_value(cql, name, TOTALS_KEY).await?.is_none() {
         return Ok(false);
     }
 

@@ -36,7 +36,10 @@ const MARKS_MAX: usize = 256;
 const MARK_BYTES: usize = size_of::<Name>() + 8;
 /// After a realm has been idle this long, its checkpoint (its stored byte count) is brought up to date. Reading the
 /// realm's usage then takes one row, with no newer records to add from the indexes of its streams.
-const IDLE: Duration = Duration::from_secs(300);
+///
+/// The next append then waits two more round trips for a new mark. On the other hand, a new owner must seal each stream
+/// that is still marked. An hour outlasts the pauses of a conversation, and keeps dormant realms out of a failover.
+const IDLE: Duration = Duration::from_secs(3600);
 
 /// An entry in the checkpoint of a realm's byte count. It names a stream whose records from the number `next` on are
 /// not counted in the checkpoint, so whoever reads the checkpoint must add their bytes.
