@@ -2,6 +2,7 @@
 
 use crate::Keyspace;
 use crate::nodes::{Cluster, await_shares};
+use drover_backends::scylla::simulated::TABLES;
 use drover_backends::scylla::{ConnectError, Scylla};
 use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Write};
@@ -31,10 +32,12 @@ fn additions(keyspace: &Keyspace) -> BTreeMap<String, Vec<String>> {
         BTreeMap::<_, Vec<_>>::new(),
     );
     for (table, column) in columns.rows::<(String, String)>().unwrap().flatten() {
-        if !OLD
+        // On tablets, ScyllaDB keeps tables of its own in the keyspace, such as `meta$paxos`.
+        let is_ours = TABLES.iter().any(|(name, ..)| *name == table);
+        let is_old = OLD
             .iter()
-            .any(|old| old.0 == table && old.1.split(' ').any(|it| it == column))
-        {
+            .any(|old| old.0 == table && old.1.split(' ').any(|it| it == column));
+        if is_ours && !is_old {
             added.entry(table).or_default().push(column);
         }
     }
