@@ -82,6 +82,20 @@ impl Replication {
         (required_increase != found).then(|| Self(required_increase.into_iter().collect()))
     }
 
+    /// This replication with one more replica in the first datacenter that has fewer than in `goal`. On tablets, ScyllaDB
+    /// refuses an `ALTER KEYSPACE` that adds more in all, or that leaves out a datacenter with replicas.
+    pub(crate) fn step_towards(&self, goal: &Self) -> Self {
+        let mut step: BTreeMap<_, _> = self.0.iter().filter(|(_, count)| *count > 0).cloned().collect();
+        for (name, wanted) in &goal.0 {
+            let present = step.get(name).copied().unwrap_or(0);
+            if present < *wanted {
+                step.insert(name.clone(), present + 1);
+                break;
+            }
+        }
+        Self(step.into_iter().collect())
+    }
+
     /// The option of `CREATE KEYSPACE` or `ALTER KEYSPACE` that sets this replication.
     pub(crate) fn cql(&self) -> String {
         let factors: Vec<_> = self
@@ -115,6 +129,21 @@ mod tests {
                 found.required_increase(parsed(wanted).as_ref(), min, Some("east")),
                 parsed(required_increase)
             );
+        }
+    }
+
+    #[test]
+    fn a_step_adds_one_replica_in_one_datacenter_and_keeps_the_others() {
+        let parsed = |text: &str| text.parse::<Replication>().expect("valid");
+        for (found, goal, step) in [
+            ("east:1", "east:3", "east:2"),
+            ("east:2", "east:3", "east:3"),
+            ("east:1,west:1", "east:3,west:3", "east:2,west:1"),
+            ("east:3,west:1", "east:3,west:3", "east:3,west:2"),
+            ("east:1", "east:3,west:3", "east:2"),
+            ("west:3", "east:3,west:3", "east:1,west:3"),
+        ] {
+            assert_eq!(parsed(found).step_towards(&parsed(goal)), parsed(step));
         }
     }
 

@@ -9,6 +9,7 @@ use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome
 use drover_storage::stream::{Append, Delete, Part};
 use drover_storage::{Generation, Health, Partition, Store};
 use drover_test_features::wait::until;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The value of every control record in these tests. No other request contains these bytes.
@@ -400,17 +401,47 @@ fn an_unusable_keyspace_is_refused_with_the_remedy() {
     assert!(!keyspace.open().was_interrupted());
     assert!(keyspace.open().first_seq() > 1 << 32);
 
-    let mut demanding = keyspace.0.clone();
-    demanding.replicas_min = 4;
-    let advice = unusable(&demanding);
     assert!(keyspace.execute("UPDATE $.meta SET version = 99 WHERE id = 0 IF EXISTS"));
     assert!(unusable(&keyspace.0).contains("upgrade Drover"));
-    assert!(keyspace.execute(&advice[advice.find("ALTER KEYSPACE").unwrap()..advice.find(';').unwrap()]));
-    // The keyspace now has the demanded replication, but the database has too few nodes for it.
-    assert!(matches!(
-        Scylla::open(demanding),
-        Err(ConnectError::Unavailable(_))
-    ));
+
+    // Even three nodes are no quorum of seven replicas. ScyllaDB refuses this change on tablets.
+    let (datacenter,): (String,) = keyspace.row("SELECT data_center FROM system.local");
+    let too_many = format!("{{'class': 'NetworkTopologyStrategy', '{datacenter}': 7}}");
+    if keyspace.execute(&format!("ALTER KEYSPACE $ WITH replication = {too_many}")) {
+        assert!(matches!(
+            Scylla::open(keyspace.0.clone()),
+            Err(ConnectError::Unavailable(_))
+        ));
+    } else {
+        assert!(
+            keyspace.execute("SELECT table_id FROM system.tablets LIMIT 1"),
+            "refused without tablets"
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_CQL"]
+fn the_advised_statements_raise_the_replication_one_by_one() {
+    // The keyspace gets no tables, because a table on tablets cannot have more replicas than there are nodes.
+    let mut keyspace = Keyspace::new();
+    keyspace.0.replicas_min = 3;
+    let (datacenter,): (String,) = keyspace.row("SELECT data_center FROM system.local");
+    assert!(keyspace.execute(&format!(
+        "CREATE KEYSPACE $ WITH replication = {{'class': 'NetworkTopologyStrategy', '{datacenter}': 1}}"
+    )));
+
+    for replicas in ["2", "3"] {
+        let advice = unusable(&keyspace.0);
+        let (_, remedy) = advice.split_once("is less durable than required. Run: ").unwrap();
+        let (statement, goal) = remedy.split_once(';').unwrap();
+        assert!(goal.contains(&format!("'{datacenter}': 3")), "{advice}");
+        assert!(keyspace.execute(statement), "{advice}");
+
+        let (factors,): (BTreeMap<String, String>,) =
+            keyspace.row("SELECT replication FROM system_schema.keyspaces WHERE keyspace_name = '$'");
+        assert_eq!(factors[&datacenter], replicas);
+    }
 }
 
 #[test]

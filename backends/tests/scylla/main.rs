@@ -67,6 +67,10 @@ impl Keyspace {
                 let statement = statement.replace('$', &self.0.keyspace);
                 result = Some(session.query_unpaged(statement, ()).await.ok()?);
             }
+            // With several nodes, the test's next request may go to one that has yet to learn of a schema change.
+            if session.get_cluster_state().get_nodes_info().len() > 1 {
+                session.await_schema_agreement().await.ok()?;
+            }
             result
         })
     }

@@ -233,25 +233,30 @@ impl<'a> Schema<'a> {
             return self.create_keyspace(&nodes, &datacenters).await;
         };
 
-        // The map also has the entry `class`, which is dropped because its value is not a number.
+        // The map also has the entry `class`, which is dropped because its value is not a number. Where a keyspace
+        // has a list of racks, ScyllaDB gives their number in this column.
         let factors = factors
             .into_iter()
             .filter_map(|(name, count)| Some((name, count.parse().ok()?)));
         // `named` expands a bare `replication_factor` into one entry for each datacenter.
-        let required_increase = Replication(factors.collect())
-            .named(&datacenters)
-            .required_increase(
-                options.replication.as_ref(),
-                options.replicas_min,
-                options.datacenter.as_deref(),
-            );
-        let change = match (is_durable, required_increase) {
-            (false, _) => "durable_writes = true".to_owned(),
-            (true, Some(required_increase)) => required_increase.cql(),
+        let present = Replication(factors.collect()).named(&datacenters);
+        let required_increase = present.required_increase(
+            options.replication.as_ref(),
+            options.replicas_min,
+            options.datacenter.as_deref(),
+        );
+        let remedy = match (is_durable, required_increase) {
+            (false, _) => "durable_writes = true; then repair it".to_owned(),
+            (true, Some(goal)) => format!(
+                "{}; then repair it. Add one replica at a time in this way until it has {}. \
+                 If the database refuses, see docs/operating/scylladb.md",
+                present.step_towards(&goal).cql(),
+                goal.cql()
+            ),
             (true, None) => return Ok(()),
         };
         Err(ConnectError::Unusable(format!(
-            "keyspace {keyspace} is less durable than required. Run: ALTER KEYSPACE {} WITH {change}; then repair it. On tablets, add one replica at a time",
+            "keyspace {keyspace} is less durable than required. Run: ALTER KEYSPACE {} WITH {remedy}",
             dialect::quoted(keyspace)
         )))
     }
