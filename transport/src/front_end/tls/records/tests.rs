@@ -119,6 +119,26 @@ fn noise(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|n| (n % 251) as u8).collect()
 }
 
+#[test]
+fn a_backlog_stays_in_place_while_each_turn_opens_a_record() {
+    let mut pair = Pair::new(0);
+    let sent = noise(200_000);
+    let mut backlog = BytesMut::from(&pair.records(&sent)[..]);
+    let end = backlog.as_ptr_range().end;
+
+    let mut opened = Vec::new();
+    while !backlog.is_empty() {
+        assert_eq!(backlog.as_ptr_range().end, end, "it was copied");
+        let Step::Plain(plain) = pair.session.open(&mut backlog).unwrap() else {
+            panic!("the backlog has whole records");
+        };
+        opened.extend_from_slice(&plain);
+        pair.session.put_back(backlog);
+        backlog = pair.session.take_buffered();
+    }
+    assert_eq!(opened, sent);
+}
+
 /// Data and a key update that arrive together with the client's Finished are handled without further input.
 #[test]
 fn a_session_works_however_its_input_is_cut_and_can_be_resumed() {
