@@ -130,7 +130,13 @@ fn a_plain_export_replaces_no_key_and_no_archive_of_another_store() {
         .command(&["export", "--workspace", "old.example", &tenant]);
     let key = age::pq::Identity::generate().to_string();
     fs::write(&age_key, age::secrecy::ExposeSecret::expose_secret(&key)).unwrap();
-    fs::write(&tls_key, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    fs::write(
+        &tls_key,
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem(),
+    )
+    .unwrap();
     // The relay's settings name this file as its TrueSeal key.
     let own_key = site.path("key");
     fs::write(&own_key, "0123").unwrap();

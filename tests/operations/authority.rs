@@ -156,9 +156,13 @@ impl Authority {
             .push(rcgen::DnType::CommonName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(b"issuer".to_vec());
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap();
         let (key, own) = (
-            KeyPair::generate().unwrap(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
             CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
         );
         let own = own.signed_by(&key, &issuer).unwrap();

@@ -24,7 +24,7 @@ impl Kubernetes {
         require(&["kube-apiserver", "etcd", "kubectl", "helm", "jq"]);
         let home = tempfile::tempdir().unwrap();
         let [store, peers, address] = [(); 3].map(|()| free_address());
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let config = json!({
             "current-context": "test",
             "contexts": [{ "name": "test", "context": { "cluster": "test", "user": "test" } }],

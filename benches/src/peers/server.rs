@@ -15,9 +15,17 @@ const POLL_INTERVAL_MS: u64 = 20;
 /// The word in a server's arguments and files that [`Server::start`] replaces with its port.
 pub(super) const PORT: &str = "{port}";
 
+/// A new self-signed certificate for `localhost`. Its key is on P-256, like the relay's own, since the curve decides
+/// what a handshake costs.
+pub(crate) fn self_signed() -> Result<rcgen::CertifiedKey<rcgen::KeyPair>, rcgen::Error> {
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let cert = rcgen::CertificateParams::new(["localhost".to_owned()])?.self_signed(&signing_key)?;
+    Ok(rcgen::CertifiedKey { cert, signing_key })
+}
+
 /// Returns the files `cert.pem` and `key.pem` of a new self-signed certificate, for [`Server::start`].
 pub(super) fn certificate_files() -> Result<Vec<(&'static str, String)>, Error> {
-    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()])
+    let identity = self_signed()
         .map_err(|error| Error::Unexpected(format!("no certificate for the other server: {error}")))?;
     Ok(vec![
         ("cert.pem", identity.cert.pem()),

@@ -95,7 +95,10 @@ struct Apple {
 impl Apple {
     /// The double, which ignores its first `dead` connections, and a relay with the `.p8` file and an offline iPhone.
     async fn start(dead: usize, settings: &[(&str, &str)]) -> (Self, Home) {
-        let (service, key) = (Service::start(dead).await, rcgen::KeyPair::generate().unwrap());
+        let (service, key) = (
+            Service::start(dead).await,
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(format!("AuthKey_{KEY_ID}.p8"));
         std::fs::write(&file, p8(&key)).unwrap();

@@ -37,7 +37,7 @@ fn refusal(mode: &str, name: &str, content: impl AsRef<[u8]>, settings: &[(&str,
 
 #[test]
 fn apples_key_is_taken_as_downloaded_or_saved() {
-    let p8 = apple::p8(&rcgen::KeyPair::generate().unwrap());
+    let p8 = apple::p8(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     for content in [
         p8.clone(),
         format!("\u{feff}{}\r\n", p8.replace('\n', "\r\n")),
@@ -64,7 +64,7 @@ fn apples_key_is_taken_as_downloaded_or_saved() {
 
 #[test]
 fn each_fault_of_a_key_file_is_named() {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let (p8, account) = (apple::p8(&key), google::account("http://127.0.0.1:1/token"));
     let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     let with = |name: &str, value: serde_json::Value| {

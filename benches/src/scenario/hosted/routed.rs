@@ -21,7 +21,7 @@ pub(in crate::scenario) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = super::with_limits_lifted(args);
     let folder = tempfile::tempdir().doing("make a folder")?;
 
-    let made = rcgen::generate_simple_self_signed(["localhost".into()]);
+    let made = crate::peers::server::self_signed();
     let made = made.map_err(io::Error::other).doing("make a certificate")?;
     args.env.push("WEALD_RELAY_TLS=file".into());
     for (name, pem) in [

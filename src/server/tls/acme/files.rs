@@ -221,7 +221,7 @@ fn key(path: &Path) -> anyhow::Result<KeyPair> {
     if let Some(key) = read_key(path)? {
         return Ok(key);
     }
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let create = || {
         staged(path, &key.serialize_pem())?.persist_noclobber(path)?;
         sync_folders(path)

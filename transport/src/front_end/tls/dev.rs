@@ -35,7 +35,7 @@ pub(super) fn prepare(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsE
     let cert_path = dir.join(CERT_FILE);
     let key_path = dir.join(KEY_FILE);
     if !key_path.exists() {
-        let key = rcgen::KeyPair::generate()?.serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
         replace_file(&key_path, key.as_bytes(), 0o600)?;
     }
 

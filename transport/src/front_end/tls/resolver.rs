@@ -31,7 +31,7 @@ impl Hosts {
         host: &str,
         key_authorization: &str,
     ) -> Result<ChallengeAnswer, TlsError> {
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = rcgen::CertificateParams::new([host.to_owned()])?;
         let digest = digest(&SHA256, key_authorization.as_bytes());
         params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest.as_ref())];
