@@ -38,3 +38,8 @@ pub(crate) mod sniff;
 pub(crate) mod tls;
 pub(crate) mod websocket;
 pub mod ws;
+
+/// Whether the peers of this protocol are other servers, which stream their messages and do not wait for each answer.
+pub(crate) fn is_between_servers(protocol: drover_engine::core::Protocol) -> bool {
+    protocol == drover_engine::federation::PROTOCOL
+}

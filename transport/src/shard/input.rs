@@ -8,13 +8,14 @@
 use crate::driver::Driver;
 use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
+use crate::front_end::is_between_servers;
 use crate::front_end::tls::{Failed, Step};
 use crate::shard::connection::Phase;
 use crate::shard::schedule::{Class, Job};
 use crate::shard::turn::Turn;
 use bytes::BytesMut;
 use drover_engine::internal::Cause;
-use drover_engine::{ConnId, Event, Flow, federation};
+use drover_engine::{ConnId, Event, Flow};
 use std::time::Instant;
 
 /// The most bytes that are read and discarded from a closing connection that has not upgraded. It equals the largest request
@@ -269,12 +270,12 @@ impl<D: Driver> Turn<D> {
         conn.account.charge(self.used, began.elapsed());
 
         // Slow work must not pause for its own sake. A request that pauses its connection, as RECON does, is about to
-        // become such work, and the hub's edges acknowledge what its slow work has delivered.
+        // become such work, and other servers acknowledge what slow work has delivered.
         let is_ordinary = self.used.is_productive()
             && conn.account.class().is_none()
             && !conn.paused
             && self.share_deadline.is_none()
-            && conn.reporting.facts.protocol != Some(federation::PROTOCOL);
+            && !conn.reporting.facts.protocol.is_some_and(is_between_servers);
         if is_ordinary {
             self.schedule.note_ordinary_input(began);
         }
