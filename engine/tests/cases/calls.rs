@@ -662,7 +662,13 @@ fn old_versions_get_neither_call_nor_media() {
     let sixth = w.login(&member(0), &[group(1)]);
     assert_eq!(w.ask(sixth, answer(CALL)), []);
     let seventh = w.login(&member(0), &[group(1)]);
-    assert_eq!(w.ask1(seventh, answer(CALL)), limited(Code::RateLimited, 5, 5));
+    w.say(seventh, answer(CALL));
+    for seated in [c[0], old[0], old[1], sixth] {
+        w.push_pong(seated);
+    }
+    w.pump();
+    w.advance(50);
+    assert_eq!(w.got(seventh), [limited(Code::RateLimited, 5, 5)]);
     forget(&mut w, &[c.clone(), old.clone()].concat());
     w.stored(c[1], group(1), b"text");
     for &o in &old {

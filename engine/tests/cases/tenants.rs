@@ -193,6 +193,9 @@ fn calls_are_limited_and_only_talking_is_counted() {
     assert_eq!(say(&mut w, b, 2, OFFER), [limited(Code::RateLimited, 5, 1)]);
     w.advance(5_000);
     assert_eq!(say(&mut w, b, 1, OFFER), [], "an open call can be joined");
+    // Both connections are the founder's, so the first has been pinged.
+    w.push_pong(a);
+    w.pump();
     w.advance(7_000);
     assert_eq!(show(&mut w).totals.call_ms, 7_000);
     w.advance(2_000);

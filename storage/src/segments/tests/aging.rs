@@ -295,11 +295,11 @@ fn finish_pass(host: &Host) {
 }
 
 #[test]
-fn a_frozen_log_keeps_its_records_and_puts_erasure_off() {
+fn a_frozen_log_keeps_its_records_through_an_erasure() {
     let host = unsorted(small());
     let (frozen, ()) = host.log.freeze(|| ());
     host.write(vec![], vec![Delete::Range(group(1, 1), 0..=2)]);
-    assert!(host.log.eraser().erase().is_err(), "erasure waits for the backup");
+    host.erase();
     host.log.reclaim();
 
     assert_eq!(
