@@ -307,8 +307,12 @@ mod tests {
         let this = Process::new(std::process::id()).expect("this process");
         let thread = Process::this_thread().expect("this thread");
         let (mark, thread_mark) = (this.mark().expect("a mark"), thread.mark().expect("a mark"));
-        let until = std::time::Instant::now() + std::time::Duration::from_millis(60);
-        while std::time::Instant::now() < until {}
+        let cpu_ms = || {
+            let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+            time.tv_sec * 1000 + time.tv_nsec / 1_000_000
+        };
+        let until_ms = cpu_ms() + 60;
+        while cpu_ms() < until_ms {}
         assert!(this.since(&mark).expect("a reading").ran_ns > 5_000_000);
         assert!(thread.since(&thread_mark).expect("a reading").ran_ns > 5_000_000);
         assert!(this.resident_bytes().expect("memory") > 100_000);
