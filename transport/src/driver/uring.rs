@@ -205,12 +205,13 @@ impl Uring {
 
     /// Handles the completion of a receive, and starts the next receive if one is needed.
     fn received(&mut self, key: u32, done: Done) -> Option<Ready> {
-        // The bytes are taken even from a closed socket, so that the buffer returns to the pool.
-        let data = self.ring.received(&done).filter(|data| !data.is_empty());
         let result = done.result();
+        let has_more = done.has_more();
+        // The bytes are taken even from a closed socket, so that the buffer returns to the pool.
+        let data = self.ring.received(done).filter(|data| !data.is_empty());
 
         let entry = &mut self.entries[key as usize];
-        if !done.has_more() {
+        if !has_more {
             entry.receiving = Receiving::No;
         }
         if entry.closed {
@@ -489,7 +490,7 @@ impl Driver for Uring {
             self.ring.cancel_now(tag(RECEIVE, key))?;
         }
         self.ring.take_all(tag(RECEIVE, key), |ring, done| {
-            if let Some(data) = ring.received(&done) {
+            if let Some(data) = ring.received(done) {
                 rest.unsplit(data);
             }
         });

@@ -87,7 +87,7 @@ impl Uring {
             Some(_) => self.ring.watch(socket, tag(READABLE, udp.watched as u32)),
         }
 
-        let burst = self.ring.burst(udp.pool, &done)?;
+        let burst = self.ring.burst(udp.pool, done)?;
         udp.used += burst.meta.len.max(1).div_ceil(burst.meta.stride.max(1));
         Some(Ready::Packets { token: *token, burst })
     }

@@ -54,8 +54,9 @@ const AWAITED: Tag = 0xff << 56;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct File(u32);
 
-/// A completion.
-#[derive(Clone, Copy, Debug)]
+/// A completion. It cannot be copied, because it is the proof that the kernel has filled a buffer. Taking that buffer a
+/// second time would expose uninitialised bytes.
+#[derive(Debug)]
 pub(super) struct Done {
     pub(super) tag: Tag,
     /// The system call's result.
@@ -282,9 +283,9 @@ impl Ring {
     fn await_last(&mut self, tag: Tag, mut seen: usize) -> io::Result<Done> {
         self.enter(0, None)?;
         loop {
-            while let Some(done) = self.done.get(seen).copied() {
-                if done.tag == tag && !done.has_more() {
-                    self.done.remove(seen);
+            while let Some(done) = self.done.get(seen) {
+                let is_last = done.tag == tag && !done.has_more();
+                if is_last && let Some(done) = self.done.remove(seen) {
                     return Ok(done);
                 }
                 seen += 1;
@@ -327,7 +328,7 @@ impl Ring {
     }
 
     /// Takes the data that a completed receive has delivered. `None` if it used no buffer, as after an error.
-    pub(super) fn received(&mut self, done: &Done) -> Option<BytesMut> {
+    pub(super) fn received(&mut self, done: Done) -> Option<BytesMut> {
         let buffer = cqueue::buffer_select(done.flags)?;
         Some(self.pools[usize::from(STREAM_POOL)].take(buffer, done.result.max(0) as usize))
     }
@@ -515,12 +516,12 @@ impl Ring {
             // Removes this batch's completions in one pass; the others keep their order.
             let mut kept = seen;
             for at in seen..self.done.len() {
-                let done = self.done[at];
+                let done = &self.done[at];
                 if done.tag & AWAITED == AWAITED && done.tag != IGNORED {
                     sent[(done.tag & !AWAITED) as usize] = done.result().map(|bytes| bytes as usize);
                     left -= 1;
                 } else {
-                    self.done[kept] = done;
+                    self.done.swap(kept, at);
                     kept += 1;
                 }
             }

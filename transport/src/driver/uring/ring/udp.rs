@@ -188,7 +188,7 @@ impl Ring {
 
     /// Takes the packets that a completed receive has delivered. `None` if it delivered none, or if they are truncated
     /// or their metadata is malformed.
-    pub(in crate::driver::uring) fn burst(&mut self, pool: PacketPool, done: &Done) -> Option<Burst> {
+    pub(in crate::driver::uring) fn burst(&mut self, pool: PacketPool, done: Done) -> Option<Burst> {
         let buffer = cqueue::buffer_select(done.flags)?;
         let mut data = self.pools[usize::from(pool.0)].take(buffer, done.result.max(0) as usize);
         let meta = meta(&data)?;
