@@ -1,7 +1,7 @@
 //! A workspace whose partitions do not answer holds only its share of each pool of the real CQL store, and one that is
 //! alone gets the whole (docs/internals/scylladb.md). The clock is paused, so the times are exact.
 
-use crate::relay::{HANGS, LATENCY, Relay, Workspace, ask, timed};
+use crate::relay::{HANGS, Relay, Workspace, ask, timed};
 use drover_storage::contract::{append_part, realm, sample};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Names, Write};
 use drover_storage::stream::Part;

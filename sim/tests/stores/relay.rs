@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 /// In the name of each workspace, stream and group whose requests are never answered.
-pub const HANGS: &str = "hangs";
+pub(crate) const HANGS: &str = "hangs";
 /// How long any other request takes.
-pub const LATENCY: Duration = Duration::from_millis(5);
+const LATENCY: Duration = Duration::from_millis(5);
 
 struct PartlySilent {
     database: Mutex<Database>,
@@ -99,14 +99,14 @@ impl Host for NoShards {
     }
 }
 
-pub struct Relay {
+pub(crate) struct Relay {
     database: Arc<PartlySilent>,
-    pub store: Scylla,
+    pub(crate) store: Scylla,
     node: Arc<Node>,
 }
 
 impl Relay {
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let database = Arc::new(PartlySilent {
             database: Mutex::default(),
             began: Instant::now(),
@@ -117,7 +117,7 @@ impl Relay {
     }
 
     /// Stops the node, and starts another on the same database.
-    pub async fn restart(self) -> Self {
+    pub(crate) async fn restart(self) -> Self {
         self.node.leave().await;
         Self::join(self.database).await
     }
@@ -135,7 +135,7 @@ impl Relay {
         }
     }
 
-    pub fn workspace(&self, name: &str) -> Workspace {
+    pub(crate) fn workspace(&self, name: &str) -> Workspace {
         let id = realm(&format!("ws:{name}"));
         let Owner::Here(generation) = self.node.view().unwrap().owner(Slot::of(&id)) else {
             panic!("the only node serves every slot");
@@ -148,13 +148,13 @@ impl Relay {
     }
 
     /// The number of requests that hang, once all that can be sent have been.
-    pub async fn hanging(&self) -> usize {
+    pub(crate) async fn hanging(&self) -> usize {
         sleep(20 * LATENCY).await;
         Arc::strong_count(&self.database.hanging) - 1
     }
 
     /// What `work` asks of the database, apart from the membership's own requests. The clock must be paused.
-    pub async fn cost(&self, work: impl Future<Output = ()>) -> Cost {
+    pub(crate) async fn cost(&self, work: impl Future<Output = ()>) -> Cost {
         self.database.requests.lock().unwrap().clear();
         let time = timed(work).await;
 
@@ -172,28 +172,28 @@ impl Relay {
 }
 
 #[derive(Debug)]
-pub struct Cost {
+pub(crate) struct Cost {
     /// How many requests were waited for one after the other.
-    pub round_trips: usize,
+    pub(crate) round_trips: usize,
     /// The name of each request's first statement.
-    pub requests: Vec<String>,
+    pub(crate) requests: Vec<String>,
     /// The rows of all answers.
-    pub rows: usize,
+    pub(crate) rows: usize,
 }
 
-pub struct Workspace {
-    pub id: RealmId,
-    pub generation: Generation,
+pub(crate) struct Workspace {
+    pub(crate) id: RealmId,
+    pub(crate) generation: Generation,
     /// The handle through which a shard reads for this workspace.
-    pub store: Box<dyn Store>,
+    pub(crate) store: Box<dyn Store>,
 }
 
 impl Workspace {
-    pub fn main(&self) -> Partition {
+    pub(crate) fn main(&self) -> Partition {
         Partition::main(self.id.clone())
     }
 
-    pub fn stream(&self, number: u16) -> Stream {
+    pub(crate) fn stream(&self, number: u16) -> Stream {
         let mut key = [0; 32];
         key[..self.id.0.len()].copy_from_slice(self.id.0.as_bytes());
         key[30..].copy_from_slice(&number.to_be_bytes());
@@ -204,13 +204,13 @@ impl Workspace {
     }
 }
 
-pub async fn ask<T: Send + 'static>(request: impl FnOnce(Done<T>)) -> T {
+pub(crate) async fn ask<T: Send + 'static>(request: impl FnOnce(Done<T>)) -> T {
     let (done, answer) = oneshot::channel();
     request(Box::new(move |result| drop(done.send(result))));
     answer.await.unwrap().unwrap()
 }
 
-pub async fn timed(work: impl Future<Output = ()>) -> Duration {
+pub(crate) async fn timed(work: impl Future<Output = ()>) -> Duration {
     let began = Instant::now();
     work.await;
     began.elapsed()
