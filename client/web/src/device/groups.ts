@@ -9,5 +9,9 @@ import type { SelfState } from "../roster/self.js";
 /** Claims `groups` for the workspace. Only a login can do that, so this opens a second connection for a moment. */
 export function claimGroups(connection: Connection, room: SelfState, options: ConnectOptions, groups: Bytes[]) {
   const identity = connection.identity as Identity;
-  return Connection.during(room.relay, options, (second) => second.authenticate(identity, room.group, ...groups));
+  // A device that is on WebSocket loses no time on a WebTransport that is blocked or stalls.
+  const transport = connection.transport === "websocket" ? "websocket" : options.transport;
+  return Connection.during(room.relay, { ...options, transport }, (second) =>
+    second.authenticate(identity, room.group, ...groups),
+  );
 }

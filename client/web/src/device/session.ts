@@ -11,6 +11,7 @@ import { Presence } from "../live/presence.js";
 import type { Channel } from "../log/channel.js";
 import { Outbox } from "../log/outbox.js";
 import { Connection, STALL_MS } from "../relay/connection.js";
+import { Fallback } from "../relay/fallback.js";
 import { NOT_ADMITTED, Tag, type Frame } from "../relay/frames.js";
 import { onNetworkChange } from "../relay/network.js";
 import { CONNECT_TIMEOUT_MS, unreachable, type ConnectOptions } from "../relay/transport.js";
@@ -68,6 +69,7 @@ export class Session {
   isStalled = false;
 
   private readonly diagnose: Diagnose;
+  private readonly fallback = new Fallback();
   private readonly outboxes = new Map<Channel, Outbox>();
   /** The latest failure of the connection or of each duty, until it succeeds again. */
   private readonly problems = new Map<string, RoomError>();
@@ -183,12 +185,12 @@ export class Session {
   }
 
   /** Opens a connection. While a call waits for the network, the attempt gets the next of `CALL_DIALS_MS`. */
-  private async dial(options: ConnectOptions): Promise<Connection> {
+  private async dial(): Promise<Connection> {
     const roundTripMs = this.current?.connection.roundTripMs ?? 0;
     const callDialMs = CALL_DIALS_MS[this.dials++ % CALL_DIALS_MS.length] as number;
     const timeoutMs = this.isHurried ? callDialMs + 4 * roundTripMs : undefined;
 
-    const connection = await Connection.open(this.device.state.relay, options, timeoutMs);
+    const connection = await this.fallback.open(this.device.state.relay, this.options, timeoutMs);
     this.dials = 0;
     return connection;
   }
@@ -236,11 +238,12 @@ export class Session {
 
     // A change that the last connection has begun may still alter the place from which the subscriptions go on.
     await device.turns.settled();
-    const connection = this.replacement ?? (await this.dial(this.options));
+    const connection = this.replacement ?? (await this.dial());
     const subscriptions = new Subscriptions(device, connection, this.options);
     const shift = { device, connection, subscriptions };
     this.replacement = undefined;
     this.current = { connection, subscriptions };
+    this.fallback.use(connection);
     connection.onEvent = (frame) => this.receive(frame, subscriptions);
     connection.onClose = () => device.turns.notify();
     connection.onTime = (relayTime) => this.noteRelayTime(relayTime);
@@ -399,8 +402,6 @@ export class Session {
 
     // A path that is merely slow delays the second connection just as much, so the first one then answers before it.
     this.isReplacing = true;
-    // A device that is on WebSocket stays there, and loses no time on trying WebTransport first.
-    const transport = connection.transport === "websocket" ? "websocket" : this.options.transport;
     const takeOver = (replacement: Connection) => {
       if (!isOverdue()) return replacement.close();
       this.replacement = replacement;
@@ -408,7 +409,7 @@ export class Session {
       connection.close();
     };
     const startedAt = performance.now();
-    void this.dial({ ...this.options, transport })
+    void this.dial()
       .then(takeOver, () => this.pauseUntil(() => !isOverdue(), untilNextAttemptMs(startedAt)))
       .finally(() => (this.isReplacing = false));
   }

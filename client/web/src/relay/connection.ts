@@ -65,6 +65,7 @@ export class Connection {
   /** The size of the frames that were sent since all requests were last answered. */
   private unansweredBytes = 0;
   private hasUnconfirmedMedia = false;
+  private hasEndedInStall = false;
 
   private constructor(private readonly relay: string) {}
 
@@ -83,11 +84,21 @@ export class Connection {
     return connection;
   }
 
-  /** Opens a connection, runs `work` on it, and closes it again. */
-  static async during<T>(relay: string, options: ConnectOptions, work: (connection: Connection) => Promise<T>) {
+  /**
+   * Opens a connection, runs `work` on it, and closes it again. If WebTransport stalls and was not forced, `work` runs
+   * once more over WebSocket, so it must be safe to repeat.
+   */
+  static async during<T>(
+    relay: string,
+    options: ConnectOptions,
+    work: (connection: Connection) => Promise<T>,
+  ): Promise<T> {
     const connection = await Connection.open(relay, options);
     try {
       return await work(connection);
+    } catch (error) {
+      if (options.transport || !connection.hasWebTransportStalled) throw error;
+      return await Connection.during(relay, { transport: "websocket" }, work);
     } finally {
       connection.close();
     }
@@ -107,6 +118,12 @@ export class Connection {
     if (this.requests.length === 0) return 0;
     // Two round trips are allowed as a margin, and the time that the slowest uplink needs for the unanswered bytes.
     return this.quietMs - 2 * this.roundTripMs - this.unansweredBytes / BYTES_PER_MS_MIN;
+  }
+
+  /** Whether this is a WebTransport session in which the relay owes an answer and is silent, or that has ended so. */
+  get hasWebTransportStalled(): boolean {
+    if (this.failure) return this.hasEndedInStall;
+    return this.transport === "webtransport" && this.requests.length > 0 && this.quietMs >= STALL_MS;
   }
 
   /** Sends CONNECT, which the relay answers with its time, and returns the challenge for a login. */
@@ -168,6 +185,7 @@ export class Connection {
   /** Ends the connection, and makes all open requests fail with `failure`. */
   close(failure = unreachable(this.relay)): void {
     if (this.failure) return;
+    this.hasEndedInStall = this.hasWebTransportStalled;
     this.failure = failure;
     clearInterval(this.watchdog);
     this.channel.close();

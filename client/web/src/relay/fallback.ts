@@ -1,0 +1,49 @@
+// Chooses the transport of a device's next connection, from how its earlier ones have ended.
+//
+// Some firewalls let only the start of each UDP flow pass, so that WebTransport always opens and always stalls. One
+// stall does not show that, since a sleep, an outage or a change of network causes one too.
+
+import { Connection } from "./connection.js";
+import type { ConnectOptions } from "./transport.js";
+
+/** A connection that has worked for this long shows that WebTransport was not to blame for the stall before it. */
+const TRIAL_MS = 60_000;
+
+/**
+ * The time for opening WebSocket after a repeated stall. It is short because WebSocket may be blocked, but twice the
+ * time within which WebTransport has opened on this path.
+ */
+const WEBSOCKET_TIMEOUT_MS = 4000;
+
+export class Fallback {
+  /** The connection that the device is using, or has used last. */
+  private current: Connection | undefined;
+  /** Until when a stall of the current connection counts as a repeated one, by `performance.now()`. */
+  private trialEndsAt = 0;
+  /** The latest WebSocket connection that was opened because of a repeated stall. */
+  private substitute: Connection | undefined;
+
+  /** Notes that the device goes on with this connection. */
+  use(connection: Connection): void {
+    this.trialEndsAt = this.current?.hasWebTransportStalled ? performance.now() + TRIAL_MS : 0;
+    this.current = connection;
+  }
+
+  /** Opens a connection to follow the current one, which has ended or stalled. */
+  async open(relay: string, options: ConnectOptions, timeoutMs: number | undefined): Promise<Connection> {
+    if (options.transport) return Connection.open(relay, options, timeoutMs);
+
+    const { current } = this;
+    if (current?.hasWebTransportStalled && performance.now() < this.trialEndsAt) {
+      // WebSocket gets one attempt. If that fails, the network is down or blocks it, and the usual order applies again.
+      this.trialEndsAt = 0;
+      this.substitute = await Connection.open(relay, { transport: "websocket" }, WEBSOCKET_TIMEOUT_MS);
+      return this.substitute;
+    }
+
+    // Where WebTransport did not open, a stalled WebSocket is replaced without losing time on it. If the substitute
+    // stalls, though, the network has changed or WebSocket is no better, and WebTransport gets another chance.
+    const staysOnWebSocket = current?.transport === "websocket" && !current.failure && current !== this.substitute;
+    return Connection.open(relay, staysOnWebSocket ? { transport: "websocket" } : options, timeoutMs);
+  }
+}

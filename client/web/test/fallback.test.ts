@@ -1,0 +1,114 @@
+// Which transport Chromium takes when WebTransport opens and then stalls.
+
+import assert from "node:assert/strict";
+import { createSocket, type Socket } from "node:dgram";
+import { once } from "node:events";
+import { test, type TestContext } from "node:test";
+import type { Transport } from "../src/index.js";
+import { App, launchFor, serve } from "./browser.js";
+import { SLOW, texts, until, World } from "./support.js";
+
+/** Passes UDP to the relay. After `cut`, the flows that have begun carry nothing more, while new ones work. */
+async function startFirewall(world: World) {
+  const { url, certificateHash } = await world.relay.webTransport();
+  const { hostname, port } = new URL(url);
+  const front = createSocket("udp4");
+  const flows = new Map<number, Socket>();
+  let dead = new Set<number>();
+
+  front.on("message", (packet, client) => {
+    if (dead.has(client.port)) return;
+    const passBack = (answer: Buffer) => {
+      if (!dead.has(client.port)) front.send(answer, client.port, client.address);
+    };
+    const upstream = flows.get(client.port) ?? createSocket("udp4", passBack);
+    flows.set(client.port, upstream);
+    upstream.send(packet, Number(port), hostname);
+  });
+  await once(front.bind(0, "127.0.0.1"), "listening");
+  world.atEnd(() => [front, ...flows.values()].forEach((socket) => socket.close()));
+
+  const webTransport = { url: `https://127.0.0.1:${front.address().port}/v1`, certificateHash };
+  return { webTransport, cut: () => void (dead = new Set(flows.keys())) };
+}
+
+/** Runs in the page, and notes which transport has sent last. */
+const WATCH = `for (const [{ prototype }, method, transport] of [
+  [WebSocket, "send", "websocket"],
+  [WritableStreamDefaultWriter, "write", "webtransport"],
+]) {
+  const send = prototype[method];
+  prototype[method] = function (bytes) {
+    window.lastUsed = transport;
+    return send.call(this, bytes);
+  };
+}`;
+
+/** Ben's browser runs `script` before each page. Its UDP passes the firewall, and its TCP the link. */
+async function start(t: TestContext, script = "") {
+  const world = await World.start(t);
+  const { webTransport, cut } = await startFirewall(world);
+  const link = await world.link();
+  const site = await serve(world, { webTransport, relay: link.url });
+  const ana = await world.found("Ana");
+  const context = await (await launchFor(world)).newContext();
+  await context.exposeFunction("cut", cut);
+  await context.addInitScript(WATCH + script);
+  const ben = await App.join(context, site, ana, "Ben");
+
+  const sendsOver = async (transport: Transport, text: string) => {
+    await ben.say(text);
+    await until(`"${text}" has arrived`, () => texts(ana).includes(text));
+    assert.equal(await ben.page.evaluate("lastUsed"), transport, text);
+  };
+  return { page: ben.page, link, cut, sendsOver };
+}
+
+test("a repeated stall of WebTransport leads to WebSocket, for as long as that connection works", SLOW, async (t) => {
+  const { page, link, cut, sendsOver } = await start(t);
+  cut();
+  await sendsOver("webtransport", "after one stall");
+
+  await page.evaluate(`for (const clock of [performance, Date]) {
+    const now = clock.now.bind(clock);
+    clock.now = () => now() + 61_000;
+  }; undefined`);
+  cut();
+  await sendsOver("webtransport", "after a stall a minute later");
+  cut();
+  await sendsOver("websocket", "after a repeated stall");
+  link.kill();
+  await sendsOver("webtransport", "after a change of network");
+});
+
+test("WebTransport stays in use despite stalls if WebSocket is blocked, or if it is forced", SLOW, async (t) => {
+  const { page, link, cut, sendsOver } = await start(t);
+  link.isSilent = true;
+  for (const text of ["blocked 1", "blocked 2"]) {
+    cut();
+    await sendsOver("webtransport", text);
+  }
+  assert.notEqual(link.dialledAt.length, 0);
+
+  link.isSilent = false;
+  await page.locator("#choose-transport").selectOption("webtransport", { force: true });
+  for (const text of ["forced 1", "forced 2", "forced 3"]) {
+    cut();
+    await sendsOver("webtransport", text);
+  }
+});
+
+/** Runs in the page, and cuts each session's flow once it is open. A silence is given up after 4 s instead of 20. */
+const CUT_AT_ONCE = `{
+  const { createBidirectionalStream } = WebTransport.prototype;
+  WebTransport.prototype.createBidirectionalStream = function () {
+    return createBidirectionalStream.call(this).finally(cut);
+  };
+  const { setInterval: repeat } = window;
+  window.setInterval = (action, ms) => repeat(action, ms === 10_000 ? 2000 : ms);
+}`;
+
+test("a device joins and logs in although WebTransport always stalls before the first answer", SLOW, async (t) => {
+  const { sendsOver } = await start(t, CUT_AT_ONCE);
+  await sendsOver("websocket", "hello");
+});
