@@ -5,7 +5,7 @@ import { onNotificationClick } from "./alerts.js";
 import { isCallStart } from "./call.js";
 import { Composer, focusComposer } from "./composer.js";
 import { ConversationList } from "./conversations.js";
-import { byId, setText } from "./dom.js";
+import { attempt, byId, setText } from "./dom.js";
 import { showPanels } from "./people.js";
 import { nameRecipients } from "./preview.js";
 import { asShown, type Shown } from "./reply.js";
@@ -24,12 +24,16 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
   let hasMissed = false;
   const followed = new Map<Conversation, Typists>();
   const list = new ConversationList(room, open);
-  const composer = new Composer(room, savedId, () => timeline.showEnd());
+  const composer = new Composer(room, savedId, () => attempt(skipToEnd));
   const timeline = new Timeline(room, (message) => composer.replyTo(message));
   const unread = new Unread(room, savedId);
 
   timeline.onMove = renderCounts;
-  byId("latest").onclick = () => timeline.showEnd();
+  byId("latest").onclick = () => attempt(skipToEnd);
+  // A keyboard that opens must not stop the view at a line whose messages have all been read.
+  addEventListener("resize", () => {
+    if (!hasMissed) timeline.passUnreadLine();
+  });
   addEventListener("focus", renderCounts);
   document.addEventListener("visibilitychange", renderCounts);
   // Closing a dialog uncovers the history. The event does not bubble, so it is captured.
@@ -65,6 +69,12 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     focusComposer();
   }
 
+  async function skipToEnd(): Promise<void> {
+    const conversation = current;
+    unread.markRead(conversation, await timeline.showEnd());
+    renderCounts();
+  }
+
   function follow(conversation: Conversation): void {
     const typists = new Typists(conversation, () => followed.get(current)?.render());
     const arrived = (entry: Message | Data) => {
@@ -82,17 +92,13 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
 
     const isWatching = isLooking() && timeline.isEndInSight;
     const isBacklog = message.at < onlineSince;
-    timeline.hold(message.id);
     if (isWatching && !isBacklog) timeline.passUnreadLine();
     else putUnderUnreadLine(message);
     if (!isWatching) return unread.add(conversation, message);
 
-    // The message is counted as unread only once it has a row. Otherwise the unread counts would flash up for every
-    // message, even one that appears in sight.
-    void timeline.render().then(() => {
-      const isBeyondStop = !timeline.isEndInSight && !timeline.idsInSight().has(message.id);
-      if (conversation === current && isBeyondStop) putUnderUnreadLine(message);
-      unread.add(conversation, message);
+    // A message that the view follows is read, even if a burst carries it out of sight at once.
+    void timeline.showArrival(message.id).then((isFollowed) => {
+      if (!isFollowed || conversation !== current) unread.add(conversation, message);
       renderCounts();
     });
   }
@@ -120,7 +126,6 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     const inSight = timeline.idsInSight();
     if (isLooking()) {
       unread.markRead(current, inSight);
-      timeline.releaseSoon(inSight);
       if (timeline.isEndInSight) hasMissed = false;
     }
 

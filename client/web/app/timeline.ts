@@ -4,7 +4,7 @@
 import type { Conversation, Entry, Room } from "../src/index.js";
 import { Dividers } from "./dividers.js";
 import { byId, messageOf, setText } from "./dom.js";
-import { hasId, type Shown } from "./reply.js";
+import { hasId, pagesBefore, type Shown } from "./reply.js";
 import { createRow, joinRows, quoteFiles, updateRow } from "./rows.js";
 
 /** The window moves by half of its length, when the reader comes this close to one of its edges. */
@@ -14,14 +14,8 @@ const EDGE_PIXELS = 600;
 /** A reader who is this close to the end is following the conversation. */
 const FOLLOW_PIXELS = 60;
 
-/**
- * Following the end stops when a row that must stay in sight is this far below the top, which leaves room for the day's
- * line.
- */
+/** The line above the unread messages stops this far below the top, which leaves room for the day's line. */
 const STOP_PIXELS = 36;
-
-/** A new message stays in the view for at least this long after the reader could first see it. */
-const GLANCE_MS = 1800;
 
 /** The day's line covers this much of the top of the view. */
 const DAY_LINE_PIXELS = 26;
@@ -59,8 +53,6 @@ export class Timeline {
    * those messages are on the page, since only then is it known whether they fit.
    */
   private unreadStop: "loading" | "shown" | undefined;
-  /** The new messages that following the end must not carry out of the view, since the reader has had no time for them. */
-  private readonly held = new Set<Entry["id"]>();
   private lastScrollTop = 0;
   private lastRender = Promise.resolve();
   private isRenderDue = false;
@@ -82,9 +74,14 @@ export class Timeline {
     resizes.observe(this.scroller);
   }
 
-  /** Whether new messages appear before the reader's eyes. On a phone, the list of people can hide them. */
+  /** Whether new messages appear before the reader's eyes. */
   get isEndInSight(): boolean {
-    return this.isFollowing && this.unreadStop !== "loading" && this.scroller.offsetParent !== null;
+    return this.isFollowing && this.unreadStop !== "loading" && !this.isCovered;
+  }
+
+  /** Whether a dialog or a phone's panels hide the history. */
+  private get isCovered(): boolean {
+    return this.scroller.offsetParent === null || document.querySelector("dialog[open]") !== null;
   }
 
   get isStoppingAtUnreadLine(): boolean {
@@ -94,7 +91,7 @@ export class Timeline {
   /** The ids of the entries whose rows start in the view, unless a dialog or a phone's panels cover that. */
   idsInSight(): Set<Entry["id"]> {
     const ids = new Set<Entry["id"]>();
-    if (this.scroller.offsetParent === null || document.querySelector("dialog[open]")) return ids;
+    if (this.isCovered) return ids;
 
     const view = this.scroller.getBoundingClientRect();
     for (const [id, row] of this.rows) {
@@ -121,21 +118,35 @@ export class Timeline {
     this.conversation = conversation;
     this.target = undefined;
     this.isFollowing = true;
-    this.held.clear();
     this.show([]);
 
-    if (firstUnreadId !== undefined) this.hold(firstUnreadId);
     this.moveUnreadLine(firstUnreadId);
     this.stopAtUnreadLine();
     this.follow(true);
   }
 
-  showEnd(): void {
+  /** Goes to the end. Returns the ids of the entries from the top of the former view to there. */
+  async showEnd(): Promise<Entry["id"][]> {
+    const topId = this.topInSight()?.id;
     this.target = undefined;
-    this.held.clear();
     this.passUnreadLine();
     this.follow(true);
     void this.render();
+    if (topId === undefined) return [];
+
+    const passed: Entry["id"][] = [];
+    for await (const page of pagesBefore(this.conversation, undefined)) {
+      passed.push(...idsFrom(topId, page));
+      if (page.some(({ id }) => id === topId)) break;
+    }
+    return passed;
+  }
+
+  /** Shows a new entry. Returns whether the view has followed it, which it does not for one that is sorted in above. */
+  async showArrival(id: Entry["id"]): Promise<boolean> {
+    const topId = this.topInSight()?.id;
+    await this.render();
+    return this.isEndInSight && idsFrom(topId, this.entries).includes(id);
   }
 
   /** Moves the window to an entry, and points its row out. */
@@ -159,17 +170,6 @@ export class Timeline {
   /** Lets new messages push the line of unread ones out of sight again. */
   passUnreadLine(): void {
     this.unreadStop = undefined;
-  }
-
-  /** Keeps the start of a new message from being carried out of the view, until it is released. */
-  hold(id: Entry["id"]): void {
-    if (this.isFollowing) this.held.add(id);
-  }
-
-  /** Lets these messages scroll out of the view after `GLANCE_MS`. Call it once the reader can see them. */
-  releaseSoon(ids: Set<Entry["id"]>): void {
-    const seen = [...this.held].filter((id) => ids.has(id));
-    if (seen.length > 0) setTimeout(() => seen.forEach((id) => this.held.delete(id)), GLANCE_MS);
   }
 
   /** Brings the window up to date. Reading a page takes time, so one such update runs after the other. */
@@ -208,7 +208,7 @@ export class Timeline {
   }
 
   private scrolled(): void {
-    // A view that has stopped at a new message may be near the end without the reader having moved there.
+    // A view that has stopped at the unread line may be near the end without the reader having moved there.
     const { scrollTop } = this.scroller;
     const isAtEnd = this.pixelsBelow < (scrollTop === this.lastScrollTop ? 1 : FOLLOW_PIXELS);
 
@@ -223,10 +223,7 @@ export class Timeline {
 
   private follow(isFollowing: boolean): void {
     this.isFollowing = isFollowing;
-    if (!isFollowing) {
-      this.held.clear();
-      this.passUnreadLine();
-    }
+    if (!isFollowing) this.passUnreadLine();
     byId("latest").hidden = isFollowing;
     // A screen reader announces new messages, but not the pages that scrolling adds.
     this.scroller.ariaLive = isFollowing ? "polite" : "off";
@@ -310,12 +307,7 @@ export class Timeline {
   /** Changes only the rows that differ, and keeps what the reader sees in its place. */
   private show(entries: Entry[]): void {
     this.noticeScrolling();
-    const anchor = this.topInSight();
-
-    // A message that is sorted in above the view does not scroll the view up. The button with the unread count leads to
-    // it.
-    const anchorPlace = entries.findIndex(({ id }) => id === anchor?.id);
-    for (const { id } of entries.slice(0, Math.max(anchorPlace, 0))) this.held.delete(id);
+    const anchor = this.isFollowing ? undefined : this.topInSight();
 
     const { room, conversation, onReply } = this;
     const onJump = (messageId: string) => this.goTo({ matches: (entry) => hasId(entry, messageId), block: "center" });
@@ -340,18 +332,14 @@ export class Timeline {
     if (shift !== 0) this.scrollTo(this.scroller.scrollTop + shift);
   }
 
-  /** Scrolls to the end. If the unread line or a held row has to stay in sight and would not, stops following there. */
+  /** Scrolls to the end. If the unread line has to stay in sight and would not, stops following there. */
   private scrollTowardsEnd(): void {
     const { scroller } = this;
     const { unreadLine } = this.dividers;
     this.scrollTo(scroller.scrollHeight);
+    if (!this.unreadStop || unreadLine.offsetParent === null) return;
 
-    const stops = [...this.held].flatMap((id) => this.rows.get(id) ?? []);
-    if (this.unreadStop) stops.push(unreadLine);
-    const tops = stops.filter((stop) => stop.offsetParent !== null).map((stop) => stop.getBoundingClientRect().top);
-    if (tops.length === 0) return;
-
-    const overshoot = scroller.getBoundingClientRect().top + STOP_PIXELS - Math.min(...tops);
+    const overshoot = scroller.getBoundingClientRect().top + STOP_PIXELS - unreadLine.getBoundingClientRect().top;
     if (overshoot > 0) this.scrollTo(scroller.scrollTop - overshoot);
     if (this.pixelsBelow > 1 || this.ends.length > 0) this.follow(false);
   }
@@ -360,6 +348,13 @@ export class Timeline {
     this.scroller.scrollTop = top;
     this.lastScrollTop = this.scroller.scrollTop;
   }
+}
+
+/** The ids in a page from `firstId` on, or all of them if the page lacks that entry. */
+function idsFrom(firstId: Entry["id"] | undefined, page: Entry[]): Entry["id"][] {
+  const ids = page.map(({ id }) => id);
+  const place = ids.findIndex((id) => id === firstId);
+  return ids.slice(Math.max(place, 0));
 }
 
 /** Gives `parent` these children. Those that it has already stay in place, and so keep the focus and the selection. */

@@ -1,4 +1,4 @@
-// Keeps track of the messages that the reader has not seen. A message is unread until its row has been in sight.
+// Keeps track of the messages that the reader has neither seen nor chosen to skip.
 
 import type { Conversation, Entry, Room } from "../src/index.js";
 import { notify, showTotal, withdrawNotifications } from "./alerts.js";

@@ -33,8 +33,7 @@ test("the history stops at the first message that the reader has missed, under a
     await allIsRead();
   };
 
-  // The view follows messages that come one by one, with time for a glance at each.
-  await ben.setGlance(0);
+  // The view follows messages that come while the reader is watching.
   for (let n = 1; n <= MANY; n++) {
     await ana.send(`watched ${n}.`);
     await ben.shows(".message", `watched ${n}.`);

@@ -51,6 +51,10 @@ function textsInView({ page }: App): Promise<{ wholly: string[]; partly: string[
   }`);
 }
 
+function hasInView(app: App, text: string): Promise<void> {
+  return until(`"${text}" is in the view`, async () => (await textsInView(app)).partly.includes(text));
+}
+
 /** Runs in the service worker, and clicks a notification. A browser lets only a real click focus or open a window. */
 const CLICK = `async (body) => {
   const shown = await navigator.locks.request("drover-notifications", () => registration.getNotifications());
@@ -126,7 +130,6 @@ test("a message is unread until its row has been in sight, and the count leads t
   const cleo = await world.add(ana, "Cleo", { relay: link.url });
 
   // Cleo's message arrives late, and is sorted in above thirty messages that Ben has already seen.
-  await ben.setGlance(0);
   link.isDown = true;
   cleo.useTransport("websocket");
   const sent = cleo.send("Do not deploy today");
@@ -140,6 +143,14 @@ test("a message is unread until its row has been in sight, and the count leads t
   await ben.shows("#to-unread", "1 new ↑");
   await ben.say("Deploying");
   await ben.shows(".message:not(.pending)", "Deploying");
+  await hasUnread(ben, 1);
+
+  // Latest skips only what is below the view.
+  await page.evaluate("document.querySelector('#scroller').scrollTop -= 100");
+  await page.locator("#latest").waitFor();
+  await write(ana, "skipped", 30);
+  await hasUnread(ben, 31);
+  await page.locator("#latest").click();
   await hasUnread(ben, 1);
 
   await page.locator("#to-unread").click();
@@ -215,39 +226,67 @@ test("pictures push no message out of the view that counts as read", SLOW, async
   assert.deepEqual(ben.errors, []);
 });
 
-test("following the end stops at the first message of a burst", SLOW, async (t) => {
+test("Latest and an answer mark what they skip as read, also beyond the rows on the page", SLOW, async (t) => {
   const { ana, ben } = await start(t);
-  await ben.setGlance(1e9);
-  await write(ana, "burst", 40);
-  await ben.shows(".message", "burst 40.");
-  const { wholly, partly } = await textsInView(ben);
-  assert.equal(wholly[0], "burst 1.");
+  const { page } = ben;
+  const miss = async (count: number) => {
+    await page.evaluate("window.isAway = true");
+    await write(ana, `one of ${count}:`, count);
+    await hasUnread(ben, count);
+    await page.evaluate("window.isAway = false; dispatchEvent(new Event('focus'))");
+    await ben.shows("#to-unread", "new ↓");
+  };
 
-  const count = async () => parseInt((await ben.page.title()).slice(1));
-  await until("the rest is unread", async () => (await count()) >= 40 - partly.length);
-  await ben.shows("#to-unread", /\d+ new ↓/);
+  await miss(40);
+  await ben.say("I am back");
+  await hasUnread(ben, 0);
+
+  await miss(250);
+  await page.locator("#latest").click();
+  await hasUnread(ben, 0);
+  await page.reload();
+  await hasInView(ben, "one of 250: 250.");
   assert.deepEqual(ben.errors, []);
 });
 
-test("a message that is higher than the window is shown from its start, and its end is not enough", SLOW, async (t) => {
+test("the view follows pictures, a burst and a high message, which then count as read", SLOW, async (t) => {
+  const { ana, ben } = await start(t);
+  await ben.page.setViewportSize({ width: 390, height: 500 });
+  const picture = new File([await readFile(PICTURE)], "icon.png", { type: "image/png" });
+  const arrivals = {
+    pictures: () => Promise.all([ana.sendFile(picture), ana.sendFile(picture)]),
+    burst: () => write(ana, "burst", 40),
+    "high message": () => ana.send(tall("high")),
+  };
+  for (const [name, send] of Object.entries(arrivals)) {
+    await send();
+    await ana.send(`After the ${name}`);
+    await hasInView(ben, `After the ${name}`);
+    await hasUnread(ben, 0);
+  }
+
+  // What arrives behind a dialog has not passed before the reader's eyes.
+  await ben.page.locator("#new-conversation").click();
+  await write(ana, "covered", 20);
+  await hasUnread(ben, 20);
+  await ben.page.keyboard.press("Escape");
+  await hasInView(ben, "covered 1.");
+  assert.deepEqual(ben.errors, []);
+});
+
+test("the view still follows when a keyboard opens below missed messages that have been read", SLOW, async (t) => {
   const { ana, ben } = await start(t);
   const { page } = ben;
-  const isStartInView = async (text: string) => {
-    const row = await page.locator(".message", { hasText: text }).boundingBox();
-    const view = await page.locator("#scroller").boundingBox();
-    return row && view && row.y > view.y && row.y < view.y + 100;
-  };
-  await ana.send(tall("first"));
-  assert.ok(await isStartInView("first 1."));
-
-  await ana.send(tall("second"));
-  await ben.shows("#to-unread", "1 new ↓");
-  await page.locator("#latest").click();
-  await ben.shows("#to-unread", "1 new ↑");
-  await page.locator("#to-unread").click();
+  await page.evaluate("window.isAway = true");
+  await write(ana, "missed", 8);
+  await ben.shows(".message", "missed 8.");
+  await page.evaluate("window.isAway = false; dispatchEvent(new Event('focus'))");
   await hasUnread(ben, 0);
-  assert.ok(await isStartInView("second 1."));
-  assert.deepEqual(ben.errors, []);
+
+  await page.setViewportSize({ width: 390, height: 380 });
+  await page.evaluate("new Promise(requestAnimationFrame)");
+  await ana.send("Still there?");
+  await hasInView(ben, "Still there?");
 });
 
 test("a draft keeps its quotation through a change of conversation and a reload", SLOW, async (t) => {

@@ -168,12 +168,6 @@ export class App {
     await this.page.locator(selector, { hasText: text }).first().waitFor();
   }
 
-  /** Replaces the 1.8 s for which the page keeps a new message in the view, so that the machine's speed decides nothing. */
-  async setGlance(ms: number): Promise<void> {
-    await this.page.evaluate(`window.later ??= setTimeout;
-      window.setTimeout = (action, ms) => later(action, ms === 1800 ? ${ms} : ms); undefined`);
-  }
-
   /** Unfolds the device's settings. */
   async openSettings(): Promise<void> {
     await this.page.locator("#device summary").click();
