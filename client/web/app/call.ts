@@ -88,6 +88,7 @@ export function showCall(room: Room): () => void {
     const callers = room.members.filter((member) => member.isInCall);
     updateRinger(hasEnded ? [] : callers);
 
+    byId("call").classList.toggle("idle", !active && callers.length === 0);
     const joinLabel = callers.length > 0 ? "Join call" : "Start call";
     setText("callers", callers.length > 0 ? `${callers.length} in it` : "");
     setText("toggle-call", active ? "Hang up" : joinLabel);

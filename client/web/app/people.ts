@@ -65,7 +65,7 @@ function memberRow(room: Room, member: Member, isHost: boolean): HTMLElement {
   if (isHost && !member.isHost) {
     const promote = create("button", "", "Make host");
     promote.id = `promote-${member.device}`;
-    promote.ariaLabel = `Make ${member.name} a host`;
+    promote.ariaLabel = `Make host: ${member.name}`;
     promote.onclick = () => {
       const question = `Make ${member.name} a host? A host can invite and remove anybody, and stays one until its removal.`;
       if (confirm(question)) attempt(() => room.makeHost(member.device));

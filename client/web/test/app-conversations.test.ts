@@ -54,7 +54,7 @@ test("two pages have a direct message with a reply, and one leaves a conversatio
 
   await ana.makeHost(devices[1] ?? "");
   await ben.page.locator("#conversations button", { hasText: "Everyone" }).click();
-  await ben.page.getByLabel("Make Cleo a host").click();
+  await ben.page.getByLabel("Make host: Cleo").click();
   await ben.shows(".notice", "Cleo was made a host by Ben");
   await cleo.openSettings();
   await cleo.page.locator("#leave-room").click();
