@@ -147,6 +147,8 @@ impl Scylla {
 
     /// A store without threads of its own, for the simulator.
     pub(super) fn on_current_runtime(db: Arc<Database>) -> Self {
+        let tended = db.clone();
+        tokio::spawn(async move { tended.log.usage.unmark_idle_realms().await });
         Self {
             db,
             queue: Arc::new(Queue::new(Vec::new())),
