@@ -345,6 +345,7 @@ async fn a_restart_without_a_free_byte_serves_reads_and_commands() {
         let mut relay = Relay::start(&settings);
         let mut ledger = Ledger::open(&relay).await;
         assert_eq!(ledger.send(&relay, 1_000).await, Fate::Acknowledged);
+        ledger.disconnect();
         stop(&mut relay);
 
         let mut filler = tempfile::tempfile_in(mounted.place.path()).unwrap();
