@@ -474,6 +474,9 @@ pub(crate) struct Session {
     /// When the connection is closed unless it shows a sign of life. It is set when the relay pings it for being idle, or
     /// because its device has joined its call again.
     pub(crate) answer_by_ms: Option<u64>,
+    /// Until this time, progress of the output does not answer that ping. The kernel still takes a few bytes for a peer
+    /// that has just vanished.
+    pub(crate) doubts_progress_until_ms: u64,
     /// Since when a pending frame has been waiting for outbox room.
     pub(crate) stalled_ms: Option<u64>,
     /// The last time that a replay or RECON answer filled the outbox to more than three quarters. For a while after
@@ -520,6 +523,7 @@ impl Session {
             active_ms: mono_ms,
             awaits_seat: false,
             answer_by_ms: None,
+            doubts_progress_until_ms: 0,
             stalled_ms: None,
             filled_ms: None,
             armed_ms: None,

@@ -281,6 +281,9 @@ impl Rules for Weald {
     /// Notes a pong. Besides being a sign of life, it shows that the device has read what was sent before the ping, so
     /// the device need not be woken for that.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
+        if let Some(session) = self.sessions.get_mut(conn) {
+            session.answer_by_ms = None;
+        }
         self.progressed(now, conn, fx);
         if let Some(session) = self.sessions.get(conn)
             && let (Some(realm_idx), Some(entry)) = (session.realm, &session.entry)
@@ -294,7 +297,7 @@ impl Rules for Weald {
         self.env.now = now;
         if let Some(session) = self.sessions.get_mut(conn) {
             session.active_ms = now.mono_ms;
-            session.answer_by_ms = None;
+            session.answer_by_progress(now.mono_ms);
             // The relay does not read from a connection whose outbox is full, so progress on such a connection means
             // that the outbox is draining. The timeout for slow readers therefore starts again.
             if session.stalled_ms.is_some() {

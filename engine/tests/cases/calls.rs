@@ -204,6 +204,27 @@ fn in_a_full_call_a_new_connection_waits_for_the_seat_of_its_device_s_dead_one()
     }
 }
 
+/// A slow listener's ping waits behind its output. But a dead connection's socket also takes bytes for a moment.
+#[test]
+fn only_output_that_goes_on_progressing_keeps_a_seat() {
+    for goes_on in [false, true] {
+        let (mut w, _, c) = members(5);
+        join_all(&mut w, &c);
+        let back = w.login(&member(0), &[group(1)]);
+        w.say(back, answer(CALL));
+
+        w.advance(200);
+        w.progress(c[0]);
+        w.advance(1400);
+        if goes_on {
+            w.progress(c[0]);
+        }
+        w.advance(250);
+        assert_eq!(w.is_open(c[0]), goes_on);
+        assert_eq!(w.got(back).is_empty(), !goes_on);
+    }
+}
+
 #[test]
 fn a_listener_that_answers_its_ping_keeps_its_seat() {
     for (people, told) in [(2, vec![]), (5, vec![limited(Code::RateLimited, 5, 5)])] {

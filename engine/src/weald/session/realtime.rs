@@ -4,6 +4,7 @@ use super::incoming::{Incoming, Unserved};
 use crate::core::internal::Effects;
 use crate::core::{Cause, ConnId, Inbound};
 use crate::weald::Weald;
+use crate::weald::connection::Session;
 use crate::weald::limits::CALL_PER_MINUTE;
 use crate::weald::realm::tables::GroupTable;
 use crate::weald::realtime::calls::Call;
@@ -17,6 +18,8 @@ const SEAT_PROBE_MS: u64 = 1_500;
 /// If the other connection has to wait for the seat, the participant's earlier silence counts towards that time. It
 /// still gets this long to answer.
 const SEAT_PROBE_MS_MIN: u64 = 500;
+/// How long a participant whose output has progressed too early to count gets to show further progress.
+const FURTHER_PROGRESS_MS: u64 = 800;
 /// How often a CALL that waits for a seat is tried again.
 const SEAT_RETRY_MS: u64 = 50;
 
@@ -61,6 +64,17 @@ pub(super) fn live(
     Ok(())
 }
 
+impl Session {
+    /// Takes progress of the output as the answer to a ping, unless it comes too early to prove anything.
+    pub(in crate::weald) fn answer_by_progress(&mut self, now_ms: u64) {
+        if now_ms >= self.doubts_progress_until_ms {
+            self.answer_by_ms = None;
+        } else if self.answer_by_ms.is_some() {
+            self.answer_by_ms = Some(self.doubts_progress_until_ms + FURTHER_PROGRESS_MS);
+        }
+    }
+}
+
 impl Weald {
     /// Completes the CALL of a connection that was not in the call, and has been `served` with this result.
     ///
@@ -88,7 +102,7 @@ impl Weald {
         let mut deadlines =
             participants.filter_map(|participant| self.sessions.get(participant.id)?.answer_by_ms);
         if is_full
-            && deadlines.any(|by_ms| by_ms <= now_ms + SEAT_PROBE_MS)
+            && deadlines.any(|by_ms| by_ms <= now_ms + SEAT_PROBE_MS + FURTHER_PROGRESS_MS)
             && let Some(session) = self.sessions.get_mut(conn)
         {
             session.park(message);
@@ -117,6 +131,7 @@ impl Weald {
             let by_ms = (counts_from_ms + SEAT_PROBE_MS).max(now_ms + SEAT_PROBE_MS_MIN);
             if session.answer_by_ms.is_none_or(|earlier| by_ms < earlier) {
                 session.answer_by_ms = Some(by_ms);
+                session.doubts_progress_until_ms = by_ms - SEAT_PROBE_MS_MIN;
                 self.sessions.arm(other.id, by_ms);
                 fx.ping(other.id);
             }
