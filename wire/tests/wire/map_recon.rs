@@ -206,7 +206,7 @@ fn a_list_in_pieces_has_the_same_answer() {
     }
 }
 
-/// A client that lacks the end of a log gets a full round each time, and sends only a few ranges. One that has a few items
+/// A client that lacks the end of a log gets a full round each time, and its ranges cost little. One that has a few items
 /// everywhere fills the answer's places, and must still come to an end.
 #[test]
 fn long_gaps_are_closed() {
@@ -229,7 +229,9 @@ fn long_gaps_are_closed() {
         spans
     };
 
-    assert!(catch_up(relay[..1000].iter().copied().collect()) < 4000);
+    // A round carries about 15 ranges, of the 1024 that it has room for.
+    let spans = catch_up(relay[..1000].iter().copied().collect());
+    assert!(spans < 20 * relay.len() / SENDS, "{spans} ranges");
     catch_up(relay.iter().step_by(16).copied().collect());
 }
 
