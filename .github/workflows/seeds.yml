@@ -1,4 +1,5 @@
 # Tries new seeds of every simulation, and of the web client's random tests, each night. A failure prints its seed and trace, and docs/internals/testing.md says how to replay it.
+# It also fuzzes every target. fuzz/README.md says what to do with an input that fails.
 name: seeds
 on:
   schedule:
@@ -58,3 +59,25 @@ jobs:
           npm ci
           first=$((GITHUB_RUN_NUMBER * 1000))
           SEEDS="$first..$((first + 500))" npx tsx --test --test-reporter=spec "test/$TEST.test.ts"
+  fuzz:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install the toolchain
+        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      # Every target has a folder in the corpus. One that fails does not keep the others from running.
+      - name: Fuzz
+        run: |
+          mkdir failures
+          status=0
+          for corpus in fuzz/corpus/*; do
+            target=$(basename "$corpus")
+            fuzz/run "$target" -max_total_time=240 -verbosity=0 -artifact_prefix="failures/$target-" || status=1
+          done
+          exit "$status"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failing-inputs
+          path: failures

@@ -19,20 +19,20 @@
 //! How a consumer sleeps is up to [`Wake`]: [`Parked`] for a dedicated thread, an eventfd for one that polls. loom checks
 //! every interleaving of one producer and one consumer, and those with up to two or three preemptions for more threads,
 //! in about two minutes:
-//! `RUSTFLAGS="--cfg loom" cargo test -p drover-storage --release --lib wake_queue`
+//! `cargo test --release -p drover-loom --features loom`
 
-#![allow(unexpected_cfgs)] // cfg(loom)
+#![allow(unexpected_cfgs)] // Only the package in tests/loom has the feature `loom`.
 
-#[cfg(loom)]
+#[cfg(feature = "loom")]
 use self::model::ArrayQueue;
-#[cfg(loom)]
+#[cfg(feature = "loom")]
 use self::model::thread::{self, Thread};
-#[cfg(not(loom))]
+#[cfg(not(feature = "loom"))]
 use crossbeam::queue::ArrayQueue;
-#[cfg(loom)]
+#[cfg(feature = "loom")]
 use loom::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::OnceLock;
-#[cfg(not(loom))]
+#[cfg(not(feature = "loom"))]
 use std::{
     sync::atomic::{AtomicBool, Ordering, fence},
     thread::{self, Thread},
@@ -204,7 +204,7 @@ impl<T> WakeQueue<T, Parked> {
 
 /// A stand-in for crossbeam's queue, which is not built on loom's atomics. Its ordering is no stronger than crossbeam's:
 /// a push releases, a pop acquires, and the emptiness check synchronises with nothing else.
-#[cfg(loom)]
+#[cfg(feature = "loom")]
 mod model {
     use loom::sync::{
         Mutex,
@@ -286,7 +286,7 @@ mod model {
     }
 }
 
-#[cfg(all(test, loom))]
+#[cfg(all(test, feature = "loom"))]
 mod tests {
     use super::*;
     use loom::sync::Arc;
@@ -350,7 +350,7 @@ mod tests {
     }
 }
 
-#[cfg(all(test, not(loom)))]
+#[cfg(all(test, not(feature = "loom")))]
 mod tests {
     use super::*;
     use std::sync::Arc;

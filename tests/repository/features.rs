@@ -29,12 +29,13 @@ fn tree(selection: &[&str]) -> BTreeSet<String> {
 fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
     let members = tree(&["--workspace", "--depth", "0"]);
     let names = members.iter().filter_map(|line| line.split(' ').next());
-    // The first three have no tests, and the last only needs the C library.
+    // The first three have no tests, and the last two need only the C library or loom.
     let exempt = [
         "drover-chat",
         "drover-test-features",
         "drover-test-support",
         "drover-faults",
+        "drover-loom",
     ];
     let tested = names.filter(|name| !exempt.contains(name));
     // Each selection takes Cargo two seconds, so the default run has only the package with the fewest dependencies.
