@@ -1,9 +1,12 @@
 //! The manual agrees with the repository and with the program.
 
-use drover_test_support::relay::{Process, Relay, example, free_address, program};
+use drover_test_support::manual::{
+    assert_links_resolve, between, files, follow_tutorial, path_with, tutorial_shell,
+};
+use drover_test_support::relay::{Process, Relay, example, program};
 use drover_test_support::wait::until;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 fn root() -> &'static Path {
@@ -14,60 +17,13 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(root().join(path)).unwrap()
 }
 
-/// The files below `folder` with one of these extensions. Skips hidden folders, build caches and npm's packages.
-fn files(folder: &Path, extensions: &[&str]) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in folder.read_dir().unwrap().map(Result::unwrap) {
-        let (name, path) = (entry.file_name(), entry.path());
-        if path.is_dir()
-            && name != "target"
-            && name != "node_modules"
-            && !name.to_string_lossy().starts_with('.')
-        {
-            found.extend(files(&path, extensions));
-        } else if extensions
-            .iter()
-            .any(|wanted| path.extension() == Some(wanted.as_ref()))
-        {
-            found.push(path);
-        }
-    }
-    found
-}
-
-/// Each text that stands between `open` and the next `close`.
-fn between<'a>(text: &'a str, open: &'a str, close: &'a str) -> impl Iterator<Item = &'a str> {
-    text.split(open)
-        .skip(1)
-        .filter_map(move |rest| Some(rest.split_once(close)?.0))
-}
-
-fn has_heading(page: &Path, anchor: &str) -> bool {
-    read(page)
-        .lines()
-        .filter(|line| line.starts_with('#'))
-        .any(|heading| {
-            let words = heading.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "");
-            words.trim().to_lowercase().replace(' ', "-") == anchor
-        })
-}
-
 #[test]
 fn links_and_paths_in_pages_resolve() {
+    assert_links_resolve(root());
+
     let mut broken = Vec::new();
     for page in files(root(), &["md"]) {
         let (text, folder) = (read(&page), page.parent().unwrap());
-        for link in between(&text, "](", ")").filter(|link| !link.contains("://")) {
-            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if path.is_empty() {
-                page.clone()
-            } else {
-                folder.join(path)
-            };
-            if !target.exists() || !(anchor.is_empty() || has_heading(&target, anchor)) {
-                broken.push(format!("{}: {link}", page.display()));
-            }
-        }
         let is_source =
             |word: &&str| word.ends_with(".rs") && word.contains('/') && !word.contains([' ', '*']);
         for path in text.split('`').filter(is_source) {
@@ -190,18 +146,39 @@ fn the_page_of_metrics_is_what_a_relay_serves() {
 }
 
 #[test]
-#[ignore = "needs openssl"]
-fn the_quick_start_works() {
-    Command::new("openssl")
-        .arg("version")
+fn the_quick_start_works_twice_in_one_folder() {
+    let page = root().join("docs/start/quickstart.md");
+    let home = tempfile::tempdir().unwrap();
+    // Building the app needs Node, and the commands only need its folder. The package's test has the real app.
+    let app = home.path().join("drover-app");
+    std::fs::create_dir(&app).unwrap();
+    std::fs::write(app.join("index.html"), "").unwrap();
+
+    let mut shell = tutorial_shell(&page, program(), home.path());
+    follow_tutorial(&page, &mut shell);
+    follow_tutorial(&page, &mut shell);
+}
+
+#[test]
+fn the_quick_start_ends_with_the_reason_if_the_relay_cannot_start() {
+    let page = root().join("docs/start/quickstart.md");
+    let home_without_app = tempfile::tempdir().unwrap();
+
+    let output = tutorial_shell(&page, program(), home_without_app.path())
         .output()
-        .expect("openssl is installed");
-    follow_tutorial("docs/start/quickstart.md");
+        .unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("DROVER_APP"),
+        "{output:?}"
+    );
 }
 
 #[test]
 fn the_first_benchmark_works() {
-    follow_tutorial("docs/start/first-benchmark.md");
+    let page = root().join("docs/start/first-benchmark.md");
+    let home = tempfile::tempdir().unwrap();
+    follow_tutorial(&page, &mut tutorial_shell(&page, program(), home.path()));
 }
 
 /// Connects the tutorial's three machines, of which the shell's own network namespace is the server. `on MACHINE SCRIPT`
@@ -276,7 +253,7 @@ fn the_benchmark_of_a_server_works_in_three_network_namespaces() {
         ])
         .current_dir(folder.path())
         .env_clear()
-        .env("PATH", path_with_program())
+        .env("PATH", path_with(program()))
         .env("DROVER_SHARDS", "4")
         .output()
         .unwrap();
@@ -323,34 +300,4 @@ fn the_rust_tutorial_works() {
     let page = read("docs/clients/rust.md");
     let printed = std::io::read_to_string(client.stdout.take().unwrap()).unwrap();
     assert_eq!(between(&page, "```text\n", "```").next(), Some(printed.as_str()));
-}
-
-/// The search path, with the program under test first.
-fn path_with_program() -> String {
-    let folder = Path::new(program()).parent().unwrap();
-    format!("{}:{}", folder.display(), std::env::var("PATH").unwrap())
-}
-
-/// Runs the page's `sh` blocks as written, on free ports, and expects its first `text` block in their output.
-fn follow_tutorial(page: &str) {
-    let page = read(page);
-    let public = free_address();
-    let folder = tempfile::tempdir().unwrap();
-
-    let script = between(&page, "```sh\n", "```")
-        .collect::<String>()
-        .replace("8443", public.rsplit(':').next().unwrap());
-    let output = Command::new("sh")
-        .args(["-ec", &format!("trap 'kill $! 2>/dev/null || :' EXIT\n{script}")])
-        .current_dir(folder.path())
-        .env_clear()
-        .env("PATH", path_with_program())
-        .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address())
-        .output()
-        .unwrap();
-    let expected = between(&page, "```text\n", "```").next().unwrap();
-    assert!(
-        output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
-        "{output:?}"
-    );
 }

@@ -6,11 +6,13 @@
 //! | [`http`], [`wait`] | raw HTTP requests, and waiting for an event |
 //! | [`faults`] | control of the failing file layer |
 //! | [`handshakes`] | a race of HANDSHAKEs |
+//! | [`manual`] | the manual's links and tutorials |
 //! | [`memory`] | peak memory against a bound |
 #![allow(missing_docs, clippy::unwrap_used)]
 
 pub mod faults;
 pub mod handshakes;
+pub mod manual;
 pub mod memory;
 pub mod relay;
 
