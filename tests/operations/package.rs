@@ -2,9 +2,10 @@
 
 use crate::{ROOT, lacks, output, require};
 use drover_test_support::http;
-use drover_test_support::relay::{Relay, free_address, program};
+use drover_test_support::manual::{assert_links_resolve, follow_tutorial, tutorial_shell};
+use drover_test_support::relay::{Relay, program};
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -30,28 +31,41 @@ fn package_with_conffile(folder: &Path) -> PathBuf {
     folder.join("old.deb")
 }
 
-/// Runs the `sh` blocks of the quick start with the program in `bin`, and expects its `text` block.
-fn quick_start(bin: &Path) {
-    let page = fs::read_to_string(format!("{ROOT}/docs/start/quickstart.md")).unwrap();
-    let blocks = |kind| String::from_iter(page.split("```").filter_map(|block| block.strip_prefix(kind)));
-    let script = blocks("sh\n").replace("8443", free_address().rsplit(':').next().unwrap());
-    let folder = tempfile::tempdir().unwrap();
-    let said = output(
-        Command::new("sh")
-            .args(["-ec", &format!("trap 'kill $! 2>/dev/null || :' EXIT\n{script}")])
-            .current_dir(folder.path())
-            .env_clear()
-            .env(
-                "PATH",
-                format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()),
-            )
-            .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address()),
-    );
-    assert!(said.contains(&blocks("text\n")), "{said}");
+/// Follows the package's quick start, with its program and its app.
+fn quick_start(root: &Path) {
+    let page = root.join("usr/share/doc/drover/docs/start/quickstart.md");
+    let home = tempfile::tempdir().unwrap();
+    symlink(root.join("usr/share/drover/app"), home.path().join("drover-app")).unwrap();
+
+    let mut shell = tutorial_shell(&page, root.join("usr/bin/drover"), home.path());
+    follow_tutorial(&page, &mut shell);
 }
 
-/// Expects a man page for each command of the reference, and the notices of crates and of the C code that they bundle.
+/// Expects the manual in `folder`, with no dead link, and with the pages that the help and the settings file name.
+fn assert_has_manual(folder: &Path) {
+    assert_links_resolve(folder);
+
+    let help = output(Command::new(program()).arg("--help"));
+    let settings = fs::read_to_string(format!("{ROOT}/deploy/relay.toml")).unwrap();
+    for text in [help, settings] {
+        let end = text.find(".md").unwrap() + ".md".len();
+        let start = text[..end].rfind("docs/").unwrap();
+        assert!(folder.join(&text[start..end]).exists(), "{text}");
+    }
+
+    // An example file is shipped and stays a link, while a source file is only named.
+    let page = fs::read_to_string(folder.join("docs/operating/install.md")).unwrap();
+    assert!(page.contains("](../../deploy/drover.service)"), "{page}");
+    assert!(page.contains("`deploy/Containerfile` in the source"), "{page}");
+}
+
+/// Expects the manual, a man page for each command, and the notices of crates and of the C code that they bundle.
 fn assert_documented(root: &Path) {
+    let manual = root.join("usr/share/doc/drover");
+    assert_has_manual(&manual);
+    // Earlier packages had these paths.
+    assert!(manual.join("public-server.md").exists() && manual.join("members.md").exists());
+
     let unpacked = |path: &str| output(Command::new("zcat").arg(root.join("usr/share").join(path)));
     let reference = fs::read_to_string(format!("{ROOT}/docs/reference/commands.md")).unwrap();
     let headings = reference.lines().filter(|line| line.starts_with("##"));
@@ -93,9 +107,9 @@ fn assert_serves_app(root: &Path) {
 }
 
 #[test]
-#[ignore = "needs dpkg, dpkg-deb, strip, objdump, openssl, npm"]
+#[ignore = "needs dpkg, dpkg-deb, strip, objdump, npm"]
 fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
-    require(&["dpkg", "dpkg-deb", "strip", "objdump", "openssl", "npm"]);
+    require(&["dpkg", "dpkg-deb", "strip", "objdump", "npm"]);
     let folder = tempfile::tempdir().unwrap();
     let (out, root) = (folder.path().join("out"), folder.path().join("root"));
     let mut release = Command::new(format!("{ROOT}/deploy/release"));
@@ -106,7 +120,12 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
             .args(["--check", made(".sha256")])
             .current_dir(&out),
     );
-    let listing = output(Command::new("tar").args(["-tzf", made(".tar.gz")]));
+    let listing = output(
+        Command::new("tar")
+            .args(["-xvzf", made(".tar.gz")])
+            .current_dir(&out),
+    );
+    assert_has_manual(Path::new(made(".tar.gz").trim_end_matches(".tar.gz")));
     for name in [
         "drover",
         "drover-admin",
@@ -144,7 +163,7 @@ fn the_package_installs_serves_the_quick_start_and_leaves_the_data() {
     // `.debug_gdb_scripts` is loaded with the program, so stripping leaves it.
     assert!(!sections.contains(".debug_info") && !sections.contains(".debug_line"));
     assert!(symbols.lines().count() < 10);
-    quick_start(&root.join("usr/bin"));
+    quick_start(&root);
     assert_documented(&root);
     assert_serves_app(&root);
 
