@@ -8,7 +8,7 @@ use crate::server::serve::Server;
 use anyhow::Context;
 use drover_client::federation::{Edge, Options};
 use drover_wire::federation::{Envelope, Identity, Trust, body};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
 use std::net::TcpListener;
@@ -106,13 +106,26 @@ pub(crate) async fn show(out: &mut Output<'_>) -> anyhow::Result<()> {
     writeln!(out, "6. The hub's routing log has no bodies and no agent names:")?;
     planner.stop().await;
     builder.stop().await;
-    let retention_ms = u64::MAX;
-    let log = report::log_page(&*server.running.store, FROM_START, retention_ms)?;
+    let rows = routing_log(&server)?;
     server.stop().await;
-    for row in log["rows"].as_array().into_iter().flatten() {
+    for row in rows {
         writeln!(out, "     {row}")?;
     }
     Ok(())
+}
+
+/// All rows of the hub's routing log. Even a few rows can span several pages, since a page ends where the hub last
+/// compacted its journal.
+fn routing_log(server: &Server) -> anyhow::Result<Vec<Value>> {
+    let retention_ms = u64::MAX;
+    let mut rows = Vec::new();
+    let mut next = Some(FROM_START);
+    while let Some(after) = next {
+        let page = report::log_page(&*server.running.store, after, retention_ms)?;
+        rows.extend(page["rows"].as_array().into_iter().flatten().cloned());
+        next = page["next"].as_u64();
+    }
+    Ok(rows)
 }
 
 fn hub_config(dir: &Path, address: &str, hub: &Identity, edges: [&Identity; 2]) -> anyhow::Result<Config> {
