@@ -1,8 +1,8 @@
 //! Runs the scripts: founds the workspace, probes the relay's capabilities, and then runs the scripts concurrently.
-//! Those that close a connection or change shared state run one at a time. A *probe* is a script that finds out whether
-//! the relay offers a feature; rules that need a missing feature are skipped. After a failure, and after a script that
-//! closes a connection, the runner checks that the relay is still alive. If it is gone or full, it reports the
-//! remaining rules as not run.
+//! Those that close a connection, reserve a seat or change shared state run one at a time. A *probe* is a script that
+//! finds out whether the relay offers a feature; rules that need a missing feature are skipped. After a failure, and
+//! after a script that closes a connection, the runner checks that the relay is still alive. If it is gone or full, it
+//! reports the remaining rules as not run.
 
 pub use crate::error::Error;
 
@@ -197,9 +197,12 @@ impl Runner {
         for form in Form::ALL {
             let of_form = others.iter().filter(|check| check.form == form).cloned();
             // Scripts that close a connection run one at a time, so that a crash of the relay can be attributed to one.
-            let (ends, together): (Vec<_>, Vec<_>) = of_form.partition(|check| check.script.has_an_end());
+            // So do those that reserve a seat. Otherwise they would wait for each other's codes to be hashed, and on a
+            // slow relay that wait would outlast the time that a connection has to log in.
+            let (in_turn, together): (Vec<_>, Vec<_>) =
+                of_form.partition(|check| check.script.has_an_end() || check.script.reserves_a_seat());
             lines.extend(self.run_concurrently(together).await);
-            for check in ends {
+            for check in in_turn {
                 lines.push(self.run_script(check).await);
             }
         }

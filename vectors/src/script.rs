@@ -383,6 +383,14 @@ impl Script {
         })
     }
 
+    /// Whether the script asks for a seat of an invite, for which the relay has to hash a code.
+    pub(crate) fn reserves_a_seat(&self) -> bool {
+        any(
+            &self.steps,
+            |what| matches!(what, What::Sends { message: Message::Frame(frame), .. } if frame.name == "JOIN_RESERVE"),
+        )
+    }
+
     /// Whether the script uses up a rate limit that may reset at each full minute of the relay's clock. Any `refused`
     /// step that expects a retry delay of 60 seconds counts, whatever its code. An `exhausts` step does not, since it
     /// allows for the reset itself.
@@ -628,6 +636,19 @@ mod tests {
         let row = json!({"rows": [{"rule": "r", "text": "t", "spec": "s", "state": "fresh", "sends": {"raw": "00"},
             "refused": "reject/noncanonical_cbor"}]});
         assert_eq!(parse(&row).unwrap()[0].steps.len(), 3);
+    }
+
+    #[test]
+    fn scripts_that_reserve_a_seat_are_known() {
+        let scripts = all(None).unwrap();
+        for (rule, reserves) in [
+            ("invite.codes", true),
+            ("invite.right-code-refunds", true),
+            ("send.acknowledged", false),
+        ] {
+            let script = scripts.iter().find(|script| script.rule == rule).unwrap();
+            assert_eq!(script.reserves_a_seat(), reserves, "{rule}");
+        }
     }
 
     /// These scripts fail on a correct relay if a full minute passes while they run, so the runner must know them.
