@@ -1,6 +1,7 @@
 //! Routing, queues and frame limits.
 
 use crate::skald::support::*;
+use std::time::Duration;
 
 #[tokio::test]
 async fn a_message_arrives_unchanged_under_its_senders_key() {
@@ -113,7 +114,7 @@ async fn a_last_message_before_a_reset_arrives() {
     for _ in 0..10 {
         let (mut socket, nonce) = Socket::challenged(&home.relay).await;
         socket.0.get_ref().set_nodelay(true).unwrap();
-        rustix::net::sockopt::set_socket_linger(socket.0.get_ref(), Some(std::time::Duration::ZERO)).unwrap();
+        rustix::net::sockopt::set_socket_linger(socket.0.get_ref(), Some(Duration::ZERO)).unwrap();
         let login = auth(&home.a, home.id, Role::Client(Device::ios("")), &nonce);
         socket.send(login.to_vec()).await;
         // More than is read before a login.
@@ -174,28 +175,36 @@ async fn a_recipient_that_does_not_read_stalls_nobody_and_loses_nothing_stored()
 #[tokio::test]
 async fn a_backlog_may_outlast_the_idle_timeout_only_while_it_drains() {
     let settings = [
-        ("DROVER_SKALD_IDLE_TIMEOUT_SECS", "4"),
+        ("DROVER_SKALD_IDLE_TIMEOUT_SECS", "6"),
         ("DROVER_SKALD_PING_INTERVAL_SECS", "1"),
     ];
     let mut home = Home::new(&settings).await;
     let (mut slow, phone) = (home.socket(&home.a).await, home.a.public());
+    let pause = Duration::from_secs(1);
+
+    // On a busy machine the backlog takes longer than the timeout to build up, so the phone reads meanwhile too.
+    let message = live(numbered(&home.a, 0, 200_000));
     while !events(&mut home.agent).await.contains(&Event::PeerOffline(phone)) {
-        home.agent
-            .send(&live(numbered(&home.a, 0, 200_000)))
-            .await
-            .unwrap();
+        for _ in 0..3 {
+            home.agent.send(&message).await.unwrap();
+        }
+        assert!(slow.frame().await.is_some());
     }
-    for _ in 0..7 {
+
+    // The phone reads slowly for longer than the timeout, and stays.
+    for _ in 0..9 {
         for _ in 0..2 {
             assert!(slow.frame().await.is_some());
         }
-        home.pass_a_second().await;
+        tokio::time::sleep(pause).await;
         assert!(home.agent.presence().await.unwrap().contains(&phone));
     }
+
+    // Once it has stopped reading, its pings do not save it.
     soon(async {
         while home.agent.presence().await.unwrap().contains(&phone) {
             let _ = futures_util::SinkExt::send(&mut slow.0, Ws::Ping(Default::default())).await;
-            home.pass_a_second().await;
+            tokio::time::sleep(pause).await;
         }
     })
     .await;
