@@ -16,10 +16,8 @@ const STOPPED: Duration = Duration::from_secs(11);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_stood_still_goes_on() {
     let mut settings = OPEN_BUDGETS.to_vec();
-    settings.extend([
-        ("WEALD_RELAY_HANDSHAKE_TIMEOUT_MS", "2000"),
-        ("WEALD_RELAY_IDLE_TIMEOUT_MS", "2000"),
-    ]);
+    // The stop outlasts this timeout together with its probe, and also the default time to log in.
+    settings.push(("WEALD_RELAY_IDLE_TIMEOUT_MS", "5000"));
     let relay = Relay::start(&settings);
     let mut ledger = Ledger::open(&relay).await;
     assert_eq!(ledger.send(&relay, 100).await, Fate::Acknowledged);

@@ -16,7 +16,6 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread;
-use std::time::Duration;
 
 /// A broken rule is reported with its reason and gives exit code 1, unless the rule is specific to Drover.
 #[test]
@@ -253,16 +252,7 @@ async fn a_crash_is_no_end_of_one_connection() {
     let mut command = Command::new(program());
     command.arg("conform").arg(proxy.url().to_string());
     command
-        .args([
-            "--invite",
-            &relay.link,
-            &relay.code,
-            "--form",
-            "array",
-            "--patience",
-            "2",
-            "--json",
-        ])
+        .args(["--invite", &relay.link, &relay.code, "--form", "array", "--json"])
         .arg(&json);
     command.args(RULES.iter().flat_map(|rule| ["--only", rule]));
     let done = tokio::task::spawn_blocking(move || command.output().unwrap());
@@ -463,7 +453,7 @@ async fn through(relay: &Relay, name: &str, sabotage: Sabotage, only: &[&str]) -
     let options = Options {
         target: Target {
             endpoint: proxy.url().into(),
-            timeout: Duration::from_secs(2),
+            timeout: ANSWER_TIMEOUT,
         },
         invites: vec![invite(&banner(&said).unwrap())],
         only: only.iter().map(|rule| (*rule).to_owned()).collect(),

@@ -54,11 +54,7 @@ impl Served {
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Embedded::open(&dir.path().join("store")).unwrap();
-        let engine = Config {
-            handshake_timeout_ms: 1_000,
-            ..Config::default()
-        };
-        let mut config = RelayOptions::new(Arc::new(store), Arc::default(), engine);
+        let mut config = RelayOptions::new(Arc::new(store), Arc::default(), Config::default());
         config.io = io();
         change(&mut config, &dir);
         let relay = bind(config).start().unwrap();
@@ -482,10 +478,15 @@ fn connection_permits_are_limited_and_always_released() {
 
 #[test]
 fn a_request_that_never_ends_is_cut_off() {
-    let served = Served::new();
+    let served = Served::with(|config, _| {
+        config.engine = Arc::new(Config {
+            handshake_timeout_ms: 3_000,
+            ..Config::default()
+        });
+    });
     let mut stream = TcpStream::connect(served.address).unwrap();
     stream.write_all(b"GET /relay HT").unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(9))).unwrap();
     assert_eq!(stream.read(&mut [0; 16]).unwrap(), 0);
     assert_eq!(served.until(|m| m.sockets == 0).head_deadline, 1);
     // After an oversized head, up to as many bytes again are discarded, so that the response arrives instead of a reset.

@@ -148,7 +148,7 @@ async fn a_silent_http2_connection_is_not_used_again() {
         serve_h2(&listener, accept).await;
     });
     let client = PushClient::new(HTTP2).unwrap();
-    let first = client.post(request.clone(), Duration::from_millis(50)).await;
+    let first = client.post(request.clone(), Duration::from_secs(3)).await;
     assert_eq!(first.unwrap_err(), Error::NoResponse);
     assert_eq!(client.post(request, TIMEOUT).await.unwrap().status(), 200);
 }

@@ -58,12 +58,8 @@ fn a_length_written_before_its_body_costs_no_delayed_ack() {
             }
             began.elapsed()
         };
-        let [with_nagle, without] =
-            [false, true].map(|nodelay| (0..20).map(|_| took(nodelay)).min().unwrap());
-        assert!(
-            with_nagle < without + Duration::from_millis(30),
-            "{port}: {with_nagle:?} against {without:?}"
-        );
+        let without_nagle = (0..20).map(|_| took(true)).min().unwrap();
+        until(|| took(false) < without_nagle + Duration::from_millis(30));
     }
 }
 

@@ -127,7 +127,7 @@ fn below_the_free_space_limit_only_pushes_are_refused() {
         .set("TRUESEAL_RELAY_MIN_FREE_BYTES", &u64::MAX.to_string());
     relay.restart();
     assert_eq!(relay.pusher().ask(push(device, "refused")), error(0x83));
-    assert!(relay.process.has_said("refusing pushes"));
+    until(|| relay.process.has_said("refusing pushes"));
     assert_eq!(relay.receiver(device).blob().1, "before");
     relay.process.command(&["workspace", "new", "second"]);
 }

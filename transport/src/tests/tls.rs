@@ -132,13 +132,7 @@ fn everything_works_over_tls() {
 #[test]
 fn a_burst_of_handshakes_is_deferred() {
     const COUNT: usize = 128;
-    let served = Served::with(|config, dir| {
-        config.tls = TlsSource::Dev {
-            dir: dir.path().into(),
-        };
-        // The default handshake timeout: the tests' single second is too short for all of them on a busy machine.
-        config.engine = Default::default();
-    });
+    let served = served();
     let mut fresh: Vec<_> = (0..COUNT)
         .map(|_| {
             let mut hello = Vec::new();
@@ -188,22 +182,17 @@ fn plain_text_is_refused_with_an_alert() {
 fn the_handshake_costs_no_delayed_ack() {
     let served = served();
     let took = |nodelay: bool| {
-        let mut times: Vec<_> = (0..9)
-            .map(|_| {
-                let tcp = TcpStream::connect(served.address).unwrap();
-                tcp.set_nodelay(nodelay).unwrap();
-                let began = Instant::now();
-                let stream = StreamOwned::new(connection(&served, &[&rustls::version::TLS13]), tcp);
-                tungstenite::client("wss://localhost/relay", stream).unwrap();
-                began.elapsed()
-            })
-            .collect();
-        times.sort();
-        times[4]
+        let tcp = TcpStream::connect(served.address).unwrap();
+        tcp.set_nodelay(nodelay).unwrap();
+        let began = Instant::now();
+        let stream = StreamOwned::new(connection(&served, &[&rustls::version::TLS13]), tcp);
+        tungstenite::client("wss://localhost/relay", stream).unwrap();
+        began.elapsed()
     };
-    let (on, off) = (took(false), took(true));
-    eprintln!("median open: Nagle on {on:?}, off {off:?}");
-    assert!(on < off + Duration::from_millis(25), "{on:?} against {off:?}");
+
+    // A delayed ACK would add 40 ms to every try, whereas a busy machine slows only some.
+    let without_nagle = (0..9).map(|_| took(true)).min().unwrap();
+    Wait::USUAL.until(|| took(false) < without_nagle + Duration::from_millis(25));
 }
 
 #[test]

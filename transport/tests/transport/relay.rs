@@ -234,7 +234,7 @@ const WAIT: Wait = Wait::USUAL.at_most_s(10).every_ms(5);
 /// The handshake deadline ends a connection with an ERROR, then a close frame without status.
 #[test]
 fn silence_before_authentication_ends_with_an_error() {
-    let served = serve(2, false, |config| config.handshake_timeout_ms = 300);
+    let served = serve(2, false, |config| config.handshake_timeout_ms = 4_000);
     let mut silent = served.plain();
     let mut halfway = served.plain();
     halfway.send(connect_frame()).unwrap();

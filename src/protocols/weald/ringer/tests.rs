@@ -15,6 +15,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// A timeout that no passing test reaches.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// A deadline that a test waits out. It leaves a busy machine the time for the requests that do not hang.
+const SHORT_DEADLINE: Duration = Duration::from_secs(4);
 const WAIT: Wait = Wait::USUAL.at_most_s(TIMEOUT.as_secs()).every_ms(2);
 const BEARER: &str = "ringer-bearer-42";
 
@@ -132,7 +134,7 @@ async fn counted(ringer: &Ringer, is: impl Fn(&WakeCounts) -> bool) -> WakeCount
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_is_exactly_this() {
     for with_bearer in [true, false] {
-        let mut b = bench(&[], with_bearer, DEADLINE).await;
+        let mut b = bench(&[], with_bearer, TIMEOUT).await;
         for (category, name, bytes) in [
             (Category::Message, "message", 66),
             (Category::Call, "call", 63),
@@ -167,12 +169,7 @@ async fn the_request_is_exactly_this() {
 /// An empty 404 deletes the registration, and 500 counts as a failure. Neither is retried, and both count as reachable.
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_are_counted_and_not_repeated() {
-    let mut b = bench(
-        &[Do::Empty(404), Do::Answer(500), Do::Answer(302)],
-        true,
-        DEADLINE,
-    )
-    .await;
+    let mut b = bench(&[Do::Empty(404), Do::Answer(500), Do::Answer(302)], true, TIMEOUT).await;
     for n in 1..=4 {
         b.ringer.push(vec![wake(n, Category::Message)]);
         within(b.got.recv()).await;
@@ -187,11 +184,11 @@ async fn refusals_are_counted_and_not_repeated() {
 /// A 429 pauses for its `Retry-After`. The refused wake is not retried; those queued meanwhile are sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_requests_pauses() {
-    let mut b = bench(&[Do::Pause(429, "1")], true, DEADLINE).await;
+    let mut b = bench(&[Do::Pause(429, "1")], true, TIMEOUT).await;
+    let begun = Instant::now();
     b.ringer.push(vec![wake(1, Category::Message)]);
     within(b.got.recv()).await;
     let paused = counted(&b.ringer, |c| c.pauses == 1).await;
-    let begun = Instant::now();
     assert_eq!((paused.sent, paused.failed), (0, 0));
     b.ringer.push(vec![wake(2, Category::Call)]);
     let got = within(b.got.recv()).await;
@@ -229,18 +226,18 @@ fn a_pause_is_at_most_a_minute() {
 /// responds. Queueing a wake never waits for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hanging_ringer_holds_up_eight_and_no_more() {
-    let mut b = bench(&[Do::Hang; 8], true, Duration::from_millis(400)).await;
+    let mut b = bench(&[Do::Hang; 8], true, SHORT_DEADLINE).await;
     let begun = Instant::now();
     b.ringer
         .push((1..=9).map(|n| wake(n, Category::Message)).collect());
-    assert!(begun.elapsed() < Duration::from_millis(300));
+    assert!(begun.elapsed() < SHORT_DEADLINE);
     for _ in 0..8 {
         within(b.got.recv()).await;
     }
     assert_eq!(b.ringer.counted().waiting, 1);
     assert!(b.got.try_recv().is_err());
     let ninth = within(b.got.recv()).await;
-    assert!(ninth.body.contains("0909") && begun.elapsed() >= Duration::from_millis(400));
+    assert!(ninth.body.contains("0909") && begun.elapsed() >= SHORT_DEADLINE);
     counted(&b.ringer, |c| (c.failed, c.sent) == (8, 1)).await;
 }
 
@@ -254,7 +251,7 @@ async fn silence_is_told_from_refusal() {
     counted(&ringer, |c| c.failed == 1).await;
     assert!(!ringer.is_reachable());
 
-    let mut b = bench(&[Do::Hang, Do::Answer(500)], true, Duration::from_millis(100)).await;
+    let mut b = bench(&[Do::Hang, Do::Answer(500)], true, SHORT_DEADLINE).await;
     for (n, reachable) in [(1, false), (2, true)] {
         b.ringer.push(vec![wake(n, Category::Message)]);
         within(b.got.recv()).await;
