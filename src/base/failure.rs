@@ -2,6 +2,7 @@
 
 use crate::base::config::ConfigError;
 use std::error::Error;
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 
 /// The kinds of failure, whose discriminants are the exit codes. Except for 1, the codes are those of `sysexits.h`, by
@@ -83,8 +84,8 @@ impl Failure {
         }
     }
 
-    /// Adds advice for the error with which an address could not be bound.
-    pub(crate) fn listening(self, error: &io::Error) -> Self {
+    /// The failure for an `address` that could not be bound. It names the `setting` that moves the listener.
+    pub(crate) fn cannot_listen(setting: &str, address: impl Display, error: &io::Error) -> Self {
         let hint = match error.kind() {
             ErrorKind::PermissionDenied => {
                 "\nPorts below 1024 need CAP_NET_BIND_SERVICE, which the supplied systemd unit grants."
@@ -94,7 +95,10 @@ impl Failure {
             }
             _ => "",
         };
-        Self { hint, ..self }
+        Self {
+            hint,
+            ..Self::unavailable(format!("{setting}: cannot listen on {address}: {error}"))
+        }
     }
 
     /// The exit code.

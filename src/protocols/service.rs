@@ -67,9 +67,11 @@ pub(crate) struct Setup<'a> {
 }
 
 impl Setup<'_> {
-    /// Binds a listener and returns its address.
-    pub(crate) fn listen(&mut self, transport: impl Transport) -> Result<SocketAddr, Failure> {
-        self.relay.listen(transport).map_err(bind_failure)
+    /// Binds a listener and returns its address. A failure names `setting` as the source of the address.
+    pub(crate) fn listen(&mut self, setting: &str, transport: impl Transport) -> Result<SocketAddr, Failure> {
+        self.relay
+            .listen(transport)
+            .map_err(|error| listen_failure(setting, error))
     }
 }
 
@@ -81,11 +83,18 @@ pub(crate) fn unraised(key: Key, outcome: Result<(), u64>) -> Option<Key> {
     Some(key)
 }
 
-/// The failure for a listener that cannot be bound: exit code 78 for an unusable certificate, otherwise 69.
+/// The failure for a listener that cannot start. If its address is the reason, the message names `setting`.
+pub(crate) fn listen_failure(setting: &str, error: BindError) -> Failure {
+    match error {
+        BindError::Listen { listen, source } => Failure::cannot_listen(setting, listen, &source),
+        error => bind_failure(error),
+    }
+}
+
+/// The failure for a transport that cannot be set up: exit code 78 for an unusable certificate, otherwise 69.
 pub(crate) fn bind_failure(error: BindError) -> Failure {
     match error {
         BindError::Tls(error) => Failure::config(format!("WEALD_RELAY_TLS: {error}")).writing(&error),
-        BindError::Listen { ref source, .. } => Failure::unavailable(error.to_string()).listening(source),
         error => Failure::unavailable(error.to_string()),
     }
 }

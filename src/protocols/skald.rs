@@ -80,14 +80,22 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     });
     let routes = [route].into_iter().chain(pipes);
 
+    let setting = if config.is_set(Key::SkaldListen) {
+        Key::SkaldListen.name
+    } else {
+        "PORT"
+    };
     let address = match listen {
-        Some(listen) => setup.listen(WebSocketListener {
-            listen,
-            tls: setup.tls.clone(),
-            routes: routes.collect(),
-            pages: Some(Arc::new(Health)),
-            handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
-        })?,
+        Some(listen) => setup.listen(
+            setting,
+            WebSocketListener {
+                listen,
+                tls: setup.tls.clone(),
+                routes: routes.collect(),
+                pages: Some(Arc::new(Health)),
+                handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
+            },
+        )?,
         None => {
             for route in routes {
                 setup.relay.route(route);

@@ -104,15 +104,21 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     };
     let [receive_limit, push_limit] = &limits;
     let receive = listen(config.address(Key::TrueSealListenReceive), |address| {
-        setup.listen(listener(Port::Receive, address, receive_limit))
+        setup.listen(
+            Key::TrueSealListenReceive.name,
+            listener(Port::Receive, address, receive_limit),
+        )
     })?;
     let push = listen(config.address(Key::TrueSealListenPush), |address| {
-        setup.listen(listener(Port::Push, address, push_limit))
+        setup.listen(
+            Key::TrueSealListenPush.name,
+            listener(Port::Push, address, push_limit),
+        )
     })?;
 
     let mut sockets = Vec::new();
     let health = listen(config.address(Key::TrueSealListenHealth), |address| {
-        let (more, bound) = listen_http(address)?;
+        let (more, bound) = listen_http(Key::TrueSealListenHealth, address)?;
         sockets.extend(more);
         Ok(bound)
     })?;

@@ -12,7 +12,7 @@ use crate::base::failure::Failure;
 use crate::base::logging::Safe;
 use crate::base::member::Member;
 use crate::base::{database, random};
-use crate::protocols::service::bind_failure;
+use crate::protocols::service::listen_failure;
 use crate::protocols::trueseal::key_file;
 use drover_backends::internal::NodeOptionsExt as _;
 use drover_backends::scylla::{NodeOptions, Options};
@@ -148,7 +148,9 @@ pub(super) fn attach(member: &Member, config: &Config, relay: &mut Bound) -> Res
     if let Some(link) = &member.link {
         link.set_membership(member.node.clone());
         let listener = link.listener(config.address(Key::NodeListen).to_string());
-        let listen = relay.listen(listener).map_err(bind_failure)?;
+        let listen = relay
+            .listen(listener)
+            .map_err(|error| listen_failure(Key::NodeListen.name, error))?;
         tracing::info!(listen = %Safe(listen), "the port for other nodes is open");
     }
     Ok(())

@@ -98,8 +98,8 @@ fn unbindable(config: &Config) -> impl Iterator<Item = String> {
     config.listeners().filter_map(|key| {
         let address = config.address(key);
         let error = try_bind(address).err()?;
-        let failure = Failure::unavailable(format!("cannot listen on {address}: {error}")).listening(&error);
-        Some(format!("{}: {failure}{}", key.name, failure.hint))
+        let failure = Failure::cannot_listen(key.name, address, &error);
+        Some(format!("{failure}{}", failure.hint))
     })
 }
 

@@ -26,7 +26,7 @@ use crate::base::purge;
 use crate::base::runtime::runtime;
 use crate::base::signals::Signals;
 use crate::base::store_id::StoreId;
-use crate::protocols::service::{Service, Setup, bind_failure};
+use crate::protocols::service::{Service, Setup, bind_failure, listen_failure};
 use crate::protocols::weald::gap;
 use crate::protocols::weald::handoff::HandoffPage;
 use crate::protocols::weald::ringer::{Posting, Ringer};
@@ -249,7 +249,7 @@ impl Server {
             if let Err(error) = bound.listen(public) {
                 // If an unused socket from systemd occupies the port, report that as the cause.
                 sockets.check_port(config.address(Key::Listen).port)?;
-                return Err(bind_failure(error));
+                return Err(listen_failure(Key::Listen.name, error));
             }
         }
         if let Some(member) = &member {
@@ -263,11 +263,11 @@ impl Server {
         *bound.policy() = connections::policy(&config);
 
         let address = config.address(Key::ObservabilityListen).clone();
-        let (listener, private) = match listen_http(&address) {
+        let (listener, private) = match listen_http(Key::ObservabilityListen, &address) {
             // A protocol that runs alone is a drop-in replacement for a server that had no private listener. A busy
             // default port must therefore not stop it, and any free port is used instead.
             Err(_) if alone.is_some() && !config.is_stated(Key::ObservabilityListen) => {
-                listen_http(&HostPort { port: 0, ..address })?
+                listen_http(Key::ObservabilityListen, &HostPort { port: 0, ..address })?
             }
             listening => listening?,
         };

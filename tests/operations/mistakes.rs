@@ -1,9 +1,10 @@
 //! Folders that went missing, settings that cannot start, and files and paths as people save and type them.
 
 use crate::{assert_ends, certificate, tls_settings, until};
-use drover_test_support::relay::{Relay, banner};
+use drover_test_support::relay::{Relay, banner, free_address};
 use rustix::process::Signal;
 use std::fs;
+use std::net::{TcpListener, UdpSocket};
 
 #[test]
 fn a_missing_or_replaced_blob_folder_is_noticed() {
@@ -414,5 +415,54 @@ fn commands_warn_of_a_folder_that_is_used_literally() {
     relay.set("DROVER_DATA_DIR", "'data'");
     for command in [&["verify"][..], &["workspace", "list"], &["export", "relay.tar"]] {
         assert_ends(&mut relay.prepare(command), 0, "is used literally");
+    }
+}
+
+#[test]
+fn a_listener_whose_port_is_taken_names_its_setting() {
+    let any = "127.0.0.1:0";
+    let mut relay = Relay::start_embedded(&[
+        ("WEALD_RELAY_TLS", "dev"),
+        ("DROVER_QUIC", "on"),
+        ("DROVER_QUIC_LISTEN", any),
+        ("DROVER_SKALD", "on"),
+        ("DROVER_TRUESEAL_KEYPAIR_PATH", "key"),
+        ("DROVER_TRUESEAL_LISTEN_RECEIVE", any),
+        ("DROVER_TRUESEAL_LISTEN_PUSH", any),
+        ("DROVER_TRUESEAL_LISTEN_HEALTH", any),
+        ("DROVER_FEDERATION_TRUST_FILE", "trust.json"),
+    ]);
+    relay.stop();
+
+    let hub = free_address();
+    let url = format!("wss://{hub}");
+    let key = relay.command(&["federation", "keygen", "main", "--key-file", "hub.key"]);
+    relay.command(&["federation", "trust", "add", "main", key.trim(), "--hub", &url]);
+    relay.set("DROVER_FEDERATION", "on");
+    relay.set("DROVER_FEDERATION_KEY_FILE", "hub.key");
+    relay.set("DROVER_FEDERATION_LISTEN", &hub);
+
+    let tcp_socket = TcpListener::bind(any).unwrap();
+    let udp_socket = UdpSocket::bind(any).unwrap();
+    let tcp = tcp_socket.local_addr().unwrap();
+    let udp = udp_socket.local_addr().unwrap();
+    for (name, taken) in [
+        ("WEALD_RELAY_LISTEN", tcp),
+        ("WEALD_RELAY_OBSERVABILITY_LISTEN", tcp),
+        ("DROVER_PLAIN_LISTEN", tcp),
+        ("DROVER_QUIC_LISTEN", udp),
+        ("DROVER_SKALD_LISTEN", tcp),
+        ("DROVER_TRUESEAL_LISTEN_RECEIVE", tcp),
+        ("DROVER_TRUESEAL_LISTEN_PUSH", tcp),
+        ("DROVER_TRUESEAL_LISTEN_HEALTH", tcp),
+        ("DROVER_FEDERATION_LISTEN", tcp),
+        ("DROVER_FEDERATION_LISTEN_QUIC", udp),
+    ] {
+        let refusal = format!("{name}: cannot listen on {taken}");
+        assert_ends(
+            relay.prepare(&["serve"]).env(name, taken.to_string()),
+            69,
+            &refusal,
+        );
     }
 }

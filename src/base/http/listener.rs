@@ -2,7 +2,7 @@
 //! request's head and body, and the body's size. `axum::serve` is not used because it limits neither connections nor
 //! idle time, so idle connections could use up the file descriptors that the public listener needs.
 
-use crate::base::config::HostPort;
+use crate::base::config::{HostPort, Key};
 use crate::base::failure::Failure;
 use axum::Router;
 use axum::body::{Body, HttpBody as _, to_bytes};
@@ -197,8 +197,8 @@ async fn read(body: Body, timeout: Duration, bytes_max: usize) -> Result<Body, S
 }
 
 /// Binds a TCP listener on every address to which the host resolves, since a name such as `localhost` may have several.
-/// Addresses that cannot be bound are skipped. Fails with exit code 69 if none can be bound.
-pub(crate) fn listen_http(address: &HostPort) -> Result<(Vec<TcpListener>, SocketAddr), Failure> {
+/// Addresses that cannot be bound are skipped. If none can be bound, it fails with exit code 69 and names `key`.
+pub(crate) fn listen_http(key: Key, address: &HostPort) -> Result<(Vec<TcpListener>, SocketAddr), Failure> {
     let host = address.host.trim_matches(['[', ']']);
     let bind = || -> io::Result<_> {
         let first = std::net::TcpListener::bind((host, address.port))?;
@@ -215,9 +215,7 @@ pub(crate) fn listen_http(address: &HostPort) -> Result<(Vec<TcpListener>, Socke
         });
         Ok((all.collect::<io::Result<_>>()?, local))
     };
-    bind().map_err(|error| {
-        Failure::unavailable(format!("cannot listen on {address}: {error}")).listening(&error)
-    })
+    bind().map_err(|error| Failure::cannot_listen(key.name, address, &error))
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
 
     let http = config
         .is_set(Key::FederationEdgeListen)
-        .then(|| listener::listen_http(settings::edge_listen(config)?));
+        .then(|| listener::listen_http(Key::FederationEdgeListen, settings::edge_listen(config)?));
     let (socket, address) = http.transpose()?.unzip();
     let polls_max = config.number(Key::FederationEdgeMaxPolls) as u32;
     let connections_max = polls_max + SPARE_CONNECTIONS;

@@ -80,13 +80,13 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     for route in &mut websocket.routes {
         route.limit = Some(limit.clone());
     }
-    let listen = setup.listen(websocket)?;
+    let listen = setup.listen(Key::FederationListen.name, websocket)?;
 
     let quic = match settings::quic_address(settings) {
         Some(address) => {
             let mut quic = front_end::quic(address, setup.tls.clone(), &config);
             quic.application.limit = Some(limit.clone());
-            setup.listen(quic)?.to_string()
+            setup.listen(Key::FederationListenQuic.name, quic)?.to_string()
         }
         None => "off".into(),
     };

@@ -9,7 +9,6 @@ use crate::base::config::{Config, Key, table};
 use crate::base::failure::{Failure, Kind};
 use crate::base::logging::Safe;
 use crate::protocols::service::Setup;
-use crate::protocols::service::bind_failure;
 use drover_transport::quic::{Application, QuicListener};
 use drover_transport::{Route, TlsSource, WebSocketListener};
 
@@ -24,13 +23,16 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
     let config = setup.config;
     let handshake_timeout_ms = config.number(Key::HandshakeTimeoutMs).min(TIMEOUT_MS_MAX);
     if config.is_set(Key::PlainListen) {
-        let address = setup.listen(WebSocketListener {
-            listen: config.address(Key::PlainListen).to_string(),
-            tls: TlsSource::Off,
-            routes: vec![Route::new("/relay", drover_engine::weald::PROTOCOL)],
-            pages: None,
-            handshake_timeout_ms,
-        })?;
+        let address = setup.listen(
+            Key::PlainListen.name,
+            WebSocketListener {
+                listen: config.address(Key::PlainListen).to_string(),
+                tls: TlsSource::Off,
+                routes: vec![Route::new("/relay", drover_engine::weald::PROTOCOL)],
+                pages: None,
+                handshake_timeout_ms,
+            },
+        )?;
         tracing::info!(plain_listen = %Safe(address), "serving WebSocket without TLS");
     }
 
@@ -67,18 +69,19 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<(), Failure> {
         listener.idle_timeout_ms = config.number(Key::IdleTimeoutMs).min(TIMEOUT_MS_MAX);
         listener.qlog = qlog.clone().map(|qlog| settings::qlog_filter(&profile, qlog));
 
-        match setup.relay.listen(listener) {
+        let has_own_address = profile.value(Key::QuicListen) != config.value(Key::QuicListen);
+        let setting = if has_own_address {
+            format!("{} in [quic.profile.{name}]", Key::QuicListen.name)
+        } else {
+            Key::QuicListen.name.to_owned()
+        };
+        match setup.listen(&setting, listener) {
             Ok(address) => tracing::info!(profile = %Safe(name), quic_listen = %Safe(address), "quic is on"),
             Err(error) if config.word(Key::Quic) == "auto" => {
                 tracing::warn!(profile = %Safe(name), %error, "quic is off")
             }
-            Err(error) => {
-                // `bind_failure` supplies the message and the advice. Its kind is overridden, so that an unusable
-                // certificate also exits with 69 here, and not with 78.
-                let mut failure = bind_failure(error);
-                failure
-                    .message
-                    .insert_str(0, &format!("{}: ", Key::QuicListen.name()));
+            Err(failure) => {
+                // An unusable certificate also exits with 69 here, and not with 78.
                 return Err(Failure {
                     kind: Kind::Unavailable,
                     ..failure
