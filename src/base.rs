@@ -12,6 +12,7 @@
 //! | [`priority`] | scheduling of bulk work |
 //! | [`syscall_filter`] | system calls that a seccomp filter makes fatal |
 //! | [`runtime`] | the tokio runtime |
+//! | [`settings_file`] | the log line that says which settings file was read |
 //! | [`signals`] | signal handlers |
 //! | [`database`] | opening and probing the embedded store or a keyspace |
 //! | [`store_id`] | whether a command and a relay mean the same store |
@@ -49,6 +50,7 @@ pub(crate) mod purge;
 pub(crate) mod push_client;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;
+pub(crate) mod settings_file;
 pub(crate) mod signals;
 pub(crate) mod size;
 pub(crate) mod store_id;

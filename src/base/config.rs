@@ -323,6 +323,17 @@ impl Config {
         Ok((new, changed))
     }
 
+    /// The absolute path at which the settings file is looked for.
+    pub(crate) fn settings_path(&self) -> PathBuf {
+        let path = self.file.as_deref().unwrap_or(Path::new(file::DEFAULT));
+        std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+    }
+
+    /// Whether `--config` names a file, or the working directory has the default one.
+    pub(crate) fn has_settings_file(&self) -> bool {
+        self.file.is_some() || Path::new(file::DEFAULT).exists()
+    }
+
     /// Replaces the default of `WEALD_RELAY_LISTEN`, the address to which clients connect. Does nothing if the operator
     /// has configured that address.
     pub(crate) fn listen_by_default(&mut self, address: HostPort) {

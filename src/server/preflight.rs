@@ -12,6 +12,7 @@ use crate::base::config::{Config, HostPort, Key, Role, Storage, other_listeners}
 use crate::base::database::{open_embedded_to_serve, store_failure};
 use crate::base::failure::Failure;
 use crate::base::owner::{owner_hint, user};
+use crate::base::settings_file;
 use drover_storage::Store;
 use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};
@@ -41,6 +42,7 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     node::check_storage(config)?;
 
     let mut warnings = config.warnings(Role::WealdRelay);
+    warnings.extend(settings_file::warning(config));
     // The service may be given a settings file that this check was not.
     let dropped = config.check_for_dropped_settings();
     warnings.extend(dropped.unwrap_or_else(|refusal| vec![refusal.to_string()]));
@@ -149,7 +151,7 @@ fn uncreatable(key: Key, path: &Path) -> Option<String> {
     ))
 }
 
-/// Runs the checks of a start, and logs the warnings about settings.
+/// Runs the checks of a start, and logs the settings file and the warnings about settings.
 pub(super) fn before_start(config: &Config, role: Role) -> Result<(), Failure> {
     check_folders(config)?;
     check_duplicates(config)?;
@@ -162,6 +164,7 @@ pub(super) fn before_start(config: &Config, role: Role) -> Result<(), Failure> {
 
     let mut warnings = config.warnings(role);
     warnings.extend(config.check_for_dropped_settings()?);
+    settings_file::log(config);
     for warning in warnings {
         tracing::warn!("{warning}");
     }

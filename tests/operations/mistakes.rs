@@ -466,3 +466,39 @@ fn a_listener_whose_port_is_taken_names_its_setting() {
         );
     }
 }
+
+#[test]
+fn a_start_says_which_settings_file_it_read_or_why_it_found_none() {
+    let mut relay = Relay::start_embedded(&[]);
+    let folder = relay.data.path().canonicalize().unwrap();
+    let file = folder.join("relay.toml");
+    let assert_logged = |relay: &Relay, level: &str, text: &str| {
+        let parts = [level, text, file.to_str().unwrap()];
+        let log = relay.log();
+        assert!(
+            log.lines()
+                .any(|line| parts.iter().all(|part| line.contains(part))),
+            "{log}"
+        );
+    };
+    assert_logged(&relay, "INFO", "no settings file found");
+
+    fs::write(folder.join("drover.toml"), "").unwrap();
+    relay.kill_and_restart();
+    assert_logged(&relay, "WARN", "drover.toml");
+    assert_ends(&mut relay.prepare(&["--check-config"]), 0, "drover.toml");
+
+    // The scrubber would take this name for a key.
+    let target = folder.join("Volume-0123456789abcdef");
+    std::os::unix::fs::symlink(&target, &file).unwrap();
+    relay.kill_and_restart();
+    assert_logged(&relay, "WARN", target.to_str().unwrap());
+
+    fs::write(&target, "").unwrap();
+    relay.kill_and_restart();
+    assert_logged(&relay, "INFO", "read the settings file");
+
+    fs::remove_file(&target).unwrap();
+    relay.signal(Signal::HUP);
+    until(|| relay.has_said("no settings file found"));
+}

@@ -19,7 +19,7 @@ max_connections = 2000
 ```
 
 Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
-`--config PATH`. Most relays need only [a dozen settings](../start/public-server.md#settings-for-a-small-team).
+`--config PATH`. Each start logs which file it read, or why it found none. Most relays need only [a dozen settings](../start/public-server.md#settings-for-a-small-team).
 
 In the file, a setting belongs under `[relay]` unless its section below names another table. Write its name in lower case, without the prefix
 and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and `DROVER_SKALD` is `enabled`. Full names work above the first table.

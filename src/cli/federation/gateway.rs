@@ -10,6 +10,7 @@ use crate::base::failure::Failure;
 use crate::base::http::listener;
 use crate::base::logging::{self, Safe};
 use crate::base::runtime::runtime;
+use crate::base::settings_file;
 use crate::base::signals::Signals;
 use crate::protocols::federation::reload::Watcher;
 use crate::server::preflight;
@@ -44,6 +45,7 @@ const OWN_FILES: u32 = 64;
 
 pub(super) fn run(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     logging::install_on_stderr(config)?;
+    settings_file::log(config);
     for warning in config.warnings(Role::Other) {
         tracing::warn!("{warning}");
     }

@@ -5,6 +5,7 @@ use super::{engine_config, workspace_defaults};
 use crate::base::config::sections::connections;
 use crate::base::config::{Config, Key, RELOADED};
 use crate::base::logging::{self, AUDIT};
+use crate::base::settings_file;
 use crate::protocols::service::unraised;
 use crate::protocols::weald::blob;
 use crate::protocols::weald::handoff::HandoffPage;
@@ -46,6 +47,7 @@ pub(super) fn reloader(
                 return;
             }
         };
+        settings_file::log(&running.config);
 
         let handoff = handoff.as_ref().and_then(Weak::upgrade);
         let applied = running.with_relay(|relay| apply(&running, relay, handoff.as_deref(), reloaded));

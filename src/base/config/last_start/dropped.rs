@@ -80,9 +80,7 @@ impl Config {
     }
 
     fn has_own_settings(&self) -> bool {
-        self.file.is_some()
-            || Path::new(file::DEFAULT).exists()
-            || self.source(Key::Hostname) == Source::Environment
+        self.has_settings_file() || self.source(Key::Hostname) == Source::Environment
     }
 
     /// The settings that this start does not state, and that would differ with the settings file at `path`.
