@@ -490,6 +490,8 @@ causes! {
         TransferBarred = "transfer_barred", "Make the workspace active again.";
         /// The relay runs as many uploads and downloads as it can at once.
         TooManyTransfers = "too_many_transfers", "Let the client retry, and raise `ulimit -n` if it is below 8192.";
+        /// The system refused the thread for a transfer.
+        OutOfTasks = "out_of_tasks", "Raise `TasksMax` in the systemd unit, `pids.max` or `ulimit -u`.";
         /// The range of a download or of a resumed upload does not fit the object.
         RangeInvalid = "range_invalid", "Ask how much has arrived, and continue from there.";
         /// The request's length is ambiguous, or its chunks are malformed.

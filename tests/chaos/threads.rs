@@ -239,6 +239,26 @@ async fn a_refused_thread_fails_the_start_or_one_request_and_nothing_else() {
     ledger.check(&relay).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_without_a_thread_have_their_own_cause_and_share_one_warning() {
+    let faults = Faults::new();
+    let mut relay = faults.start(&[("DROVER_SHARDS", "1"), ("WEALD_RELAY_LOG_LEVEL", "debug")]);
+    relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
+    let ledger = Ledger::open(&relay).await;
+    relay.kill_and_restart();
+
+    // The first upload starts the object store's threads, so that later ones lack only their own.
+    assert!(ledger.upload(&relay).await);
+    faults.begin("thread EAGAIN");
+    for _ in 0..3 {
+        assert!(!ledger.upload(&relay).await);
+    }
+
+    let lines_with = |text: &str| relay.log().matches(text).count();
+    until("each upload has its cause", || lines_with("out_of_tasks") >= 3).await;
+    assert_eq!(lines_with(r#""limit":"tasks""#), 1);
+}
+
 /// Release 0.5.0 had 98 threads on a machine with 64 cores, and the manual promises that 84 are enough.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the right to change user, prlimit"]

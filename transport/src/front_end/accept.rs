@@ -142,7 +142,8 @@ pub(crate) enum Outcome {
 }
 
 /// A function that takes a connection over from the shard loop. It is called on the shard's thread, and must not block.
-pub(crate) type TakeOver = Box<dyn FnOnce(Detached)>;
+/// It fails if the system refuses it a thread, and has then closed the connection.
+pub(crate) type TakeOver = Box<dyn FnOnce(Detached) -> std::io::Result<()>>;
 
 /// A connection that the shard loop gave up during its handshake, so that a [`TakeOver`] function can serve it.
 pub(crate) struct Detached {

@@ -322,7 +322,6 @@ impl BulkRequest {
                 causes,
                 ..
             } = detached;
-            let causes_without_thread = causes.clone();
 
             let spawned = Thread::for_job("drover-transfer")
                 .in_background(true)
@@ -334,9 +333,7 @@ impl BulkRequest {
                         Err(_) => causes.ended(&facts, ConnPhase::Transfer, Cause::TransferInterrupted),
                     }
                 });
-            if spawned.is_err() {
-                causes_without_thread.turned_away(ConnPhase::Transfer, Cause::TooManyTransfers);
-            }
+            spawned.map(drop)
         })
     }
 }

@@ -114,6 +114,13 @@ impl Metrics {
         Cause::OutOfDescriptors
     }
 
+    /// Logs a transfer that was closed because the system has refused its thread, and returns its cause.
+    pub(crate) fn refused_tasks(&self, now_ms: u64) -> Cause {
+        self.refusals
+            .refused(now_ms, "tasks", "TasksMax=, pids.max or ulimit -u");
+        Cause::OutOfTasks
+    }
+
     /// Copies the statistics of the driver's receive pool.
     pub(crate) fn count_buffers(&self, buffers: Buffers) {
         self.receive_slots.set(buffers.count);

@@ -76,7 +76,7 @@ impl<D: Driver> Turn<D> {
         let (migrating, stream) = match (conn.phase, stream) {
             (Phase::Migrating(migrating), stream) => (migrating, stream),
             (Phase::Detaching(take_over), Released::Stream(socket)) => {
-                take_over(Detached {
+                let taken = take_over(Detached {
                     socket,
                     tls: conn.tls,
                     received: conn.framer.take_buffered(),
@@ -84,6 +84,10 @@ impl<D: Driver> Turn<D> {
                     facts: conn.reporting.facts,
                     causes: self.io.metrics.causes.clone(),
                 });
+                if taken.is_err() {
+                    let cause = self.io.metrics.refused_tasks(self.io.now.mono_ms);
+                    self.io.metrics.causes.turned_away(ConnPhase::Transfer, cause);
+                }
                 return;
             }
             // This does not occur: only these two phases queue a connection here, and a channel is never taken over.
