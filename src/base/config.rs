@@ -130,13 +130,18 @@ impl ConfigError {
     }
 }
 
-/// Whether `name` is the name or an alias of a setting, or the name of an S3 credential, with or without the suffix
-/// `_FILE`.
+/// Whether `name` is the name or an alias of a setting, or names an S3 credential or the image's digest, with or
+/// without the suffix `_FILE`.
 pub(crate) fn is_setting(name: &[u8]) -> bool {
     let without_suffix = name.strip_suffix(secrets::SUFFIX.as_bytes());
     let names = table::keys().flat_map(|key| key.aliases.iter().copied().chain([key.name]));
-    let mut names = names.chain(secrets::BUCKET_SECRETS);
+    let mut names = names.chain(secrets::BUCKET_SECRETS).chain([table::IMAGE_DIGEST]);
     names.any(|known| name == known.as_bytes() || without_suffix == Some(known.as_bytes()))
+}
+
+/// Whether `name` is the name of a setting whose value is no secret.
+pub(crate) fn is_public_setting(name: &[u8]) -> bool {
+    table::keys().any(|key| name == key.name.as_bytes() && !key.is_secret())
 }
 
 /// What `--check-config` prints for this environment and this relay.toml, without opening the files that they name. A
@@ -435,6 +440,7 @@ impl Config {
         keys.filter_map(|key| self.text(key).map(str::to_owned))
             .chain(folders)
             .chain(blob_folder)
+            .chain(self.file.iter().map(|file| file.display().to_string()))
             .chain(self.paths_of_last_start())
             .collect()
     }

@@ -243,11 +243,13 @@ where
         Line {
             output: (self.output)(),
             prefix: "",
+            target: String::new(),
         }
     }
 
     fn make_writer_for(&'a self, event: &Metadata<'_>) -> Self::Writer {
         let mut line = self.make_writer();
+        line.target = event.target().to_owned();
         if self.is_journal {
             line.prefix = journal::priority(*event.level());
         }
@@ -260,14 +262,19 @@ struct Line<W> {
     output: W,
     /// The line's priority if the output is systemd's journal, and otherwise empty.
     prefix: &'static str,
+    /// The path of the module that logs. It is not scrubbed, since the `session:` in one would pass for a secret's name.
+    target: String,
 }
 
 impl<W: Write> Write for Line<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut safe = drover_transport::internal::take_safe_texts();
         safe.extend(CONFIGURED.get().into_iter().flatten().cloned());
-        let renamed = target::rename(line);
-        let mut scrubbed = scrub::scrub(renamed.as_ref().map_or(line, String::as_bytes), &safe);
+        safe.push(self.target.clone());
+        let mut scrubbed = scrub::scrub(line, &safe);
+        if let Some(renamed) = target::rename(&scrubbed) {
+            scrubbed = renamed.into_bytes();
+        }
 
         // In the text format, a newline within a field could forge a log entry. Every newline except a final one is
         // therefore replaced with a space.
@@ -357,6 +364,21 @@ mod tests {
         assert_eq!(line["fields"]["message"], "in drover::server::serve: x");
     }
 
+    #[test]
+    fn a_module_named_session_hides_nothing_but_a_field_of_that_name_does() {
+        for is_json in [false, true] {
+            let out = logged(LevelFilter::INFO, is_json, || {
+                tracing::info!(target: "drover::session", "edge connected");
+                tracing::info!(target: "drover::session::login", session = "hunter2", "refused");
+            });
+            assert!(
+                out.contains("edge connected") && out.contains("drover::session::login"),
+                "{out}"
+            );
+            assert!(!out.contains("hunter2"), "{out}");
+        }
+    }
+
     /// Raising the log level affects only our own crates.
     #[test]
     fn the_level_is_ours_alone() {
@@ -420,7 +442,8 @@ mod tests {
         assert_eq!(
             Line {
                 output: Full,
-                prefix: ""
+                prefix: "",
+                target: String::new()
             }
             .write(b"x")
             .unwrap_err()

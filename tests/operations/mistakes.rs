@@ -502,3 +502,24 @@ fn a_start_says_which_settings_file_it_read_or_why_it_found_none() {
     relay.signal(Signal::HUP);
     until(|| relay.has_said("no settings file found"));
 }
+
+#[test]
+fn advice_about_settings_passes_the_scrubber() {
+    for format in ["json", "text"] {
+        let relay = Relay::start_embedded(&[
+            ("WEALD_RELAY_LOG_FORMAT", format),
+            ("DROVER_FEDERATION_TRUST_FILE", "trust.json"),
+            ("DROVER_SCYLLA_CONSISTENCY", "quorum"),
+            ("DROVER_S3_PUBLIC_ENDPOINT", "https://files.example"),
+        ]);
+        fs::write(relay.data.path().join("relay.toml"), "[relay]\ncalls = 'on'").unwrap();
+        relay.signal(Signal::HUP);
+        until(|| relay.has_said("were not reloaded"));
+
+        let log = relay.log();
+        assert!(
+            log.contains("set DROVER_FEDERATION=on") && !log.contains("[redacted]"),
+            "{log}"
+        );
+    }
+}

@@ -3,12 +3,13 @@
 //!
 //! Four patterns are redacted: the password in a URL, the token after `Bearer`, the value after a name such as
 //! `password` and `=` or `:`, and a run of 20 or more base64 or hex characters that has a digit or a capital and is not
-//! a setting's name. Texts that were marked safe are exempt, and a JSON line stays valid JSON.
+//! a setting's name or advice such as `DROVER_FEDERATION=on`. Texts that were marked safe are exempt, and a JSON line
+//! stays valid JSON.
 //!
 //! Works on bytes, since every pattern is ASCII: text in other scripts is never cut, and a line that is not UTF-8 is
 //! still written.
 
-use crate::base::config::is_setting;
+use crate::base::config::{is_public_setting, is_setting};
 use std::ops::Range;
 
 const MARKER: &[u8] = b"[redacted]";
@@ -253,7 +254,7 @@ fn skip_quote(line: &[u8], at: usize) -> (Option<u8>, usize) {
 }
 
 /// Finds what looks like a key: each long sequence of base64 or hex characters with at least one digit or capital.
-/// Names of settings are exempt.
+/// Those that [`is_harmless`] accepts are exempt.
 fn key_runs(line: &[u8]) -> Vec<Hit> {
     let key = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/' | b'=' | b'-' | b'_');
     let mut hits = Vec::new();
@@ -261,7 +262,7 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
     for run in line.split(|b| !key(b)) {
         let is_key =
             run.len() >= RUN_BYTES_MIN && run.iter().any(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
-        if is_key && !is_setting(run) && !is_short_field(run) {
+        if is_key && !is_harmless(run, &line[at + run.len()..]) {
             // Characters that directly follow an unescaped `":` are a JSON number. Their replacement needs quotes to
             // keep the line valid JSON.
             let is_value = line[..at].ends_with(b"\":") && !line[..at].ends_with(b"\\\":");
@@ -275,15 +276,37 @@ fn key_runs(line: &[u8]) -> Vec<Hit> {
     hits
 }
 
-/// Whether `run`, a sequence of base64 characters that looks like a secret key, is really a `name=value` field of the
-/// text log format. That is assumed only if the value by itself is too short to count as a key.
-fn is_short_field(run: &[u8]) -> bool {
-    let name_bytes = run
-        .iter()
-        .take_while(|b| b.is_ascii_lowercase() || **b == b'_')
-        .count();
-    matches!(&run[name_bytes..], [b'=', value @ ..] if name_bytes > 0 && value.len() < RUN_BYTES_MIN)
+/// Whether `run`, a sequence of base64 characters that looks like a secret key, is really a setting's name, a setting
+/// with its value, or a `name=value` field of the text log format. `after` is the text that follows it.
+fn is_harmless(run: &[u8], after: &[u8]) -> bool {
+    let Some((name, value)) = split_at_equals(run) else {
+        return is_setting(run);
+    };
+
+    let is_field = !name.is_empty() && name.iter().all(|b| b.is_ascii_lowercase() || *b == b'_');
+    if is_field {
+        value.len() < RUN_BYTES_MIN || is_setting(value) || is_public_assignment(value, after)
+    } else {
+        is_public_assignment(run, after)
+    }
 }
+
+/// Whether `run` is `SETTING=value` with a value that is too short for a key. If the setting is a secret, only the
+/// scheme of a URL is allowed.
+fn is_public_assignment(run: &[u8], after: &[u8]) -> bool {
+    let Some((name, value)) = split_at_equals(run) else {
+        return false;
+    };
+
+    let is_scheme = after.starts_with(b"://");
+    value.len() < RUN_BYTES_MIN && (is_public_setting(name) || (is_scheme && is_setting(name)))
+}
+
+fn split_at_equals(run: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = run.iter().position(|b| *b == b'=')?;
+    Some((&run[..at], &run[at + 1..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -325,6 +348,15 @@ mod tests {
                 "api_key='x', cookie: y; z",
                 "api_key='[redacted]', cookie: [redacted]; z",
             ),
+            ("DROVER_TRUESEAL_KEYPAIR_HEX=ab12", "[redacted]"),
+            ("WEALD_RELAY_SMTP_URL=hunter", "[redacted]"),
+            ("error=WEALD_RELAY_OPERATOR_TOKEN=on", "[redacted]"),
+            ("DROVER_FEDERATION=0123456789abcdef0123", "[redacted]"),
+            ("DROVER_NOT_A_SETTING=hunter", "[redacted]"),
+            (
+                "WEALD_RELAY_DATABASE_URL=scylla://u:pw@db",
+                "WEALD_RELAY_DATABASE_URL=scylla://u:[redacted]@db",
+            ),
             ("push_handle=ab12", "push_handle=[redacted]"),
             (r#"{"token":"a","n":1}"#, r#"{"token":"[redacted]","n":1}"#),
             (r#"{"session":5,"n":1}"#, r#"{"session":"[redacted]","n":1}"#),
@@ -358,6 +390,10 @@ mod tests {
             "the token was refused",
             "WEALD_RELAY_TRUSTED_PROXY_HOPS is 0",
             "max_connections=1000",
+            "To turn it on, set DROVER_FEDERATION=on, or enabled = true under [federation]",
+            "set WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE",
+            "error=WEALD_RELAY_MAX_CONCURRENT_CALLS must be stated with WEALD_RELAY_CALLS=on: say how many",
+            "error=WEALD_RELAY_TLS=acme",
             "sessions: 5, handles: 3",
             "https://relay.example/path",
         ] {
