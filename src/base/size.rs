@@ -4,13 +4,14 @@
 /// The unit prefixes, each 1000 or 1024 times the one before.
 const PREFIXES: &str = "kmgtp";
 
-/// The bytes of a size such as `4096`, `10GB` or `1.5 GiB`, rounded. The unit may be in any case.
+/// The bytes of a size such as `4096`, `10GB` or `1.5 GiB`, rounded. The unit may be in any case. Its `B` may be
+/// left out, so `50G` is decimal and `50Gi` is binary, as in Kubernetes.
 pub(crate) fn parse(text: &str) -> Option<u64> {
     let number = text.trim_end_matches(char::is_alphabetic);
     let factor = match text[number.len()..].to_ascii_lowercase().as_bytes() {
         [] | [b'b'] => 1,
-        [prefix, b'b'] => 1000_u128.pow(power(*prefix)?),
-        [prefix, b'i', b'b'] => 1024_u128.pow(power(*prefix)?),
+        [prefix] | [prefix, b'b'] => 1000_u128.pow(power(*prefix)?),
+        [prefix, b'i'] | [prefix, b'i', b'b'] => 1024_u128.pow(power(*prefix)?),
         _ => return None,
     };
 
@@ -53,6 +54,8 @@ mod tests {
             ("7B", 7),
             ("2 KiB", 2048),
             ("10GB", 10_000_000_000),
+            ("50G", 50_000_000_000),
+            ("50Gi", 50 << 30),
             ("10gib", 10 << 30),
             ("1.5 MiB", 3 << 19),
             ("0.0015kB", 2),
@@ -60,7 +63,8 @@ mod tests {
         ] {
             assert_eq!(parse(text), Some(bytes), "{text}");
         }
-        for wrong in "|KiB|-1|+1|1.5|1.GB|.5GB|1,5GB|10G|10Gi|1 éB|1  GB|1e3|16777216TiB".split('|') {
+        for wrong in "|KiB|-1|+1|1.5|1.GB|.5GB|1,5GB|10i|10iB|10Bi|10X|1 éB|1  GB|1e3|16777216TiB".split('|')
+        {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

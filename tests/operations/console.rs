@@ -94,7 +94,7 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
     page.click("#limits button").await;
     page.sees("#tenant .error", "Log: \"much\" is not a size such as 500 MiB.")
         .await;
-    page.fill("[name=log_bytes]", "1.5 GiB").await;
+    page.fill("[name=log_bytes]", "1.5 Gi").await;
     page.fill("[name=calls]", "3").await;
     page.click("#limits button").await;
     page.sees("#saved", "Saved").await;

@@ -2,7 +2,7 @@
 
 use super::kind::Kind;
 use super::table::{Key, SECTIONS, keys};
-use super::{Config, ConfigError, Source, Value, file, typed};
+use super::{Config, ConfigError, HostPort, Source, Value, file, typed};
 use std::time::Duration;
 
 fn from_toml(text: &str) -> Result<Config, ConfigError> {
@@ -44,6 +44,7 @@ fn every_size_takes_a_unit() {
     for (written, bytes) in [
         ("10", 10_000_000_000),
         ("10GB", 10_000_000_000),
+        ("50G", 50_000_000_000),
         ("10GiB", 10 << 30),
         ("1 kb", 1000),
     ] {
@@ -58,7 +59,7 @@ fn every_size_takes_a_unit() {
     for (key, wrong) in [
         (Key::MaxLogGb, "0GB"),
         (Key::IndexBytes, "2TiB"),
-        (Key::IndexBytes, "1G"),
+        (Key::IndexBytes, "1X"),
     ] {
         assert!(
             parse(key, wrong).unwrap_err().ends_with("such as MB or GiB"),
@@ -66,6 +67,55 @@ fn every_size_takes_a_unit() {
         );
     }
     assert!(parse(Key::MaxConnections, "1kB").is_err());
+}
+
+#[test]
+fn every_switch_takes_true_and_false() {
+    for (word, synonyms) in [("on", ["ON", "True", "1"]), ("off", ["OFF", "False", "0"])] {
+        for key in keys().filter(|key| key.kind.parse(word) == Ok(Value::Word(word))) {
+            for synonym in synonyms {
+                assert_eq!(key.kind.parse(synonym), Ok(Value::Word(word)), "{}", key.name);
+            }
+        }
+    }
+
+    let config = from_toml("[relay]\nlive = false\nlab = true").unwrap();
+    assert!(!config.on(Key::Live) && config.on(Key::Lab));
+    assert_eq!(
+        Key::FederationListenQuic.kind.parse("false"),
+        Ok(Value::Text("off".into()))
+    );
+
+    // TLS can be on in several ways, so `true` does not say enough.
+    assert!(from_toml("[relay]\ntls = true").is_err());
+}
+
+#[test]
+fn a_synonym_replaces_a_word_but_no_free_text() {
+    let config = from_toml("[relay]\nlog_level = 'Warning'\nhostname = 'warning'").unwrap();
+    assert_eq!(config.word(Key::LogLevel), "warn");
+    assert_eq!(config.hostname(), "warning");
+}
+
+#[test]
+fn every_listener_takes_a_port_without_a_host() {
+    for key in keys().filter(|key| key.is_address()) {
+        let has_ipv6 = key.name.starts_with("DROVER_TRUESEAL_");
+        let host = if has_ipv6 { "" } else { "0.0.0.0" };
+        let address = HostPort {
+            host: host.to_owned(),
+            port: 8443,
+        };
+        assert_eq!(
+            key.kind.parse(":8443"),
+            Ok(Value::HostPort(address)),
+            "{}",
+            key.name
+        );
+    }
+
+    // Other nodes dial this address, so it needs its host.
+    assert!(Key::NodeAdvertise.kind.parse(":8443").is_err());
 }
 
 #[test]

@@ -37,10 +37,7 @@ pub(crate) enum Kind {
     Flag,
     /// Numbers with units: `500ms`, `1h30m`, `7d`. Not zero.
     Duration,
-    /// As [`Kind::HostPort`], and `:port` means every IPv4 address.
-    Bind,
-    /// As [`Kind::HostPort`], but `:port` is accepted too and means every IPv4 and IPv6 address. The parsed value then
-    /// has an empty host.
+    /// As [`Kind::HostPort`], but `:port` means every IPv4 and IPv6 address. The parsed value then has an empty host.
     BindAll,
     /// A finite number above 0 that may have a fraction.
     Fraction,
@@ -60,7 +57,7 @@ pub(crate) enum Kind {
     Text,
     /// A host name as it appears in a link, between `https://` and the path.
     Host,
-    /// One of these words, in any letter case.
+    /// One of these words, in any spelling that [`usual_spelling`] knows.
     Word(&'static [&'static str]),
     /// Unsigned decimal within bounds.
     Number {
@@ -71,7 +68,7 @@ pub(crate) enum Kind {
         /// Which values turn the limit off.
         off: Off,
     },
-    /// `host:port`, split at the last colon.
+    /// `host:port`, split at the last colon. `:port` means every IPv4 address.
     HostPort,
     /// The URL of the store for envelopes and control records: `file://` or `scylla://`.
     Database,
@@ -198,30 +195,16 @@ impl Kind {
             return Err("is blank: unset it instead".to_owned());
         }
 
-        let is_port_only = || text.rfind(':') == Some(0);
         match self {
             Self::Text | Self::Path => Ok(Value::Text(text.to_owned())),
             Self::Checked(_, check) | Self::List(_, check) => parse_checked(text, check).map(Value::Text),
-            Self::Flag => match text.to_ascii_lowercase().as_str() {
-                "on" | "true" | "1" => Ok(Value::Word("on")),
-                "off" | "false" | "0" => Ok(Value::Word("off")),
-                _ => Err("must be on or off".to_owned()),
-            },
+            Self::Flag => find_word(&["on", "off"], text).ok_or_else(|| "must be on or off".to_owned()),
             Self::Duration => match parse_duration(text) {
                 Some(duration) if !duration.is_zero() => Ok(Value::Duration(duration, text.to_owned())),
                 _ => {
                     Err("must be a positive duration with a unit, such as 500ms, 30s, 1h30m or 7d".to_owned())
                 }
             },
-            Self::Bind if is_port_only() => Self::HostPort.parse(&format!("0.0.0.0{text}")),
-            Self::BindAll if is_port_only() => {
-                // `0.0.0.0` only lets the port be parsed. The empty host stands for every IPv4 and IPv6 address.
-                let port = parse_host_port(&format!("0.0.0.0{text}"))?.port;
-                Ok(Value::HostPort(HostPort {
-                    host: String::new(),
-                    port,
-                }))
-            }
             Self::Fraction => match text.parse::<f64>() {
                 Ok(number) if number.is_finite() && number > 0.0 => Ok(Value::Text(text.to_owned())),
                 _ => Err("must be a number above 0, such as 20 or 0.5".to_owned()),
@@ -234,12 +217,12 @@ impl Kind {
                 Err("must be one host name, without blanks, quotes or variables: relay.example".to_owned())
             }
             Self::Host => Ok(Value::Text(text.to_owned())),
-            Self::Word(words) => match words.iter().find(|word| word.eq_ignore_ascii_case(text)) {
-                Some(word) => Ok(Value::Word(word)),
-                None => Err(format!("must be one of {}", words.join(", "))),
-            },
+            Self::Word(words) => {
+                find_word(words, text).ok_or_else(|| format!("must be one of {}", words.join(", ")))
+            }
             Self::Number { min, max, off } => parse_number(text, min, max, off),
-            Self::HostPort | Self::Bind | Self::BindAll => parse_host_port(text).map(Value::HostPort),
+            Self::HostPort => parse_host_port(text, "0.0.0.0").map(Value::HostPort),
+            Self::BindAll => parse_host_port(text, "").map(Value::HostPort),
             Self::Database => parse_database(text).map(Value::Database),
             Self::Storage => parse_storage(text).map(Value::Storage),
             Self::HttpUrl => parse_http_url(text).map(Value::Text),
@@ -249,19 +232,35 @@ impl Kind {
     }
 }
 
-/// Returns `text` if `check` accepts it. Words that it accepts only in lower case are returned in that form. The case of
-/// anything else, such as a URL, is never changed.
+/// Converts a word to lower case, and replaces a synonym with the word that the settings declare.
+fn usual_spelling(word: &str) -> String {
+    match word.to_ascii_lowercase().as_str() {
+        "true" | "1" => "on".to_owned(),
+        "false" | "0" => "off".to_owned(),
+        "warning" => "warn".to_owned(),
+        lower => lower.to_owned(),
+    }
+}
+
+/// The one of `words` that `text` means.
+fn find_word(words: &[&'static str], text: &str) -> Option<Value> {
+    let usual = usual_spelling(text);
+    words.iter().copied().find(|word| *word == usual).map(Value::Word)
+}
+
+/// Returns `text` if `check` accepts it. Words that it accepts only in their usual spelling are returned in that form.
+/// Anything else, such as a URL, is never changed.
 fn parse_checked(text: &str, check: fn(&str) -> Result<(), String>) -> Result<String, String> {
     let Err(problem) = check(text) else {
         return Ok(text.to_owned());
     };
 
-    let lower = text.to_ascii_lowercase();
-    let is_words = lower
+    let usual = usual_spelling(text);
+    let is_words = usual
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "_-, ".contains(c));
-    if is_words && check(&lower).is_ok() {
-        Ok(lower)
+    if is_words && check(&usual).is_ok() {
+        Ok(usual)
     } else {
         Err(problem)
     }
@@ -323,7 +322,8 @@ pub(crate) fn parse_duration(mut text: &str) -> Option<Duration> {
     (nanos < i64::MAX as f64).then(|| Duration::from_nanos(nanos.round() as u64))
 }
 
-fn parse_host_port(text: &str) -> Result<HostPort, String> {
+/// Parses `host:port`, or `:port`, which gets `default_host`.
+fn parse_host_port(text: &str, default_host: &str) -> Result<HostPort, String> {
     let Some((host, port)) = text.rsplit_once(':') else {
         return Err("must be host:port, such as 0.0.0.0:8443".to_owned());
     };
@@ -332,11 +332,13 @@ fn parse_host_port(text: &str) -> Result<HostPort, String> {
         Ok(_) if !host.is_empty() && !is_host(host) => {
             Err("must be one IP address or host name and a port, without a scheme: 0.0.0.0:8443".to_owned())
         }
-        Ok(port) if digits && !host.trim().is_empty() => Ok(HostPort {
-            host: host.to_owned(),
-            port,
-        }),
-        Ok(_) if digits => Err("must be host:port, and its host is empty".to_owned()),
+        Ok(port) if digits => {
+            let host = if host.is_empty() { default_host } else { host };
+            Ok(HostPort {
+                host: host.to_owned(),
+                port,
+            })
+        }
         _ => Err("must be host:port with a port from 0 to 65535".to_owned()),
     }
 }
@@ -534,6 +536,7 @@ mod tests {
     fn an_address_is_split_at_the_last_colon() {
         for (text, host, port) in [
             ("[::1]:8443", "[::1]", 8443),
+            (":8443", "0.0.0.0", 8443),
             ("relay:0", "relay", 0),
             ("::1:65535", "::1", 65535),
         ] {
@@ -547,7 +550,8 @@ mod tests {
         }
         for wrong in [
             "8443",
-            ":8443",
+            ":",
+            "::8443",
             " :8443",
             "relay:",
             "relay:65536",

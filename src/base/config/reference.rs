@@ -21,6 +21,8 @@ max_connections = 2000
 Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
 `--config PATH`. Each start logs which file it read, or why it found none. Most relays need only [a dozen settings](../start/public-server.md#settings-for-a-small-team).
 
+The prefix `WEALD_RELAY_` comes from Weald's original relay, whose settings keep their names so that its hosts can switch. Most settings that Drover adds begin with `DROVER_`.
+
 In the file, a setting belongs under `[relay]` unless its section below names another table. Write its name in lower case, without the prefix
 and the table's name: `DROVER_SKALD_LISTEN` is `listen` under `[skald]`, and `DROVER_SKALD` is `enabled`. Full names work above the first table.
 
@@ -29,17 +31,18 @@ setting have different values, the file is refused. In the environment, the firs
 
 `drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
 It checks what `drover serve` would start: for a hub or TrueSeal that runs alone, set its switch to `on` for the check.
-Run it as the relay's user, or under systemd as `sudo drover-admin --check-config`. What may differ where the service runs, such as an address that cannot be bound, is only a warning.
+Run it as the relay's user, or under systemd as `sudo drover-admin --check-config`. What may differ for the service, such as a port's permission, is only a warning.
 An unknown name or a bad value exits with 78 and a line that names the setting. Settings of a feature that is off get a warning.
 
-- Words may be in any letter case. A switch that is marked (or true, false) also accepts `true`, `false`, `1` and `0`.
+- Words may be in any letter case. `true` and `1` mean `on`, `false` and `0` mean `off`, and `warning` means `warn`.
+- An address without a host, such as `:8443`, means `0.0.0.0`. For TrueSeal it includes IPv6.
 - Numbers are plain decimals. Durations have units: `500ms`, `1h30m`, `7d`. A setting that ends in `_SECS` takes a number or a duration.
-- A size also takes a unit, in any case: `500MB` and `10GB` count in thousands, `64MiB` and `1.5GiB` in 1024s. Without one it counts
+- A size also takes a unit, in any case: `500MB` and `50G` count in thousands, `64Mi` and `1.5GiB` in 1024s. Without one it counts
   bytes, or the unit in the setting's name. A setting in `MB` or `MIB` rounds up to that unit.
 - A list is separated by commas. In `relay.toml` it may be an array.
 - A relative path starts at the working directory, not at `relay.toml`. If a key or data folder is missing there but exists beside
   `relay.toml`, in the data folder, or beside a data folder named `drover-data`, Drover refuses to create a second one.
-  It cannot find one anywhere else, so write full paths if you run commands from other folders.
+  Write full paths if you run commands from other folders.
 - The data folder [records how the relay was last started](backup.md#whose-settings-an-archive-holds). A start uses only its own settings, and warns of those
   that it has dropped. It is refused only if it has neither a settings file nor `WEALD_RELAY_HOSTNAME` in its variables, and the last start's file has the
   hostname, TLS, the required encryption, a store or a protocol. It then exits 78. To do without that file, delete it, or start once with `--config /dev/null`.
@@ -105,7 +108,7 @@ fn render() -> String {
     let _ = writeln!(
         out,
         "\n## Reloading\n\nSIGHUP reads `relay.toml` again and applies these without closing a connection: {reloaded}.\n\n\
-         The log names each setting that was applied, and each that needs a restart. An invalid file changes nothing. The environment\n\
+         The log names each setting that was applied or needs a restart. An invalid file changes nothing. The environment\n\
          cannot change and overrides the file, so keep these settings in the file. In a cluster, signal every node.\n\n\
          - A lower limit refuses what comes next, and ends nothing that is open. A new timeout applies from a connection's next deadline.\n\
          - With io_uring, a limit on connections can rise to twice its value at the start, or to 3000 if that is more.\n\
@@ -143,10 +146,10 @@ fn allowed(row: &Row) -> String {
         Kind::Host => "host name, with a port if need be".to_owned(),
         Kind::Word(list) => words(list),
         Kind::Path => "path".to_owned(),
-        Kind::Flag => words(&["on", "off"]) + " (or true, false)",
+        Kind::Flag => words(&["on", "off"]),
         Kind::Duration => "duration".to_owned(),
         Kind::Checked(allowed, _) | Kind::List(allowed, _) => allowed.to_owned(),
-        Kind::HostPort | Kind::Bind | Kind::BindAll => "host:port".to_owned(),
+        Kind::HostPort | Kind::BindAll => "host:port".to_owned(),
         Kind::Fraction => "number above 0".to_owned(),
         Kind::Database => "`file://` or `scylla://` URL".to_owned(),
         Kind::Storage => "`file://` path, `s3://` bucket".to_owned(),

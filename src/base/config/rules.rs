@@ -6,7 +6,7 @@
 //! SMTP and group labels on metrics.
 
 use super::kind::{PlainHttp, check_push_url};
-use super::table::{Key, Kind, SECTIONS};
+use super::table::{Key, SECTIONS};
 use super::{Config, ConfigError, HostPort, Role, app};
 use std::fs::File;
 
@@ -117,7 +117,7 @@ pub(crate) fn other_listeners(config: &Config, role: Role) -> Result<(), ConfigE
         key => {
             // If Skald's address equals `WEALD_RELAY_LISTEN`, Skald shares that listener and binds nothing itself.
             // Unlike `is_stated` above, `is_set` also counts a default address.
-            matches!(key.kind, Kind::HostPort | Kind::Bind | Kind::BindAll)
+            key.is_address()
                 && config.is_set(key)
                 && (key != Key::SkaldListen || config.address(key) != config.address(Key::Listen))
         }

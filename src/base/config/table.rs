@@ -158,7 +158,7 @@ impl Key {
 
     /// Whether the setting is a host with a port, such as an address to listen on.
     pub(crate) fn is_address(self) -> bool {
-        matches!(self.kind, Kind::HostPort | Kind::Bind | Kind::BindAll)
+        matches!(self.kind, Kind::HostPort | Kind::BindAll)
     }
 
     /// The bytes in one unit of a size setting, or `None` for any other setting. A word in the setting's name gives the unit.
@@ -210,7 +210,6 @@ pub(crate) const IMAGE_DIGEST: &str = "WEALD_RELAY_IMAGE_DIGEST";
 
 pub(crate) const GIGABYTE: u64 = 1_000_000_000;
 
-pub(crate) const ON_OFF: Kind = Kind::Word(&["on", "off"]);
 pub(crate) const AT_LEAST_1: Kind = Kind::Number {
     min: 1,
     max: U64,

@@ -78,11 +78,11 @@ fn a_word_is_read_in_any_letter_case() {
 /// Each setting's default, one allowed value, and its refused values.
 #[test]
 fn every_name_has_its_default_and_refuses_what_it_must() {
-    let on_off: &[&str] = &["maybe", "true", "1"];
-    let count: &[&str] = &["0", "-1", "1.5", "8k", "x", "unlimited"];
-    let limit: &[&str] = &["0", "-1", "1.5", "8k", "x"];
+    let on_off: &[&str] = &["maybe", "2"];
+    let count: &[&str] = &["0", "-1", "1.5", "8x", "x", "unlimited"];
+    let limit: &[&str] = &["0", "-1", "1.5", "8x", "x"];
     let any_count: &[&str] = &["-1", "+1", "1.5", "2s", "x", "unlimited"];
-    let listen: &[&str] = &["8443", ":8443", "host:", "host:65536", "host:-1"];
+    let listen: &[&str] = &["8443", ":", "host:", "host:65536", "host:-1"];
     // Name, default as reported, an allowed value, refused values.
     let rows: &[(&str, &str, &str, &[&str])] = &[
         (
@@ -286,7 +286,7 @@ fn the_environment_beats_the_file_and_the_file_the_default() {
         ("on", Source::Default)
     );
     assert!(
-        resolve_with(&[], "[relay]\ncalls = true\n")
+        resolve_with(&[], "[relay]\ncalls = 2\n")
             .unwrap_err()
             .contains("WEALD_RELAY_CALLS")
     );

@@ -1,7 +1,7 @@
 //! The settings of the hub and the edge gateway.
 
-use crate::base::config::HostPort;
 use crate::base::config::table::*;
+use crate::base::config::{HostPort, Value};
 use drover_client::federation::{Options, files};
 use drover_engine::federation as hub;
 use drover_wire::federation::{FRAME_BYTES_MAX, Identity, Limits, Trust};
@@ -28,7 +28,7 @@ const SIZE: Kind = between(256, FRAME_BYTES_MAX as u64);
 const WINDOW: Kind = between(1, 65_536);
 const BIND_OR_OFF: Kind = Kind::Checked("`host:port`, `:port` or `off`", |text| match text {
     "off" => Ok(()),
-    _ => Kind::Bind.parse(text).map(drop),
+    _ => Kind::HostPort.parse(text).map(drop),
 });
 
 settings! {
@@ -36,7 +36,7 @@ settings! {
     FederationKeyFile "DROVER_FEDERATION_KEY_FILE": Kind::Path, None, Plain, "The own id and private key, with mode 0600, or 0440 if root owns it. Required.";
     FederationTrustFile "DROVER_FEDERATION_TRUST_FILE": Kind::Path, None, Plain,
         "The peers and their public keys. Required. Reloaded when it changes and on SIGHUP.";
-    FederationListen "DROVER_FEDERATION_LISTEN": Kind::Bind, Some(":7790"), Plain,
+    FederationListen "DROVER_FEDERATION_LISTEN": Kind::HostPort, Some(":7790"), Plain,
         "The hub's WebSocket listener. It uses the certificate of `WEALD_RELAY_TLS`.";
     FederationListenQuic "DROVER_FEDERATION_LISTEN_QUIC": BIND_OR_OFF, Some("off"), Plain, "The hub's QUIC listener. Needs TLS.";
     FederationMaxConnections "DROVER_FEDERATION_MAX_CONNECTIONS": CEILING, None, Plain,
@@ -65,7 +65,7 @@ settings! {
     FederationPingInterval "DROVER_FEDERATION_PING_INTERVAL": Kind::Duration, Some("30s"), Plain, "The time between pings.";
     FederationIdleTimeout "DROVER_FEDERATION_IDLE_TIMEOUT": Kind::Duration, Some("90s"), Plain,
         "A connection without a frame for this long is closed.";
-    FederationEdgeListen "DROVER_FEDERATION_EDGE_LISTEN": Kind::Bind, None, Plain, "Gateway: the address of its HTTP interface.";
+    FederationEdgeListen "DROVER_FEDERATION_EDGE_LISTEN": Kind::HostPort, None, Plain, "Gateway: the address of its HTTP interface.";
     FederationEdgeMaxPolls "DROVER_FEDERATION_EDGE_MAX_POLLS": WINDOW, Some("256"), Plain,
         "Gateway: commands that may wait at once because of `wait_ms`. Further ones get `TOO_MANY_POLLS`.";
     FederationCaFile "DROVER_FEDERATION_CA_FILE": Kind::Path, None, Plain,
@@ -158,11 +158,11 @@ fn require_loopback(config: &Config, key: Key, because: &str) -> Result<(), Conf
 
 /// The address of the hub's QUIC listener as `host:port`; `None` if that listener is off.
 pub(crate) fn quic_address(config: &Config) -> Option<String> {
-    let text = config
-        .text(Key::FederationListenQuic)
-        .filter(|text| *text != "off")?;
-    let default_host = if text.starts_with(':') { "0.0.0.0" } else { "" };
-    Some(format!("{default_host}{text}"))
+    match Kind::HostPort.parse(config.text(Key::FederationListenQuic)?) {
+        Ok(Value::HostPort(address)) => Some(address.to_string()),
+        // The only other value that the setting allows is `off`.
+        _ => None,
+    }
 }
 
 /// The setting that limits the hub's connections.

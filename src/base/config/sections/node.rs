@@ -44,7 +44,7 @@ const WEIGHT: Kind = Kind::Number {
 settings! {
     NodeSecret "DROVER_NODE_SECRET": SECRETS, None, SetNotPrinted,
         "Admits the relay to its keyspace's cluster. Of a list, the first is used and all are accepted. Unset: the relay serves alone.";
-    NodeListen "DROVER_NODE_LISTEN": Kind::Bind, Some(":7800"), Plain, "The UDP address for other nodes.";
+    NodeListen "DROVER_NODE_LISTEN": Kind::HostPort, Some(":7800"), Plain, "The UDP address for other nodes.";
     NodeAdvertise "DROVER_NODE_ADVERTISE": DIALLED, None, Plain,
         "What other nodes dial. Unset: the listen address or, if that is a wildcard, the local address towards the database with its port.";
     NodeLease "DROVER_NODE_LEASE": Kind::Duration, Some("8s"), Plain,

@@ -49,11 +49,11 @@ settings! {
         "`off` lets any well-formed device key authenticate, without a workspace: for diagnosis only.";
     MinEnc "WEALD_RELAY_MIN_ENC": Kind::Word(&["none", "mls"]), Some("none"), Plain,
         "`mls` refuses every envelope that is not marked as MLS ciphertext.";
-    Live "WEALD_RELAY_LIVE": ON_OFF, Some("on"), Plain,
+    Live "WEALD_RELAY_LIVE": Kind::Flag, Some("on"), Plain,
         "Whether presence (LIVE) frames are relayed.";
     LiveFanout "WEALD_RELAY_LIVE_FANOUT": Kind::Text, Some("process"), SetNotPrinted,
         "Only `process` is accepted: presence stays inside the process that owns the workspace.";
-    Calls "WEALD_RELAY_CALLS": ON_OFF, Some("on"), Plain,
+    Calls "WEALD_RELAY_CALLS": Kind::Flag, Some("on"), Plain,
         "Whether calls are relayed. If you set this to `on`, also set `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
     MaxConcurrentCalls "WEALD_RELAY_MAX_CONCURRENT_CALLS": AT_LEAST_1, Some("8"), Plain,
         "Maximum number of simultaneous calls. One connection may be in a quarter of them (at least one). One of several workspaces may have seven eighths.";
@@ -71,9 +71,9 @@ settings! {
         "Accepted and unused: the relay sends no mail.";
     WriteMode "WEALD_RELAY_WRITE_MODE": Kind::Word(&["full", "read_only"]), Some("full"), Plain,
         "`read_only` refuses every durable write with `denied/service_read_only`, and readiness reports 503. Reads still work.";
-    ReleaseCheck "WEALD_RELAY_RELEASE_CHECK": ON_OFF, Some("on"), Plain,
+    ReleaseCheck "WEALD_RELAY_RELEASE_CHECK": Kind::Flag, Some("on"), Plain,
         "The relay never checks for releases. The readiness report shows `unknown` for `on` and `disabled` for `off`.";
-    MetricsGroupLabels "WEALD_RELAY_METRICS_GROUP_LABELS": ON_OFF, Some("off"), Plain,
+    MetricsGroupLabels "WEALD_RELAY_METRICS_GROUP_LABELS": Kind::Flag, Some("off"), Plain,
         "Unused: no metric has a group label.";
     BootstrapHandoffPubkey "WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY": Kind::Key32, None, Set,
         "An X25519 public key. Invites to new workspaces are encrypted to it instead of printed. Fetch them from the public listener with the operator token: `/handoff/ID` for the first workspace, `/handoff/ID/FINGERPRINT` for any. ID is the key's SHA-256 in base64url.";
@@ -81,7 +81,7 @@ settings! {
         "Bearer token for the operator routes and the full `/readyz` report. Without it, only the [routes](monitoring.md#routes) that also accept `operator.key` work. Of a comma-separated list, [all are accepted](monitoring.md#rotating-a-token).";
     Profile "WEALD_RELAY_PROFILE": Kind::Word(&["self_host", "hosted"]), Some("self_host"), Plain,
         "`hosted` requires an enforced access set, `mls` as minimum encryption, https for push, and no SMTP, group labels or `DROVER_LAB`.";
-    Push "WEALD_RELAY_PUSH": ON_OFF, Some("off"), Plain,
+    Push "WEALD_RELAY_PUSH": Kind::Flag, Some("off"), Plain,
         "Whether offline devices are woken through a push gateway.";
     PushUrl "WEALD_RELAY_PUSH_URL": Kind::Text, None, Plain,
         "The gateway's wake endpoint. Must be `https` unless it is on this machine.";
@@ -115,13 +115,13 @@ settings! {
         "Quota for the [control records](hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
     GroupBacklogBytes "WEALD_RELAY_GROUP_BACKLOG_BYTES": BUDGET, Some("33554432"), Plain,
         "Bytes a device may send to a group before any other subscriber receives them. Each minute forgives a tenth of it. Raise it for large history uploads while nobody else is online.";
-    MapDialect "WEALD_RELAY_MAP_DIALECT": ON_OFF, Some("on"), Plain,
+    MapDialect "WEALD_RELAY_MAP_DIALECT": Kind::Flag, Some("on"), Plain,
         "Whether frames in map form are accepted as well as the array form.";
-    AllowEmptyCt "WEALD_RELAY_ALLOW_EMPTY_CT": ON_OFF, Some("off"), Plain,
+    AllowEmptyCt "WEALD_RELAY_ALLOW_EMPTY_CT": Kind::Flag, Some("off"), Plain,
         "Whether an envelope with empty ciphertext is accepted.";
-    BareRefresh "DROVER_BARE_REFRESH": ON_OFF, Some("off"), Plain,
+    BareRefresh "DROVER_BARE_REFRESH": Kind::Flag, Some("off"), Plain,
         "For programs built with an earlier release of Drover's client library: any member may refresh an invite's bundle, and the answer is a bare `[4]`, which other Weald clients reject. See [invites](../protocol/invites.md).";
-    Lab "DROVER_LAB": ON_OFF, Some("off"), Plain,
+    Lab "DROVER_LAB": Kind::Flag, Some("off"), Plain,
         "For [experiments](../lab/benchmarking.md) only: lifts the caps on a call's participants and on the rate of MEDIA, so that any member can overload the relay. The log warns of it.";
     ReadToken "DROVER_READ_TOKEN": Kind::Text, None, Set,
         "A second bearer token, for dashboards and billing. It reads what the operator token reads on the private listener, and gets 403 for a change. It may be a list too.";

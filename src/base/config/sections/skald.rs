@@ -54,7 +54,7 @@ const APPLE_ID: Kind = Kind::Checked("10 capitals and digits", |text| {
 
 settings! {
     Skald "DROVER_SKALD": Kind::Flag, Some("off"), Plain, "Serves the Skald protocol at `/v1/ws`.";
-    SkaldListen "DROVER_SKALD_LISTEN" | "RELAY_BIND": Kind::Bind, None, Plain,
+    SkaldListen "DROVER_SKALD_LISTEN" | "RELAY_BIND": Kind::HostPort, None, Plain,
         "Skald's own listener. Unset: `0.0.0.0:$PORT` if `PORT` is set, otherwise the common listener.";
     SkaldTrustedProxies "DROVER_SKALD_TRUSTED_PROXIES": NETWORKS, None, Plain,
         "Proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` count on Skald's own listener.";

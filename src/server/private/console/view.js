@@ -107,6 +107,6 @@ export function exactBytes(value) {
 
 /** The bytes of a size such as `1.5 GiB` or `10MB`, or NaN. The relay's `size::parse` has the same rules. */
 export function parseBytes(text) {
-  const [, number, prefix, binary] = /^(\d+(?:\.\d+(?= ?[kmgtp]))?) ?(?:([kmgtp])(i?)b|b)?$/i.exec(text) ?? [];
+  const [, number, prefix, binary] = /^(\d+(?:\.\d+(?= ?[kmgtp]))?) ?(?:([kmgtp])(i?)b?|b)?$/i.exec(text) ?? [];
   return Math.round(number * (binary ? 1024 : 1000) ** (prefix ? 'kmgtp'.indexOf(prefix.toLowerCase()) + 1 : 0));
 }
