@@ -84,14 +84,19 @@ fn next_safe(line: &[u8], from: usize, safe: &[String]) -> Option<Range<usize>> 
         let fits =
             here.filter(|text| !text.is_empty() && line[at..].starts_with(text) && ends(at + text.len()));
         let end = at + fits.map(<[u8]>::len).max()?;
-        Some(at..end + segment_name(&line[end..]))
+        Some(at..end + path_in_store(&line[end..]))
     })
 }
 
 /// `rest` is what follows a text that is exempt from redaction, such as the store's folder. If it begins with the
-/// `/log/NUMBER` of a segment file, returns the length of that part, and otherwise 0. The caller exempts that part too,
-/// since its 16 hex digits would be mistaken for a secret key.
-fn segment_name(rest: &[u8]) -> usize {
+/// `/log/NUMBER` of a segment file or with the folder of the control store's tables, returns the length of that part, and
+/// otherwise 0. The caller exempts that part too, since a long path with digits would be mistaken for a secret key.
+fn path_in_store(rest: &[u8]) -> usize {
+    const TABLES: &[u8] = b"/control/db/keyspaces/";
+    if rest.starts_with(TABLES) {
+        return TABLES.len();
+    }
+
     match rest
         .strip_prefix(b"/log/")
         .and_then(|name| name.split_at_checked(16))
@@ -317,10 +322,12 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_of_the_store_keeps_its_name() {
-        let line = b"file=/srv/store/log/00000000000000a1.seg";
-        assert_eq!(scrub(line, &["/srv/store".into()]), line);
-        assert_ne!(scrub(line, &[]), line);
+    fn a_file_of_the_store_keeps_its_name() {
+        for file in ["log/00000000000000a1.seg", "control/db/keyspaces/1/tables/4711"] {
+            let line = format!("file=/srv/store/{file}").into_bytes();
+            assert_eq!(scrub(&line, &["/srv/store".into()]), line);
+            assert_ne!(scrub(&line, &[]), line);
+        }
     }
 
     #[test]
