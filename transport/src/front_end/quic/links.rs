@@ -5,6 +5,7 @@
 //! batch per turn. Where the kernel does not steer by id, all ids are the home's, and it forwards every packet.
 
 mod sending;
+mod timers;
 
 use super::ids::ENDPOINTS;
 use super::link::QuicLink;
@@ -16,18 +17,17 @@ use crate::clock;
 use crate::front_end::multiplexer::ChannelId;
 use hashbrown::HashMap;
 use quinn_proto::{ConnectionEvent, ConnectionHandle, EndpointEvent};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use timers::{Timer, Timers};
 
 /// Packets for another shard are dropped while it has this many unread [`ShardMessage`]s of the same listener.
 ///
 /// The limit cannot be per workspace, because packets are still encrypted here and their workspace is unknown. A sender
 /// whose packets are dropped slows down and repeats them, as on any congested path.
 const FORWARDED_MAX: usize = 4096;
-/// The most connection timers that are run in one turn.
-const TIMERS_MAX: usize = 256;
 /// Time per port and turn for routing openings, and again for starting handshakes.
 const ACCEPT_TIME: Duration = Duration::from_micros(500);
 /// The most endpoint events that a connection holds back until it is known which shard will issue its connection ids.
@@ -92,10 +92,7 @@ impl ShardMessage {
 /// A link, and where it stands in the lists of [`Links`].
 struct Entry {
     link: Box<QuicLink>,
-    /// When the link's next timer is due.
-    timer_ms: Option<u64>,
-    /// The time under which the link is listed in `Links::timers`, which is never later than `timer_ms`.
-    listed_ms: Option<u64>,
+    timer: Timer,
     /// The link is in `Links::dirty` or `Links::postponed`.
     dirty: bool,
     /// The link waits in `Links::queue`.
@@ -104,27 +101,6 @@ struct Entry {
     /// a datagram. The relay will soon send another, so its ACKs for the peer's small packets may wait to leave with
     /// that.
     is_in_call: bool,
-}
-
-impl Entry {
-    /// Sets the link's timer. In a call, nearly every packet puts the timer off. So a later time is listed only when the
-    /// link has become the first in `timers`.
-    fn set_timer(&mut self, id: LinkId, timer_ms: Option<u64>, timers: &mut BTreeSet<(u64, LinkId)>) {
-        self.timer_ms = timer_ms;
-        if timer_ms.unwrap_or(u64::MAX) < self.listed_ms.unwrap_or(u64::MAX) {
-            self.list(id, timers);
-        }
-    }
-
-    /// Lists the link in `timers` under the time of its timer.
-    fn list(&mut self, id: LinkId, timers: &mut BTreeSet<(u64, LinkId)>) {
-        if let Some(at_ms) = mem::replace(&mut self.listed_ms, self.timer_ms) {
-            timers.remove(&(at_ms, id));
-        }
-        if let Some(at_ms) = self.timer_ms {
-            timers.insert((at_ms, id));
-        }
-    }
 }
 
 /// The entries of a shard's links, in one hash table for each [endpoint](super::endpoints). Like the endpoints' own
@@ -158,7 +134,7 @@ pub(crate) struct Links {
     pub(super) me: usize,
     pub(super) ports: Vec<Port>,
     entries: Entries,
-    timers: BTreeSet<(u64, LinkId)>,
+    timers: Timers,
     /// The links that may have input.
     pub(crate) ready: VecDeque<LinkId>,
     /// The links that may have packets to send.
@@ -193,11 +169,6 @@ impl Links {
         }
     }
 
-    /// When there is something to do even if no packet arrives.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.timers.first().map(|(at_ms, _)| *at_ms)
-    }
-
     /// Whether work is left for the next turn.
     pub(crate) fn has_pending_work(&self) -> bool {
         let lists = [&self.ready, &self.dirty, &self.postponed, &self.queue];
@@ -225,8 +196,8 @@ impl Links {
     ) -> Option<R> {
         let entry = self.entries.get_mut(id).filter(|entry| !entry.link.broken)?;
         if may_wait && entry.is_in_call && !entry.dirty {
-            let at_ms = entry.timer_ms.unwrap_or(u64::MAX).min(self.now_ms + ANSWER_MS);
-            entry.set_timer(id, Some(at_ms), &mut self.timers);
+            self.timers
+                .bring_forward(id, &mut entry.timer, self.now_ms + ANSWER_MS);
         } else if !mem::replace(&mut entry.dirty, true) {
             self.dirty.push_back(id);
         }
@@ -277,8 +248,7 @@ impl Links {
             id,
             Entry {
                 link,
-                timer_ms: None,
-                listed_ms: None,
+                timer: Timer::default(),
                 dirty: false,
                 is_queued: false,
                 is_in_call: false,
@@ -291,9 +261,7 @@ impl Links {
     pub(crate) fn release(&mut self, id: LinkId) -> Option<Box<QuicLink>> {
         let entry = self.entries.table_of(id).remove(&id)?;
         self.ports[usize::from(id.port)].stats().connections.sub(1);
-        if let Some(at_ms) = entry.listed_ms {
-            self.timers.remove(&(at_ms, id));
-        }
+        self.timers.remove(id, &entry.timer);
         Some(entry.link)
     }
 
@@ -487,42 +455,6 @@ impl Links {
                 self.insert(id, link);
             }
         }
-    }
-
-    /// Runs the timers that are due, up to [`TIMERS_MAX`].
-    pub(super) fn expire(&mut self, now_ms: u64) {
-        for _ in 0..TIMERS_MAX {
-            let Some(&(_, id)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= now_ms) else {
-                return;
-            };
-            if self.relist_first_timer() {
-                continue;
-            }
-
-            self.timers.pop_first();
-            if let Some(entry) = self.entries.get_mut(id) {
-                entry.timer_ms = None;
-                entry.listed_ms = None;
-            }
-            self.with(id, |link| link.quic.handle_timeout(Instant::now()));
-            self.ready.push_back(id);
-        }
-    }
-
-    /// Moves the first link in `timers` to its right place, if its timer has been put off. Returns whether it had been.
-    fn relist_first_timer(&mut self) -> bool {
-        let Some(&(_, id)) = self.timers.first() else {
-            return false;
-        };
-        let Some(entry) = self.entries.get_mut(id) else {
-            return false;
-        };
-
-        let is_put_off = entry.listed_ms != entry.timer_ms;
-        if is_put_off {
-            entry.list(id, &mut self.timers);
-        }
-        is_put_off
     }
 
     /// The ids of all links.

@@ -1,7 +1,7 @@
 //! The end of a shard's turn, in which its links send their packets. Links with urgent output go first, and the time for
 //! the others is limited.
 
-use super::{LinkId, Links, ShardMessage, TIMERS_MAX, catch_panic};
+use super::{LinkId, Links, ShardMessage, catch_panic};
 use crate::clock;
 use crate::driver::PacketSender;
 use crate::front_end::quic::udp::LARGE_BYTES;
@@ -40,13 +40,7 @@ impl Links {
             }
         }
         self.queue_left_at = self.queue.front().map(|_| Instant::now());
-
-        // The shard must not wake up for a timer that has been put off.
-        for _ in 0..TIMERS_MAX {
-            if !self.relist_first_timer() {
-                break;
-            }
-        }
+        self.relist_timers();
 
         for (shard, messages) in self.messages.iter_mut().enumerate() {
             if !messages.is_empty() {
@@ -181,7 +175,7 @@ impl Links {
         let gate = link.output.gate.as_ref();
         let pause_due_ms = gate.and_then(|gate| gate.limit.unconfirmed.pause_due_ms());
         let timer_ms = timeout_ms.into_iter().chain(pause_due_ms).min();
-        entry.set_timer(id, timer_ms, &mut self.timers);
+        self.timers.set(id, &mut entry.timer, timer_ms);
     }
 
     /// Closes every connection at once, with the code that tells its peer to reconnect. Called when the shard exits.
