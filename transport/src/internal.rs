@@ -3,7 +3,7 @@
 pub use crate::front_end::bound::add_protocol;
 pub use crate::front_end::bulk::HttpExchangeExt;
 pub use crate::front_end::framing::internal::FramingExt;
-pub use crate::front_end::quic::pacing::Pacer;
+pub use crate::front_end::quic::quinn_internals::pacing::Pacer;
 pub use crate::front_end::quic::tuning::Recovery;
 pub use crate::front_end::quic::tuning::internal::TuningExt;
 pub use crate::front_end::tls::source::CertificatesExt;

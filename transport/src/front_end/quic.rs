@@ -5,23 +5,20 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | `listener`, `tuning`, `window_floor`, `bbr` | what the binary configures |
+//! | `listener`, `tuning` | what the binary configures |
 //! | `udp`, `endpoints`, `port` | one shard's socket and endpoints of a listener; admission of handshakes |
 //! | `openings` | tells the packets that open connections from the others, which are served first |
 //! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
 //! | `gate` | holds back the output of a link in a call until it can leave |
-//! | `pacing` | keeps a connection to the rate that its congestion controller states |
-//! | `probes`, `new_address` | shorten the library's waits after an outage, and after a client has changed its address |
+//! | `quinn_internals` | all that relies on what the library does not promise; read it before updating quinn |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
 //! | `mapping` | Weald's hello, framing and close codes |
-//! | `padding` | keeps padding away from the frame parser |
 //! | `serve` | the multiplexer, through which the loop serves the links |
-//! | `stats`, `listing`, `causes`, `qlog`, `qvis` | what can be observed |
+//! | `stats`, `listing`, `causes`, `qlog` | what can be observed |
 //! | `simulation` | a link on a simulated network, for tests and fuzzing |
 
-mod bbr;
 mod causes;
 mod ecn;
 mod endpoints;
@@ -32,17 +29,13 @@ mod links;
 mod listener;
 mod listing;
 mod mapping;
-mod new_address;
 mod openings;
 mod output;
 #[cfg(test)]
 mod overload_tests;
-pub(crate) mod pacing;
-pub(crate) mod padding;
 mod port;
-mod probes;
 mod qlog;
-mod qvis;
+pub(crate) mod quinn_internals;
 mod reset_key;
 mod serve;
 #[cfg(any(test, feature = "simulation"))]
@@ -52,7 +45,6 @@ mod stats;
 pub(crate) mod tuning;
 mod udp;
 mod webtransport;
-pub(super) mod window_floor;
 
 pub(crate) use listener::Profile;
 pub use listener::{Application, QuicListener};

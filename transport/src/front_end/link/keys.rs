@@ -2,7 +2,7 @@
 //! with theirs, and present it as a raw public key (RFC 7250).
 
 use super::record::ALPN;
-use crate::front_end::quic::window_floor::Floor;
+use crate::front_end::quic::quinn_internals::controller::Floor;
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{

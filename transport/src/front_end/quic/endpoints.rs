@@ -7,7 +7,8 @@
 //!
 //! A *stand-in* is a handle under which one of the endpoints serves a connection that another shard accepted.
 
-use super::ids::{self, ENDPOINTS, EndpointKey, ShardIds};
+use super::ids::{ENDPOINTS, EndpointKey, ShardIds};
+use super::quinn_internals::stand_in::stand_in;
 use super::udp::Packet;
 use quinn_proto::{
     AcceptError, Connection, ConnectionEvent, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig,
@@ -24,7 +25,7 @@ const RESET_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) struct Endpoints {
     endpoints: Vec<Endpoint>,
     key: EndpointKey,
-    /// The index of the endpoint that makes the next [stand-in](ids::stand_in). The endpoints take turns, so that their
+    /// The index of the endpoint that makes the next [stand-in](stand_in). The endpoints take turns, so that their
     /// tables grow evenly.
     next_for_stand_in: usize,
 }
@@ -123,12 +124,12 @@ impl Endpoints {
     }
 
     /// Reserves a handle under which one of these endpoints can serve a connection that another shard accepted. See
-    /// [`ids::stand_in`].
+    /// [`stand_in`].
     pub(super) fn stand_in(&mut self, tls: Arc<dyn crypto::ServerConfig>) -> Option<ConnectionHandle> {
         let index = self.next_for_stand_in;
         self.next_for_stand_in = (index + 1) % ENDPOINTS;
 
-        let handle = ids::stand_in(&mut self.endpoints[index], tls, Instant::now())?;
+        let handle = stand_in(&mut self.endpoints[index], tls, Instant::now())?;
         Some(common_handle(index, handle))
     }
 }

@@ -7,13 +7,13 @@
 //! *allowance*. A *download* is any large transfer to the client, such as a replay of history.
 //!
 //! After a probe timeout, nothing is handed over until the peer acknowledges a packet: the data might have to wait for
-//! the next [probe](super::probes), and would grow old. Nothing is handed over either while too many bytes are
-//! *unconfirmed*, which means that the peer has not answered a ping sent after them, if they are known to fill a queue
-//! in the network. The congestion controller would keep that queue full.
+//! the next [probe](super::quinn_internals::probes), and would grow old. Nothing is handed over either while too many
+//! bytes are *unconfirmed*, which means that the peer has not answered a ping sent after them, if they are known to fill
+//! a queue in the network. The congestion controller would keep that queue full.
 //!
 //! On a very *slow* network path, the gate also caps the congestion window.
 
-use super::window_floor::{Observed, observe, with_window_max};
+use super::quinn_internals::hooks::{Observed, observe, with_window_max};
 use crate::clock;
 use crate::limits::unsent::UnsentLimit;
 use bytes::Bytes;
@@ -369,7 +369,7 @@ impl Gate {
 
         loop {
             let window_max = self.window_max(quic, now_ms);
-            // quinn-proto owns the congestion controller, so these two wrappers reach it through thread-locals.
+            // quinn-proto owns the congestion controller, so these two wrappers reach it through a thread-local.
             let (transmit, seen) =
                 observe(|| with_window_max(window_max, || quic.poll_transmit(now, segments, buffer)));
             // quinn-proto asks for the congestion window only if it has data to send. If it asked and built no packet,

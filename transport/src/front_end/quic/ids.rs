@@ -4,23 +4,14 @@
 //! it, because its realm is not known yet. It gets no other id until it is authenticated. Then the endpoint of its
 //! *owner*, the shard of its realm, issues the ids, and the client is asked to retire the first.
 //!
-//! quinn-proto offers neither step. An endpoint issues ids only for a connection that it made, so the owner's endpoint
-//! makes a dummy connection whose handle the real one then uses ([`stand_in`]). And quinn-proto retires ids only
-//! periodically, for the life of a connection, so the request to retire the first id is added to the packets as they
-//! are encrypted ([`retire_first`]).
+//! quinn-proto offers neither step. The owner's endpoint issues the ids through a
+//! [stand-in](super::quinn_internals::stand_in), and the [packet keys](super::quinn_internals::packet_keys) add the request.
 
-use super::padding::{NEW_CONNECTION_ID, skip_frame};
 use hashbrown::DefaultHashBuilder;
-use quinn_proto::crypto::{self, Session};
-use quinn_proto::transport_parameters::TransportParameters;
-use quinn_proto::{
-    ClientConfig, ConnectError, ConnectionHandle, ConnectionId, ConnectionIdGenerator, Endpoint,
-    RandomConnectionIdGenerator,
-};
+use quinn_proto::{ConnectionId, ConnectionIdGenerator, RandomConnectionIdGenerator};
 use std::hash::BuildHasher;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::time::Duration;
 
 const ID_BYTES: usize = 8;
 /// The byte of an id that names its endpoint. The two before it name the shard.
@@ -86,51 +77,6 @@ impl ConnectionIdGenerator for ShardIds {
     }
 }
 
-/// A client TLS configuration for the dummy connection of [`stand_in`]. Instead of a client's TLS session, it starts a
-/// server's. That session only waits for a ClientHello, so the dummy connection costs no key exchange.
-struct Silent(Arc<dyn crypto::ServerConfig>);
-
-impl crypto::ClientConfig for Silent {
-    fn start_session(
-        self: Arc<Self>,
-        version: u32,
-        _: &str,
-        parameters: &TransportParameters,
-    ) -> Result<Box<dyn Session>, ConnectError> {
-        Ok(self.0.clone().start_session(version, parameters))
-    }
-}
-
-/// Makes a *stand-in*: a handle under which `endpoint` can issue ids for, and route packets to, a connection that
-/// another endpoint accepted. No id but the first may have been issued for that connection, because `endpoint` numbers
-/// the ids that it issues from 1. The handle comes from a dummy outgoing connection, which is dropped unused, so
-/// nothing is sent.
-pub(super) fn stand_in(
-    endpoint: &mut Endpoint,
-    tls: Arc<dyn crypto::ServerConfig>,
-    now: Instant,
-) -> Option<ConnectionHandle> {
-    let config = ClientConfig::new(Arc::new(Silent(tls)));
-    let nowhere = (Ipv4Addr::LOCALHOST, 1);
-    let (handle, _unused) = endpoint.connect(now, config, nowhere.into(), "").ok()?;
-    Some(handle)
-}
-
-/// Asks the client to retire the connection's first id, by raising Retire Prior To from 0 to 1 in the NEW_CONNECTION_ID
-/// frames of an outgoing packet. That is valid in every such frame, since none carries id 0 (RFC 9000, section 5.1.1).
-/// These frames precede a packet's datagrams and stream data, so the search can stop at the first unknown frame.
-pub(super) fn retire_first(mut payload: &mut [u8]) {
-    while let Some(rest) = skip_frame(payload).map(<[u8]>::len) {
-        let (frame, after) = payload.split_at_mut(payload.len() - rest);
-        if let [NEW_CONNECTION_ID, fields @ ..] = frame {
-            // Retire Prior To follows the sequence number, a varint whose top two bits give its length.
-            let sequence_bytes = 1_usize << (fields[0] >> 6);
-            fields[sequence_bytes] = fields[sequence_bytes].max(1);
-        }
-        payload = after;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,31 +102,5 @@ mod tests {
             assert!(BTreeSet::from_iter(visible).len() > 1);
         }
         assert_eq!(key.endpoint_of_id(&[0; ID_BYTES - 1]), None);
-    }
-
-    #[test]
-    fn only_the_field_of_new_ids_is_changed() {
-        let new_id = |fields: &[u8]| [&[NEW_CONNECTION_ID], fields, &[8], &[0; 24]].concat();
-        let packet = |prior_to| {
-            let (handshake_done, ack, ack_frequency) = ([0x1e], [2, 9, 0, 0, 0], [0x40, 0xaf, 0, 5, 1, 2]);
-            let (challenge, max_data, datagram) = ([0x1a; 9], [0x10, 0x40, NEW_CONNECTION_ID], [0x30]);
-            [
-                &handshake_done[..],
-                &ack,
-                &ack_frequency,
-                &challenge,
-                &max_data,
-                &new_id(&[1, prior_to]),
-                &new_id(&[0x40, 0, prior_to]),
-                &new_id(&[9, 7]),
-                &datagram,
-                &new_id(&[1, 0]),
-            ]
-            .concat()
-        };
-        let mut payload = packet(0);
-        retire_first(&mut payload);
-        assert_eq!(payload, packet(1));
-        (0..payload.len()).for_each(|cut| retire_first(&mut packet(0)[..cut]));
     }
 }

@@ -8,14 +8,14 @@ use super::causes;
 use super::ecn::EcnFallback;
 use super::links::LinkId;
 use super::listener::QuicListener;
-use super::new_address::NewAddress;
 use super::output::Output;
-use super::pacing::Pacer;
-use super::probes::Probes;
 use super::qlog::Trace;
+use super::quinn_internals::new_address::NewAddress;
+use super::quinn_internals::pacing::Pacer;
+use super::quinn_internals::probes::Probes;
+use super::quinn_internals::{controller, hooks};
 use super::stats::Sampled;
 use super::webtransport::{self, Progress, WebTransport};
-use super::window_floor;
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use crate::limits::timeouts::{FLUSH_MS, LINGER_MS};
@@ -186,7 +186,7 @@ impl QuicLink {
         let is_for_calls = config.tuning.is_for_calls();
         if is_for_calls {
             // A handshake that loses a packet needs a larger minimum congestion window, or it can deadlock.
-            window_floor::set_handshaking(&quic, true);
+            controller::set_handshaking(&quic, true);
         }
 
         Box::new(Self {
@@ -240,7 +240,7 @@ impl QuicLink {
     pub(super) fn handle(&mut self, event: ConnectionEvent) {
         let address = self.quic.remote_address();
         let round_trip = self.quic.rtt();
-        let ((), seen) = window_floor::observe(|| match &self.trace {
+        let ((), seen) = hooks::observe(|| match &self.trace {
             Some(trace) => trace.handle_event(&mut self.quic, event),
             None => self.quic.handle_event(event),
         });
@@ -418,7 +418,7 @@ impl QuicLink {
         self.state = State::Open;
         self.permit = None;
         self.handshake_failure = None;
-        window_floor::set_handshaking(&self.quic, false);
+        controller::set_handshaking(&self.quic, false);
 
         let data = self.quic.crypto_session().handshake_data();
         let alpn = data.and_then(|data| data.downcast::<HandshakeData>().ok()?.protocol);

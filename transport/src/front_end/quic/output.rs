@@ -4,6 +4,7 @@
 //! call, the [`Gate`] says how much.
 
 use super::gate::{Class, Gate};
+use super::quinn_internals::fence::{Fence, fenced};
 use super::tuning::Tuning;
 use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
@@ -132,24 +133,6 @@ impl Sender {
     }
 }
 
-/// A reference count that keeps a group's new stream from overtaking the group's earlier messages on the control
-/// stream. Each chunk of those messages holds a clone, and quinn-proto drops a chunk when the peer has acknowledged it.
-/// The group's stream sends nothing while a clone exists.
-type Fence = Arc<()>;
-
-/// A chunk of stream data that holds clones of [`Fence`]s. quinn-proto drops the chunk when the peer has acknowledged
-/// it, so a fence's reference count shows whether such data is still unacknowledged.
-struct FencedChunk {
-    bytes: Vec<u8>,
-    _fences: Vec<Fence>,
-}
-
-impl AsRef<[u8]> for FencedChunk {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 /// A cache of the last batch (run) of live messages, converted to the framing of a QUIC stream. All subscribers of a
 /// group are sent the same batch one after another, so their streams share one converted buffer.
 #[derive(Default)]
@@ -224,10 +207,7 @@ impl Group {
             // The stream cannot be restarted while an essential message is in flight. Such a message ends its chunk, so
             // the clone is dropped as soon as that message is acknowledged.
             if is_essential {
-                Bytes::from_owner(FencedChunk {
-                    bytes: chunk,
-                    _fences: vec![self.unacked_essentials.clone()],
-                })
+                fenced(chunk, vec![self.unacked_essentials.clone()])
             } else {
                 chunk.into()
             }
@@ -628,10 +608,7 @@ impl Output {
                 if self.fences.is_empty() || bytes.is_empty() {
                     bytes.into()
                 } else {
-                    Bytes::from_owner(FencedChunk {
-                        bytes,
-                        _fences: self.fences.clone(),
-                    })
+                    fenced(bytes, self.fences.clone())
                 }
             });
         // A group without a stream uses the outbox. To keep the order, a stream that it gets later waits until the

@@ -3,7 +3,7 @@
 //! A dedicated thread fixes up the events for the qvis viewer (see `qvis`) and writes the files, so a shard never waits
 //! for the disk. Events are dropped when that thread falls behind.
 
-use super::qvis::Corrector;
+use super::quinn_internals::qvis::Corrector;
 use crossbeam::channel::{Sender, bounded};
 use drover_storage::internal::threads::Thread;
 use quinn_proto::{Connection, ConnectionEvent, QlogConfig, Side, TransportConfig};

@@ -2,6 +2,8 @@
 //! that happens, so seeded tests and the fuzzer run the same scenarios.
 
 #[cfg(test)]
+mod assumptions;
+#[cfg(test)]
 mod bottleneck;
 mod delivery;
 mod hostile;

@@ -1,7 +1,7 @@
 //! The QUIC transport settings of one listener, and the choice of its congestion controller.
 
-use super::bbr::BoundedBbr;
-use super::window_floor::Floor;
+use super::quinn_internals::bbr::BoundedBbr;
+use super::quinn_internals::controller::Floor;
 use quinn_proto::congestion::{BbrConfig, Controller, ControllerFactory, CubicConfig, NewRenoConfig};
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

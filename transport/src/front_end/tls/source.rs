@@ -414,7 +414,7 @@ fn provider() -> CryptoProvider {
     use aws_lc_rs::{cipher_suite as suite, kx_group as group};
     CryptoProvider {
         cipher_suites: vec![
-            crate::front_end::quic::padding::aes_128_gcm(),
+            crate::front_end::quic::quinn_internals::packet_keys::aes_128_gcm(),
             suite::TLS13_AES_256_GCM_SHA384,
             suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],

@@ -22,7 +22,7 @@ const RESPONSE_WAIT: Duration = Duration::from_millis(50);
 const VALIDATION_TIMEOUT: Range<Duration> = Duration::from_millis(2900)..Duration::from_secs(4);
 
 /// The latest attempt to validate a client's new address.
-pub(super) struct NewAddress {
+pub(crate) struct NewAddress {
     address: SocketAddr,
     moved_at: Instant,
     /// How long the response to a challenge is awaited.
@@ -36,7 +36,7 @@ pub(super) struct NewAddress {
 impl NewAddress {
     /// Begins to watch the validation of the address to which `quic` has just moved. If the `last` attempt was for the
     /// same address, this one repeats it.
-    pub(super) fn new(
+    pub(crate) fn new(
         quic: &Connection,
         last: Option<&Self>,
         old_round_trip: Duration,
@@ -61,7 +61,7 @@ impl NewAddress {
     }
 
     /// Notes packets that `quic` has built, and returns whether they may be sent.
-    pub(super) fn admit(&mut self, quic: &Connection, transmit: &Transmit, now: Instant) -> bool {
+    pub(crate) fn admit(&mut self, quic: &Connection, transmit: &Transmit, now: Instant) -> bool {
         if transmit.destination != self.address {
             return true;
         }
@@ -78,12 +78,12 @@ impl NewAddress {
     }
 
     /// When [`Self::advance`] is due.
-    pub(super) fn timeout(&self) -> Option<Instant> {
+    pub(crate) fn timeout(&self) -> Option<Instant> {
         self.overdue_at
     }
 
     /// Ends the attempt if its response is overdue.
-    pub(super) fn advance(&mut self, quic: &mut Connection, now: Instant) {
+    pub(crate) fn advance(&mut self, quic: &mut Connection, now: Instant) {
         let Some(overdue_at) = self.overdue_at else {
             return;
         };

@@ -1,5 +1,5 @@
-//! Lower bounds on the congestion window. They are applied by a wrapper around every congestion controller, which is
-//! also used to [`observe`] what quinn-proto (the library) asks of the controller.
+//! The wrapper around every congestion controller. It calls the [`hooks`], through which the relay observes quinn-proto and
+//! overrides the congestion window, and it puts two lower bounds on that window.
 //!
 //! A call sends many small packets, so a little random loss causes several congestion events a second. A loss-based
 //! controller then stays at its minimum of two full packets, and audio queues behind the window. On a narrow path
@@ -9,10 +9,10 @@
 //! cannot decrypt and so cannot acknowledge it, and quinn-proto holds the ServerHello back until the window has room. So
 //! after a loss, the window does not limit the rest of the handshake. The anti-amplification limit still does.
 
+use super::hooks::{self, Acknowledged};
 use quinn_proto::congestion::{Controller, ControllerFactory, ControllerMetrics};
 use quinn_proto::{Connection, RttEstimator};
 use std::any::Any;
-use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -20,78 +20,6 @@ use std::time::{Duration, Instant};
 /// The minimum congestion window during a handshake that has lost a packet. It has room for the longest certificate
 /// chain that clients accept, and for that chain's retransmissions.
 const HANDSHAKE_BYTES: u64 = 256 << 10;
-
-/// What quinn-proto has asked of, or told, the congestion controller during one [`observe`] call.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Observed {
-    /// quinn-proto has asked for the size of the congestion window. While building packets, it asks if and only if it
-    /// has data to send that the window or pacing could delay.
-    pub(super) has_asked_window: bool,
-    /// A packet was newly acknowledged.
-    pub(super) has_acknowledged: bool,
-    /// The last newly acknowledged packet that called for an acknowledgement.
-    pub(super) acknowledged: Option<Acknowledged>,
-}
-
-/// When a packet was sent, and when its acknowledgement arrived.
-#[derive(Clone, Copy)]
-pub(super) struct Acknowledged {
-    pub(super) sent: Instant,
-    pub(super) at: Instant,
-}
-
-thread_local! {
-    static HAS_ASKED_WINDOW: Cell<bool> = const { Cell::new(false) };
-    static ACKNOWLEDGED: Cell<Option<Acknowledged>> = const { Cell::new(None) };
-    static WINDOW_BYTES_MAX: Cell<u64> = const { Cell::new(u64::MAX) };
-    static IS_WINDOW_IGNORED: Cell<bool> = const { Cell::new(false) };
-    static HAS_ACKNOWLEDGED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs `call`, which calls into quinn-proto, and reports what quinn-proto asked of the congestion controller
-/// meanwhile. This is the only way to find out whether quinn-proto holds unsent data.
-pub(super) fn observe<R>(call: impl FnOnce() -> R) -> (R, Observed) {
-    HAS_ASKED_WINDOW.set(false);
-    HAS_ACKNOWLEDGED.set(false);
-    ACKNOWLEDGED.set(None);
-    let result = call();
-    let observed = Observed {
-        has_asked_window: HAS_ASKED_WINDOW.get(),
-        has_acknowledged: HAS_ACKNOWLEDGED.get(),
-        acknowledged: ACKNOWLEDGED.get(),
-    };
-    (result, observed)
-}
-
-/// Runs `call`, which calls into quinn-proto, with the congestion window capped at `bytes_max`. The cap overrides the
-/// congestion controller.
-pub(super) fn with_window_max<R>(bytes_max: u64, call: impl FnOnce() -> R) -> R {
-    /// A guard that removes the cap on the window when it is dropped, even if `call` panics.
-    struct Lift;
-    impl Drop for Lift {
-        fn drop(&mut self) {
-            WINDOW_BYTES_MAX.set(u64::MAX);
-        }
-    }
-    let _lift = Lift;
-    WINDOW_BYTES_MAX.set(bytes_max);
-    call()
-}
-
-/// Runs `call`, which calls into quinn-proto, without any congestion window or pacing. As with the library's own probes,
-/// [`Observed::has_asked_window`] stays unset.
-pub(super) fn without_window<R>(call: impl FnOnce() -> R) -> R {
-    /// A guard that brings the window back when it is dropped, even if `call` panics.
-    struct Restore;
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            IS_WINDOW_IGNORED.set(false);
-        }
-    }
-    let _restore = Restore;
-    IS_WINDOW_IGNORED.set(true);
-    call()
-}
 
 /// Makes controllers whose window is at least `bytes`.
 pub(crate) struct Floor {
@@ -129,7 +57,7 @@ struct Floored {
 }
 
 /// Tells a connection's controller whether the handshake is in progress.
-pub(super) fn set_handshaking(quic: &Connection, is_handshaking: bool) {
+pub(crate) fn set_handshaking(quic: &Connection, is_handshaking: bool) {
     if let Ok(controller) = quic
         .congestion_state()
         .clone_box()
@@ -154,14 +82,7 @@ impl Floored {
 
 impl Controller for Floored {
     fn window(&self) -> u64 {
-        if IS_WINDOW_IGNORED.get() {
-            return u64::MAX;
-        }
-        HAS_ASKED_WINDOW.set(true);
-        if super::pacing::is_holding() {
-            return 0;
-        }
-        self.floored_window().min(WINDOW_BYTES_MAX.get())
+        hooks::on_window(|| self.floored_window())
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -175,7 +96,7 @@ impl Controller for Floored {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
-        ACKNOWLEDGED.set(Some(Acknowledged { sent, at: now }));
+        hooks::on_ack(Acknowledged { sent, at: now });
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
         self.floor_bytes = match rtt.get().saturating_sub(rtt.min()) {
             delay if delay <= self.delay_max => self.bytes,
@@ -184,7 +105,7 @@ impl Controller for Floored {
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
-        HAS_ACKNOWLEDGED.set(true);
+        hooks::on_end_acks();
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 

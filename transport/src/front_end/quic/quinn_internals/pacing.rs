@@ -7,9 +7,9 @@
 //! With data waiting, the library sends an acknowledgement only in a packet with that data. Such a packet may therefore
 //! leave ahead of the rate, once the acknowledgement has waited for as long as the peer was promised.
 
-use super::tuning::Congestion;
+use super::hooks::with_window_max;
+use crate::front_end::quic::tuning::Congestion;
 use quinn_proto::{Connection, FrameStats, Transmit};
-use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// A connection may send in one burst what its rate allows in this time. Timers count in milliseconds and fire up to
@@ -18,32 +18,7 @@ const BURST: Duration = Duration::from_millis(2);
 /// The longest wait for the next packet, so that even a very low pacing rate does not silence a connection.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The `max_ack_delay` that quinn announces.
-const ACK_DELAY_MAX: Duration = Duration::from_millis(25);
-
-thread_local! {
-    static IS_HOLDING: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Whether the connection that this thread is polling must wait because it has sent faster than its pacing rate.
-/// quinn-proto is then shown a [congestion window](super::window_floor) of zero.
-pub(super) fn is_holding() -> bool {
-    IS_HOLDING.get()
-}
-
-/// Runs `call` with [`is_holding`] set, so that quinn-proto sees a congestion window of zero and holds back its data.
-fn holding<R>(call: impl FnOnce() -> R) -> R {
-    /// Clears `IS_HOLDING` even if `call` panics.
-    struct Release;
-    impl Drop for Release {
-        fn drop(&mut self) {
-            IS_HOLDING.set(false);
-        }
-    }
-
-    let _release = Release;
-    IS_HOLDING.set(true);
-    call()
-}
+pub(crate) const ACK_DELAY_MAX: Duration = Duration::from_millis(25);
 
 /// Keeps one connection to its controller's rate.
 #[derive(Default)]
@@ -118,7 +93,7 @@ impl Pacer {
             // The connection has sent more than its rate allows, so quinn-proto is shown a congestion window of zero.
             // Only acknowledgements and loss probes, which ignore the window, can leave. They are not deducted from
             // `credit_bytes`, or the acknowledgements of a fast incoming transfer could use up a low rate.
-            holding(|| poll(quic, 1))
+            with_window_max(0, || poll(quic, 1))
         };
 
         // Bound the debt, so that even a very low rate does not silence the connection.

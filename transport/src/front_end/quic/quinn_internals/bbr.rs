@@ -25,7 +25,7 @@ const BATCHING: Duration = Duration::from_millis(5);
 const PACKETS_MIN: u64 = 4;
 
 /// Makes bounded BBR controllers. The field is their initial window in bytes.
-pub(super) struct BoundedBbr(pub(super) u64);
+pub(crate) struct BoundedBbr(pub(crate) u64);
 
 impl ControllerFactory for BoundedBbr {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {

@@ -16,18 +16,18 @@ const SEPARATOR: u8 = 0x1e;
 const ROUND_TRIP_TIMES: [&str; 4] = ["min_rtt", "smoothed_rtt", "latest_rtt", "rtt_variance"];
 
 /// Rewrites the qlog records of one connection into the form that the qvis viewer expects.
-pub(super) struct Corrector {
+pub(crate) struct Corrector {
     side: Side,
     /// When the connection began, in Unix milliseconds.
     began_ms: u64,
     latest_ms: f64,
     /// The destination connection id of the client's first packet, in hexadecimal. Both ends know it, so it serves to
     /// pair the client's trace with the relay's.
-    pub(super) original_id: Option<String>,
+    pub(crate) original_id: Option<String>,
 }
 
 impl Corrector {
-    pub(super) fn new(side: Side, began_ms: u64) -> Self {
+    pub(crate) fn new(side: Side, began_ms: u64) -> Self {
         Self {
             side,
             began_ms,
@@ -40,7 +40,7 @@ impl Corrector {
     ///
     /// quinn logs no size for a received packet, so `Trace::received` inserts records that are only a number: the total
     /// size of the packets since the last such record. That size is divided equally among those packets.
-    pub(super) fn correct(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn correct(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut records = Vec::<Value>::new();
         // The positions in `records` of the received packets whose size is not known yet.
         let mut without_size = Vec::<usize>::new();

@@ -1,8 +1,11 @@
-//! Drops trailing padding from packets as they are decrypted. quinn-proto parses each padding byte as a frame, so the
-//! padding in a client's first packets and MTU probes would cost a fifth of the CPU time of its handshake. The packet
-//! keys that do this also apply [`retire_first`] to the packets that they encrypt.
+//! Packet keys that also edit a packet's frames, which quinn-proto shows to nothing else.
+//!
+//! They drop trailing padding from packets as they are decrypted. quinn-proto parses each padding byte as a frame, so the
+//! padding in a client's first packets and MTU probes would cost a fifth of the CPU time of its handshake.
+//!
+//! They add the request to retire the first [connection id](crate::front_end::quic::ids) to packets as they are encrypted.
+//! quinn-proto itself retires ids only periodically, for the life of a connection.
 
-use super::ids::retire_first;
 use quinn_proto::VarInt;
 use quinn_proto::coding::Codec as _;
 use rustls::crypto::CipherSuiteCommon;
@@ -26,7 +29,7 @@ const MAX_STREAMS_BIDI: u8 = 0x12;
 const MAX_STREAMS_UNI: u8 = 0x13;
 const DATA_BLOCKED: u8 = 0x14;
 const STREAM_DATA_BLOCKED: u8 = 0x15;
-pub(super) const NEW_CONNECTION_ID: u8 = 0x18;
+const NEW_CONNECTION_ID: u8 = 0x18;
 const PATH_CHALLENGE: u8 = 0x1a;
 const PATH_RESPONSE: u8 = 0x1b;
 const HANDSHAKE_DONE: u8 = 0x1e;
@@ -40,9 +43,7 @@ pub(crate) fn aes_128_gcm() -> SupportedCipherSuite {
         let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a TLS 1.3 suite");
         Tls13CipherSuite {
             common: CipherSuiteCommon { ..suite.common },
-            quic: suite
-                .quic
-                .map(|inner| &*Box::leak(Box::new(Unpadded(inner))) as _),
+            quic: suite.quic.map(|inner| &*Box::leak(Box::new(Editing(inner))) as _),
             ..*suite
         }
     });
@@ -66,10 +67,25 @@ fn unpadded(payload: &[u8]) -> &[u8] {
     }
 }
 
+/// Asks the client to retire the connection's first id, by raising Retire Prior To from 0 to 1 in the NEW_CONNECTION_ID
+/// frames of an outgoing packet. That is valid in every such frame, since none carries id 0 (RFC 9000, section 5.1.1).
+/// These frames precede a packet's datagrams and stream data, so the search can stop at the first unknown frame.
+fn retire_first(mut payload: &mut [u8]) {
+    while let Some(rest) = skip_frame(payload).map(<[u8]>::len) {
+        let (frame, after) = payload.split_at_mut(payload.len() - rest);
+        if let [NEW_CONNECTION_ID, fields @ ..] = frame {
+            // Retire Prior To follows the sequence number, a varint whose top two bits give its length.
+            let sequence_bytes = 1_usize << (fields[0] >> 6);
+            fields[sequence_bytes] = fields[sequence_bytes].max(1);
+        }
+        payload = after;
+    }
+}
+
 /// Returns what follows the first frame in `bytes` (RFC 9000, section 19), or `None` if that frame is incomplete or of
 /// an unknown type. The known types are those used in a handshake, and all that quinn-proto writes ahead of
 /// NEW_CONNECTION_ID.
-pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
+fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
     let mut rest = bytes;
     // Reads `count` varints and returns the last.
     let mut varints =
@@ -104,11 +120,11 @@ pub(super) fn skip_frame(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Wraps a QUIC cipher, or one of its packet keys, to cut the padding off received packets and to apply `retire_first`
 /// to sent ones.
-struct Unpadded<T>(T);
+struct Editing<T>(T);
 
-impl Algorithm for Unpadded<&'static dyn Algorithm> {
+impl Algorithm for Editing<&'static dyn Algorithm> {
     fn packet_key(&self, key: AeadKey, iv: Iv) -> Box<dyn PacketKey> {
-        Box::new(Unpadded(self.0.packet_key(key, iv)))
+        Box::new(Editing(self.0.packet_key(key, iv)))
     }
 
     fn header_protection_key(&self, key: AeadKey) -> Box<dyn HeaderProtectionKey> {
@@ -120,7 +136,7 @@ impl Algorithm for Unpadded<&'static dyn Algorithm> {
     }
 }
 
-impl PacketKey for Unpadded<Box<dyn PacketKey>> {
+impl PacketKey for Editing<Box<dyn PacketKey>> {
     fn encrypt_in_place(&self, number: u64, header: &[u8], payload: &mut [u8]) -> Result<Tag, Error> {
         retire_first(payload);
         self.0.encrypt_in_place(number, header, payload)
@@ -177,5 +193,31 @@ mod tests {
         ] {
             assert_eq!(unpadded(whole), whole);
         }
+    }
+
+    #[test]
+    fn only_the_field_of_new_ids_is_changed() {
+        let new_id = |fields: &[u8]| [&[NEW_CONNECTION_ID], fields, &[8], &[0; 24]].concat();
+        let packet = |prior_to| {
+            let (handshake_done, ack, ack_frequency) = ([0x1e], [2, 9, 0, 0, 0], [0x40, 0xaf, 0, 5, 1, 2]);
+            let (challenge, max_data, datagram) = ([0x1a; 9], [0x10, 0x40, NEW_CONNECTION_ID], [0x30]);
+            [
+                &handshake_done[..],
+                &ack,
+                &ack_frequency,
+                &challenge,
+                &max_data,
+                &new_id(&[1, prior_to]),
+                &new_id(&[0x40, 0, prior_to]),
+                &new_id(&[9, 7]),
+                &datagram,
+                &new_id(&[1, 0]),
+            ]
+            .concat()
+        };
+        let mut payload = packet(0);
+        retire_first(&mut payload);
+        assert_eq!(payload, packet(1));
+        (0..payload.len()).for_each(|cut| retire_first(&mut packet(0)[..cut]));
     }
 }

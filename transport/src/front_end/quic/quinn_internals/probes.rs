@@ -5,7 +5,7 @@
 //! acknowledgements. So while the peer is heard or a call's output waits, the link sends a *probe* at a fixed interval.
 //! That is one packet which the window does not hold back.
 
-use super::window_floor::without_window;
+use super::hooks::without_window;
 use quinn_proto::{Connection, Transmit};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ const LARGE_PROBES_MAX: u8 = 2;
 
 /// Decides when one connection sends a probe.
 #[derive(Default)]
-pub(super) struct Probes {
+pub(crate) struct Probes {
     /// The value of [`eliciting_frames`] after the last packet.
     eliciting_frames: u64,
     /// `None` if nothing that calls for an acknowledgement was sent since the last one arrived.
@@ -46,7 +46,7 @@ fn eliciting_frames(quic: &Connection) -> u64 {
 
 impl Probes {
     /// Notes a packet from the peer, and whether it has acknowledged anything new.
-    pub(super) fn receive(&mut self, has_acknowledged: bool) {
+    pub(crate) fn receive(&mut self, has_acknowledged: bool) {
         if has_acknowledged {
             self.wait = None;
         } else if let Some(wait) = &mut self.wait {
@@ -55,20 +55,20 @@ impl Probes {
     }
 
     /// When the peer is due a probe because it was heard. A call needs no timer, since each frame leads to a send.
-    pub(super) fn timeout(&self) -> Option<Instant> {
+    pub(crate) fn timeout(&self) -> Option<Instant> {
         let wait = self.wait.as_ref()?;
         wait.is_peer_heard.then_some(wait.probe_at)
     }
 
     /// Whether an acknowledgement has been overdue for [`DOWN_AFTER`].
-    pub(super) fn is_path_down(&self, now: Instant) -> bool {
+    pub(crate) fn is_path_down(&self, now: Instant) -> bool {
         self.wait
             .as_ref()
             .is_some_and(|wait| now >= wait.overdue_at + DOWN_AFTER)
     }
 
     /// Calls `poll` in place of [`Connection::poll_transmit`], and has it build a probe if one is due.
-    pub(super) fn transmit(
+    pub(crate) fn transmit(
         &mut self,
         quic: &mut Connection,
         now: Instant,
