@@ -120,7 +120,7 @@ struct Cli {
 
 const AFTER_HELP: &str = "\
 Without a command, drover runs the relay. Settings come from the environment (WEALD_RELAY_*, DROVER_*) and
-from relay.toml; see docs/reference/configuration.md.
+from relay.toml; see docs/reference/configuration.md, which the package has in /usr/share/doc/drover.
 
 Exit codes:
    0  success

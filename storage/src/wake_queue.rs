@@ -18,7 +18,7 @@
 //!
 //! How a consumer sleeps is up to [`Wake`]: [`Parked`] for a dedicated thread, an eventfd for one that polls. loom checks
 //! every interleaving of one producer and one consumer, and those with up to two or three preemptions for more threads,
-//! in about two minutes:
+//! in about three minutes:
 //! `cargo test --release -p drover-loom --features loom`
 
 #![allow(unexpected_cfgs)] // Only the package in tests/loom has the feature `loom`.
