@@ -1,8 +1,10 @@
 //! Reads columns of numbers from a text file as editors and spreadsheets save it.
 //!
 //! UTF-8 and UTF-16, any line ending, blank lines, `#` comments, titles, a header, quotes, and commas, semicolons, tabs,
-//! bars or spaces between the fields all read alike. A header may reorder the columns and add others. Anything else, and
-//! a number that could mean two things, is refused with its line number.
+//! bars or spaces between the fields all read alike. A header may reorder the columns and add others. A row that is
+//! labelled as a total is left out. Anything else, and a number that could mean two things, is refused with its line number.
+
+mod clock;
 
 use crate::error::Error;
 use std::fmt::Display;
@@ -18,6 +20,16 @@ const SHOWN_CHARS_MAX: usize = 40;
 /// Field separators in order of preference, since a comma may be a decimal comma. If none occurs, spaces
 /// separate.
 const SEPARATORS: [char; 4] = ['\t', ';', '|', ','];
+/// The labels, in lower case, of the rows in which a spreadsheet sums up the others.
+const SUMMARY_LABELS: [&str; 7] = [
+    "total",
+    "totals",
+    "subtotal",
+    "grand total",
+    "sum",
+    "average",
+    "mean",
+];
 
 /// A column to read.
 #[derive(Clone, Copy)]
@@ -38,18 +50,39 @@ impl Column {
         }
     }
 
-    /// A column of numbers that may have a fraction.
-    pub(crate) const fn decimal(name: &'static str, titles: &'static [&'static str]) -> Self {
+    /// A column of times, which are numbers that may have a fraction, or readings of a [`clock`].
+    pub(crate) const fn time(name: &'static str, titles: &'static [&'static str]) -> Self {
         Self {
             is_whole: false,
             ..Self::whole(name, titles)
         }
     }
 
+    /// The notation of this column, which its first field decides.
+    fn notation(&self, field: &str) -> Notation {
+        if !self.is_whole && clock::seconds(field, 0.0).is_some() {
+            return Notation::Clock;
+        }
+        let decimals = field
+            .split_once(['.', ','])
+            .map_or(0, |(_, fraction)| fraction.len());
+        Notation::Number { decimals }
+    }
+
+    /// Parses one field of this column as the reading of a clock that follows `previous_s`.
+    fn reading(&self, field: &str, previous_s: f64) -> Result<f64, String> {
+        clock::seconds(field, previous_s).ok_or_else(|| {
+            format!(
+                "the {} {:?} is not in hours, minutes and seconds, as the first is",
+                self.name,
+                shown(field)
+            )
+        })
+    }
+
     /// Parses one field of this column. `has_decimal_commas` means that other numbers in the file show that a comma
     /// is not a thousands separator.
     fn number(&self, field: &str, has_decimal_commas: bool) -> Result<f64, String> {
-        let shown = || field.chars().take(SHOWN_CHARS_MAX).collect::<String>();
         let name = self.name;
 
         let comma_is_ambiguous = could_be_thousands(field, ',') && (self.is_whole || !has_decimal_commas);
@@ -57,7 +90,7 @@ impl Column {
         if comma_is_ambiguous || point_is_ambiguous {
             return Err(format!(
                 "the {name} {:?} is ambiguous: write it without a thousands separator, and a fraction with a point",
-                shown()
+                shown(field)
             ));
         }
 
@@ -67,10 +100,22 @@ impl Column {
             }
             _ => {
                 let kind = if self.is_whole { "whole number" } else { "number" };
-                Err(format!("the {name} {:?} is not a {kind} of 0 or more", shown()))
+                Err(format!(
+                    "the {name} {:?} is not a {kind} of 0 or more",
+                    shown(field)
+                ))
             }
         }
     }
+}
+
+/// How the values of a column are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notation {
+    /// Numbers without a unit, of which the first has so many digits after its point.
+    Number { decimals: usize },
+    /// Readings of a [`clock`], whose values are seconds.
+    Clock,
 }
 
 /// The values of `N` numeric columns, parsed from the text file at `path`.
@@ -81,6 +126,7 @@ pub(crate) struct Table<const N: usize> {
     pub(crate) titles: [String; N],
     /// All titles of the header in lower case, including those of the columns that are not read.
     pub(crate) header: Vec<String>,
+    pub(crate) notations: [Notation; N],
     /// Each line of numbers, as its line number (from 1) and its value in each column. There is at least one such line.
     pub(crate) lines: Vec<(usize, [f64; N])>,
 }
@@ -134,6 +180,7 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
         path: path.to_owned(),
         titles: [const { String::new() }; N],
         header: Vec::new(),
+        notations: [Notation::Number { decimals: 0 }; N],
         lines: Vec::new(),
     };
 
@@ -176,8 +223,14 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
         read.any(|field| field.contains(',') && !could_be_thousands(field, ','))
     });
 
+    // The first line has nothing to sum up. If it has such a label, the word is part of the data.
+    let may_have_summaries = !is_summary(&fields(line, separator));
+
     // The header may be repeated further down, as in files that were joined.
     for (number, fields) in lines.filter(|(_, fields)| *fields != header) {
+        if may_have_summaries && is_summary(&fields) {
+            continue;
+        }
         if fields.len() > width || places.iter().any(|at| *at >= fields.len()) {
             let names = columns.map(|column| column.name).join(", ");
             let why = format!("{} field(s) instead of {width} ({names})", fields.len());
@@ -186,12 +239,36 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
 
         let mut values = [0.0; N];
         for (at, column) in columns.iter().enumerate() {
-            let value = column.number(fields[places[at]], has_decimal_commas);
+            let field = fields[places[at]];
+            let previous = table.lines.last().map(|(_, values)| values[at]);
+            if previous.is_none() {
+                table.notations[at] = column.notation(field);
+            }
+
+            let value = match table.notations[at] {
+                Notation::Number { .. } => column.number(field, has_decimal_commas),
+                Notation::Clock => column.reading(field, previous.unwrap_or(0.0)),
+            };
             values[at] = value.map_err(|why| table.refuse(number, why))?;
         }
         table.lines.push((number, values));
     }
     Ok(table)
+}
+
+/// The part of a wrong field that an error repeats.
+fn shown(field: &str) -> String {
+    field.chars().take(SHOWN_CHARS_MAX).collect()
+}
+
+/// Whether one of a line's fields labels it as a total or an average.
+fn is_summary(fields: &[&str]) -> bool {
+    fields.iter().any(|field| {
+        let word = field.trim_end_matches(':');
+        SUMMARY_LABELS
+            .iter()
+            .any(|label| word.eq_ignore_ascii_case(label))
+    })
 }
 
 /// Finds the separator of a line's fields. Quoted text is ignored, because Wireshark's column `Info` may contain commas.
@@ -253,10 +330,7 @@ fn could_be_thousands(field: &str, mark: char) -> bool {
 mod tests {
     use super::*;
 
-    const COLUMNS: [Column; 2] = [
-        Column::decimal("time", &["time"]),
-        Column::whole("size", &["size"]),
-    ];
+    const COLUMNS: [Column; 2] = [Column::time("time", &["time"]), Column::whole("size", &["size"])];
 
     fn values(bytes: &[u8]) -> Result<Vec<[f64; 2]>, String> {
         let table = parse(Path::new("f"), &decode(bytes), COLUMNS).map_err(|error| error.to_string())?;
@@ -274,6 +348,9 @@ mod tests {
             "# a call\ntime_ms\tsize\n0\t160\n20.5\t1200\n\t\n",
             "sep=;\nCall of 3 May\n\nZeit;Bytes\n0;160\n20,5;1200;\n;;\n",
             "\"Size\",\"Note\",\"Time\"\n\"160\",\"a, b\",\"0\"\n1200.0,,20.5\n",
+            "0,160\n20.5,1200\nTotal,1360\n",
+            "No.,time,size\n1,0,160\nSubtotal,0,160\n2,20.5,1200\nTOTAL:,20.5,1360\nAverage,,680\n",
+            "kind,time,size\ntotal,0,160\ntotal,20.5,1200\n",
             "time|size\n0 | 160\ntime|size\n20.5 | 1200\n",
         ] {
             assert_eq!(values(text.as_bytes()), clean, "{text:?}");
@@ -302,6 +379,10 @@ mod tests {
             ("0,160\ninf,1\n", "line 2: the time"),
             ("0;160\n20;1.000\n", "line 2: the size \"1.000\" is ambiguous"),
             ("0;160\n1,020;160\n", "line 2: the time \"1,020\" is ambiguous"),
+            ("12:00:00,160\n20,160\n", "line 2: the time \"20\""),
+            ("0,160\n12:00:00,160\n", "line 2: the time"),
+            ("12:00:00,160\n12:61:00,160\n", "line 2: the time"),
+            ("2025-02-30 12:00:00,160\n", "line 1: the time"),
             ("time,size\n", "no line has numbers"),
         ] {
             let error = values(text.as_bytes()).expect_err(text);

@@ -1,6 +1,6 @@
 //! What a participant of a call sends, and when: steady frames, voice, video or a recording.
 
-use crate::columns::{self, Column, Table};
+use crate::columns::{self, Column, Notation, Table};
 use crate::error::Error;
 use std::path::Path;
 
@@ -15,6 +15,15 @@ pub(crate) const BURST_BYTES_MAX: usize = 1 << 20;
 pub(crate) const FRAMES_PER_S_MAX: f64 = 10_000.0;
 /// The longest recording, and the longest time between two frames: a day.
 pub(crate) const SPAN_S_MAX: f64 = 86_400.0;
+/// The shortest usual time between two frames of speech, in milliseconds.
+const SPEECH_INTERVAL_MS_MIN: f64 = 10.0;
+/// The titles that Wireshark and tshark give to the seconds since the previous packet.
+const DELTA_TITLES: [&str; 4] = [
+    "delta time",
+    "delta time displayed",
+    "frame.time_delta",
+    "frame.time_delta_displayed",
+];
 /// The mean length of a talk spurt, in seconds. The lengths are exponentially distributed.
 const TALK_S: f64 = 1.0;
 /// The mean length of a pause between talk spurts, in seconds. The lengths are exponentially distributed.
@@ -88,24 +97,34 @@ impl Recording {
     fn read(path: &Path) -> Result<Self, Error> {
         // A column is recognised by any of these substrings in its title.
         let columns = [
-            Column::decimal("time", &["time", "ms", "sec"]),
+            Column::time("time", &["time", "ms", "sec"]),
             Column::whole("size", &["size", "len", "bytes"]),
         ];
         let table = columns::read(path, columns)?;
-        let unit_s = if is_from_wireshark(&table) {
-            1.0
-        } else {
-            unit_s(&table.titles[0])
-        };
+        let is_delta = DELTA_TITLES.contains(&table.titles[0].as_str());
+        let unit_s = known_unit_s(&table).unwrap_or_else(|| guess_unit_s(path, &table));
+        if let Some(line) = possible_total(&table) {
+            tell!(
+                "warning: {}: line {line} is played as a packet, but its size is the sum of all others; \
+                 delete it if it is a total",
+                path.display()
+            );
+        }
         let (_, [first, _]) = table.lines[0];
 
         let mut entries = Vec::new();
         let mut last_line = 0;
         let mut last_s = 0.0;
         for &(line, [time, size]) in &table.lines {
-            let at_s = (time - first) * unit_s;
+            let at_s = if is_delta && !entries.is_empty() {
+                last_s + time * unit_s
+            } else {
+                (time - first) * unit_s
+            };
             if at_s < last_s {
-                return Err(table.refuse(line, "the time is earlier than that of the line before"));
+                let why = "the time is earlier than that of the line before: sort the lines, or title the column \
+                           \"Delta time\" if it has the seconds since the previous packet";
+                return Err(table.refuse(line, why));
             }
             if at_s > SPAN_S_MAX {
                 return Err(table.refuse(line, "the time is more than a day after the first"));
@@ -151,22 +170,62 @@ impl Recording {
     }
 }
 
-/// Whether the table is a packet list that Wireshark has exported, whose `Time` is in seconds. In other files, that title
-/// means milliseconds, so the titles alone do not decide. The table must also have another of Wireshark's columns, or
-/// times that would give an implausible rate if they were milliseconds.
-fn is_from_wireshark(table: &Table<2>) -> bool {
+/// The unit of a table's times, in seconds, or `None` if the table leaves it open.
+///
+/// In Wireshark's packet list, `Time` beside `Length` is in seconds. In other files it means milliseconds, so those titles
+/// alone do not decide. The table must also have another of Wireshark's columns, or times that would give an implausible
+/// rate if they were milliseconds.
+fn known_unit_s(table: &Table<2>) -> Option<f64> {
+    let title = table.titles[0].as_str();
+    if table.notations[0] == Notation::Clock || DELTA_TITLES.contains(&title) || title.starts_with("_ws.col.")
+    {
+        return Some(1.0);
+    }
     if table.titles != ["time", "length"] {
-        return false;
+        return Some(unit_s(title));
     }
 
     let has_its_columns = table
         .header
         .iter()
         .any(|title| title == "no." || title == "protocol");
+    let frames_per_s_if_ms = 1e3 / mean_interval(table);
+    (has_its_columns || frames_per_s_if_ms > FRAMES_PER_S_MAX).then_some(1.0)
+}
+
+/// Chooses between seconds and milliseconds for a table that could have either, and warns of the choice.
+///
+/// Wireshark writes six or nine decimals. But `printf` writes six too, so times that are as far apart as the
+/// milliseconds of speech are taken for those.
+fn guess_unit_s(path: &Path, table: &Table<2>) -> f64 {
+    let has_its_decimals = matches!(table.notations[0], Notation::Number { decimals: 6 | 9 });
+    let (unit, unit_s) = if has_its_decimals && mean_interval(table) < SPEECH_INTERVAL_MS_MIN {
+        ("seconds", 1.0)
+    } else {
+        ("milliseconds", 1e-3)
+    };
+    tell!(
+        "warning: {}: Time could be seconds or milliseconds, and is read as {unit}; \
+         title the column time_s or time_ms",
+        path.display()
+    );
+    unit_s
+}
+
+/// The mean difference between the times of two successive lines, in the table's own unit.
+fn mean_interval(table: &Table<2>) -> f64 {
+    let intervals = table.lines.len() - 1;
     let (_, [first, _]) = table.lines[0];
-    let (_, [last, _]) = table.lines[table.lines.len() - 1];
-    let frames_per_s_if_ms = (table.lines.len() - 1) as f64 / ((last - first) * 1e-3);
-    has_its_columns || frames_per_s_if_ms > FRAMES_PER_S_MAX
+    let (_, [last, _]) = table.lines[intervals];
+    (last - first) / intervals.max(1) as f64
+}
+
+/// The number of the last line, if its size is the sum of several others. It may be a total without a known label, but
+/// also a key frame.
+fn possible_total(table: &Table<2>) -> Option<usize> {
+    let (&(line, [_, size]), others) = table.lines.split_last()?;
+    let sum: f64 = others.iter().map(|(_, [_, size])| size).sum();
+    (others.len() > 1 && size == sum).then_some(line)
 }
 
 /// Reads the unit from the title of a recording's time column, and returns that unit in seconds. A title without a unit
@@ -363,19 +422,82 @@ mod tests {
         }
     }
 
+    /// Checks the times, in seconds since the first, at which the lines of a file are played.
+    fn assert_times(text: &str, expected_s: &[f64]) {
+        let Traffic::Recorded(recording) = recorded(text).expect(text) else {
+            panic!("it is no recording");
+        };
+        let rounded = recording
+            .entries
+            .iter()
+            .map(|(at_s, _)| (at_s * 1e6).round() / 1e6);
+        assert_eq!(Vec::from_iter(rounded), expected_s, "{text}");
+    }
+
     #[test]
     fn a_sparse_capture_of_wireshark_is_in_seconds_too() {
-        let Ok(Traffic::Recorded(recording)) = recorded("No.,Time,Length\n1,0.000000,9\n2,2.000000,9\n")
-        else {
-            panic!("it is refused");
-        };
-        assert_eq!(recording.means(), (0.5, 9));
+        assert_times("No.,Time,Length\n1,0,9\n2,20,9\n", &[0.0, 20.0]);
+        assert_times("Time,Length\n0.000000,9\n2.000000,9\n", &[0.0, 2.0]);
+        assert_times("_ws.col.Time,frame.len\n0.000,9\n2.000,9\n", &[0.0, 2.0]);
+
+        assert_times("Time,Length\n0.000000,9\n20.000000,9\n", &[0.0, 0.02]);
+        assert_times("Time,Length\n0,9\n2.5,9\n", &[0.0, 0.0025]);
+    }
+
+    #[test]
+    fn each_time_format_of_wireshark_gives_the_same_times() {
+        for (title, times) in [
+            ("Time", ["11:59:59.500000", "12:00:00.000000", "12:00:00.250000"]),
+            ("Time", ["23:59:59,5", "00:00:00", "00:00:00,250"]),
+            (
+                "UTC time",
+                [
+                    "23:59:59.500000000Z",
+                    "00:00:00.000000000Z",
+                    "00:00:00.250000000Z",
+                ],
+            ),
+            (
+                "Time",
+                [
+                    "2024-02-29 23:59:59.50",
+                    "2024-03-01 00:00:00.00",
+                    "2024-03-01 00:00:00.25",
+                ],
+            ),
+            (
+                "Time",
+                [
+                    "2024/366 23:59:59.50",
+                    "2025/001 00:00:00.00",
+                    "2025/001 00:00:00.25",
+                ],
+            ),
+            (
+                "Time",
+                ["1735689599.500000", "1735689600.000000", "1735689600.250000"],
+            ),
+            (
+                "Time",
+                ["59m 59.500000s", "1h  0m  0.000000s", "1h  0m  0.250000s"],
+            ),
+            ("Delta time", ["7.000000", "0.500000", "0.250000"]),
+        ] {
+            let lines = times.map(|time| format!("\"{time}\",\"9\"\n")).concat();
+            assert_times(&format!("\"{title}\",\"Length\"\n{lines}"), &[0.0, 0.5, 0.75]);
+        }
     }
 
     #[test]
     fn a_recording_that_cannot_be_played_is_refused_with_the_line() {
         for (text, said) in [
             ("0,1\n20,1\n\n10,1\n", "line 4: the time is earlier"),
+            ("12:00:01,1\n12:00:00,1\n", "line 2: the time is earlier"),
+            (
+                "23:59:58,1\n00:00:00,1\n23:59:59,1\n",
+                "line 3: the time is earlier",
+            ),
+            ("No.,Time,Length\n1,0,9\n2,0.021,9\n3,0.019,9\n", "Delta time"),
             ("0,1\n20,9999999\n", "line 2: the size is above"),
             ("0,1\n1e30,1\n", "line 2: the time is more than a day"),
             ("5,160\n", "line 1: at least two"),

@@ -106,6 +106,24 @@ fn one_sender_reaches_many_from_several_threads_and_from_a_file() {
 }
 
 #[test]
+fn what_is_ambiguous_in_a_traffic_file_is_named() {
+    let files = Files::new();
+    std::fs::write(
+        files.path("t.csv"),
+        "Time,Length\n0,100\n50,100\n100,100\n150,300\n",
+    )
+    .unwrap();
+
+    let load = "--calls 1 --participants 2 --seconds 0.2 --runs 1";
+    let done = bench(&format!("{SMALL} {load} --traffic {}", files.shown("t.csv")), 0);
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(
+        said.contains("read as milliseconds") && said.contains("line 5"),
+        "{said}"
+    );
+}
+
+#[test]
 fn capacity_answers_in_voice_calls() {
     let report = measured(
         "capacity --spawn --calls 2 --until-p99 60000 --no-baselines \
