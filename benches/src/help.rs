@@ -256,16 +256,17 @@ mod tests {
 
     #[test]
     fn a_scenario_does_not_see_the_workload_that_it_ignores() {
-        let line = "archive --spawn --seconds 9 --connections 9 --groups 9 --size 9 --window 9 --rate 9 --envelopes 9 \
-                    --workspaces 9 --missing 9 --until-p99 9 --runs 9";
-        let seen = parse(line).expect("arguments").without_ignored();
-        let expected = Options {
-            stated: seen.stated.clone(),
-            ..parse("archive --spawn --runs 9").expect("arguments")
-        };
-        assert_eq!(format!("{seen:?}"), format!("{expected:?}"));
-
-        let kept = parse("ingest --spawn --window 9").expect("arguments");
-        assert_eq!(kept.without_ignored().window, 9);
+        let workload = "--seconds 9 --connections 9 --groups 9 --size 9 --window 9 --rate 9 --envelopes 9 \
+                        --workspaces 9 --missing 9 --until-p99 9";
+        for (scenario, taken) in [("archive", "--envelopes 9"), ("blob", "--size 9")] {
+            let with =
+                |flags: &str| parse(&format!("{scenario} --spawn --runs 9 {flags}")).expect("arguments");
+            let seen = with(workload).without_ignored();
+            let expected = Options {
+                stated: seen.stated.clone(),
+                ..with(taken)
+            };
+            assert_eq!(format!("{seen:?}"), format!("{expected:?}"));
+        }
     }
 }

@@ -224,7 +224,10 @@ pub(crate) static USAGES: &[Usage] = &[
     Usage {
         example: "compact --spawn",
         headings: OWN_RELAY,
-        flags: &[SECONDS, SIZE_256],
+        flags: &[
+            SECONDS, SIZE_256,
+            ("envelopes", "Envelopes to drop, at least enough to fill a segment file [default and most: 425000]"),
+        ],
     },
     Usage {
         example: "media --spawn --traffic voice --calls 200 --workspaces 4",
@@ -257,7 +260,7 @@ pub(crate) static USAGES: &[Usage] = &[
     Usage {
         example: "blob --spawn",
         headings: &[SPAWNED],
-        flags: &[],
+        flags: &[("size", "Bytes of the object, rounded up to whole MiB [default: 1073741824]")],
     },
     Usage {
         example: "blob-send --spawn --seconds 2 --runs 5",
@@ -272,7 +275,10 @@ pub(crate) static USAGES: &[Usage] = &[
     Usage {
         example: "archive --spawn --runs 1",
         headings: OWN_PLAIN_RELAY,
-        flags: &[],
+        flags: &[
+            ("envelopes", "Envelopes of 4 KiB in the larger archive, beside an object as large as all of them. Each \
+                           takes 24 kB of temporary space [default: 262144]"),
+        ],
     },
     Usage {
         example: "backup --spawn --envelopes 100000",

@@ -1,6 +1,5 @@
-//! Measures blob transfers on a relay that keeps its blobs in a local folder: an upload of 1 GiB compared with `dd`, a
-//! download of 1 GiB compared with nginx, and the latency of SENDs during transfers. An operation of a transfer is one
-//! MiB.
+//! Measures blob transfers on a relay that keeps its blobs in a local folder: an upload compared with `dd`, a download
+//! compared with nginx, and the latency of SENDs during transfers. An operation of a transfer is one MiB.
 
 pub(super) mod upkeep;
 
@@ -30,7 +29,8 @@ use std::time::{Duration, Instant};
 
 const MIB: usize = 1 << 20;
 const PART_MIB: u64 = 64;
-const OBJECT_MIB: u64 = 1024;
+/// The default size of the object that is uploaded and downloaded.
+const OBJECT_BYTES: usize = 1 << 30;
 const TRANSFERS: usize = 8;
 /// Time for the disk to discard the files of the previous run. That work would slow the SENDs that are measured without
 /// transfers, for comparison.
@@ -79,9 +79,24 @@ impl<'a> Device<'a> {
         })
     }
 
-    /// Uploads a multipart object, one part after another, and returns its download URL.
+    /// Uploads an object, and returns its download URL.
     fn upload(&mut self, mib: u64) -> Result<Vec<u8>, Error> {
         let hash = Hash(random());
+        if mib > PART_MIB {
+            self.upload_parts(hash, mib)?;
+        } else {
+            transfer(&self.put(hash, mib)?, mib, || true).doing("upload an object")?;
+        }
+
+        self.ask(&Request::Get {
+            workspace: b"",
+            group: self.bench.workspace.root(),
+            hash,
+        })
+    }
+
+    /// Uploads an object that is too large for one request, one part after another.
+    fn upload_parts(&mut self, hash: Hash, mib: u64) -> Result<(), Error> {
         let session = &self.put(hash, mib)?[..];
 
         let mut parts = Vec::new();
@@ -97,11 +112,7 @@ impl<'a> Device<'a> {
         }
 
         self.ask(&Request::MultipartComplete { session, parts })?;
-        self.ask(&Request::Get {
-            workspace: b"",
-            group: self.bench.workspace.root(),
-            hash,
-        })
+        Ok(())
     }
 }
 
@@ -169,13 +180,13 @@ fn timed<T>(ops: u64, work: impl FnOnce() -> Result<T, Error>) -> Result<(Measur
 }
 
 /// Downloads the object twice, and measures the second time, when the file is in the page cache.
-fn download(url: &[u8]) -> Result<MeasuredRun, Error> {
+fn download(url: &[u8], mib: u64) -> Result<MeasuredRun, Error> {
     let once = || match transfer(url, 0, || true).doing("download")? {
-        OBJECT_MIB => Ok(()),
+        received if received == mib => Ok(()),
         short => Err(Error::Unexpected(format!("a download of {short} MiB"))),
     };
     once()?;
-    let (run, ()) = timed(OBJECT_MIB, once)?;
+    let (run, ()) = timed(mib, once)?;
     Ok(run)
 }
 
@@ -187,26 +198,33 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let device_number = 0;
     let mut device = Device::connect(&bench, device_number)?;
 
-    let (up, url) = timed(OBJECT_MIB, || device.upload(OBJECT_MIB))?;
+    let mib = args.size_or(OBJECT_BYTES).div_ceil(MIB).max(1) as u64;
+    let size = if mib.is_multiple_of(1024) {
+        format!("{} GiB", mib / 1024)
+    } else {
+        format!("{mib} MiB")
+    };
+
+    let (up, url) = timed(mib, || device.upload(mib))?;
     let file = object_path(&bench, &url)?;
     let mut rows = vec![
-        row("blob-upload", "MiB of a 1 GiB upload, synced".into(), vec![up]),
+        row("blob-upload", format!("MiB of a {size} upload, synced"), vec![up]),
         row(
             "blob-download",
-            "MiB of a 1 GiB download".into(),
-            vec![download(&url)?],
+            format!("MiB of a {size} download"),
+            vec![download(&url, mib)?],
         ),
     ];
 
     rows.extend(
-        nginx(&file, &scratch)?.map(|run| row("nginx", "the same file from nginx".into(), vec![run])),
+        nginx(&file, mib, &scratch)?.map(|run| row("nginx", "the same file from nginx".into(), vec![run])),
     );
 
     let mut dd = Command::new("dd");
     dd.arg(format!("if={}", file.display()))
         .args(["of=copy", "bs=1M", "conv=fsync"])
         .current_dir(&scratch);
-    let (run, done) = timed(OBJECT_MIB, || dd.output().doing("run dd"))?;
+    let (run, done) = timed(mib, || dd.output().doing("run dd"))?;
     if !done.status.success() {
         return Err(Error::Spawn(String::from_utf8_lossy(&done.stderr).into()));
     }
@@ -239,7 +257,7 @@ pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Measures a download of `file` from nginx. Returns `None` if nginx is not installed.
-fn nginx(file: &Path, scratch: &Path) -> Result<Option<MeasuredRun>, Error> {
+fn nginx(file: &Path, mib: u64, scratch: &Path) -> Result<Option<MeasuredRun>, Error> {
     let address = free_address()?;
     // nginx creates these folders when it starts. Their default places may be writable only by root.
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
@@ -266,7 +284,7 @@ fn nginx(file: &Path, scratch: &Path) -> Result<Option<MeasuredRun>, Error> {
     let listening = crate::spawn::wait_for_listener(&address, Instant::now() + super::DRAIN_TIMEOUT);
     let run = listening
         .map_err(|what| Error::Spawn(what.into()))
-        .and_then(|()| download(format!("http://{address}/object").as_bytes()));
+        .and_then(|()| download(format!("http://{address}/object").as_bytes(), mib));
 
     let _ = child.kill().and_then(|()| child.wait());
     children::forget(child.id());

@@ -75,9 +75,12 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// The number of envelopes in each batch that the scenario `compact` writes. The batches of two groups alternate, so a
+/// The default number of envelopes in each batch of the scenario `compact`. The batches of two groups alternate, so a
 /// DROP of one group leaves several segment files in which half of the records are deleted.
 const COMPACT_BATCH_ENVELOPES: usize = 25_000;
+/// The least ciphertext to which `--envelopes` shrinks a batch. Only full segment files are compacted, so the batches
+/// must fill one of 64 MiB.
+const COMPACT_BATCH_BYTES_MIN: usize = 3 << 20;
 /// How many alternating batches of envelopes the scenario `compact` writes to the dropped and to the kept group each.
 const COMPACT_BATCHES: usize = 16;
 /// How long to wait for a compaction to start and finish.
@@ -101,7 +104,7 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
             &mut bench,
             &second_authorizer,
             size_bytes,
-            COMPACT_BATCH_ENVELOPES,
+            batch_envelopes(args, size_bytes),
             Some(kept),
         )?;
         let (before, window) = log.compact_beside_sends(args, &bench)?;
@@ -123,6 +126,22 @@ pub(super) fn compact(args: &Options) -> Result<Row, Error> {
         steady::RATE
     );
     Ok(row("compact", what, vec![run]))
+}
+
+/// The number of envelopes in each batch of the scenario `compact`.
+fn batch_envelopes(args: &Options, size_bytes: usize) -> usize {
+    let Some(dropped) = args.envelopes else {
+        return COMPACT_BATCH_ENVELOPES;
+    };
+
+    // The default number fills a segment with the envelopes' headers alone.
+    let fewest = COMPACT_BATCH_BYTES_MIN
+        .div_ceil(size_bytes.max(1))
+        .min(COMPACT_BATCH_ENVELOPES);
+    // The dropped group has one batch more than the kept one.
+    dropped
+        .div_ceil(COMPACT_BATCHES + 1)
+        .clamp(fewest, COMPACT_BATCH_ENVELOPES)
 }
 
 /// Sets up a workspace with two authorizers, which can authorize a DROP, and returns the second one's key.

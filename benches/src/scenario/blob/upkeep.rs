@@ -22,6 +22,9 @@ const OBJECTS: usize = 100_000;
 const PUTS_PER_DEVICE: usize = 50;
 const PROBE_PAUSE: Duration = Duration::from_micros(200);
 const ENVELOPE_BYTES: usize = 4096;
+const ENVELOPES_PER_MIB: usize = super::MIB / ENVELOPE_BYTES;
+/// The default number of envelopes in the larger archive, which hold 1 GiB.
+const ARCHIVE_ENVELOPES: usize = 1024 * ENVELOPES_PER_MIB;
 
 /// Times a pass of the garbage collector that loads a workspace after a restart and deletes its `--envelopes` blobs,
 /// which were uploaded but never claimed.
@@ -89,20 +92,27 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
 
 /// Exports a running relay and imports the archive, with 200 MiB and with 2 GiB of data. In both cases, half of the
 /// data is envelopes and the other half is one object. An operation is one MiB of that data.
+///
+/// `--envelopes` scales both archives, whose halves are rounded up to whole MiB. The rows keep their names.
 pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
+    let envelopes = args.envelopes.unwrap_or(ARCHIVE_ENVELOPES).max(1);
+    let large_half_mib = envelopes.div_ceil(ENVELOPES_PER_MIB);
+    let small_half_mib = (large_half_mib * 200).div_ceil(2048);
+
     let mut rows = Vec::new();
-    for (mib, names) in [
-        (200, ["export-200m", "import-200m"]),
-        (2048, ["export-2g", "import-2g"]),
+    for (half_mib, names) in [
+        (small_half_mib, ["export-200m", "import-200m"]),
+        (large_half_mib, ["export-2g", "import-2g"]),
     ] {
         let bench = Bench::enter(args, LOADERS)?;
         Ingest::fill(
             &bench,
             bench.workspace.root(),
             ENVELOPE_BYTES,
-            (mib as usize / 2) * (super::MIB / ENVELOPE_BYTES),
+            half_mib * ENVELOPES_PER_MIB,
         )?;
-        Device::connect(&bench, 0)?.upload(mib / 2)?;
+        Device::connect(&bench, 0)?.upload(half_mib as u64)?;
+        let mib = 2 * half_mib as u64;
 
         let relay = bench.spawned()?;
         let export = relay.command(&["export", "archive.tar"]);
