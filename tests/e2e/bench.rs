@@ -1,6 +1,8 @@
 //! `drover bench media` as a user runs it: against relays it starts, against one that runs already, over ws and wss, in
 //! one process and in two, with the files it writes.
 
+mod scenarios;
+
 use drover_test_support::relay::Process;
 use drover_test_support::relay::{Relay, program};
 use drover_test_support::runs::usual_or_long;
@@ -288,20 +290,6 @@ pub(crate) fn measured(line: &str) -> Value {
         0,
     );
     read(&files.path("a.json"))
-}
-
-#[test]
-fn history_reports_the_first_send_and_its_neighbours() {
-    let report = measured("history --spawn --envelopes 500");
-    let send = rows(&report, "history-send")[0];
-    assert!(figure(send, "p50_ms") > 0.0 && figure(send, "others_max_ms") > 0.0);
-    assert_eq!(figure(rows(&report, "history-recon")[0], "ops"), 1.0);
-}
-
-#[test]
-fn blob_collect_deletes_its_objects_after_a_restart() {
-    let report = measured("blob-collect --spawn --envelopes 50");
-    assert_eq!(figure(rows(&report, "blob-collect")[0], "ops"), 50.0);
 }
 
 #[test]
