@@ -77,7 +77,7 @@ settings! {
         "Serves QUIC and WebTransport. `auto`: if TLS is on, the profile is not hosted and the UDP port is free.";
     QuicListen "DROVER_QUIC_LISTEN": Kind::HostPort, None, Plain, "The UDP address. Unset: that of the TCP listener.";
     QuicRecovery "DROVER_QUIC_RECOVERY": Kind::Word(&["calls", "rfc9002"]), Some("calls"), Plain,
-        "The loss recovery. `rfc9002` is for experiments, and turns off [the departures from the RFC and from quinn](quic.md#loss-and-congestion). The minimum window and the ACK frequency then default to 0, and the two thresholds to 3 and 1125.";
+        "The loss recovery. `rfc9002` is for experiments, and turns off all but one of [the departures from the RFC and from quinn](quic.md#loss-and-congestion). The minimum window and the ACK frequency then default to 0, and the two thresholds to 3 and 1125.";
     QuicCongestion "DROVER_QUIC_CONGESTION": CONTROLLER, Some("cubic"), Plain,
         "The congestion controller. A program that embeds Drover can [add its own](../lab/quic-experiments.md#your-own-congestion-controller).";
     QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
