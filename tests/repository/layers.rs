@@ -70,6 +70,11 @@ const SEGMENTS_LAYERS: [&str; 8] = [
     "requests", "closed", "upkeep", "backup", "write", "state", "read", "layout",
 ];
 
+/// The modules of `storage/src/embedded`, from the top.
+const EMBEDDED_LAYERS: [&str; 10] = [
+    "internal", "rebuild", "store", "backup", "closed", "parts", "eraser", "control", "checks", "layout",
+];
+
 /// The folders whose modules still import each other in a circle, and why. Remove an entry with its circle.
 const CIRCLES: &[(&str, &str)] = &[
     (
@@ -99,10 +104,6 @@ const CIRCLES: &[(&str, &str)] = &[
     (
         "src/base/config",
         "the table lists every section, and each section declares its settings and rules with the table's types",
-    ),
-    (
-        "storage/src/embedded",
-        "the control store starts the committer, which reopens it after a failed write or a rewrite",
     ),
     (
         "transport/src/front_end",
@@ -308,6 +309,24 @@ fn the_layers_of_the_segment_log_import_only_downwards() {
         for other in &graph[*name] {
             let is_below = SEGMENTS_LAYERS[at + 1..].contains(&other.as_str());
             assert!(is_below || *name == "requests", "{name} imports {other}");
+        }
+    }
+}
+
+#[test]
+fn the_layers_of_the_embedded_store_import_only_downwards() {
+    let graph = imports(&files(&Path::new(ROOT).join("storage/src")), &["embedded"]);
+    assert!(
+        graph.keys().eq(BTreeSet::from(EMBEDDED_LAYERS)),
+        "{:?}",
+        graph.keys()
+    );
+
+    // A name that `embedded.rs` re-exports is in no layer, so an import cannot go upwards through it either.
+    for (at, name) in EMBEDDED_LAYERS.iter().enumerate() {
+        for other in &graph[*name] {
+            let is_below = EMBEDDED_LAYERS[at + 1..].contains(&other.as_str());
+            assert!(is_below, "{name} imports {other}");
         }
     }
 }

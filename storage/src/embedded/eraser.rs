@@ -1,12 +1,13 @@
 //! Removes deleted data from the disk, where a deletion alone leaves it in the files. A pass rewrites the log's affected
-//! segments and then the control store's database ([`super::rewrite`]), unless that has had no commit since the last
-//! pass. A thread runs a pass at every interval. After a start, or a failure other than damage, the next pass comes
-//! within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records whenever the disk is short of it.
+//! segments and then the control store's database ([`super::control::rewrite`]), unless that has had no commit since
+//! the last pass. A thread runs a pass at every interval. After a start, or a failure other than damage, the next pass
+//! comes within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records whenever the disk is
+//! short of it.
 //!
 //! The log is erased beside backups if the disk has ample room. The control store's rewrite, and with it the end of the
 //! pass, waits until no backup runs.
 
-use super::fjall_control::FjallControl;
+use super::control::fjall_control::FjallControl;
 use crate::internal::pace::PAUSE_FACTOR;
 use crate::internal::threads::Thread;
 use crate::segments::LogEraser;

@@ -1,9 +1,13 @@
 //! What Drover's other crates need of the embedded store, beyond its promised methods.
 
-use super::{Embedded, format};
+use super::layout::format;
+pub use super::layout::format::version_in;
+use super::parts::default_options;
+use super::store::Embedded;
 use crate::StoreError;
 use crate::internal::formats::Formats;
 use crate::internal::pools::Pools;
+use crate::report::OpenError;
 use crate::segments::Options;
 use std::path::Path;
 
@@ -26,19 +30,12 @@ impl EmbeddedExt for Embedded {
 ///
 /// # Errors
 /// As [`Embedded::open`].
-pub fn open(folder: &Path, shards: usize) -> Result<Embedded, super::OpenError> {
+pub fn open(folder: &Path, shards: usize) -> Result<Embedded, OpenError> {
     let options = Options {
         pools: Pools::for_shards(shards),
-        ..Options::new(super::SEGMENT_BYTES, Embedded::RESERVE_BYTES)
+        ..default_options()
     };
     Embedded::open_or_create(folder, options)
-}
-
-/// The format version of the store in `folder`, which may be in use. `None` if there is no store, or if its
-/// `FORMAT` file is unreadable or names a version that is too new for this release.
-pub fn version_in(folder: &Path) -> Option<u32> {
-    let format = format::read(&folder.join(format::FORMAT));
-    format.ok().map(|format| format.version)
 }
 
 /// Whether a process has the store in `folder` open. Nothing in the folder is changed.
