@@ -2,7 +2,7 @@
 //! organise the source tree are removed from it.
 
 /// Prefixes of module paths, and what a log line shows instead. The first match applies.
-const RENAMED: [(&str, &str); 28] = [
+const RENAMED: [(&str, &str); 32] = [
     ("drover::base::http::", "drover::private::"),
     ("drover::base::push_client", "drover::gateway"),
     ("drover::base::", "drover::"),
@@ -32,6 +32,13 @@ const RENAMED: [(&str, &str); 28] = [
         "drover_backends::scylla::",
     ),
     ("drover_backends::scylla::store", "drover_backends::scylla"),
+    ("drover_storage::embedded::layout::", "drover_storage::embedded::"),
+    ("drover_storage::embedded::checks::", "drover_storage::embedded::"),
+    (
+        "drover_storage::embedded::control::",
+        "drover_storage::embedded::",
+    ),
+    ("drover_storage::embedded::closed::", "drover_storage::embedded::"),
     (
         "drover_storage::segments::layout::parse",
         "drover_storage::segments::recover",
