@@ -72,7 +72,7 @@ fn every_size_takes_a_unit() {
 #[test]
 fn every_switch_takes_true_and_false() {
     for (word, synonyms) in [("on", ["ON", "True", "1"]), ("off", ["OFF", "False", "0"])] {
-        for key in keys().filter(|key| key.kind.parse(word) == Ok(Value::Word(word))) {
+        for key in keys().filter(|key| key.kind.parse("on") == Ok(Value::Word("on"))) {
             for synonym in synonyms {
                 assert_eq!(key.kind.parse(synonym), Ok(Value::Word(word)), "{}", key.name);
             }
@@ -86,8 +86,11 @@ fn every_switch_takes_true_and_false() {
         Ok(Value::Text("off".into()))
     );
 
-    // TLS can be on in several ways, so `true` does not say enough.
-    assert!(from_toml("[relay]\ntls = true").is_err());
+    for no_switch in [Key::Tls, Key::AccessSet] {
+        for text in ["true", "false", "0"] {
+            assert!(no_switch.kind.parse(text).is_err(), "{} = {text}", no_switch.name);
+        }
+    }
 }
 
 #[test]

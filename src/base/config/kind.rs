@@ -245,6 +245,12 @@ fn usual_spelling(word: &str) -> String {
 /// The one of `words` that `text` means.
 fn find_word(words: &[&'static str], text: &str) -> Option<Value> {
     let usual = usual_spelling(text);
+
+    // `false` counts only where `true` does. TLS and the access set are no switches, and a stray 0 must not turn them off.
+    let is_false = usual == "off" && !text.eq_ignore_ascii_case("off");
+    if is_false && !words.contains(&"on") {
+        return None;
+    }
     words.iter().copied().find(|word| *word == usual).map(Value::Word)
 }
 

@@ -34,7 +34,7 @@ It checks what `drover serve` would start: for a hub or TrueSeal that runs alone
 Run it as the relay's user, or under systemd as `sudo drover-admin --check-config`. What may differ for the service, such as a port's permission, is only a warning.
 An unknown name or a bad value exits with 78 and a line that names the setting. Settings of a feature that is off get a warning.
 
-- Words may be in any letter case. `true` and `1` mean `on`, `false` and `0` mean `off`, and `warning` means `warn`.
+- Words may be in any letter case. A switch with `on` and `off` also takes `true`, `false`, `1` and `0`. `warning` means `warn`.
 - An address without a host, such as `:8443`, means `0.0.0.0`. For TrueSeal it includes IPv6.
 - Numbers are plain decimals. Durations have units: `500ms`, `1h30m`, `7d`. A setting that ends in `_SECS` takes a number or a duration.
 - A size also takes a unit, in any case: `500MB` and `50G` count in thousands, `64Mi` and `1.5GiB` in 1024s. Without one it counts
