@@ -244,8 +244,11 @@ pub(crate) fn upgrade(
         return Verdict::Malformed(answer("426 Upgrade Required", headers, TEXT, ""), cause);
     }
 
-    let has =
-        |name, token: &[u8]| elements(request.headers, name).any(|item| item.eq_ignore_ascii_case(token));
+    // Servers built on tungstenite also take `keep-alive Upgrade`, without the comma.
+    let has = |name, token: &[u8]| {
+        let mut words = elements(request.headers, name).flat_map(|item| item.split(|byte| *byte == b' '));
+        words.any(|word| word.eq_ignore_ascii_case(token))
+    };
     let asks_for_upgrade = has("connection", b"upgrade") && has("upgrade", b"websocket");
     let is_upgrade = asks_for_upgrade && version.is_some();
     let key = elements(request.headers, "sec-websocket-key").next();

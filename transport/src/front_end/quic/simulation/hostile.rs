@@ -82,7 +82,9 @@ pub fn hostile(script: &[u8]) {
     }
     assert!(control.starts_with(&read), "read what was not written");
 
-    if !is_web && streams[1..].iter().any(|(_, written)| !written.is_empty()) {
+    // A client that stops a stream which the relay has not opened breaks QUIC's own rules. That ends the connection, so
+    // the relay sees no later stream.
+    if !is_web && !pair.client.is_closed() && streams[1..].iter().any(|(_, written)| !written.is_empty()) {
         assert!(
             pair.inputs.contains(&Input::Violation),
             "a forbidden stream went unnoticed"
