@@ -249,7 +249,7 @@ impl Port {
     }
 
     /// Reserves a handle under which this shard's endpoint can serve a connection that another shard accepted. See
-    /// [`super::ids::stand_in`].
+    /// [`super::quinn_internals::stand_in`].
     pub(super) fn stand_in(&mut self) -> Option<ConnectionHandle> {
         self.endpoints.stand_in(self.server.crypto.clone())
     }
