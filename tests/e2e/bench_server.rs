@@ -141,7 +141,7 @@ fn a_run_with_one_workspace_says_that_it_has_measured_one_core() {
         report(&relay, &format!("{load} --workspaces 1")),
     ] {
         let note = report["conditions"]["One core"].as_str().unwrap();
-        assert!(note.contains("has measured one core"), "{note}");
+        assert!(note.contains("has measured one shard"), "{note}");
         assert!(figure(&report["rows"][0], "memory_mib") > 0.0);
     }
 }

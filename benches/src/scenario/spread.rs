@@ -54,7 +54,7 @@ pub(super) fn most_in_one(connections: usize, groups: usize, workspaces: usize) 
 /// Notes in the report that a measurement has a single workspace.
 pub(super) fn note_one_core(args: &Options) {
     let mut note =
-        "A run with one workspace has measured one core, because a workspace lives on one shard.".to_owned();
+        "A run with one workspace has measured one shard, because a workspace uses only one.".to_owned();
     note += &if args.creates_workspaces() {
         " For more, pass --workspaces.".to_owned()
     } else {
