@@ -245,6 +245,8 @@ fn an_interrupted_copy_is_refused() {
     fs::write(copy.join("CREATING"), "copy\n").expect("writable");
     let (_, reason) = unusable(&copy);
     assert!(reason.contains("interrupted"), "{reason}");
+    let refusal = Embedded::verify(&copy).expect_err("refuses");
+    assert!(refusal.to_string().contains(&reason), "{refusal}");
     assert!(copy.join("log/SYNCED").exists());
     snapshot.copy(&copy).expect("copies again");
     Embedded::open(&copy).expect("opens");
@@ -262,6 +264,8 @@ fn an_import_that_ends_during_its_swap_is_named_and_can_be_repeated() {
     assert!(Embedded::replace(folder.path(), |_| Ok(0)).is_err());
     let (_, reason) = unusable(folder.path());
     assert!(reason.contains("import --replace"), "{reason}");
+    let refusal = Embedded::verify(folder.path()).expect_err("refuses");
+    assert!(refusal.to_string().contains(&reason), "{refusal}");
 
     fs::remove_file(&log).expect("removable");
     Embedded::replace(folder.path(), |_| Ok(0)).expect("replaces");

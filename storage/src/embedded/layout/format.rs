@@ -114,6 +114,12 @@ pub(crate) fn sync_folder(folder: &Path) -> Result<(), OpenError> {
 pub(crate) fn enter_existing(folder: &Path) -> Result<Folder, OpenError> {
     let path = folder.join(FORMAT);
     if !exists(&path)? {
+        // A copy that is still being made holds the lock.
+        let is_copy = fs::read(folder.join(CREATING)).is_ok_and(|it| it == COPY.as_bytes());
+        if is_copy && !is_locked(folder) {
+            return Err(interrupted_copy(folder));
+        }
+
         // A folder with other files gets a more specific error.
         if exists(folder)? {
             refuse_unexpected_entries(folder)?;
@@ -275,14 +281,7 @@ fn enter_for(folder: &Path, purpose: &str) -> Result<Folder, OpenError> {
 fn begin_creation(folder: &Path, purpose: &str) -> Result<(), OpenError> {
     let creating = folder.join(CREATING);
     match fs::read(&creating) {
-        Ok(begun) if begun == COPY.as_bytes() && purpose != COPY => {
-            let remedy = if exists(&folder.join(STAGED))? {
-                "an import was interrupted while it replaced this store: run drover import --replace again"
-            } else {
-                "this copy was interrupted before it was complete: make it again, or remove it"
-            };
-            return Err(unusable(folder, remedy));
-        }
+        Ok(begun) if begun == COPY.as_bytes() && purpose != COPY => return Err(interrupted_copy(folder)),
         Ok(_) => {
             // Creation never finished, so nothing here was ever acknowledged.
             tracing::warn!("the creation of this store was interrupted; starting over");
@@ -298,6 +297,16 @@ fn begin_creation(folder: &Path, purpose: &str) -> Result<(), OpenError> {
         .and_then(|mut file| file.write_all(purpose.as_bytes()).and_then(|()| file.sync_all()))
         .map_err(|e| io(&creating, e))?;
     sync_folder(folder)
+}
+
+/// The error for a folder that is marked as an unfinished [`COPY`], with the remedy.
+fn interrupted_copy(folder: &Path) -> OpenError {
+    let remedy = if folder.join(STAGED).exists() {
+        "an import was interrupted while it replaced this store: run drover import --replace again"
+    } else {
+        "this copy was interrupted before it was complete: make it again, or remove it"
+    };
+    unusable(folder, remedy)
 }
 
 /// Marks a new store as complete. Call it after its contents are synced.
