@@ -25,6 +25,9 @@ pub enum Event {
     },
     /// An envelope that the client's store did not have before. It has been stored by the time of this event. The
     /// sequence numbers of successive envelopes may have gaps and may be out of order.
+    ///
+    /// What a client sends is stored without this event. What the device sent through an earlier client is delivered
+    /// if the store lacks it, as after a crash before the acknowledgement.
     Envelope(SealedEnvelope),
     /// A LIVE frame. It is not stored and may be lost.
     Live {

@@ -5,8 +5,8 @@
 //! arrives, the replay is over, and the client can see whether it reached the highest cursor that SUB_ACK named.
 //!
 //! If the store already held envelopes of the group, a reconciliation always follows. The highest cursor held does not
-//! prove that all earlier envelopes are held, because cursors have gaps, a client's own writes are never pushed back to
-//! it, and deployed relays may reorder envelopes. The reconciliation costs one round when nothing is missing.
+//! prove that all earlier envelopes are held, because cursors have gaps, a client's own writes are not pushed to it
+//! live, and deployed relays may reorder envelopes. The reconciliation costs one round when nothing is missing.
 //!
 //! If a reconciliation makes no more progress, the client falls back to *paging*: it reads the log with one SUB
 //! after another. The *reader* is the application's end of a subscription, and the *floor* is the lowest cursor that it
@@ -373,7 +373,15 @@ impl Group {
     }
 
     /// Stores and delivers an envelope that the relay has pushed, unless it is held already or has to be skipped.
-    pub(super) fn push(&mut self, envelope: SealedEnvelope, store: &dyn Store) -> Result<(), Error> {
+    ///
+    /// `is_own` says that this client is still sending the envelope. A replay brings such an envelope back when its
+    /// SEND_ACK was lost. It is only stored, as it would have been on that SEND_ACK.
+    pub(super) fn push(
+        &mut self,
+        envelope: SealedEnvelope,
+        is_own: bool,
+        store: &dyn Store,
+    ) -> Result<(), Error> {
         let seq = envelope.seq();
         let hash = envelope.hash();
         // `top` measures how far the replay has come towards the log's `head`, so it counts skipped envelopes too.
@@ -404,7 +412,9 @@ impl Group {
                 if let Recon::Round(reconciler) = &mut self.recon {
                     reconciler.received += 1;
                 }
-                self.emit(Event::Envelope(envelope));
+                if !is_own {
+                    self.emit(Event::Envelope(envelope));
+                }
             }
         }
 
@@ -413,8 +423,8 @@ impl Group {
         Ok(())
     }
 
-    /// Records the sequence number from the SEND_ACK of this client's own envelope. The relay never pushes an envelope
-    /// back to its sender, so `push` would not see it.
+    /// Records the sequence number from the SEND_ACK of this client's own envelope. The relay does not push a new
+    /// envelope to its sender, so `push` would not see it.
     pub(super) fn acknowledged(&mut self, seq: u64) {
         self.cursor = self.cursor.max(seq);
     }

@@ -64,6 +64,11 @@ impl Write {
         }
     }
 
+    /// Whether this write sends the envelope with this hash.
+    pub(super) fn is_envelope(&self, hash: Hash) -> bool {
+        matches!(&self.content, Content::Envelope(envelope) if envelope.hash() == hash)
+    }
+
     /// The envelope's content address, if a reconciliation sent this write because the relay lacked the envelope.
     pub(super) fn offered(&self) -> Option<Hash> {
         match (&self.done, &self.content) {
@@ -158,6 +163,13 @@ impl Outbox {
     /// this is true.
     pub(super) fn has_window(&self) -> bool {
         self.writes.len() < WINDOW_WRITES_MAX
+    }
+
+    /// Whether the envelope with this hash may have reached the relay, and is not acknowledged yet. Writes are sent
+    /// oldest first, so none beyond the first window has ever been sent.
+    pub(super) fn awaits_ack(&self, hash: Hash) -> bool {
+        let mut window = self.writes.iter().take(WINDOW_WRITES_MAX);
+        window.any(|write| write.is_envelope(hash))
     }
 
     fn position(&self, id: u64) -> Option<usize> {

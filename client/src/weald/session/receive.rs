@@ -31,7 +31,8 @@ impl Session {
                 if let Ok(envelope) = SealedEnvelope::from_push(&incoming.share(envelope))
                     && let Some(group) = self.groups.get_mut(&envelope.group())
                 {
-                    group.push(envelope, &*self.store)?;
+                    let is_own = self.outbox.awaits_ack(envelope.hash());
+                    group.push(envelope, is_own, &*self.store)?;
                 }
             }
             Frame::SendAck { hash, seq } => self.on_send_ack(hash, seq, now)?,
@@ -185,9 +186,7 @@ impl Session {
     }
 
     fn on_send_ack(&mut self, hash: Hash, seq: u64, now: Instant) -> Result<(), Leave> {
-        let is_answered =
-            |write: &Write| matches!(&write.content, Content::Envelope(sent) if sent.hash() == hash);
-        let due = self.settle_write(is_answered, now)?;
+        let due = self.settle_write(|write| write.is_envelope(hash), now)?;
         let Some(Due::Write(id)) = due else {
             return Err(Error::Protocol("SEND_ACK without a SEND").into());
         };
@@ -198,7 +197,7 @@ impl Session {
         // Any accepted write resets the outbox's backoff.
         self.outbox.accepted();
 
-        // The relay never pushes an envelope to its writer, so it is stored now.
+        // The relay does not push a new envelope to its writer, so it is stored now.
         if let Content::Envelope(envelope) = &write.content {
             self.store
                 .put(envelope.clone().with_seq(seq))

@@ -188,6 +188,30 @@ fn what_was_not_acknowledged_is_sent_again_verbatim() {
 }
 
 #[test]
+fn own_envelopes_whose_acknowledgements_were_lost_are_not_delivered() {
+    let mut relay = Model::default();
+    let mut rig = Rig::new(&mut relay, 1);
+    let mut subscription = rig.subscribe();
+    settle(&mut relay, &mut [&mut rig]);
+
+    // The relay stores a whole window of writes, but no answer comes back.
+    let mut answers: Vec<_> = (0..100).map(|n| rig.send(G, &ct(n))).collect();
+    while let Some(message) = rig.session.poll_transmit(rig.now) {
+        relay.frame(1, &message);
+    }
+    rig.disconnect(&mut relay);
+    let (_, foreign) = relay.store(G, b"from another device");
+
+    rig.connect(&mut relay);
+    settle(&mut relay, &mut [&mut rig]);
+    assert_eq!(hashes(&events(&mut subscription)), [foreign]);
+    assert_eq!(rig.store.len(G), 101);
+    for answer in &mut answers {
+        assert!(matches!(answer.try_recv(), Ok(Ok(_))));
+    }
+}
+
+#[test]
 fn a_quota_or_retry_refusal_costs_time_and_no_envelope() {
     let mut relay = Model::default();
     let mut rig = Rig::new(&mut relay, 1);

@@ -3,8 +3,8 @@
 use super::*;
 use drover_test_features::runs::run_length;
 
-/// Despite lost connections, skipped pushes, refusals and slow readers, every client ends up with every envelope, each
-/// delivered once, and with all handshakes in order.
+/// Despite lost connections, skipped pushes, refusals and slow readers, every client ends up with every envelope, and
+/// with all handshakes in order. Its reader gets each envelope of the others once, and none of its own.
 #[test]
 fn whatever_happens_everyone_ends_up_with_everything() {
     for seed in 0..run_length(150) as u64 {
@@ -23,7 +23,7 @@ fn whatever_happens_everyone_ends_up_with_everything() {
             let at = random.below(3);
             let rig = &mut rigs[at];
             match random.below(12) {
-                0..=3 => answers.push(rig.send(G, &ct(step))),
+                0..=3 => answers.push((rig.peer, rig.send(G, &ct(step)))),
                 4 => {
                     let (done, _) = oneshot::channel();
                     rig.session
@@ -74,11 +74,12 @@ fn whatever_happens_everyone_ends_up_with_everything() {
                 rig.now += Duration::from_secs(3);
             }
         }
-        for answer in &mut answers {
-            assert!(
-                answer.try_recv().is_ok_and(|answer| answer.is_ok()),
-                "seed {seed}: a write was lost"
-            );
+        let mut writers = HashMap::new();
+        for (peer, answer) in &mut answers {
+            let Ok(Ok(ack)) = answer.try_recv() else {
+                panic!("seed {seed}: a write was lost");
+            };
+            writers.insert(ack.hash, *peer);
         }
         let log = &relay.logs[&G];
         for (rig, seen) in rigs.iter().zip(&seen) {
@@ -88,12 +89,14 @@ fn whatever_happens_everyone_ends_up_with_everything() {
                 "seed {seed} peer {}",
                 rig.peer
             );
-            let hashes = hashes(seen);
-            assert_eq!(
-                hashes.len(),
-                hashes.iter().collect::<BTreeSet<_>>().len(),
-                "seed {seed}: one twice"
-            );
+
+            let mut expected: Vec<_> = log.envelopes.iter().map(|(_, hash, _)| *hash).collect();
+            expected.retain(|hash| writers.get(hash) != Some(&rig.peer));
+            expected.sort();
+            let mut delivered = hashes(seen);
+            delivered.sort();
+            assert_eq!(delivered, expected, "seed {seed} peer {}", rig.peer);
+
             assert_eq!(
                 commits(seen),
                 (0..commits_sent).collect::<Vec<_>>(),
