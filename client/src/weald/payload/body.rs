@@ -143,7 +143,7 @@ impl AuthorHead {
 pub struct ChainReset {
     /// The counter of the author's last payload whose envelope hash it still knows.
     pub last_ctr: u64,
-    /// The content address of the envelope with the counter `last_ctr`.
+    /// The content address of the envelope with the counter `last_ctr`. It is all zeros if the author knows none.
     pub last_hash: Hash,
     /// The counter at which the author resumes.
     pub resumes_at: u64,

@@ -222,13 +222,14 @@ impl AuthorChain {
     /// or an attack.
     ///
     /// # Errors
-    /// [`Evidence::Reset`] if the reset's last link differs from the one seen with that counter, or if `resumes_at` is
-    /// not above `last_ctr`.
+    /// [`Evidence::Reset`] if the reset names a last link that differs from the one seen with that counter, or if
+    /// `resumes_at` is not above `last_ctr`.
     pub fn declare(&mut self, reset: &ChainReset) -> Result<(), Evidence> {
-        let contradicted = self
-            .links
-            .get(&reset.last_ctr)
-            .is_some_and(|seen| seen.hash != reset.last_hash);
+        let names_a_link = reset.last_hash != NO_LINK;
+        let contradicted = names_a_link
+            && self
+                .at(reset.last_ctr)
+                .is_some_and(|seen| seen != reset.last_hash);
         if contradicted || reset.resumes_at <= reset.last_ctr {
             return Err(Evidence::Reset {
                 last_ctr: reset.last_ctr,

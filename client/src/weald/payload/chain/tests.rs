@@ -71,6 +71,24 @@ fn the_payload_with_the_reset_may_be_the_one_that_resumes() {
     ));
 }
 
+/// An author whose first payload was never acknowledged cannot know whether a reader has seen it.
+#[test]
+fn a_reset_may_withdraw_the_first_link() {
+    let declared = ChainReset {
+        last_ctr: 0,
+        last_hash: NO_LINK,
+        resumes_at: 1,
+        declared_at_ms: 5,
+    };
+    for mut reader in [chain(&[]), chain(&[(0, 0, 1)])] {
+        let verdict = reader.observe_reset(link(1, NO_LINK, h(2)), &declared);
+        assert_eq!(verdict, Verdict::UnverifiedGap(declared));
+        assert_eq!(reader.observe(link(2, h(2), h(3))), Verdict::Linked);
+        assert_eq!(reader.gaps().next(), None);
+        assert!(reader.observe(link(1, NO_LINK, h(9))).evidence().is_some());
+    }
+}
+
 #[test]
 fn a_reset_comes_before_the_fact_and_tells_the_truth() {
     let gapped = |chain: &mut AuthorChain| chain.observe(link(2, h(1), h(3)));
