@@ -1,5 +1,5 @@
 # Runs .ci/run, which a change must pass, on each pull request and each push to main. Runs .ci/release, which a release must
-# pass too, each night.
+# pass too, each night. Each time, it also runs the README's two commands as a newcomer would.
 name: checks
 on:
   pull_request:
@@ -84,3 +84,25 @@ jobs:
           key: ${{ steps.cache.outputs.cache-primary-key }}
       - name: Check
         run: .ci/"$SCRIPT"
+
+  # A container without options has no io_uring, no privileges and a small /dev/shm.
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    container: docker.io/library/rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Add an ordinary user
+        run: |
+          useradd --create-home newcomer
+          chown -R newcomer: .
+      - name: Run the demo
+        run: runuser -u newcomer -- cargo run --locked --no-default-features -- demo
+      - name: Run the tests
+        run: runuser -u newcomer -- cargo test --workspace --locked --no-fail-fast
