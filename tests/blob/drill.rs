@@ -11,6 +11,7 @@ use drover_client::trueseal::{Keypair, PushSession, ReceiveSession, RelayAddress
 use drover_client::{
     Connection, Endpoint, Founding, Hello, Identity, InviteLink, MemoryStore, SealedEnvelope, Tls, skald,
 };
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{CASSANDRA, Process, Relay, free_address, program};
 use drover_test_support::wait::{TIMEOUT, soon};
 use drover_wire::federation::{self, Trust, body};
@@ -41,8 +42,8 @@ fn commands(heading: &str, data: &Path, key_file: &Path) -> String {
 /// A shell in this folder that has nothing but the program and the bucket's credentials.
 fn shell(script: &str, folder: &Path, bucket: &Double) -> Command {
     let programs = Path::new(program()).parent().unwrap();
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-ec", script]).current_dir(folder).env_clear();
+    let mut shell = isolated("/bin/sh");
+    shell.args(["-ec", script]).current_dir(folder);
     shell.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
     shell.envs(bucket.env());
     shell

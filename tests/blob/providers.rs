@@ -13,9 +13,16 @@ use std::sync::Arc;
 const MIB: usize = 1 << 20;
 
 pub(crate) fn store(double: &Double) -> BlobStore {
+    // This store runs in the test's own process. Only a proxy of its own makes it ignore the user's `HTTP_PROXY`, so it
+    // gets one from which the double is exempt.
+    let no_proxy = [
+        ("AWS_PROXY_URL", "http://127.0.0.1:0"),
+        ("AWS_PROXY_EXCLUDES", "127.0.0.1,localhost"),
+    ];
     let env = double
         .env()
         .into_iter()
+        .chain(no_proxy)
         .map(|(name, value)| (name.into(), value.into()));
     BlobStore::s3("media", "a", env).unwrap()
 }

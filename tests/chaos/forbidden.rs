@@ -156,5 +156,9 @@ async fn whatever_the_limit_on_locked_memory_it_serves() {
         assert!(said.contains("which does not work here"), "{said}");
     }
     println!("by KiB that may be locked: {drivers:?}");
+
+    // Where io_uring never works, the last start was one that had to fail.
+    relay.set("DROVER_IO", "auto");
+    relay.kill_and_restart();
     ledger.check(&relay).await;
 }

@@ -2,11 +2,12 @@
 
 use crate::nodes::{Cluster, MACHINE, TOKEN};
 use crate::until;
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Process, program};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 #[test]
 #[ignore = "takes one to two minutes"]
@@ -16,7 +17,7 @@ fn the_bench_reports_every_comparison_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();
     let size =
         "--seconds 0.3 --runs 1 --lease 4 --workspaces 3 --connections 3 --window 2 --calls 1 --frames 10";
-    let done = Command::new(program())
+    let done = isolated(program())
         .args(["bench", "cluster", "--spawn", "--against", program()])
         .args(size.split(' '))
         .args(["--dir", ".", "--json", "report.json", "--env"])
@@ -70,7 +71,7 @@ async fn the_bench_loads_every_shard_of_a_running_cluster_through_one_node() {
     let entry = cluster.any();
     let file = cluster.folder.path().join("report.json");
     let load = "media --calls 6 --participants 2 --frames 10 --seconds 600";
-    let mut command = Command::new(program());
+    let mut command = isolated(program());
     command
         .arg("bench")
         .args(load.split(' '))

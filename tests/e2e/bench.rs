@@ -3,6 +3,7 @@
 
 mod scenarios;
 
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::Process;
 use drover_test_support::relay::{Relay, program};
 use drover_test_support::runs::usual_or_long;
@@ -16,10 +17,8 @@ use tempfile::TempDir;
 const LOAD: &str = "--seconds 0.3 --calls 2 --participants 3 --frames 10";
 
 pub(crate) fn command(line: &str) -> Command {
-    let mut command = Command::new(program());
+    let mut command = isolated(program());
     command.arg("bench").args(line.split_whitespace());
-    // The bench's relays inherit this variable. Otherwise each of them would hash the unoptimised executable.
-    command.env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00");
     command
 }
 
@@ -382,7 +381,7 @@ fn nats_delivers_messages_and_calls_with_and_without_tls() {
 #[test]
 fn an_interrupted_bench_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();
-    let mut bench = Command::new(program())
+    let mut bench = isolated(program())
         .args(["bench", "ingest", "--spawn", "--seconds", "600", "--dir"])
         .arg(folder.path())
         .stdout(Stdio::null())

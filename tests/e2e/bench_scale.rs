@@ -1,14 +1,15 @@
 //! `drover bench` at a large scale: with more clients than it may open files, and with more shards than cores.
 
 use crate::bench::{Files, bench, figure, read, rows};
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::program;
-use std::process::{Command, Output};
+use std::process::Output;
 
 /// The lowest limit on open files at which a relay starts.
 const OPEN_FILES: usize = 128;
 
 fn bench_with_few_files(line: &str) -> Output {
-    Command::new("sh")
+    isolated("sh")
         .arg("-c")
         .arg(format!(r#"ulimit -n {OPEN_FILES} && exec "$0" bench "$@""#))
         .arg(program())
@@ -16,8 +17,6 @@ fn bench_with_few_files(line: &str) -> Output {
         .args(["--spawn", "--runs", "1", "--env", "DROVER_SHARDS=2"])
         // A debug build on a busy machine is slow to log in many devices together.
         .args(["--env", "WEALD_RELAY_HANDSHAKE_TIMEOUT_MS=600000"])
-        // Otherwise each relay would hash the unoptimised executable.
-        .env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00")
         .output()
         .unwrap()
 }

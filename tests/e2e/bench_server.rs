@@ -1,6 +1,7 @@
 //! `drover bench` as the operator of a running relay: it loads all shards, and leaves the relay as it found it.
 
 use crate::bench::{Files, command, figure, read};
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Process, Relay, program};
 use drover_test_support::runs::{run_length, usual_or_long};
 use drover_test_support::wait::until;
@@ -268,7 +269,7 @@ fn a_search_is_warned_of_the_limit_that_then_ends_it() {
 /// Starts `drover bench generator`, and returns it with its address. `limits` is run in its shell first.
 fn generator(token: &str, limits: &str) -> (Process, String) {
     let script = format!("{limits}\nexec \"$0\" bench generator --listen 127.0.0.1:0 --threads 1");
-    let mut command = Command::new("sh");
+    let mut command = isolated("sh");
     command
         .args(["-ec", &script, program()])
         .env("WEALD_RELAY_OPERATOR_TOKEN", token);

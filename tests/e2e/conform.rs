@@ -5,6 +5,7 @@ use crate::sabotage::{Proxy, Sabotage};
 use drover_client::invites::{InviteDraft, create_invite};
 use drover_client::joining::SealedBundle;
 use drover_client::{Connection, Hello, InviteLink};
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Banner, Relay, banner, program, test_database};
 use drover_test_support::runs::usual_or_long;
 use drover_vectors::script::Script;
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::thread;
 
 /// A broken rule is reported with its reason and gives exit code 1, unless the rule is specific to Drover.
@@ -30,7 +31,7 @@ fn what_counts_decides_the_exit_code() {
         let said = relay.command(&["workspace", "new", &format!("w{code}.example")]);
         let said: Vec<String> = said.lines().map(str::to_owned).collect();
         let Banner { link, code: word } = banner(&said).unwrap();
-        let mut command = Command::new(program());
+        let mut command = isolated(program());
         command
             .arg("conform")
             .arg(relay.url().to_string())
@@ -59,7 +60,7 @@ fn an_invite_is_not_spent_on_a_run_without_a_report() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing").join("report");
     let conform = |option: &str, value: &Path| {
-        let mut command = Command::new(program());
+        let mut command = isolated(program());
         command.arg("conform").arg(relay.url().to_string());
         command.args(["--invite", &relay.link, &relay.code]);
         command.args(["--only", "connect.selects-version"]);
@@ -91,7 +92,7 @@ fn sentence(done: &Output) -> String {
 fn an_invite_that_is_not_taken_is_told_in_one_sentence() {
     let relay = Relay::start(&[]);
     let conform = |arguments: &[&str]| {
-        let mut command = Command::new(program());
+        let mut command = isolated(program());
         command
             .arg("conform")
             .arg(relay.url().to_string())
@@ -192,7 +193,7 @@ fn a_relay_that_dies_midway_ends_the_run() {
         folder.path().join("conform.xml"),
     );
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut command = Command::new(program());
+    let mut command = isolated(program());
     command
         .arg("conform")
         .arg(format!("ws://{}", listener.local_addr().unwrap()));
@@ -249,7 +250,7 @@ async fn a_crash_is_no_end_of_one_connection() {
     let proxy = Proxy::start(relay.url(), Sabotage::CrashesAtAnEnd).await;
     let folder = tempfile::tempdir().unwrap();
     let json = folder.path().join("conform.json");
-    let mut command = Command::new(program());
+    let mut command = isolated(program());
     command.arg("conform").arg(proxy.url().to_string());
     command
         .args(["--invite", &relay.link, &relay.code, "--form", "array", "--json"])
@@ -292,7 +293,7 @@ fn run(relay: &Relay, arguments: &[&str]) -> Json {
     );
     std::fs::write(&log, first + &second).unwrap();
     let certificate = relay.data.path().join("dev-cert.pem");
-    let mut command = Command::new(program());
+    let mut command = isolated(program());
     command
         .arg("conform")
         .arg(relay.url().to_string())
@@ -499,10 +500,7 @@ async fn a_relay_broken_in_any_of_ten_ways_is_noticed() {
 
 #[test]
 fn the_list_explains_the_ids_that_only_takes() {
-    let done = Command::new(program())
-        .args(["conform", "--list"])
-        .output()
-        .unwrap();
+    let done = isolated(program()).args(["conform", "--list"]).output().unwrap();
     let list = String::from_utf8(done.stdout).unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let mut lines = list.lines().skip_while(|line| !line.contains("W02.13"));

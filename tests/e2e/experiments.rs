@@ -2,6 +2,7 @@
 //! are asserted, which a busy machine cannot break. The link's model has exact tests of its own.
 
 use crate::bench::{bench, figure, read, rows};
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Relay, example, program};
 use serde_json::Value;
 use std::path::Path;
@@ -14,7 +15,7 @@ const CALL: &str = "media --spawn --calls 1 --participants 2 --frames 20 --secon
 fn has_link() -> bool {
     static REFUSAL: LazyLock<Option<String>> = LazyLock::new(|| {
         let line = "bench link --seconds 0.01 --rate 100 --runs 1";
-        let done = Command::new(program()).args(line.split(' ')).output().unwrap();
+        let done = isolated(program()).args(line.split(' ')).output().unwrap();
         let said = String::from_utf8_lossy(&done.stderr).into_owned();
         let reasons = ["needs root", "/dev/net/tun", "iproute2", "modprobe"];
         assert!(
@@ -42,7 +43,7 @@ fn succeeded(command: &mut Command) -> Output {
 /// The report, and the standard error.
 fn report_of(program: &Path, line: &str) -> (Value, String) {
     let json = tempfile::NamedTempFile::new().unwrap();
-    let mut command = Command::new(program);
+    let mut command = isolated(program);
     let done = succeeded(
         command
             .arg("bench")
@@ -187,7 +188,7 @@ fn tshark_decrypts_a_capture_with_its_own_secrets_the_benchs_or_the_relays() {
         .expect("tshark is installed");
     let dir = tempfile::tempdir().unwrap();
     let run = |program: &str, line: &str| {
-        let mut command = Command::new(program);
+        let mut command = isolated(program);
         command.current_dir(&dir).env("SSLKEYLOGFILE", "bench.keys");
         String::from_utf8(succeeded(command.args(line.split(' '))).stdout).unwrap()
     };

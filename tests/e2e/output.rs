@@ -1,5 +1,6 @@
 //! A command that cannot write its output fails, unless the reader closed the pipe.
 
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Relay, banner, program};
 use std::fs::File;
 use std::process::{Command, Output, Stdio};
@@ -71,7 +72,7 @@ fn a_command_that_can_not_print_fails() {
 #[test]
 fn a_demonstration_that_nobody_can_see_ends() {
     let demo = || {
-        let mut command = Command::new(program());
+        let mut command = isolated(program());
         command.arg("demo");
         command
     };

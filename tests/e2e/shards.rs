@@ -2,6 +2,7 @@
 
 use drover_client::{Connection, Cursor, Event, Hello, SealedEnvelope};
 use drover_test_support::relay::{Relay, banner};
+use std::{fs, thread};
 
 async fn two_workspaces_at_once(settings: &[(&str, &str)]) {
     let relay = Relay::start(settings);
@@ -65,4 +66,21 @@ async fn two_shards_serve_two_workspaces_and_move_a_connection_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_moves_with_its_tls_state() {
     two_workspaces_at_once(&[("DROVER_SHARDS", "2"), ("WEALD_RELAY_TLS", "dev")]).await;
+}
+
+/// The other tests fix the number of shards.
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_each_core_has_a_shard() {
+    let mut relay = Relay::start(&[]);
+    relay.kill_and_restart_in("unset DROVER_SHARDS");
+
+    let (workspace, founder) = relay.found(&[]).await;
+    let (client, _) = relay.client(&workspace, &founder);
+    let envelope = SealedEnvelope::new(workspace.root(), 1, b"hello".to_vec()).unwrap();
+    client.send(envelope).await.unwrap();
+
+    let threads = fs::read_dir(format!("/proc/{}/task", relay.child.id())).unwrap();
+    let names = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+    let shards = names.filter(|name| name.starts_with("drover-shard")).count();
+    assert_eq!(shards, thread::available_parallelism().unwrap().get());
 }

@@ -1,11 +1,11 @@
 //! The README's first command.
 
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::program;
-use std::process::Command;
 
 #[test]
 fn the_demonstration_runs_and_the_relay_saw_no_plaintext() {
-    let done = Command::new(program()).arg("demo").output().unwrap();
+    let done = isolated(program()).arg("demo").output().unwrap();
     let said = String::from_utf8_lossy(&done.stdout);
     assert!(
         done.status.success(),

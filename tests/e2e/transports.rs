@@ -6,6 +6,7 @@ use drover_client::{
     Call, CallEvent, Client, Connection, Cursor, Endpoint, Error, Event, Hello, Identity, SealedEnvelope,
     Transport, call,
 };
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Relay, program};
 use drover_test_support::runs::usual_or_long;
 use drover_test_support::wait::soon;
@@ -34,7 +35,7 @@ fn certificate(relay: &Relay) -> String {
 
 #[test]
 fn the_demo_runs_over_quic() {
-    let done = Command::new(program()).args(["demo", "--quic"]).output().unwrap();
+    let done = isolated(program()).args(["demo", "--quic"]).output().unwrap();
     let printed = String::from_utf8_lossy(&done.stdout);
     assert!(
         done.status.success() && printed.contains("quic://") && printed.contains("finds it 0 times"),
@@ -172,7 +173,7 @@ fn conform_passes_over_quic() {
         ][..],
         &["--only=frame"][..],
     );
-    let done = Command::new(program())
+    let done = isolated(program())
         .args(["conform", &url, "--ca", &ca, "--invite", &relay.link, &relay.code])
         .args(["websocket", "bye", "sub", "access.admits"].map(|rules| format!("--only={rules}")))
         .args(frames)
@@ -275,7 +276,7 @@ fn the_browser_demo_receives_the_call_over_both_transports_in_chromium() {
         .expect("chromium is installed");
     let start = |command: &mut Command| ProcessGroup(command.process_group(0).spawn().unwrap());
     let mut demo = start(
-        Command::new(program())
+        isolated(program())
             .args(["demo", "--browser"])
             .stdout(Stdio::piped()),
     );

@@ -4,10 +4,11 @@ use crate::sqlite::{skald_database, trueseal_database};
 use crate::wealdrelay::{backup, gzip};
 use drover_client::trueseal::Keypair;
 use drover_import::sample::Sample;
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{free_address, program};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 /// Each `sh` block starts with the old relay's settings, and ends with a command that serves. The settings that
 /// it serves with are printed before that.
@@ -60,10 +61,9 @@ fn each_cut_over_ends_with_a_serving_relay() {
     assert_eq!(blocks.len(), cases.len());
     for (block, (settings, expected)) in blocks.iter().zip(cases) {
         let (steps, serve) = block.rsplit_once('\n').unwrap();
-        let mut shell = Command::new("/bin/sh")
+        let mut shell = isolated("/bin/sh")
             .args(["-ec", &format!("{steps}\ndrover --check-config\nexec {serve}")])
             .current_dir(&folder)
-            .env_clear()
             .envs(settings.iter().copied())
             .env("PATH", Path::new(program()).parent().unwrap())
             .env("WEALD_RELAY_LISTEN", free_address())

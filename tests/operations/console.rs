@@ -4,6 +4,7 @@ use crate::browser::Browser;
 use crate::{assert_ends, until};
 use drover_client::wire::id::GroupId;
 use drover_client::{Connection, Hello, SealedEnvelope};
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Banner, Relay, program};
 use drover_test_support::wait::soon;
 use serde_json::{Value, json};
@@ -355,9 +356,9 @@ fn the_manuals_walk_through_works_as_written() {
     let (relay, page) = (start(), include_str!("../../docs/operating/hosting.md"));
     let section = page.split_once("## A tenant's life").unwrap().1;
     let script = section.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
-    let done = Command::new("sh")
+    let done = isolated("sh")
         .args(["-ec", &script.replace("127.0.0.1:9090", &relay.private_address())])
-        .envs([("WEALD_RELAY_OPERATOR_TOKEN", TOKEN), ("no_proxy", "*")])
+        .env("WEALD_RELAY_OPERATOR_TOKEN", TOKEN)
         .output()
         .unwrap();
     assert!(done.status.success(), "{done:?}");

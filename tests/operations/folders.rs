@@ -1,6 +1,7 @@
 //! Commands that run in another folder than the relay, with settings that hold relative paths.
 
 use crate::assert_ends;
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Relay, free_address, program};
 use std::fs;
 use std::path::Path;
@@ -10,14 +11,13 @@ const SETTINGS: &str = "[trueseal]\nkeypair_path = 'ts.key'\n\
     [federation]\nenabled = false\nlisten = '127.0.0.1:0'\nkey_file = 'hub.key'\ntrust_file = 'trust.json'\n";
 
 fn drover(settings: &Path, folder: &Path, arguments: &str) -> Command {
-    let mut command = Command::new(program());
+    let mut command = isolated(program());
     command
         .arg("--config")
         .arg(settings.join("relay.toml"))
         .args(arguments.split(' '));
     command
         .current_dir(folder)
-        .env_clear()
         .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address());
     command
 }
@@ -99,11 +99,8 @@ fn an_import_within_a_stopped_relay_s_data_folder_makes_no_second_store() {
         "import --add backup.tar",
         "migrate",
     ] {
-        let mut command = Command::new(program());
-        command
-            .args(arguments.split(' '))
-            .current_dir(relay.data.path())
-            .env_clear();
+        let mut command = isolated(program());
+        command.args(arguments.split(' ')).current_dir(relay.data.path());
         command.env("WEALD_RELAY_OBSERVABILITY_LISTEN", relay.private_address());
         assert_ends(&mut command, 78, "DROVER_DATA_DIR is not set");
         assert!(!relay.data.path().join("drover-data/store").exists());

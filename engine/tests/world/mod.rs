@@ -143,10 +143,7 @@ impl World {
     }
 
     pub fn with(config: Config) -> Self {
-        // Prefer a RAM disk: tests need no durability.
-        let folder = tempfile::tempdir_in("/dev/shm")
-            .or_else(|_| tempfile::tempdir())
-            .expect("a folder");
+        let folder = tempfile::tempdir_in(drover_test_features::folders::quickest()).expect("a folder");
         let store = Store::open(folder.path());
         let mut world = Self::on(store, config);
         world._folder = Some(folder);

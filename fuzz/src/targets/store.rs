@@ -31,10 +31,7 @@ const RECORDS: u64 = 30;
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 fn folder() -> tempfile::TempDir {
-    // Memory if the system offers some: nothing here has to survive a power cut.
-    tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .expect("a folder")
+    tempfile::tempdir_in(drover_test_features::folders::quickest()).expect("a folder")
 }
 
 /// What was written, as appends: small records and large ones.

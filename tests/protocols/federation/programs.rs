@@ -2,6 +2,7 @@
 
 use crate::federation::*;
 use drover_client::federation::{Link, Options};
+use drover_test_support::environment::isolated;
 use drover_test_support::http;
 use drover_test_support::relay::{Process, Relay, free_address, program};
 use drover_test_support::runs::run_length;
@@ -44,11 +45,10 @@ impl Home {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(program());
+        let mut command = isolated(program());
         command
             .args(line.split(' '))
             .current_dir(&self.0)
-            .env_clear()
             .env("DROVER_DATA_DIR", self.path("data"));
         command
     }

@@ -1,13 +1,11 @@
 //! `drover conform skald`, `drover demo skald` and `drover bench skald`.
 
 use crate::skald::support::*;
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::program;
 
 fn drover(arguments: &str) -> (Option<i32>, String) {
-    let output = std::process::Command::new(program())
-        .args(arguments.split(' '))
-        .output()
-        .unwrap();
+    let output = isolated(program()).args(arguments.split(' ')).output().unwrap();
     (
         output.status.code(),
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),

@@ -4,11 +4,11 @@
 use crate::trueseal::device::{ACK, Device, PREFIX, SOURCE, Session, Socket, push};
 use crate::trueseal::noise::{self, Key};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Relay, program};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 
 pub(crate) use drover_test_support::wait::{TIMEOUT, until};
@@ -195,9 +195,8 @@ impl Drop for Fixture {
 
 /// The exit code and all output of a command that is run in `folder`.
 pub(crate) fn run(folder: &Path, words: &str, env: &[(&str, &str)]) -> (i32, String) {
-    let done = Command::new(program())
+    let done = isolated(program())
         .args(words.split(' '))
-        .env_clear()
         .envs(env.iter().copied())
         .current_dir(folder)
         .output()

@@ -8,6 +8,8 @@ use tempfile::TempDir;
 
 pub use crate::wait::TIMEOUT;
 
+const LIBRARY: &str = "libdrover_faults.so";
+
 /// [`eventually`], for a condition with a name.
 pub async fn until(what: &str, mut is_there: impl FnMut() -> bool) {
     eventually(async || is_there().then_some(()).ok_or(what)).await;
@@ -38,11 +40,13 @@ impl Faults {
     /// The environment variables that preload the library into a program. Cargo builds the library next to this test.
     pub fn environment(&self) -> Vec<(String, String)> {
         let test = std::env::current_exe().unwrap();
-        let library = test.with_file_name("libdrover_faults.so");
+        let library = test.with_file_name(LIBRARY);
         assert!(library.exists(), "{}: not built", library.display());
         let text = |path: PathBuf| path.to_str().unwrap().to_owned();
         vec![
-            ("LD_PRELOAD".into(), text(library)),
+            // The loader splits this variable at spaces, so the folder is named separately.
+            ("LD_PRELOAD".into(), LIBRARY.into()),
+            ("LD_LIBRARY_PATH".into(), text(library.with_file_name(""))),
             ("FAULTS_CONTROL".into(), text(self.control())),
         ]
     }

@@ -3,6 +3,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | [`relay`] | the relay as a child process |
+//! | [`environment`], [`folders`] | variables and folders that suit every machine |
 //! | [`http`], [`wait`] | raw HTTP requests, and waiting for an event |
 //! | [`faults`] | control of the failing file layer |
 //! | [`handshakes`] | a race of HANDSHAKEs |
@@ -10,10 +11,11 @@
 //! | [`memory`] | peak memory against a bound |
 #![allow(missing_docs, clippy::unwrap_used)]
 
+pub mod environment;
 pub mod faults;
 pub mod handshakes;
 pub mod manual;
 pub mod memory;
 pub mod relay;
 
-pub use drover_test_features::{http, runs, wait};
+pub use drover_test_features::{folders, http, runs, wait};

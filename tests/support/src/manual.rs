@@ -1,5 +1,6 @@
 //! Checks the manual's links and runs its tutorials, in the repository or as a package has installed them.
 
+use crate::environment::isolated;
 use crate::relay::free_address;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -80,11 +81,10 @@ pub fn tutorial_shell(page: &Path, program: impl AsRef<Path>, home: &Path) -> Co
         .collect::<String>()
         .replace("8443", public.rsplit(':').next().unwrap());
 
-    let mut shell = Command::new("sh");
+    let mut shell = isolated("sh");
     shell
         .args(["-ec", &format!("trap 'kill $! 2>/dev/null || :' EXIT\n{script}")])
         .current_dir(home)
-        .env_clear()
         .env("HOME", home)
         .env("PATH", path_with(program))
         .env("WEALD_RELAY_OBSERVABILITY_LISTEN", free_address());

@@ -1,5 +1,6 @@
 //! The relay as a process: started, killed, started again on the same folder.
 
+use crate::environment::isolate;
 use crate::http;
 use crate::wait::{TIMEOUT, until};
 use drover_client::internal::launch;
@@ -375,14 +376,8 @@ pub fn free_address() -> String {
 }
 
 pub fn settings(command: &mut Command, data: &Path, listen: &str, private: &str, env: &[(String, String)]) {
-    launch::place(command.env_clear(), data, listen, private)
+    launch::place(isolate(command), data, listen, private)
         .env("WEALD_RELAY_HOSTNAME", "relay.example")
-        // Otherwise each start would hash the unoptimised executable, which takes a third of its CPU time.
-        .env("WEALD_RELAY_IMAGE_DIGEST", "sha256:00")
-        // Pass on `DROVER_IO`, so that the whole suite can run on each I/O driver.
-        .envs(std::env::var_os("DROVER_IO").map(|io| ("DROVER_IO", io)))
-        // Likewise `DROVER_SHARDS`, so that it can run with the pools of a large machine.
-        .envs(std::env::var_os("DROVER_SHARDS").map(|shards| ("DROVER_SHARDS", shards)))
         .envs(env.iter().map(|(k, v)| (k, v)))
         .current_dir(data);
 }

@@ -57,6 +57,24 @@ fn at_the_limit_a_dead_peer_makes_room_and_a_live_one_stays() {
     );
 }
 
+/// Makes the kernel discard all that arrives for a socket, by demanding a higher TTL than any packet has. A socket filter
+/// would need a privilege.
+#[expect(unsafe_code, reason = "no safe interface has this option")]
+fn drop_every_packet(socket: &TcpStream) {
+    let ttl_min: libc::c_int = 255;
+    // SAFETY: the call reads one int through the pointer.
+    let result = unsafe {
+        libc::setsockopt(
+            std::os::fd::AsRawFd::as_raw_fd(socket),
+            libc::IPPROTO_IP,
+            libc::IP_MINTTL,
+            (&raw const ttl_min).cast(),
+            size_of_val(&ttl_min) as libc::socklen_t,
+        )
+    };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+}
+
 /// The kernel alone would wait 30 s from the ping, longer than the test does.
 #[cfg(target_os = "linux")]
 #[test]
@@ -65,10 +83,7 @@ fn a_write_to_a_vanished_peer_does_not_restart_its_time() {
         (policy.ping_interval_ms, policy.dead_after_ms) = (500, 1200)
     });
     let (vanished, mut live) = (member(&served), member(&served));
-    let drop_every_packet = socket2::SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
-    socket2::SockRef::from(tcp(&vanished))
-        .attach_filter(&[drop_every_packet])
-        .unwrap();
+    drop_every_packet(tcp(&vanished));
     served.until(|m| m.connections == 1);
     // The live peer has answered no ping, but its kernel has acknowledged them.
     assert_eq!(activity(&mut live), 0);

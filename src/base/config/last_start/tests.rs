@@ -78,9 +78,7 @@ struct Machine {
 impl Machine {
     fn new() -> Self {
         // Each start syncs its record, which is slow on a disk.
-        let data = tempfile::tempdir_in("/dev/shm")
-            .or_else(|_| tempfile::tempdir())
-            .unwrap();
+        let data = tempfile::tempdir_in(drover_test_support::folders::quickest()).unwrap();
         let config = |place: Place| {
             let mut variables: Environment = vec![(Key::DataDir.name.into(), data.path().into())];
             if place != DEFAULT {
