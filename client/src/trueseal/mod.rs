@@ -25,6 +25,7 @@ mod link;
 mod outbox;
 mod push;
 mod receiver;
+mod resumable;
 
 use std::time::Duration;
 

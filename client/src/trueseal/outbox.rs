@@ -1,9 +1,12 @@
 //! Envelopes waiting for the relay's Ack: one ordered queue per recipient, each with its own backoff.
 
+use super::resumable::Resumable;
 use super::{Error, Key, PushSession, Reason, RelayAddress, backoff};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::time::{Duration, SystemTime};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long an application message is retried.
 const APP_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
@@ -46,12 +49,71 @@ struct Queue {
     retry_at: Option<SystemTime>,
 }
 
+/// How far a flush has come with one relay. It outlasts a cancelled call.
+struct Flush {
+    relay: RelayAddress,
+    connecting: Resumable<Result<PushSession, Error>>,
+    session: Option<PushSession>,
+    /// The recipients whose first entries await their replies on `session`, in the order of the pushes.
+    in_flight: VecDeque<Key>,
+    /// The number of sessions in a row that have failed without a reply.
+    failures: u32,
+    reconnect_at: Option<Instant>,
+}
+
+impl Flush {
+    fn new(relay: &RelayAddress) -> Box<Self> {
+        Box::new(Self {
+            relay: relay.clone(),
+            connecting: Resumable::new(),
+            session: None,
+            in_flight: VecDeque::new(),
+            failures: 0,
+            reconnect_at: None,
+        })
+    }
+
+    /// The open session, or a new one once the back-off has passed.
+    async fn session(&mut self) -> Result<&mut PushSession, Error> {
+        if let Some(at) = self.reconnect_at {
+            sleep_until(at).await;
+            self.reconnect_at = None;
+        }
+
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                let relay = self.relay.clone();
+                let connect = async move { PushSession::connect(&relay).await };
+                self.connecting.resume_or(connect).await?
+            }
+        };
+        Ok(self.session.insert(session))
+    }
+
+    /// Gives the session up. Its unanswered pushes are sent again on the next.
+    fn back_off(&mut self) {
+        self.session = None;
+        self.in_flight.clear();
+        self.failures += 1;
+        self.reconnect_at = Some(Instant::now() + backoff(self.failures));
+    }
+}
+
+impl fmt::Debug for Flush {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Flush").finish_non_exhaustive()
+    }
+}
+
 /// An in-memory outbox. To survive a restart, persist each entry until its [`Outcome`] is reported, and add it again
 /// with its original time.
 #[derive(Debug, Default)]
 pub struct Outbox {
     queues: BTreeMap<Key, Queue>,
     added: u64,
+    /// The flush that is under way. It is boxed, so that its socket does not change the auto traits of `Outbox`.
+    flush: Option<Box<Flush>>,
 }
 
 impl Outbox {
@@ -78,13 +140,21 @@ impl Outbox {
     /// Ends the back-off of every recipient, so that their entries are pushed at the next opportunity. Call it when the
     /// network is back.
     pub fn reconnected(&mut self) {
+        // A connection from before may be dead, so the next flush opens another at once.
+        self.flush = None;
+        self.end_backoffs();
+    }
+
+    fn end_backoffs(&mut self) {
         for queue in self.queues.values_mut() {
             queue.retry_at = None;
         }
     }
 
-    /// Pushes until the outbox is empty, reconnecting and backing off as needed, and reports each outcome. It can be
-    /// cancelled, for example to add entries: unanswered pushes are sent again by the next call.
+    /// Pushes until the outbox is empty, reconnecting and backing off as needed, and reports each outcome.
+    ///
+    /// Cancel-safe, so you can cancel it to add entries. The next call goes on with the same connection and its unanswered
+    /// pushes. The connection is closed when nothing is left to push.
     ///
     /// # Errors
     /// [`Error::Unsupported`] or [`Error::WrongRelay`]. The entries stay queued.
@@ -93,59 +163,61 @@ impl Outbox {
         relay: &RelayAddress,
         mut report: impl FnMut(EntryId, Outcome),
     ) -> Result<(), Error> {
-        let mut failures = 0;
+        self.flush.take_if(|flush| flush.relay != *relay);
         loop {
-            let wait = match self.push_due(relay, &mut failures, &mut report).await {
-                Ok(()) => match self.queues.values().filter_map(|queue| queue.retry_at).min() {
-                    Some(at) => at.duration_since(SystemTime::now()).unwrap_or_default(),
-                    None => return Ok(()),
-                },
-                Err(error @ (Error::Unsupported { .. } | Error::WrongRelay)) => return Err(error),
-                Err(_) => {
-                    self.reconnected();
-                    failures += 1;
-                    backoff(failures)
+            match self.push_due(relay, &mut report).await {
+                Ok(()) => {
+                    self.flush = None;
+                    let Some(at) = self.queues.values().filter_map(|queue| queue.retry_at).min() else {
+                        return Ok(());
+                    };
+                    sleep(at.duration_since(SystemTime::now()).unwrap_or_default()).await;
                 }
-            };
-            tokio::time::sleep(wait).await;
+                Err(error @ (Error::Unsupported { .. } | Error::WrongRelay)) => {
+                    self.flush = None;
+                    return Err(error);
+                }
+                Err(_) => {
+                    self.end_backoffs();
+                    self.flush_to(relay).back_off();
+                }
+            }
         }
+    }
+
+    fn flush_to(&mut self, relay: &RelayAddress) -> &mut Flush {
+        self.flush.get_or_insert_with(|| Flush::new(relay))
     }
 
     /// Pushes entries over one session until every queue is empty or backing off. Each recipient has only one push in
     /// flight, because a second push could be stored while the first is refused, which would reorder them.
-    ///
-    /// `failures` is the caller's count of consecutive failed sessions. Any result for a push resets it, even a local
-    /// refusal, since the session did open.
     async fn push_due(
         &mut self,
         relay: &RelayAddress,
-        failures: &mut u32,
         report: &mut impl FnMut(EntryId, Outcome),
     ) -> Result<(), Error> {
-        let mut due = self.due(SystemTime::now(), report);
-        if due.is_empty() {
-            return Ok(());
-        }
-
-        let mut session = PushSession::connect(relay).await?;
-        while !due.is_empty() {
-            let mut queued = Vec::with_capacity(due.len());
-            for (recipient, envelope) in &due {
-                queued.push((*recipient, session.queue(*recipient, envelope)));
-            }
-
-            for (recipient, queued) in queued {
-                let reply = if queued.is_ok() {
-                    session.reply().await?
-                } else {
-                    queued
-                };
-                *failures = 0;
+        loop {
+            let flush = self.flush_to(relay);
+            if let Some(&recipient) = flush.in_flight.front() {
+                let reply = flush.session().await?.reply().await?;
+                flush.in_flight.pop_front();
+                flush.failures = 0;
                 self.answered(recipient, reply, SystemTime::now(), report);
+                continue;
             }
-            due = self.due(SystemTime::now(), report);
+
+            let due = self.due(SystemTime::now(), report);
+            if due.is_empty() {
+                return Ok(());
+            }
+            for (recipient, envelope) in due {
+                let flush = self.flush_to(relay);
+                match flush.session().await?.queue(recipient, &envelope) {
+                    Ok(()) => flush.in_flight.push_back(recipient),
+                    refused => self.answered(recipient, refused, SystemTime::now(), report),
+                }
+            }
         }
-        Ok(())
     }
 
     /// Drops expired entries and returns the first of every queue that is not backing off.

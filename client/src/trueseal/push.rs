@@ -2,11 +2,13 @@
 //! their replies arrive.
 
 use super::link::NoiseConnection;
+use super::resumable::Resumable;
 use super::{Error, Key, Reason, RelayAddress};
 use drover_wire::trueseal::noise::Role;
 use drover_wire::trueseal::{ENVELOPE_BYTES_MAX, Port, Request, Response, Variant, envelope};
 use std::io;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// How long to wait for a reply. By default the relay closes a push session after this time, so no reply can take
 /// longer.
@@ -27,10 +29,13 @@ pub struct PushSession {
     /// Pushes that are held back until the session has reconnected with the `TSEAL` variant. It reconnects once all
     /// earlier pushes have their replies.
     deferred: Vec<(Key, Vec<u8>)>,
+    reconnecting: Resumable<Result<NoiseConnection, Error>>,
+    /// When the present wait for the relay times out. It is kept here, so that a cancelled call does not start it again.
+    deadline: Option<Instant>,
 }
 
 impl PushSession {
-    /// Connects and authenticates the relay.
+    /// Connects and authenticates the relay. Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// If the relay is unreachable, has another key or speaks another version.
@@ -41,17 +46,26 @@ impl PushSession {
             link,
             unanswered: 0,
             deferred: Vec::new(),
+            reconnecting: Resumable::new(),
+            deadline: None,
         })
     }
 
-    /// [`PushSession::queue`], then [`PushSession::reply`]. No other reply may be outstanding.
+    /// [`PushSession::queue`], then [`PushSession::reply`]. The replies to earlier pushes are discarded.
+    /// Cancel-safe: the push stays queued, so wait for it with [`PushSession::reply`]. Pushing it again stores it twice.
     ///
     /// # Errors
     /// As [`PushSession::reply`].
     pub async fn push(&mut self, recipient: Key, envelope: &[u8]) -> Result<Result<(), Reason>, Error> {
-        match self.queue(recipient, envelope) {
-            Ok(()) => self.reply().await,
-            refused => Ok(refused),
+        if let Err(reason) = self.queue(recipient, envelope) {
+            return Ok(Err(reason));
+        }
+
+        loop {
+            let reply = self.reply().await?;
+            if self.unanswered == 0 && self.deferred.is_empty() {
+                return Ok(reply);
+            }
         }
     }
 
@@ -79,10 +93,12 @@ impl PushSession {
     }
 
     async fn send_deferred(&mut self) -> Result<(), Error> {
-        if let Some(relay) = &self.fallback {
-            match NoiseConnection::connect_as(Variant::Tseal, relay, Port::Push, Role::Pusher(&relay.key))
-                .await
-            {
+        if let Some(relay) = self.fallback.clone() {
+            let connect = async move {
+                NoiseConnection::connect_as(Variant::Tseal, &relay, Port::Push, Role::Pusher(&relay.key))
+                    .await
+            };
+            match self.reconnecting.resume_or(connect).await {
                 Err(Error::Unsupported { .. }) => {}
                 connected => self.link = connected?,
             }
@@ -95,7 +111,7 @@ impl PushSession {
         Ok(())
     }
 
-    /// The reply to the oldest unanswered push: durable, or refused.
+    /// The reply to the oldest unanswered push: durable, or refused. Cancel-safe.
     ///
     /// # Errors
     /// If the session ended. Unanswered pushes count as not sent.
@@ -118,9 +134,13 @@ impl PushSession {
                     _ => Err(Error::Protocol),
                 };
             }
-            tokio::time::timeout(REPLY_TIMEOUT, self.link.wait())
-                .await
-                .map_err(io::Error::from)??;
+
+            let deadline = *self
+                .deadline
+                .get_or_insert_with(|| Instant::now() + REPLY_TIMEOUT);
+            let waited = timeout_at(deadline, self.link.wait()).await;
+            self.deadline = None;
+            waited.map_err(io::Error::from)??;
         }
     }
 }

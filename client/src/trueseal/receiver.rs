@@ -46,7 +46,7 @@ pub struct ReceiveSession {
 }
 
 impl ReceiveSession {
-    /// Connects, authenticates the relay and proves the device's key.
+    /// Connects, authenticates the relay and proves the device's key. Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// If the relay is unreachable, has another key or speaks another version.
@@ -59,7 +59,7 @@ impl ReceiveSession {
         })
     }
 
-    /// The next blob, in arrival order. Sends heartbeats while it waits; can be cancelled.
+    /// The next blob, in arrival order. Sends heartbeats while it waits. Cancel-safe.
     ///
     /// # Errors
     /// If the session ended. The next one delivers unacknowledged blobs again.
@@ -94,6 +94,7 @@ impl ReceiveSession {
     }
 
     /// Tells the relay to delete a blob. There is no reply.
+    /// Cancel-safe: the acknowledgement then leaves during a later call.
     ///
     /// # Errors
     /// If the session ended.
@@ -143,6 +144,8 @@ impl ReceiveSession {
 
 /// Gives the device's blobs to `handler`, one at a time, and acknowledges each after the handler has finished.
 /// Reconnects with backoff; returns only [`Error::Unsupported`] or [`Error::WrongRelay`].
+/// Not cancel-safe: it closes the connection and cancels the handler, whose blob the next call delivers again. In a
+/// `select!`, pin this future outside the loop, or use [`ReceiveSession`].
 pub async fn receive<F: Future<Output = Verdict>>(
     relay: &RelayAddress,
     device: &Keypair,
