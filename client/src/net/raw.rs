@@ -1,9 +1,12 @@
 //! A connection without protocol logic, for tools that send arbitrary bytes and inspect the replies.
 
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+
 use bytes::Bytes;
 use drover_wire::quic::Features;
 use futures_util::{SinkExt, StreamExt};
-use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::{self, Message};
 
 use crate::error::Error;
 use crate::net::dialer::{Dialer, Transport};
@@ -37,10 +40,14 @@ pub enum Received {
 
 /// A connection that carries arbitrary messages, without authentication or other protocol logic. With a `quic://` URL
 /// it uses only the QUIC control stream, and never falls back to WebSocket.
-pub struct RawConnection(Socket);
+pub struct RawConnection {
+    socket: Socket,
+    /// Whether the socket may hold a message that it has not written yet.
+    needs_flush: bool,
+}
 
 impl RawConnection {
-    /// Connects and upgrades.
+    /// Connects and upgrades. Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// No connection, a certificate that is not accepted, or a refused upgrade.
@@ -49,6 +56,7 @@ impl RawConnection {
     }
 
     /// Like [`RawConnection::open`], but a failure comes with a text for people to read.
+    /// Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// The error, and [`Dialer::explain`] of it.
@@ -61,17 +69,34 @@ impl RawConnection {
         let dialer = Dialer::new(endpoint.clone()).force(transport);
 
         match dialer.dial(Features::NONE).await {
-            Ok(dialed) => Ok(Self(dialed.socket)),
+            Ok(dialed) => Ok(Self {
+                socket: dialed.socket,
+                needs_flush: false,
+            }),
             Err(error) => Err((error.clone(), dialer.explain(&error))),
         }
     }
 
     /// Sends one message. A connection that the relay has closed is not an error here: [`receive`](Self::receive) reports
-    /// it after any remaining messages.
+    /// it after any remaining messages. Cancel-safe: the message is sent whole or not at all.
     ///
     /// # Errors
     /// Only local failures, such as a message larger than the write buffer.
     pub async fn send(&mut self, message: Outgoing) -> Result<(), Error> {
+        ignore_end(self.write(message).await)
+    }
+
+    /// Sends one message, and fails if the connection has ended.
+    pub(crate) async fn write(&mut self, message: Outgoing) -> Result<(), Error> {
+        self.feed(message).await?;
+        self.socket.flush().await?;
+        self.needs_flush = false;
+        Ok(())
+    }
+
+    /// Hands a message to the socket, which writes it during the next `send` or `receive`. If this is cancelled, the
+    /// socket has not taken the message.
+    pub(crate) async fn feed(&mut self, message: Outgoing) -> Result<(), Error> {
         let message = match message {
             Outgoing::Binary(bytes) => Message::Binary(bytes),
             Outgoing::Text(text) => Message::Text(text.into()),
@@ -79,19 +104,27 @@ impl RawConnection {
             Outgoing::Close => Message::Close(None),
         };
 
-        match self.0.send(message).await.map_err(Error::from) {
-            Err(Error::Io(_) | Error::Closed { .. }) | Ok(()) => Ok(()),
-            Err(error) => Err(error),
+        self.needs_flush = true;
+        Ok(self.socket.feed(message).await?)
+    }
+
+    /// Polls for a message, and meanwhile writes what the socket still holds.
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, tungstenite::Error>>> {
+        // A failure to write is ignored, because reading reports the end after the remaining messages.
+        if self.needs_flush && self.socket.poll_flush_unpin(cx).is_ready() {
+            self.needs_flush = false;
         }
+        self.socket.poll_next_unpin(cx)
     }
 
     /// Returns the next message. Pings are answered automatically. After a close, every call reports the close.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// A breach of the WebSocket protocol by the relay.
     pub async fn receive(&mut self) -> Result<Received, Error> {
         loop {
-            let received = match self.0.next().await {
+            let received = match poll_fn(|cx| self.poll_message(cx)).await {
                 Some(Ok(Message::Binary(bytes))) => Received::Binary(bytes),
                 Some(Ok(Message::Text(_))) => Received::Text,
                 Some(Ok(Message::Pong(payload))) => Received::Pong(payload),
@@ -105,5 +138,13 @@ impl RawConnection {
             };
             return Ok(received);
         }
+    }
+}
+
+/// Ignores that a write has met the end of the connection, for a caller that learns of it by reading.
+pub(crate) fn ignore_end(written: Result<(), Error>) -> Result<(), Error> {
+    match written {
+        Err(Error::Io(_) | Error::Closed { .. }) => Ok(()),
+        other => other,
     }
 }

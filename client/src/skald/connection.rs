@@ -2,15 +2,17 @@
 //! that are possible afterwards.
 
 use super::{Contact, Error, Invitation, Keys, binary, in_time, malformed};
-use crate::net::raw::{Outgoing, RawConnection};
+use crate::net::raw::{Outgoing, RawConnection, ignore_end};
 use crate::{Endpoint, random};
 use drover_wire::id::PublicKey;
 use drover_wire::skald::{
     Device, Frame, Login, NamespaceId, PATH, Platform, Role, Sealed, Status, challenge_bytes, fixed, proto,
 };
+use futures_util::FutureExt;
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// A waiting client pings after this much silence.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -54,10 +56,16 @@ pub struct Client {
     socket: RawConnection,
     /// Events that arrived while a request waited for its reply.
     events: VecDeque<Event>,
+    /// Whether the relay owes the reply to a request, whose caller may have stopped waiting.
+    awaits_reply: bool,
+    /// When to ping if nothing arrives. It is kept here, so that a cancelled call does not start the wait again.
+    ping_at: Instant,
+    silent_intervals: u32,
 }
 
 impl Client {
     /// Logs in as an authorized device.
+    /// Not cancel-safe: the relay may have begun to deliver queued messages, which are then lost.
     ///
     /// # Errors
     /// [`Error::Refused`] with `unauthorized` until the agent has authorized the device.
@@ -80,6 +88,9 @@ impl Client {
         let mut client = Self {
             socket,
             events: VecDeque::new(),
+            awaits_reply: false,
+            ping_at: Instant::now() + PING_INTERVAL,
+            silent_intervals: 0,
         };
         let login = Login {
             namespace,
@@ -95,6 +106,7 @@ impl Client {
     }
 
     /// Sends a message. There is no acknowledgement: a refusal or a lost connection shows in [`Client::next`].
+    /// Cancel-safe: the message is sent whole or not at all.
     ///
     /// # Errors
     /// If the message is too large for the socket's buffer.
@@ -111,10 +123,10 @@ impl Client {
             peer,
             live,
         };
-        self.write(sealed.to_vec()).await
+        Ok(self.socket.send(Outgoing::Binary(sealed.to_vec().into())).await?)
     }
 
-    /// The next event. Cancelling the call loses none.
+    /// The next event. Cancel-safe: no event is lost, and a dead link is still noticed.
     ///
     /// # Errors
     /// If the connection has ended or the relay no longer answers pings.
@@ -134,6 +146,7 @@ impl Client {
 
     /// The connected members, including this one. Drover replies once every message it accepted earlier on this
     /// connection is durable, so this also serves as an acknowledgement.
+    /// Cancel-safe: a late reply is never taken for that of a later request.
     ///
     /// # Errors
     /// If the connection ends or no reply arrives in time.
@@ -148,16 +161,23 @@ impl Client {
     }
 
     /// Closes the connection and returns the unread events: the relay does not deliver those messages again.
+    /// Cancel-safe: call it again for the events.
     pub async fn close(&mut self) -> Vec<Event> {
-        if self.socket.send(Outgoing::Close).await.is_ok() {
-            while in_time(self.read()).await.is_ok() {}
-        }
+        // The socket refuses a second close, as after a cancelled call. The remaining events are read all the same.
+        _ = in_time(async { Ok(self.socket.send(Outgoing::Close).await?) }).await;
+        while in_time(self.read()).await.is_ok() {}
         self.received().collect()
     }
 
     async fn request(&mut self, frame: Frame) -> Result<Frame, Error> {
         in_time(async {
-            self.write(frame.to_vec()).await?;
+            // Replies carry no id, so that of a cancelled request has to be out of the way.
+            while self.awaits_reply {
+                self.read().await?;
+            }
+
+            ignore_end(self.socket.feed(Outgoing::Binary(frame.to_vec().into())).await)?;
+            self.awaits_reply = true;
             loop {
                 if let Some(reply) = self.read().await? {
                     return Ok(reply);
@@ -167,24 +187,35 @@ impl Client {
         .await
     }
 
-    async fn write(&mut self, frame: Vec<u8>) -> Result<(), Error> {
-        Ok(self.socket.send(Outgoing::Binary(frame.into())).await?)
-    }
-
     /// Reads one WebSocket message. Returns it if it is a reply, and queues it if it is an event.
     async fn read(&mut self) -> Result<Option<Frame>, Error> {
-        for _ in 0..SILENT_INTERVALS_MAX {
-            match tokio::time::timeout(PING_INTERVAL, self.socket.receive()).await {
-                Ok(received) => {
-                    let Some(bytes) = binary(received?)? else {
-                        return Ok(None);
-                    };
-                    return self.queue_if_event(&bytes);
-                }
-                Err(_) => self.socket.send(Outgoing::Ping(Default::default())).await?,
+        let received = loop {
+            if let Ok(received) = timeout_at(self.ping_at, self.socket.receive()).await {
+                break received?;
             }
+
+            self.ping_at = Instant::now() + PING_INTERVAL;
+            self.silent_intervals += 1;
+            if self.silent_intervals >= SILENT_INTERVALS_MAX {
+                return Err(crate::Error::Timeout.into());
+            }
+            // A socket that is full gets no ping, since waiting for room on a dead link would never end.
+            _ = self
+                .socket
+                .feed(Outgoing::Ping(Default::default()))
+                .now_or_never();
+        };
+        self.ping_at = Instant::now() + PING_INTERVAL;
+        self.silent_intervals = 0;
+
+        let Some(bytes) = binary(received)? else {
+            return Ok(None);
+        };
+        let reply = self.queue_if_event(&bytes)?;
+        if reply.is_some() {
+            self.awaits_reply = false;
         }
-        Err(crate::Error::Timeout.into())
+        Ok(reply)
     }
 
     /// Queues a frame that is an event, and returns a frame that is a reply.
@@ -240,6 +271,7 @@ pub struct Agent {
 impl Agent {
     /// Logs in, which creates the agent's namespace if necessary. If the relay is closed, meaning that it requires a
     /// token to create a namespace, end the URL with `/v1/ws?token=TOKEN`.
+    /// Not cancel-safe: the relay may have begun to deliver queued messages, which are then lost.
     ///
     /// # Errors
     /// [`Error::Refused`] with `unauthorized` if a closed relay does not accept the token.
@@ -258,6 +290,7 @@ impl Agent {
 
     /// Allows one device to pair within `ttl_secs` seconds, and returns the invitation for it. Any earlier invitation
     /// becomes invalid. A `ttl_secs` of 0 asks for the relay's default lifetime.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// As [`Client::presence`].
@@ -278,6 +311,7 @@ impl Agent {
     }
 
     /// Ends pairing, so that the current invitation can no longer be redeemed.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// As [`Client::presence`].
@@ -291,6 +325,7 @@ impl Agent {
     /// Replaces the list of authorized devices and returns its new length. An authorized device that is left out is
     /// revoked, and a pending one is rejected. The connection's first list rejects no pending device, because an agent
     /// sends it at every login, before the user has decided.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// As [`Client::presence`].
@@ -321,6 +356,7 @@ impl DerefMut for Agent {
 }
 
 /// Redeems an invitation. The device is then pending until the agent authorizes it.
+/// Not cancel-safe: the invitation may be used up.
 ///
 /// # Errors
 /// [`Error::Refused`] with `pairing_closed` if the invitation has expired or was used or replaced.
@@ -343,6 +379,7 @@ pub async fn pair(
 }
 
 /// Calls `connect` up to `attempts` times. The delay doubles from 1 s to 60 s, plus up to 50% jitter.
+/// Not cancel-safe: it cancels `connect`, and the next call begins with the shortest delay.
 ///
 /// # Errors
 /// The error of the last attempt.

@@ -14,6 +14,7 @@ pub struct Pipe(RawConnection);
 
 impl Pipe {
     /// Opens this end. `peer` opens the other with the same `connection_id`.
+    /// Not cancel-safe: the other end may be closed too.
     ///
     /// # Errors
     /// If the relay is unreachable or has pipes turned off. A refusal shows as a close in [`Pipe::receive`].
@@ -24,7 +25,7 @@ impl Pipe {
         peer: &PublicKey,
         connection_id: [u8; 32],
     ) -> Result<Self, Error> {
-        let (socket, first) = super::open(relay, pipe::PATH).await?;
+        let (mut socket, first) = super::open(relay, pipe::PATH).await?;
         let nonce = pipe::parse_challenge(&first).ok_or_else(|| malformed(first))?;
         let hello = Hello {
             connection_id,
@@ -34,20 +35,23 @@ impl Pipe {
         };
         let signature = keys.identity().sign(&hello.challenge_bytes(&nonce));
 
-        let mut pipe = Self(socket);
-        pipe.send(hello.encode(&signature)).await?;
-        Ok(pipe)
+        socket
+            .send(Outgoing::Binary(hello.encode(&signature).into()))
+            .await?;
+        Ok(Self(socket))
     }
 
     /// Sends one message. Waits while the other end is not reading.
+    /// Cancel-safe: the message is sent whole or not at all.
     ///
     /// # Errors
-    /// If the message is too large for the socket's buffer.
+    /// If the message is too large for the socket's buffer, or the pipe is known to be closed. [`Pipe::receive`] then
+    /// still returns what has arrived.
     pub async fn send(&mut self, message: impl Into<Bytes>) -> Result<(), Error> {
-        Ok(self.0.send(Outgoing::Binary(message.into())).await?)
+        Ok(self.0.write(Outgoing::Binary(message.into())).await?)
     }
 
-    /// The next message from the other end.
+    /// The next message from the other end. Waits without limit, also on a dead link. Cancel-safe.
     ///
     /// # Errors
     /// If the pipe is closed.
