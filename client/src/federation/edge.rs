@@ -49,6 +49,7 @@ fn check_hub(trust: &Trust, allow_insecure: bool) -> Result<(), Error> {
 
 impl Edge {
     /// Opens or creates the state in `dir` and starts connecting. The hub need not be reachable.
+    /// If this is cancelled, the edge stops by itself, and `dir` stays in use until then.
     ///
     /// # Errors
     /// [`Error::Config`] if `trust` names no usable hub; [`Error::Storage`] if `dir` is damaged or in use.
@@ -80,7 +81,7 @@ impl Edge {
     }
 
     /// Sets an agent's visibility. `None` removes the agent. Envelopes for an agent are rejected unless its visibility
-    /// is `Visibility::Federated`.
+    /// is `Visibility::Federated`. Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// As [`Machine::set_agent`].
@@ -93,6 +94,7 @@ impl Edge {
 
     /// Signs an event from a local agent to `agent@edge` and queues it. Envelopes to one edge arrive in the order they were
     /// sent. The hub's answer comes later, as [`Event::Outcome`].
+    /// Not cancel-safe: the event may be queued although its id is lost, and another call would queue a second one.
     ///
     /// # Errors
     /// As [`Machine::send`].
@@ -128,25 +130,33 @@ impl Edge {
         Ok(sent.await??)
     }
 
-    /// Up to `limit` inbox entries with a number above `after`. They stay until [`Edge::done`].
+    /// Up to `limit` inbox entries with a number above `after`. They stay until [`Edge::done`]. Cancel-safe.
     pub async fn inbox(&self, after: u64, limit: usize) -> Result<Vec<Entry>, Error> {
         self.call(move |machine| machine.state().inbox(after).take(limit).cloned().collect())
             .await
     }
 
-    /// As [`Edge::inbox`], but first waits until the inbox has an entry with a number above `after`. Safe to cancel.
+    /// As [`Edge::inbox`], but first waits until the inbox has an entry with a number above `after`. Cancel-safe.
     pub async fn receive(&self, after: u64, limit: usize) -> Result<Vec<Entry>, Error> {
-        self.wait_for(|status| status.inbox > 0 && status.last_entry > after)
-            .await?;
-        self.inbox(after, limit).await
+        loop {
+            self.wait_for(|status| status.inbox > 0 && status.last_entry > after)
+                .await?;
+
+            // A call of `done` that was cancelled, or that a clone has made, may have emptied the inbox meanwhile.
+            let entries = self.inbox(after, limit).await?;
+            if !entries.is_empty() || limit == 0 {
+                return Ok(entries);
+            }
+        }
     }
 
-    /// Removes the inbox entries up to this number.
+    /// Removes the inbox entries up to this number. Cancel-safe, but a cancelled request may still take effect.
     pub async fn done(&self, up_to: u64) -> Result<(), Error> {
         self.call(move |machine| machine.done(up_to)).await
     }
 
     /// Replaces the trust set, which lists the hub and the edges whose keys this edge accepts.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// [`Error::Config`] if it names no usable hub. The old set then stays.
@@ -157,10 +167,13 @@ impl Edge {
 
     /// The current status.
     pub fn status(&self) -> Status {
-        self.status.borrow().clone()
+        let mut status = self.status.borrow().clone();
+        // A task that has died could not report the end of its connection.
+        status.connected &= !self.commands.is_closed();
+        status
     }
 
-    /// Waits until the status meets a condition.
+    /// Waits until the status meets a condition. Cancel-safe.
     pub async fn wait_for(&self, condition: impl FnMut(&Status) -> bool) -> Result<(), Error> {
         self.status
             .clone()
@@ -181,7 +194,7 @@ impl Edge {
         std::mem::replace(&mut kept, next)
     }
 
-    /// Closes the connection and the journal, and waits for both.
+    /// Closes the connection and the journal, and waits for both. Cancel-safe: call it again to wait for the end.
     pub async fn stop(&self) {
         _ = self.commands.send(Command::Stop).await;
         _ = self.wait_for(|_| false).await;

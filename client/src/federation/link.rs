@@ -3,7 +3,7 @@
 use super::Options;
 use crate::net::upgrade::WebSocket;
 use crate::{Endpoint, Error, RelayUrl};
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use drover_wire::federation::{ALPN, FRAME_BYTES_MAX, PATH, SUBPROTOCOL};
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
@@ -44,12 +44,22 @@ impl Address {
 
 pub(super) enum Reader {
     WebSocket(SplitStream<WebSocket>),
-    Quic(quinn::RecvStream, quinn::Connection),
+    Quic {
+        stream: quinn::RecvStream,
+        connection: quinn::Connection,
+        /// The bytes that have been read and not yet returned as a frame.
+        input: BytesMut,
+    },
 }
 
 pub(super) enum Writer {
     WebSocket(SplitSink<WebSocket, Message>),
-    Quic(quinn::SendStream, quinn::Connection),
+    Quic {
+        stream: quinn::SendStream,
+        connection: quinn::Connection,
+        /// The bytes that a cancelled call has left unwritten.
+        output: BytesMut,
+    },
 }
 
 /// A connection to a hub. It only carries frames, and leaves the protocol to the caller, starting with the
@@ -69,6 +79,7 @@ impl Link {
     }
 
     /// Connects to `wss://host[:port][/path]`, `quic://host:port` or `ws://…`.
+    /// Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// If the URL is unusable, or the hub is not reached within [`Options::hello_timeout`].
@@ -124,8 +135,16 @@ impl Link {
         let connection = crate::net::quic::connect(endpoint, ALPN).await?;
         let (writer, reader) = connection.open_bi().await.map_err(std::io::Error::from)?;
         let mut link = Self {
-            reader: Reader::Quic(reader, connection.clone()),
-            writer: Writer::Quic(writer, connection),
+            reader: Reader::Quic {
+                stream: reader,
+                connection: connection.clone(),
+                input: BytesMut::new(),
+            },
+            writer: Writer::Quic {
+                stream: writer,
+                connection,
+                output: BytesMut::new(),
+            },
         };
         // A QUIC server learns of a stream only when something is written to it, so an empty frame is sent to let the
         // hub begin the handshake.
@@ -134,6 +153,7 @@ impl Link {
     }
 
     /// Sends frames in one write.
+    /// Cancel-safe: each frame is sent whole or not at all, at the latest with the next call.
     ///
     /// # Errors
     /// If the connection has ended.
@@ -141,7 +161,7 @@ impl Link {
         self.writer.send(frames).await
     }
 
-    /// The next frame. Over QUIC, cancelling it leaves the link unusable.
+    /// The next frame. Cancel-safe.
     ///
     /// # Errors
     /// [`Error::Closed`] with the hub's close code, or a network error.
@@ -149,7 +169,7 @@ impl Link {
         self.reader.receive(&mut None).await
     }
 
-    /// Closes with a code, after what was sent.
+    /// Closes with a code, after what was sent. Not cancel-safe: the last frames and the code may be lost.
     pub async fn close(self, code: u16) {
         match self.writer {
             Writer::WebSocket(mut sink) => {
@@ -160,7 +180,12 @@ impl Link {
                     })))
                     .await;
             }
-            Writer::Quic(mut stream, connection) => {
+            Writer::Quic {
+                mut stream,
+                connection,
+                output,
+            } => {
+                _ = stream.write_all(&output).await;
                 _ = stream.finish();
                 _ = stream.stopped().await;
                 connection.close(code.into(), b"");
@@ -188,17 +213,19 @@ impl Reader {
                     _ => {}
                 }
             },
-            Self::Quic(stream, connection) => {
-                let mut length = [0; 4];
-                if stream.read_exact(&mut length).await.is_ok() {
-                    let length = u32::from_be_bytes(length) as usize;
-                    if length > RECEIVE_BYTES_MAX {
-                        return Err(Error::Protocol("oversized frame"));
+            Self::Quic {
+                stream,
+                connection,
+                input,
+            } => {
+                loop {
+                    if let Some(frame) = take_frame(input)? {
+                        return Ok(frame);
                     }
-                    let mut frame = vec![0; length];
-                    if stream.read_exact(&mut frame).await.is_ok() {
-                        return Ok(frame.into());
-                    }
+                    let Ok(Some(chunk)) = stream.read_chunk(usize::MAX, true).await else {
+                        break;
+                    };
+                    input.extend_from_slice(&chunk.bytes);
                 }
 
                 // The stream has ended. The hub's close code arrives only afterwards, with the close of the connection.
@@ -213,6 +240,23 @@ impl Reader {
     }
 }
 
+/// Removes the first frame from the bytes of a QUIC stream, if all of it has arrived.
+fn take_frame(input: &mut BytesMut) -> Result<Option<Bytes>, Error> {
+    let Some((prefix, rest)) = input.split_first_chunk() else {
+        return Ok(None);
+    };
+    let length = u32::from_be_bytes(*prefix) as usize;
+    if length > RECEIVE_BYTES_MAX {
+        return Err(Error::Protocol("oversized frame"));
+    }
+    if rest.len() < length {
+        return Ok(None);
+    }
+
+    input.advance(size_of::<u32>());
+    Ok(Some(input.split_to(length).freeze()))
+}
+
 impl Writer {
     pub(super) async fn send(&mut self, frames: Vec<String>) -> Result<(), Error> {
         match self {
@@ -222,13 +266,19 @@ impl Writer {
                 }
                 Ok(sink.flush().await?)
             }
-            Self::Quic(stream, _) => {
-                let mut bytes = Vec::new();
+            Self::Quic { stream, output, .. } => {
                 for frame in frames {
-                    bytes.extend((frame.len() as u32).to_be_bytes());
-                    bytes.extend(frame.as_bytes());
+                    output.extend_from_slice(&(frame.len() as u32).to_be_bytes());
+                    output.extend_from_slice(frame.as_bytes());
                 }
-                Ok(stream.write_all(&bytes).await.map_err(std::io::Error::from)?)
+
+                while !output.is_empty() {
+                    let written = stream.write(output).await.map_err(std::io::Error::from)?;
+                    output.advance(written);
+                }
+                // An idle link keeps no buffer of the size of its largest write.
+                *output = BytesMut::new();
+                Ok(())
             }
         }
     }
