@@ -1,5 +1,6 @@
 //! The choice between QUIC and WebSocket.
 
+use std::io;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use crate::error::{Error, ErrorExt as _};
 use crate::limits::{CONNECT_TIMEOUT, QUIC_HEAD_START};
 use crate::net::backoff::Backoff;
+use crate::net::stalls::Stalls;
 use crate::net::transport::{self, Dialed, Endpoint};
 use crate::net::{quic, upgrade};
 
@@ -25,9 +27,6 @@ const QUIC_GRACE: Duration = Duration::from_secs(2);
 /// How long a relay may take to restart. `Dialer::retry` keeps trying for this long while the server reports that it is
 /// unavailable.
 const RESTART: Duration = Duration::from_secs(10);
-
-/// How long a stall of QUIC is remembered. One alone may be an outage, which WebSocket would have met too.
-const STALL_MEMORY: Duration = Duration::from_secs(300);
 
 /// How long WebSocket is tried alone after repeated stalls of QUIC. The network may block it.
 const WEBSOCKET_HEAD_START: Duration = Duration::from_secs(4);
@@ -50,6 +49,8 @@ pub enum Transport {
 ///
 /// Some firewalls let only the start of each UDP flow pass. So if a QUIC connection stalls, and a later one does too
 /// within five minutes, WebSocket gets the head start for the next five, or until [`Dialer::network_changed`].
+/// A stall counts only if the next connection opens at once, so an outage or a crash of the relay does not. And before
+/// WebSocket replaces QUIC on the same network for any other reason, QUIC is tried once more for about half a second.
 #[derive(Clone, Debug)]
 pub struct Dialer {
     endpoint: Endpoint,
@@ -64,21 +65,7 @@ struct Memory {
     /// The transport of the latest connection that succeeded.
     chosen: Option<Transport>,
     server_text: Option<String>,
-    stall: Option<Stall>,
-}
-
-/// The latest stall of a QUIC connection.
-#[derive(Clone, Copy, Debug)]
-struct Stall {
-    at: Instant,
-    /// Whether that connection was opened after another stall.
-    is_repeated: bool,
-}
-
-impl Memory {
-    fn recent_stall(&self) -> Option<Stall> {
-        self.stall.filter(|stall| stall.at.elapsed() < STALL_MEMORY)
-    }
+    stalls: Stalls,
 }
 
 impl Dialer {
@@ -108,39 +95,27 @@ impl Dialer {
     /// [`Client`](crate::Client) or a [`Call`](crate::Call) connects again at once, and so does a client that is offline.
     /// Both also connect again if the relay does not answer a migration within about two seconds.
     pub fn network_changed(&self) {
-        self.memory().stall = None;
+        self.memory().stalls = Stalls::default();
         self.network_changes.send_replace(());
     }
 
     /// Notes that a connection has stopped answering. `quic_since` is when it was opened, or `None` for WebSocket.
     pub(crate) fn note_stall(&self, quic_since: Option<Instant>) {
-        let Some(opened_at) = quic_since else {
-            return;
-        };
-        let mut memory = self.memory();
-        let earlier = memory.recent_stall();
-
-        // One outage stalls all connections that are open, and counts once.
-        if earlier.is_none_or(|earlier| earlier.at < opened_at) {
-            memory.stall = Some(Stall {
-                at: Instant::now(),
-                is_repeated: earlier.is_some(),
-            });
+        if let Some(opened_at) = quic_since {
+            self.memory().stalls.stalled(opened_at, Instant::now());
         }
     }
 
-    /// Calls [`Self::note_stall`] if a connection has failed with an error that the relay did not send.
+    /// Calls [`Self::note_stall`] if a connection has timed out. A reset or a close has come from the relay, and so
+    /// proves that UDP passes.
     pub(crate) fn note_failure(&self, quic_since: Option<Instant>, error: &Error) {
-        if matches!(error, Error::Timeout | Error::Io(_)) {
+        if is_timeout(error) {
             self.note_stall(quic_since);
         }
     }
 
-    /// Whether QUIC has stalled repeatedly.
     fn prefers_websocket(&self) -> bool {
-        self.memory()
-            .recent_stall()
-            .is_some_and(|stall| stall.is_repeated)
+        self.memory().stalls.prefers_websocket(Instant::now())
     }
 
     /// Follows the calls of [`Dialer::network_changed`] from now on.
@@ -174,7 +149,7 @@ impl Dialer {
 
     /// Repeats `attempt` after transient failures. It is repeated three times, and beyond that for up to 10 s in total
     /// as long as a server answers that it is unavailable. This suits a command that should fail if the relay is down,
-    /// but not while the relay restarts behind a proxy. `attempt` must be safe to repeat.
+    /// but not while the relay restarts behind a proxy. `attempt` must be safe to repeat. Cancel-safe if `attempt` is.
     ///
     /// # Errors
     /// The last failure. A [final](Error::is_final) error, or a refusal outside the class `retry`, is returned at once.
@@ -234,19 +209,44 @@ impl Dialer {
 
     /// Connects, requesting `features` if the transport is QUIC.
     pub(crate) async fn dial(&self, features: Features) -> Result<Dialed, Error> {
+        let began = Instant::now();
+        self.memory().stalls.dialing(began);
         self.memory().server_text = None;
         let dialed = timeout(CONNECT_TIMEOUT, Box::pin(self.choose(features)))
             .await
             .map_err(|_| Error::Timeout)??;
+        let dialed = Box::pin(self.stay_on_quic(dialed, features, began.elapsed())).await;
 
         let chosen = match dialed.quic_features {
             Some(_) => Transport::Quic,
             None => Transport::WebSocket,
         };
+        let quic_dial = (chosen == Transport::Quic).then(|| began.elapsed());
+
         let mut memory = self.memory();
+        memory.stalls.connected(quic_dial, Instant::now());
         memory.chosen = Some(chosen);
         memory.server_text = None;
         Ok(dialed)
+    }
+
+    /// Tries QUIC again if WebSocket has won although QUIC has worked until now. At the end of an outage, the
+    /// race goes to whichever transport happens to send first.
+    async fn stay_on_quic(&self, dialed: Dialed, features: Features, took: Duration) -> Dialed {
+        let leaves_quic = dialed.quic_features.is_none() && self.transport() == Some(Transport::Quic);
+        if !leaves_quic || self.forced.is_some() || self.prefers_websocket() {
+            return dialed;
+        }
+        let Some(patience) = self.memory().stalls.second_try(took) else {
+            return dialed;
+        };
+
+        let attempt = quic::open(&self.endpoint, features, self.network_changes());
+        let Ok(Ok(quic)) = timeout(patience.min(QUIC_GRACE), attempt).await else {
+            return dialed;
+        };
+        self.memory().stalls.excuse();
+        quic
     }
 
     /// Connects over the forced transport, or else races QUIC against WebSocket.
@@ -300,25 +300,28 @@ impl Dialer {
     }
 }
 
+/// Whether a connection has failed because nothing arrived any more.
+fn is_timeout(error: &Error) -> bool {
+    match error {
+        Error::Timeout => true,
+        // A QUIC socket wraps the reason for its end in another I/O error.
+        Error::Io(error) => match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(reason) => is_timeout(reason),
+            None => error.kind() == io::ErrorKind::TimedOut,
+        },
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_a_stall_of_a_connection_that_has_followed_another_stall_counts_as_repeated() {
-        let url = "quic://relay.example".parse().expect("a URL");
-        let dialer = Dialer::new(Endpoint { url, tls: None });
-        let opened_at = Instant::now();
-        dialer.note_stall(Some(opened_at));
-        dialer.note_stall(Some(opened_at));
-        dialer.note_stall(None);
-        let later = Some(Instant::now() + Duration::from_secs(1));
-        dialer.note_failure(later, &Error::Closed { code: Some(1012) });
-        assert!(!dialer.prefers_websocket());
-
-        dialer.note_failure(later, &Error::Timeout);
-        assert!(dialer.prefers_websocket());
-        dialer.network_changed();
-        assert!(!dialer.prefers_websocket());
+    fn the_idle_timeout_of_quic_is_a_stall_and_a_reset_is_none() {
+        let ended = |why| Error::from(io::Error::other(Error::from(io::Error::from(why))));
+        assert!(is_timeout(&ended(quinn::ConnectionError::TimedOut)));
+        assert!(!is_timeout(&ended(quinn::ConnectionError::Reset)));
+        assert!(!is_timeout(&Error::Closed { code: Some(1012) }));
     }
 }

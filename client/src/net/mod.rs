@@ -6,7 +6,7 @@
 //! | [`dial`], [`transport`] | TCP to one of a name's addresses, and TLS over it |
 //! | [`proxy`] | a tunnel through `HTTPS_PROXY` in place of that TCP connection |
 //! | [`upgrade`], [`quic`] | messages over WebSocket or QUIC |
-//! | [`dialer`] | the choice between the two |
+//! | [`dialer`], [`stalls`] | the choice between the two |
 //! | [`raw`] | a connection without a session |
 //! | [`backoff`], [`slow_link`] | delays between attempts; timeouts for large messages |
 
@@ -17,6 +17,7 @@ pub(crate) mod proxy;
 pub(crate) mod quic;
 pub mod raw;
 pub(crate) mod slow_link;
+mod stalls;
 pub mod tls;
 pub(crate) mod transport;
 pub(crate) mod upgrade;

@@ -72,6 +72,7 @@ impl Proxy {
     }
 
     /// Opens a tunnel to a name or an address. `None` if that host is reached directly.
+    /// Cancel-safe: the unfinished connection is closed.
     pub async fn tunnel(&self, host: &str, port: u16) -> Option<io::Result<TcpStream>> {
         let (target, proxy) = self.route(host, port)?;
 

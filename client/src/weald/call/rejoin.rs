@@ -163,7 +163,9 @@ impl Rejoin {
             sleep_until(due_at.into()).await;
         }
 
-        if !self.must_move {
+        // The dialer judges a stall by the time from the first attempt to a connection, so it hears of each only once.
+        let is_first_attempt = stalled_at >= self.retry_at;
+        if is_first_attempt && !self.must_move {
             login.dialer.note_stall(self.quic_since);
         }
         self.retry_at = Instant::now() + STALL;
