@@ -12,6 +12,10 @@ use tokio_tungstenite::tungstenite;
 use crate::advice;
 use crate::limits::CONNECT_GROUPS_MAX;
 
+/// The text of the [`Error::Protocol`] that ends a subscription whose handshake messages the relay has lost or replaced.
+pub(crate) const HANDSHAKES_CHANGED: &str =
+    "the relay no longer has handshake messages that it has delivered";
+
 /// An ERROR frame as received.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Refusal {
@@ -191,6 +195,9 @@ impl Error {
                 Some(advice::for_code(Code::BelowClientFloor))
             }
             Error::PlaintextAllowed => Some("ask the operator to set WEALD_RELAY_MIN_ENC=mls"),
+            Error::Protocol(HANDSHAKES_CHANGED) => {
+                Some("it may have been restored, so subscribe again for those that take their numbers")
+            }
             Error::BelowClientFloor { .. } | Error::Protocol(_) => {
                 Some("check that the address leads to a relay of this protocol")
             }

@@ -18,7 +18,7 @@ use drover_wire::id::GroupId;
 use drover_wire::quic::{self as mapping, CloseCode, Features, StreamHeader, Violation};
 use drover_wire::weald::frame::Frame;
 use futures_util::stream::{self, BoxStream, SelectAll};
-use futures_util::{Sink, Stream, StreamExt, sink};
+use futures_util::{Sink, Stream, StreamExt, TryStreamExt, sink};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ConnectionError, RecvStream, SendStream};
 use tokio::sync::watch;
@@ -301,6 +301,13 @@ impl Socket {
     }
 }
 
+/// Whether this is a SUB_ACK that cannot announce skipped envelopes. In the middle of a group's stream, it is a copy of
+/// the control stream's answer to a repeated SUB.
+fn answers_sub(event: &Event) -> bool {
+    let Event::Frame(frame) = event else { return false };
+    matches!(Frame::decode(frame), Ok(Frame::SubAck { head_seq: 1.., .. }))
+}
+
 /// Sends a binary message as a datagram or on the control stream. Any other message closes the connection.
 ///
 /// Failures are left to the reading side, which reports them after the frames that arrived before.
@@ -348,7 +355,10 @@ impl Stream for Socket {
                 // The stream was reset before its group was known, so no later stream is known to be a group's first.
                 Some(Ok(Event::Begun(None, _))) => self.has_lost_unread_stream = true,
                 Some(Ok(Event::Begun(Some(frame), reader))) => {
-                    self.events.push(reader.frames().boxed());
+                    let frames = reader
+                        .frames()
+                        .try_filter(|event| std::future::ready(!answers_sub(event)));
+                    self.events.push(frames.boxed());
                     // A group's stream may begin with a copy of the SUB_ACK that also comes on the control stream.
                     if !self.is_copy_of_sub_ack(&frame) {
                         return Poll::Ready(Some(Ok(Message::Binary(frame))));

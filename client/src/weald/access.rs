@@ -20,7 +20,7 @@ use crate::weald::connection::{Exchange, encode};
 /// The tag of ACCESS frames, in both directions.
 const ACCESS: u8 = 6;
 
-/// Asks for the workspace's salt, and for the version and digest of its newest access set.
+/// Asks for the workspace's salt, and for the version and digest of its newest access set. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -170,6 +170,7 @@ impl Workspace {
     /// members.
     ///
     /// Safe to repeat after a lost answer: publishing the accepted head again counts as success.
+    /// Cancel-safe if you then publish the same set again, since the relay may have accepted it.
     ///
     /// # Errors
     /// [`Error::SetConflict`] when another set was accepted first: obtain it, [`Workspace::adopt`] it, draft again.

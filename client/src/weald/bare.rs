@@ -47,8 +47,7 @@ impl Bare {
     /// # Errors
     /// [`Error::AlreadySubscribed`].
     pub fn subscribe(&mut self, group: GroupId, floor: u64) -> Result<Subscription, Error> {
-        let queue = self.0.subscribe(group, floor)?;
-        Ok(Subscription { group, queue })
+        self.0.subscribe(group, floor)
     }
 
     /// As [`Client::send`](crate::Client::send).
@@ -96,7 +95,7 @@ impl Bare {
     pub fn receive(&mut self, message: Bytes, now: Instant) -> bool {
         match self.0.receive(&Incoming(message), now) {
             Ok(()) => true,
-            Err(Leave::NameGroups | Leave::Error(_)) => false,
+            Err(Leave::NameGroups | Leave::FreeGroups | Leave::Error(_)) => false,
         }
     }
 

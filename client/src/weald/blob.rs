@@ -55,7 +55,7 @@ pub struct Quota {
     pub limit_bytes: Option<u64>,
 }
 
-/// The usage of the workspace that owns `group`.
+/// The usage of the workspace that owns `group`. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -74,7 +74,7 @@ pub async fn quota(exchange: &mut impl Exchange, group: GroupId) -> Result<Quota
     }
 }
 
-/// The first 4096 objects of a group with their lengths, ascending by hash.
+/// The first 4096 objects of a group with their lengths, ascending by hash. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -149,6 +149,7 @@ impl Transfer {
     }
 
     /// Uploads a file and returns its hash. Continues an interrupted upload of the same content.
+    /// Cancel-safe: call it again to finish the transfer.
     ///
     /// # Errors
     /// [`Error::Refused`] for an empty file, one above 2 GiB or a full quota; file errors; the last failure when the retries
@@ -173,6 +174,7 @@ impl Transfer {
 
     /// Downloads an object into `file` and verifies its hash. Returns its length, or `None` if the relay does not have it.
     /// Until then the bytes are in a hidden file beside `file`, from which a later call resumes.
+    /// Cancel-safe: call it again to finish the transfer.
     ///
     /// # Errors
     /// [`Error::Protocol`] if the content does not match the hash; otherwise as [`Transfer::upload`].

@@ -63,6 +63,7 @@ pub struct Call {
 impl Call {
     /// Joins a call with [`OFFER`] or [`ANSWER`], over an authenticated connection. The relay creates the call if it
     /// does not exist yet.
+    /// Not cancel-safe: the connection is closed, and the others may have got the offer or the answer.
     ///
     /// # Errors
     /// [`Error::Invalid`] for another kind or a body over 4096 bytes; [`Error::Refused`] with `quota/rate_limited` (the
@@ -108,6 +109,7 @@ impl Call {
     /// On an uplink that is too narrow, frames are [dropped](Self::dropped), so that speech has gaps and not a growing delay.
     /// To find out whether it is, a few frames are held back for about 100 ms when the relay's answers are late. They leave
     /// with a later frame, or else during [`Self::next`] or [`Self::leave`].
+    /// Cancel-safe, but the frame may still be sent, so do not use its `seq` again.
     ///
     /// # Errors
     /// [`Error::Invalid`] for more than 1500 bytes; connection failures. Refusals come as [`CallEvent::Refused`].
@@ -201,7 +203,7 @@ impl Call {
         }
     }
 
-    /// Sends a bye and returns the connection.
+    /// Sends a bye and returns the connection. Not cancel-safe: the connection is closed, perhaps without the bye.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a body over 4096 bytes; connection failures.
@@ -219,6 +221,7 @@ impl Call {
 }
 
 /// Sends one CALL frame without requiring membership of the call, as for a [`DECLINE`].
+/// As cancel-safe as [`Connection::send`].
 ///
 /// # Errors
 /// [`Error::Invalid`] for a body over 4096 bytes; connection failures. Success is never acknowledged.

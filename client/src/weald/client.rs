@@ -19,7 +19,7 @@ use crate::net::dialer::{Dialer, Transport};
 use crate::net::transport::Endpoint;
 use crate::weald::connection::{Exchange, Hello, Incoming, SendAck, SessionInfo};
 use crate::weald::envelope::SealedEnvelope;
-use crate::weald::events::{EventQueue, Subscription};
+use crate::weald::events::Subscription;
 use crate::weald::recon::Reconciled;
 use crate::weald::store::{MemoryStore, Store};
 
@@ -72,7 +72,7 @@ enum Command {
     Subscribe {
         group: GroupId,
         floor: u64,
-        done: oneshot::Sender<Result<Arc<EventQueue>, Error>>,
+        done: oneshot::Sender<Result<Subscription, Error>>,
     },
     Reconcile {
         group: GroupId,
@@ -208,7 +208,7 @@ impl Client {
     }
 
     /// Waits until the client is online. Network, HTTP and TLS failures are retried without limit; [`Client::status`]
-    /// shows the latest.
+    /// shows the latest. Cancel-safe.
     ///
     /// # Errors
     /// [`Error::Stopped`] when it never will be, with the reason.
@@ -225,6 +225,7 @@ impl Client {
     }
 
     /// Waits until the status has changed since this method last returned on this handle, and returns the new status.
+    /// Cancel-safe.
     pub async fn status_changed(&mut self) -> Status {
         // An error means that the client's task has ended. Its last status can still be read, and is returned.
         let _ = self.status.changed().await;
@@ -251,6 +252,7 @@ impl Client {
 
     /// Publishes a HANDSHAKE as reliably as [`Client::send`] and returns its number in the group. If the group is
     /// subscribed, the message is also delivered in order as the event with that number.
+    /// Cancel-safe: once queued, the message is published, and publishing it again returns the same number.
     ///
     /// # Errors
     /// [`Error::Invalid`] for an empty message or one over 524 288 bytes; [`Error::Refused`]; [`Error::Stopped`].
@@ -273,7 +275,7 @@ impl Client {
     }
 
     /// Sends a LIVE frame to the current subscribers. It is neither stored nor acknowledged: `Ok` means that it was
-    /// handed to the connection.
+    /// handed to the connection. Cancel-safe, but the frame may still be sent.
     ///
     /// # Errors
     /// [`Error::Invalid`] for an empty payload or one over 4096 bytes; [`Error::Lost`] while offline; [`Error::Refused`]
@@ -294,6 +296,7 @@ impl Client {
 
     /// Subscribes to a group. Delivers the handshakes and envelopes that the store lacks, then new ones as they arrive.
     /// The client resubscribes after every reconnect, and reconciles whenever the relay skipped something.
+    /// Cancel-safe: a cancelled call leaves no subscription behind.
     ///
     /// # Errors
     /// [`Error::AlreadySubscribed`], [`Error::Stopped`]. The relay's refusal comes from [`Subscription::next`].
@@ -302,12 +305,15 @@ impl Client {
             Cursor::Stored => 0,
             Cursor::At(seq) => seq,
         };
-        let queue = self.ask(|done| Command::Subscribe { group, floor, done }).await?;
-        Ok(Subscription { group, queue })
+        self.ask(|done| Command::Subscribe { group, floor, done }).await
     }
 
     /// Reconciles a group with the client's store, whether or not it is subscribed. Afterwards each side holds what the
-    /// other held. After 64 rounds without progress it falls back to reading the whole log. Survives reconnects.
+    /// other held, except that what a DROP has deleted is not sent again. After 64 rounds without progress it falls back
+    /// to reading the whole log. Survives reconnects.
+    ///
+    /// The envelopes are stored whether or not the app has taken their events, so a later subscription leaves them out.
+    /// Cancel-safe: once begun, the reconciliation goes on.
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::Stopped`].
@@ -316,6 +322,7 @@ impl Client {
     }
 
     /// Sends BYE and stops. Pending writes fail with [`Error::Stopped`]; whether they were stored is unknown.
+    /// Cancel-safe: call it again to wait for the end.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
         if self.commands.send(Command::Close(done)).await.is_ok() {

@@ -5,9 +5,11 @@
 //! [`Connection::recv`], and matches answers to requests by their order.
 
 mod media;
+mod reconciling;
+mod requests;
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use drover_wire::cbor::Reader;
@@ -27,9 +29,11 @@ use crate::net::dialer::{Dialer, Transport};
 use crate::net::slow_link::upload_time;
 use crate::net::transport::{Endpoint, Socket};
 use crate::weald::envelope::SealedEnvelope;
-use crate::weald::recon::{Next, Reconciled, Reconciler};
+use crate::weald::recon::Reconciled;
 use crate::weald::store::Store;
 use crate::weald::uplink::Uplink;
+
+use requests::Awaited;
 
 /// The length of every AUTH challenge.
 const CHALLENGE_BYTES: usize = 32;
@@ -129,6 +133,9 @@ pub struct SendAck {
 pub trait Exchange: Send {
     /// Sends an encoded frame and waits for the answer with this tag.
     ///
+    /// Cancel-safe on a [`Connection`] and on a [`crate::Client`]: a request that was cancelled or has timed out may still
+    /// take effect, but its answer is never taken for that of a later one.
+    ///
     /// # Errors
     /// [`Error::Refused`] when the relay answers with ERROR; connection failures.
     fn exchange(
@@ -174,6 +181,8 @@ pub struct Connection {
     inbox_bytes: usize,
     /// The length of the latest message sent.
     sent_bytes: usize,
+    /// The answer to the latest request, until it has arrived.
+    awaited: Option<Awaited>,
     /// Tracks the MEDIA frames that may still be on their way to the relay, so that audio can be dropped when the
     /// uplink is too slow. `None` until the connection is used for a call.
     uplink: Option<Box<Uplink>>,
@@ -181,7 +190,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects and upgrades, without authenticating. Only JOIN, CONNECT and BYE are legal now, and the relay
-    /// allows 10 s until AUTH_ACK.
+    /// allows 10 s until AUTH_ACK. Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the upgrade is refused; network and TLS failures.
@@ -190,7 +199,7 @@ impl Connection {
     }
 
     /// Like [`Connection::open`], with the dialer's choice of transport. Over QUIC, MEDIA and received LIVE frames use
-    /// datagrams; all other frames keep their order on one stream.
+    /// datagrams; all other frames keep their order on one stream. Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// As [`Connection::open`].
@@ -226,11 +235,12 @@ impl Connection {
             inbox: VecDeque::new(),
             inbox_bytes: 0,
             sent_bytes: 0,
+            awaited: None,
             uplink: None,
         })
     }
 
-    /// [`Connection::open`] and [`Connection::authenticate`].
+    /// [`Connection::open`] and [`Connection::authenticate`]. Cancel-safe: the unfinished connection is closed.
     ///
     /// # Errors
     /// The errors of those two functions.
@@ -240,7 +250,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Performs the CONNECT and AUTH handshake.
+    /// Performs the CONNECT and AUTH handshake. Not cancel-safe: after cancelling it, open another connection.
     ///
     /// # Errors
     /// [`Error::Refused`], after which the relay has closed the socket: `denied/writer_not_in_access_set` (not
@@ -346,7 +356,7 @@ impl Connection {
         self.login.as_deref()
     }
 
-    /// Sends one frame.
+    /// Sends one frame. Cancel-safe: the message is sent whole or not at all, at the latest with the next one.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a frame over 1 052 672 bytes; connection failures.
@@ -355,16 +365,23 @@ impl Connection {
     }
 
     /// Sends one message of any bytes, legal or not.
+    /// Cancel-safe: the message is sent whole or not at all, at the latest with the next one.
     ///
     /// # Errors
     /// Connection failures.
     pub async fn send_bytes(&mut self, message: Bytes) -> Result<(), Error> {
+        self.feed(message).await?;
+        Ok(self.socket.flush().await?)
+    }
+
+    /// Hands a message to the socket without flushing it. If this is cancelled, the socket has not taken the message.
+    async fn feed(&mut self, message: Bytes) -> Result<(), Error> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(Error::Invalid("frame over 1 052 672 bytes"));
         }
         self.sent_bytes = message.len();
         self.feed_waiting_media().await?;
-        Ok(self.socket.send(Message::Binary(message)).await?)
+        Ok(self.socket.feed(Message::Binary(message)).await?)
     }
 
     /// Returns the frame in a message from the socket. Returns `None` for a WebSocket control message. It also returns
@@ -378,6 +395,8 @@ impl Connection {
         {
             return Ok(None);
         }
+
+        self.settle_request(&incoming);
         Ok(Some(incoming))
     }
 
@@ -443,29 +462,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for a frame that `wanted` accepts. Other frames go to the inbox; an ERROR ends the wait.
-    async fn await_frame(&mut self, wanted: impl Fn(&Frame<'_>) -> bool) -> Result<Incoming, Error> {
-        loop {
-            let incoming = self.answer().await?;
-            // The decoded frame borrows `incoming`. The borrow ends with this statement, so `incoming` can be moved below.
-            let is_wanted = wanted(&incoming.frame()?);
-            if is_wanted {
-                return Ok(incoming);
-            }
-            self.keep(incoming)?;
-        }
-    }
-
-    /// Sends an envelope and waits for its acknowledgement.
+    /// Sends an envelope and waits for its acknowledgement. Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// [`Error::Refused`] with the code of docs/protocol/session.md; connection failures.
     pub async fn send_envelope(&mut self, envelope: &SealedEnvelope) -> Result<SendAck, Error> {
-        self.send_bytes(envelope.send_frame()).await?;
-
-        let expected = envelope.hash();
         let ack = self
-            .await_frame(|frame| matches!(frame, Frame::SendAck { hash, .. } if *hash == expected))
+            .request(envelope.send_frame(), Awaited::SendAck(envelope.hash()))
             .await?;
         match ack.frame()? {
             Frame::SendAck { hash, seq } => Ok(SendAck { hash, seq }),
@@ -474,20 +477,19 @@ impl Connection {
     }
 
     /// Publishes a HANDSHAKE and returns its number in the group.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.
     pub async fn publish_handshake(&mut self, group: GroupId, message: &[u8]) -> Result<u64, Error> {
-        self.send(&Frame::Handshake {
+        let frame = encode(&Frame::Handshake {
             group,
             seq: 0,
             message,
-        })
-        .await?;
+        });
+        let digest = Hash::of(&[message]);
 
-        let ack = self
-            .await_frame(|frame| matches!(frame, Frame::Handshake { group: g, message: m, .. } if *g == group && *m == message))
-            .await?;
+        let ack = self.request(frame, Awaited::Handshake { group, digest }).await?;
         match ack.frame()? {
             Frame::Handshake { seq, .. } => Ok(seq),
             _ => Err(Error::Protocol("HANDSHAKE not acknowledged")),
@@ -495,15 +497,13 @@ impl Connection {
     }
 
     /// Sends SUB and returns the highest sequence number in the group's log. The stored frames from `from_seq` on, and
-    /// then new ones, follow through [`Connection::recv`].
+    /// then new ones, follow through [`Connection::recv`]. Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.
     pub async fn subscribe(&mut self, group: GroupId, from_seq: u64) -> Result<u64, Error> {
-        self.send(&Frame::Sub { group, from_seq }).await?;
-        let ack = self
-            .await_frame(|frame| matches!(frame, Frame::SubAck { group: g, .. } if *g == group))
-            .await?;
+        let frame = encode(&Frame::Sub { group, from_seq });
+        let ack = self.request(frame, Awaited::SubAck(group)).await?;
         match ack.frame()? {
             Frame::SubAck { head_seq, .. } => Ok(head_seq),
             _ => Err(Error::Protocol("SUB not acknowledged")),
@@ -511,110 +511,27 @@ impl Connection {
     }
 
     /// Returns once the relay has processed everything sent so far, including any replay. It sends a WAKE query, which is
-    /// answered in order in every configuration. Needs protocol version 4.
+    /// answered in order in every configuration. Needs protocol version 4. Cancel-safe.
     ///
     /// # Errors
     /// [`Error::Refused`] with a refusal of something sent earlier; connection failures.
     pub async fn sync(&mut self) -> Result<(), Error> {
-        self.send(&Frame::Wake(Wake::Query)).await?;
-        self.await_frame(|frame| matches!(frame, Frame::Wake(Wake::Capability { .. })))
-            .await
-            .map(drop)
+        let query = encode(&Frame::Wake(Wake::Query));
+        self.request(query, Awaited::Barrier).await.map(drop)
     }
 
     /// Reconciles one group with `store`: afterwards each side holds what the other held. Pushed envelopes are
-    /// stored; envelopes the relay lacks are sent when the store still has their bytes. At the relay's limit of rounds in a
-    /// minute, it waits as long as the relay asks.
+    /// stored; envelopes that the relay has lost are sent when the store still has their bytes, but not those that a DROP
+    /// has deleted. At the relay's limit of rounds in a minute, it waits as long as the relay asks.
+    /// Cancel-safe: what has been stored stays, and the next call does the rest.
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::Store`], connection failures. [`Error::Protocol`] after 64 rounds without progress.
     pub async fn reconcile(&mut self, group: GroupId, store: &dyn Store) -> Result<Reconciled, Error> {
-        let lowest_seq = 0;
-        let mut reconciler = Reconciler::new(lowest_seq);
-        let mut payload = reconciler.open(&store.items(group));
-        loop {
-            self.send(&Frame::Recon {
-                group,
-                payload: &payload,
-            })
-            .await?;
-            let answer = match self.await_recon_answer(group, store, &mut reconciler).await {
-                Err(Error::Refused(refusal))
-                    if refusal.code == Code::RateLimited && refusal.retry_after_s > 0 =>
-                {
-                    // The socket is read meanwhile, so that pings are answered and live envelopes are stored.
-                    let until =
-                        tokio::time::Instant::now() + Duration::from_secs(refusal.retry_after_s.into());
-                    while let Ok(incoming) = tokio::time::timeout_at(until, self.next()).await {
-                        self.store_or_keep(incoming?, group, store, &mut reconciler)?;
-                    }
-                    continue;
-                }
-                answer => answer?,
-            };
-
-            let ranges = drover_wire::weald::recon::decode(&answer)
-                .map_err(|_| Error::Protocol("undecodable RECON"))?;
-            let mut next = reconciler.answered(&store.items(group), ranges);
-            if let Next::Offer(hashes) = next {
-                for hash in hashes {
-                    if let Some(envelope) = store.envelope(group, &hash) {
-                        let ack = self.send_envelope(&envelope).await?;
-                        reconciler.sent += 1;
-                        store.put(envelope.with_seq(ack.seq)).map_err(Error::Store)?;
-                    }
-                }
-                next = reconciler.offered(&store.items(group));
-            }
-
-            match next {
-                Next::Round(next) => payload = next,
-                Next::Done => return Ok(reconciler.summary()),
-                // `offered` never returns another `Offer`.
-                Next::Offer(_) | Next::GiveUp => return Err(Error::Protocol("reconciliation does not end")),
-            }
-        }
+        self.run_reconciliation(group, store).await
     }
 
-    /// Waits for the payload of the relay's next RECON frame about `group`, and stores the group's envelopes that the relay
-    /// pushes before it.
-    async fn await_recon_answer(
-        &mut self,
-        group: GroupId,
-        store: &dyn Store,
-        reconciler: &mut Reconciler,
-    ) -> Result<Bytes, Error> {
-        loop {
-            let incoming = self.answer().await?;
-            match incoming.frame()? {
-                Frame::Recon { group: g, payload } if g == group => return Ok(incoming.share(payload)),
-                _ => self.store_or_keep(incoming, group, store, reconciler)?,
-            }
-        }
-    }
-
-    /// Stores an envelope of `group` that arrives during its reconciliation. Frames other than PUSH go to the inbox.
-    fn store_or_keep(
-        &mut self,
-        incoming: Incoming,
-        group: GroupId,
-        store: &dyn Store,
-        reconciler: &mut Reconciler,
-    ) -> Result<(), Error> {
-        let Frame::Push { envelope } = incoming.frame()? else {
-            return self.keep(incoming);
-        };
-        let envelope = SealedEnvelope::from_push(&incoming.share(envelope))?;
-        if envelope.group() == group {
-            if !store.contains(group, &envelope.hash()) {
-                reconciler.received += 1;
-            }
-            store.put(envelope).map_err(Error::Store)?;
-        }
-        Ok(())
-    }
-
-    /// Sends BYE and closes, ignoring errors.
+    /// Sends BYE and closes, ignoring errors. Not cancel-safe: the last frames may be lost.
     pub async fn close(mut self) {
         let bye = async {
             self.send(&Frame::Bye { reason: b"" }).await?;
@@ -630,8 +547,7 @@ impl Connection {
 
 impl Exchange for Connection {
     async fn exchange(&mut self, frame: Bytes, answer_tag: u8) -> Result<Incoming, Error> {
-        self.send_bytes(frame).await?;
-        self.await_frame(|frame| frame.tag() == answer_tag).await
+        self.request(frame, Awaited::Tag(answer_tag)).await
     }
 
     fn clock(&self) -> Option<ClockSkew> {

@@ -7,16 +7,17 @@ use bytes::Bytes;
 use drover_wire::id::{CallId, GroupId};
 use tokio::sync::Notify;
 
-use crate::error::Error;
+use crate::error::{Error, HANDSHAKES_CHANGED};
 use crate::limits::{QUEUE_BYTES_MAX, QUEUE_EVENTS_MAX};
 use crate::weald::envelope::SealedEnvelope;
+use crate::weald::holdings::Holdings;
 
 /// Something that happened in a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
     /// The next MLS handshake message. They are numbered from 0 without gaps and each is delivered once, including this
-    /// device's own.
+    /// device's own. A number repeats only after [`Subscription::next`] has reported a restore of the relay.
     Handshake {
         /// The message's number in the group.
         seq: u64,
@@ -93,14 +94,23 @@ struct Inner {
     /// Why the stream ended, once it has.
     end: Option<Error>,
     reader_gone: bool,
+    /// Where the events are recorded as the reader takes them. `None` once nothing is left to record.
+    holdings: Option<Arc<Holdings>>,
+    /// The number of the handshake message with which the next subscription begins, once the reader has taken `end`.
+    rewind_to: Option<u64>,
 }
 
 impl EventQueue {
     /// An empty queue. `drained` notifies the writer of free space.
-    pub(crate) fn new(drained: Arc<Notify>) -> Self {
+    pub(crate) fn new(holdings: Arc<Holdings>, drained: Arc<Notify>) -> Self {
+        let inner = Inner {
+            holdings: Some(holdings),
+            ..Inner::default()
+        };
         Self {
+            inner: Mutex::new(inner),
+            readable: Notify::new(),
             drained,
-            ..Self::default()
         }
     }
 
@@ -108,11 +118,11 @@ impl EventQueue {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues an event, or returns `false` if the queue is full. Status events may fill it to twice its limit, since the
-    /// reader must see them.
+    /// Queues an event, or returns `false` if the queue is full or has ended. Status events may fill it to twice its
+    /// limit, since the reader must see them.
     pub(crate) fn push(&self, event: Event) -> bool {
         let mut inner = self.lock();
-        if inner.is_full() && !event.is_status() {
+        if inner.end.is_some() || (inner.is_full() && !event.is_status()) {
             return false;
         }
         // Skipping a direct repeat loses nothing, and saves the extra room that status events have in a full queue.
@@ -148,24 +158,62 @@ impl EventQueue {
 
     /// Ends the stream after the queued events.
     pub(crate) fn end(&self, why: Error) {
-        self.lock().end.get_or_insert(why);
+        let mut inner = self.lock();
+        inner.end.get_or_insert(why);
+        inner.release_store();
         self.readable.notify_one();
     }
 
-    fn pop(&self) -> Option<Result<Event, Error>> {
+    /// Ends the stream because the relay has lost or replaced the handshake messages from number `first` on.
+    pub(crate) fn end_and_rewind(&self, first: u64) {
+        self.lock().rewind_to = Some(first);
+        self.end(Error::Protocol(HANDSHAKES_CHANGED));
+    }
+
+    /// Takes the next event or the end, and records that in the store.
+    fn pop(&self, group: GroupId) -> Option<Result<Event, Error>> {
         let mut inner = self.lock();
-        let Some(event) = inner.events.pop_front() else {
-            return inner.end.clone().map(Err);
+        let taken = match inner.events.pop_front() {
+            Some(event) => {
+                inner.cost -= event.cost();
+                Ok(event)
+            }
+            None => Err(inner.end.clone()?),
         };
-        inner.cost -= event.cost();
+        let rewind_to = inner.rewind_to.take_if(|_| taken.is_err());
+        let holdings = inner.holdings.clone();
+        inner.release_store();
         drop(inner);
 
+        let recorded = holdings.map_or(Ok(()), |holdings| match (&taken, rewind_to) {
+            (Ok(Event::Envelope(envelope)), _) => holdings.mark_read(envelope),
+            (Ok(Event::Handshake { seq, .. }), _) => holdings.set_handshakes(group, seq + 1),
+            (_, Some(first)) => holdings.set_handshakes(group, first),
+            _ => Ok(()),
+        });
         self.drained.notify_one();
-        Some(Ok(event))
+
+        if let Err(error) = recorded {
+            // No later event may be delivered, since it would skip this one.
+            let why = Error::Stopped(Some(Arc::new(error)));
+            *self.lock() = Inner {
+                end: Some(why.clone()),
+                ..Inner::default()
+            };
+            return Some(Err(why));
+        }
+        Some(taken)
     }
 }
 
 impl Inner {
+    /// Lets go of the store if the stream has ended and nothing is left to record, so that the app can open it again.
+    fn release_store(&mut self) {
+        if self.end.is_some() && self.rewind_to.is_none() && self.events.iter().all(Event::is_status) {
+            self.holdings = None;
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.events.len() >= QUEUE_EVENTS_MAX || self.cost >= QUEUE_BYTES_MAX
     }
@@ -173,6 +221,9 @@ impl Inner {
 
 /// A group's event stream. Dropping it ends the subscription on this side; the wire has no unsubscribe, so the relay
 /// goes on sending until the next reconnect.
+///
+/// An event is delivered once [`Subscription::next`] has returned it. The envelopes and handshake messages that were not
+/// taken come again in the next subscription on the same [`crate::Store`].
 #[derive(Debug)]
 pub struct Subscription {
     pub(crate) group: GroupId,
@@ -189,11 +240,12 @@ impl Subscription {
     ///
     /// # Errors
     /// Once the stream has ended, every call returns the reason: [`Error::Stopped`] after the client stopped, or the
-    /// relay's refusal of this subscription.
+    /// relay's refusal of this subscription. [`Error::Protocol`] means that the relay has lost or replaced handshake
+    /// messages that were delivered, as after a restore. The next subscription then begins at the first such number.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             let woken = self.queue.readable.notified();
-            if let Some(result) = self.queue.pop() {
+            if let Some(result) = self.queue.pop(self.group) {
                 return result;
             }
             woken.await;

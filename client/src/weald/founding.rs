@@ -74,6 +74,7 @@ impl Founding {
     ///
     /// A failed attempt may be repeated with the same keys within ten minutes of the reservation. After the first
     /// success, the relay no longer has the genesis key that signed the invite.
+    /// A cancelled call counts as a failed attempt: repeat it on the same value, over a new connection.
     ///
     /// # Errors
     /// [`Error::Refused`] with `quota/seats_exhausted` when link and code are not (or no longer) valid;
@@ -167,6 +168,7 @@ impl Genesis {
     }
 
     /// Runs the exchange of [`Founding::found`] once, on a connection that has not sent CONNECT yet.
+    /// A cancelled call counts as a failed attempt: repeat it on the same value, over a new connection.
     ///
     /// # Errors
     /// As [`Founding::found`].

@@ -75,7 +75,7 @@ pub struct InviteSummary {
     pub state: String,
 }
 
-/// Whether this device may administer invites: whether it is an authorizer now.
+/// Whether this device may administer invites: whether it is an authorizer now. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -88,7 +88,7 @@ pub async fn may_invite(exchange: &mut impl Exchange) -> Result<bool, Error> {
 }
 
 /// Issues an invite signed by `issuer`, which has to be the session's device. Hashing the code takes some 20 ms and
-/// 19 MiB, on purpose.
+/// 19 MiB, on purpose. Not cancel-safe: the invite may be stored although its code is lost.
 ///
 /// # Errors
 /// [`Error::ClockSkew`] when the local clock is more than five minutes off; [`Error::Invalid`] for a draft the relay would
@@ -123,7 +123,7 @@ pub async fn create_invite(
     })
 }
 
-/// The workspace's invites.
+/// The workspace's invites. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/writer_not_in_access_set` if the device is not an authorizer; connection failures.
@@ -153,7 +153,7 @@ pub async fn list_invites(exchange: &mut impl Exchange) -> Result<Vec<InviteSumm
 }
 
 /// Revokes an invite. Devices that joined with it and are not yet in the access set lose their access. The answer is
-/// the same if the token is unknown.
+/// the same if the token is unknown. Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// As [`list_invites`].
@@ -166,6 +166,7 @@ pub async fn revoke_invite(exchange: &mut impl Exchange, token: Token) -> Result
 }
 
 /// As [`offer_bundle`], but succeeds whether or not the relay accepted the bundle.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// As [`offer_bundle`].
@@ -180,6 +181,7 @@ pub async fn refresh_bundle(
 /// Sends a newer bundle (the encrypted material for joining a group) for one of a live invite's groups, and returns
 /// whether the relay accepted it. This is needed after an MLS commit has made the invite's original bundle stale.
 /// Joiners are offered the three newest bundles and the original one. Only authorizers may do this.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Invalid`] for a bundle of 0 or more than 262 144 bytes; [`Error::Refused`]; connection failures.

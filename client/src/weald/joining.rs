@@ -70,7 +70,7 @@ pub struct SealedBundle {
 
 /// Fetches the signed record of a live invite: its issuer, groups and expiry. The signature is verified, but the caller
 /// must decide whether to trust the issuer. For a bootstrap invite, compare [`genesis_fingerprint`] with the one that the
-/// relay printed.
+/// relay printed. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Protocol`] when the relay serves a record that does not decode or verify; [`Error::Refused`].
@@ -116,6 +116,7 @@ impl fmt::Debug for Reservation {
 impl Reservation {
     /// Reserves one use of the invite for `device`. The one-time `code` may be in any spelling that [`pasted::code`]
     /// accepts. The request is allowed both before CONNECT and after authentication.
+    /// Not cancel-safe: the seat may be taken although its nonce is lost. [`Reservation::reserve_as`] avoids that.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the text is not a valid code. [`Error::Refused`] with `quota/seats_exhausted`, which the
@@ -130,6 +131,7 @@ impl Reservation {
     }
 
     /// Like [`Reservation::reserve`], with the caller's nonce. Repeating it after a lost answer uses no second seat.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// As [`Reservation::reserve`].
@@ -163,6 +165,7 @@ impl Reservation {
     }
 
     /// The sealed bundles of one of the invite's groups, newest first; empty when the invite is no longer live.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.
@@ -192,6 +195,7 @@ impl Reservation {
     /// Confirms that the device has joined one of the invite's groups. After the last of them, the reserved use of the
     /// invite is spent and the device stays admitted until the invite expires. To stay longer, the device must be added
     /// to the access set by an authorizer. The call may be repeated.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// [`Error::Refused`]; [`Error::Protocol`] for a receipt that is not this commit's.
@@ -218,6 +222,7 @@ impl Reservation {
 
     /// Keeps the reserved seat until the invite expires, for a joiner that cannot finish within the usual ten minutes.
     /// Returns the new expiry in milliseconds since the Unix epoch. Relays that do not support this step refuse it.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// [`Error::Refused`]; connection failures.

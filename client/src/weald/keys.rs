@@ -19,7 +19,7 @@ const KEYS: u8 = 22;
 ///
 /// A publish whose answer was lost may have been stored, and sending it again stores it twice. So first check
 /// whether the number of stored packages has grown: see [`crate::SessionInfo::key_packages_remaining`] of the next
-/// session.
+/// session. Not cancel-safe: cancelling loses the answer in the same way.
 ///
 /// # Errors
 /// [`Error::Invalid`] for a package over 131 072 bytes, or packages that together don't fit into one frame;
@@ -51,7 +51,7 @@ pub async fn publish_key_packages<T: AsRef<[u8]>>(
 }
 
 /// Takes up to `count` key packages, 1 to 8, from a device's list, oldest first. None is served twice. The result is
-/// empty if the list is empty.
+/// empty if the list is empty. Not cancel-safe: the packages in the answer are lost.
 ///
 /// # Errors
 /// [`Error::Invalid`] for another count; [`Error::Refused`] with `denied/writer_not_in_access_set` for a device that is
@@ -88,7 +88,7 @@ pub enum WrapStored {
 
 /// Stores a wrap, which is a group secret that is encrypted to a recovery key, under the wrap's tag. The protocol has
 /// no request that reads it back. Devices recover from the copies in the group's log,
-/// [`crate::weald::payload::RecoveryWrap`].
+/// [`crate::weald::payload::RecoveryWrap`]. Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Invalid`] for a ciphertext of 0 or more than 262 144 bytes; [`Error::Refused`]; connection failures.

@@ -11,6 +11,7 @@ pub mod connection;
 pub(crate) mod envelope;
 pub mod events;
 pub mod founding;
+mod holdings;
 pub mod invites;
 pub mod joining;
 pub mod keys;

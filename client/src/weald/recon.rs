@@ -1,12 +1,16 @@
 //! The client's side of a reconciliation, without I/O (docs/protocol/recon.md). In a reconciliation, the client and the
 //! relay exchange RECON frames to find the envelopes of a group that either of them lacks.
 
+mod losses;
+
 use std::collections::HashSet;
 
 use drover_wire::id::Hash;
 use drover_wire::weald::recon::{self, Item, Mode, OPEN_END, Range};
 
 use crate::limits::RECON_ROUNDS_MAX;
+
+pub(crate) use losses::Reconciliation;
 
 /// What a finished reconciliation did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,6 +40,9 @@ pub enum Next {
 }
 
 /// One reconciliation of one group.
+///
+/// It offers every envelope that the relay lacks, including those that a DROP has deleted. Leave those out, as
+/// docs/protocol/recon.md describes. [`crate::Client`] and [`crate::Connection::reconcile`] do so by themselves.
 #[derive(Debug, Default)]
 pub struct Reconciler {
     /// Envelopes with a sequence number below this are left out of the reconciliation.
@@ -69,6 +76,11 @@ impl Reconciler {
     /// Returns the payload of the first RECON frame. `items` lists the envelopes that the client's store holds, in
     /// ascending order.
     pub fn open(&mut self, items: &[Item]) -> Vec<u8> {
+        self.begin(recon::opening(self.above_floor(items)))
+    }
+
+    /// Returns the payload of the first RECON frame, given the ranges that describe everything from the floor on.
+    fn begin(&mut self, opening: Vec<Range>) -> Vec<u8> {
         self.rounds = 1;
         let mut ranges = Vec::new();
         if self.floor > 0 {
@@ -80,7 +92,7 @@ impl Reconciler {
         // A `floor` of `OPEN_END` excludes every envelope, so the skipped range then covers everything and no other
         // follows.
         if self.floor < OPEN_END {
-            ranges.extend(recon::opening(self.above_floor(items)));
+            ranges.extend(opening);
         }
         encode(&ranges)
     }

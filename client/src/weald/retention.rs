@@ -14,7 +14,7 @@ const BLOB: u8 = 13;
 const DROP: u8 = 19;
 
 /// Fetches how far a group's hash chain of retention records has come. The next manifest must continue from that
-/// position.
+/// position. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -27,6 +27,7 @@ pub async fn position(exchange: &mut impl Exchange, group: GroupId) -> Result<Po
 }
 
 /// Publishes a control record, which names the group's retention key from now on. Repeating it is harmless.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`] with `reject/malformed_header` if the record does not continue the group's chain of retention
@@ -38,6 +39,7 @@ pub async fn publish_control(exchange: &mut impl Exchange, control: &Control) ->
 }
 
 /// Publishes the list of objects that the group still needs. The others may be deleted.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`] with `reject/malformed_header` if the manifest does not continue from the group's [`position`];
@@ -48,7 +50,7 @@ pub async fn publish_manifest(exchange: &mut impl Exchange, manifest: &Manifest)
 }
 
 /// Publishes a retention policy, which says for how many days media and text are kept, with its authorizers'
-/// signatures.
+/// signatures. Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/writer_not_in_access_set` when too few authorizers signed it, or a sole authorizer's
@@ -59,6 +61,7 @@ pub async fn publish_policy(exchange: &mut impl Exchange, policy: &Policy) -> Re
 }
 
 /// Publishes an order to destroy one target, with its authorizers' signatures.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// As [`publish_policy`].
@@ -71,6 +74,7 @@ pub async fn publish_destruction(
 }
 
 /// Unfreezes a group that has two conflicting control records for one epoch, by naming the genuine one.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -84,6 +88,7 @@ pub async fn resolve(exchange: &mut impl Exchange, resolution: &Resolution) -> R
 
 /// Asks the relay to delete a group's envelopes below a checkpoint. If the relay's response declines to do so, that
 /// response is returned as `Ok` and nothing has changed. Repeating the request deletes nothing further.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`] for a group outside the session's workspace; connection failures.

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use drover_wire::cbor::Writer;
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::{Frame, Wake};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
@@ -37,18 +38,20 @@ use crate::error::{Error, Refusal};
 use crate::limits::{CONNECT_GROUPS_MAX, REQUESTS_MAX};
 use crate::weald::connection::{Incoming, encode};
 use crate::weald::envelope::SealedEnvelope;
-use crate::weald::events::EventQueue;
+use crate::weald::events::{EventQueue, Subscription};
+use crate::weald::holdings::Holdings;
 use crate::weald::recon::Reconciled;
 use crate::weald::store::Store;
 
 use group::{Group, Want};
+use handshakes::HandshakeOrder;
 use ledger::{Due, Ledger};
 pub(crate) use outbox::Done;
 use outbox::{Content, Outbox};
 
 /// The first protocol version that has WAKE. A WAKE query is always answered, and in order, so the client can use it as
 /// a barrier that shows when the relay has processed all earlier frames.
-const BARRIER_VERSION: u16 = 4;
+pub(crate) const BARRIER_VERSION: u16 = 4;
 
 /// A caller's request stays queued while this many frames of any kind are in flight. It exceeds `REQUESTS_MAX`, the
 /// limit of the queue, because writes, LIVE frames and SUBs count too. The exact factor does not matter.
@@ -60,6 +63,9 @@ pub(crate) enum Leave {
     /// The relay does not know a group that is in use. Listing the group in CONNECT creates it, so the client
     /// reconnects at once.
     NameGroups,
+    /// Dropped subscriptions fill the connection's limit on groups. The wire has no unsubscribe, so the client reconnects
+    /// at once.
+    FreeGroups,
     /// The relay broke the protocol, or the store failed.
     Error(Error),
 }
@@ -87,10 +93,16 @@ struct LivePause {
 
 /// Protocol state of a client.
 pub(crate) struct Session {
-    store: Arc<dyn Store>,
+    store: Arc<Holdings>,
     outbox: Outbox,
     ledger: Ledger,
     groups: HashMap<GroupId, Group>,
+    /// What is known of the handshake messages of groups that are no longer in use, for noticing a restore.
+    former_groups: HashMap<GroupId, HandshakeOrder>,
+    /// The groups for which the relay has accepted a SUB on the current connection.
+    subscribed: HashSet<GroupId>,
+    /// Whether to try Drover's extension of SUB, which [`Frame`] cannot decode.
+    pub(crate) resumes_handshakes: bool,
     requests: VecDeque<Request>,
     /// The payloads of RECON frames that are ready to be sent. They go before all other requests.
     rounds: VecDeque<(GroupId, Vec<u8>)>,
@@ -118,10 +130,13 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(store: Arc<dyn Store>, base: Vec<GroupId>, drained: Arc<Notify>) -> Self {
         Self {
-            store,
+            store: Arc::new(Holdings::new(store)),
             outbox: Outbox::default(),
             ledger: Ledger::default(),
             groups: HashMap::new(),
+            former_groups: HashMap::new(),
+            subscribed: HashSet::new(),
+            resumes_handshakes: false,
             requests: VecDeque::new(),
             rounds: VecDeque::new(),
             beats: VecDeque::new(),
@@ -186,35 +201,53 @@ impl Session {
         Ok(())
     }
 
-    pub(crate) fn subscribe(&mut self, id: GroupId, floor: u64) -> Result<Arc<EventQueue>, Error> {
-        let group = self
-            .groups
-            .entry(id)
-            .or_insert_with(|| Group::new(id, &*self.store));
-        if group.queue.as_ref().is_some_and(|queue| !queue.is_abandoned()) {
+    /// The state of a group, which is created if the group is not in use.
+    fn group(&mut self, id: GroupId) -> &mut Group {
+        self.groups.entry(id).or_insert_with(|| {
+            let handshakes = self.former_groups.remove(&id).unwrap_or_default();
+            Group::new(id, handshakes, self.resumes_handshakes)
+        })
+    }
+
+    pub(crate) fn subscribe(&mut self, id: GroupId, floor: u64) -> Result<Subscription, Error> {
+        let store = self.store.clone();
+        let queue = Arc::new(EventQueue::new(store.clone(), self.drained.clone()));
+
+        let group = self.group(id);
+        group.forget_dropped_reader(&store);
+        if group.queue.is_some() {
             return Err(Error::AlreadySubscribed);
         }
 
-        let queue = Arc::new(EventQueue::new(self.drained.clone()));
-        group.subscribe(queue.clone(), floor);
-        Ok(queue)
+        group.subscribe(queue.clone(), floor, &store);
+        Ok(Subscription { group: id, queue })
     }
 
     pub(crate) fn reconcile(&mut self, id: GroupId, done: oneshot::Sender<Result<Reconciled, Error>>) {
-        let group = self
-            .groups
-            .entry(id)
-            .or_insert_with(|| Group::new(id, &*self.store));
+        let group = self.group(id);
+        group.waiters.retain(|waiter| !waiter.is_closed());
         group.waiters.push(done);
         group.want_recon();
     }
 
     pub(crate) fn request(&mut self, frame: Bytes, tag: u8, done: oneshot::Sender<Result<Incoming, Error>>) {
+        self.forget_cancelled_requests();
         if self.requests.len() >= REQUESTS_MAX {
             let _ = done.send(Err(Error::Invalid("too many requests at once")));
         } else {
             self.requests.push_back(Request { frame, tag, done });
         }
+    }
+
+    /// Drops the unsent requests whose callers have given up. In an outage they would fill the queue, and take effect
+    /// long afterwards.
+    fn forget_cancelled_requests(&mut self) {
+        self.requests.retain(|request| !request.done.is_closed());
+    }
+
+    /// The failure of the store, which may have happened while the app took an event.
+    pub(crate) fn store_failure(&self) -> Option<Error> {
+        self.store.failure()
     }
 
     // -- connections
@@ -239,6 +272,7 @@ impl Session {
     pub(crate) fn connected(&mut self, version: u16) {
         self.version = Some(version);
         self.fresh.clear();
+        self.forget_cancelled_requests();
         self.retry_after_s = None;
     }
 
@@ -254,12 +288,16 @@ impl Session {
         self.outbox.disconnected();
         self.rounds.clear();
         self.beats.clear();
+        self.subscribed.clear();
         self.fence_wanted = false;
 
         for group in self.groups.values_mut() {
+            group.forget_dropped_reader(&self.store);
             group.disconnected();
         }
-        self.groups.retain(|_, group| !group.is_idle());
+        for (id, group) in self.groups.extract_if(|_, group| group.is_idle()) {
+            self.former_groups.insert(id, group.handshakes);
+        }
         self.retry_after_s.take()
     }
 
@@ -332,13 +370,13 @@ impl Session {
         for group in self.groups.values_mut() {
             let id = group.id;
             group.has_stream = self.group_streams;
-            match group.next(&*self.store, barriers, now) {
-                Some(Want::Sub { from }) => {
+            match group.next(&self.store, barriers, now) {
+                Some(Want::Sub {
+                    from,
+                    first_handshake,
+                }) => {
                     self.ledger.push(Due::Sub(id));
-                    return Some(encode(&Frame::Sub {
-                        group: id,
-                        from_seq: from,
-                    }));
+                    return Some(encode_sub(id, from, first_handshake));
                 }
                 Some(Want::Barrier) => {
                     self.ledger.push(Due::Barrier(id));
@@ -356,7 +394,7 @@ impl Session {
             // Envelopes that the relay lacks move from the group's reconciliation to the outbox only while the outbox
             // holds less than a full window of writes.
             while self.outbox.has_window() {
-                let Some(envelope) = group.next_offer(&*self.store) else {
+                let Some(envelope) = group.next_offer(&self.store) else {
                     break;
                 };
                 let frame = envelope.send_frame();
@@ -382,4 +420,22 @@ impl Session {
         self.ledger.push(Due::Write(id));
         Some(frame)
     }
+}
+
+/// Encodes a SUB. Unless all handshake messages are wanted, it has Drover's third field (docs/protocol/session.md).
+fn encode_sub(group: GroupId, from_seq: u64, first_handshake: u64) -> Bytes {
+    let plain = Frame::Sub { group, from_seq };
+    if first_handshake == 0 {
+        return encode(&plain);
+    }
+
+    let mut out = Vec::new();
+    let mut writer = Writer::new(&mut out);
+    writer.array(2).uint(u64::from(plain.tag()));
+    writer
+        .array(3)
+        .bytes(&group.0)
+        .uint(from_seq)
+        .uint(first_handshake);
+    out.into()
 }

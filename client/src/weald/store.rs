@@ -11,8 +11,9 @@ use crate::weald::envelope::SealedEnvelope;
 /// A store's own failure.
 pub type StoreError = Arc<dyn std::error::Error + Send + Sync>;
 
-/// A client's durable state. It is called on the client's task, so it must not block for long, and it is shared, so it
-/// must do its own locking. An envelope is stored before its event is delivered, and is never delivered again.
+/// A client's durable state. It is called on the client's task and in [`crate::Subscription::next`], so it must not block
+/// for long, and it is shared, so it must do its own locking. An envelope is stored as the app takes its event, and is
+/// never delivered again.
 pub trait Store: Send + Sync {
     /// Lists the group's stored envelopes that have a cursor (a sequence number from the relay), in ascending order.
     /// Reconciliation compares this list with the relay's.
@@ -31,7 +32,7 @@ pub trait Store: Send + Sync {
         self.seq_of(group, hash).is_some()
     }
 
-    /// The envelope with this hash, if the store still has its bytes. Reconciliation sends it to a relay that lacks it.
+    /// The envelope with this hash, if the store still has its bytes. Reconciliation sends it to a relay that has lost it.
     fn envelope(&self, group: GroupId, hash: &Hash) -> Option<SealedEnvelope>;
 
     /// Keeps an envelope under its `seq`; one already held under another `seq` is renumbered.
@@ -43,7 +44,8 @@ pub trait Store: Send + Sync {
     /// How many handshake messages of the group were delivered, which is the number of the next one.
     fn handshakes(&self, group: GroupId) -> u64;
 
-    /// Records that the handshake messages below `next` were delivered.
+    /// Records that the handshake messages below `next` were delivered. After a restore of the relay, `next` can be lower
+    /// than before.
     ///
     /// # Errors
     /// Any failure stops the client.

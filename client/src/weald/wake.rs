@@ -55,7 +55,7 @@ pub struct WakeService {
     pub register_url: String,
 }
 
-/// Asks whether the relay wakes devices.
+/// Asks whether the relay wakes devices. Cancel-safe.
 ///
 /// # Errors
 /// [`Error::Refused`]; connection failures.
@@ -75,7 +75,7 @@ pub async fn wake_service(exchange: &mut impl Exchange) -> Result<WakeService, E
 
 /// Registers this device for push notifications until `expires_at_ms` (milliseconds since the Unix epoch, at most 30
 /// days ahead). This replaces its earlier registration in this workspace. The relay allows at most five registrations
-/// in an hour.
+/// in an hour. Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/push_not_configured`, `limit/push_registration_rate`, or
@@ -100,6 +100,7 @@ pub async fn register_wake(
 }
 
 /// Ends this device's registration in this workspace, if there is one.
+/// Cancel-safe, but a cancelled request may still take effect.
 ///
 /// # Errors
 /// [`Error::Refused`] with `denied/push_not_configured`; connection failures.

@@ -66,7 +66,8 @@ impl Driver {
         status: watch::Sender<Status>,
     ) -> Self {
         let drained = Arc::new(Notify::new());
-        let session = Session::new(store, hello.groups.clone(), drained.clone());
+        let mut session = Session::new(store, hello.groups.clone(), drained.clone());
+        session.resumes_handshakes = true;
         Self {
             dialer,
             identity,
@@ -85,8 +86,8 @@ impl Driver {
             let mut network_changes = self.dialer.network_changes();
             let wait = match self.connect_and_serve(&mut network_changes).await {
                 Exit::Closed(close_reply) => break (None, close_reply),
-                // The wait that the relay asked for is over, the network has changed, or a new CONNECT has to create a
-                // group. That cannot spin, because a group that the last CONNECT listed causes no further reconnect.
+                // The wait that the relay asked for is over, the network has changed, or a new connection has to create or
+                // free groups. That cannot spin, because no group causes a second reconnect for the same reason.
                 Exit::Again => continue,
                 Exit::Error(error) if !error.is_final() => {
                     let wait = self.wait_after(&error);
@@ -103,13 +104,20 @@ impl Driver {
             }
         };
 
+        self.stop(why);
+        // The store is released first, so that the caller of `close` can open it again.
+        drop(self);
+        if let Some(close_reply) = close_reply {
+            let _ = close_reply.send(());
+        }
+    }
+
+    /// Tells every handle, caller and subscription that the client has stopped.
+    fn stop(&mut self, why: Option<Error>) {
         self.status.send_replace(Status::Stopped(why.clone()));
         self.session.stop(&Error::Stopped(why.map(Arc::new)));
         // Queued commands are dropped with their reply channels, which callers see as `Error::Stopped`.
         self.commands.close();
-        if let Some(close_reply) = close_reply {
-            let _ = close_reply.send(());
-        }
     }
 
     /// How long to wait before the next connection attempt, after one that ended with `error`.
@@ -127,6 +135,10 @@ impl Driver {
 
     /// Connects and serves one connection until it ends.
     async fn connect_and_serve(&mut self, network_changes: &mut watch::Receiver<()>) -> Exit {
+        if let Some(error) = self.session.store_failure() {
+            return Exit::Error(error);
+        }
+
         let hello = Hello {
             groups: self.session.connect_groups(),
             ..self.hello.clone()
@@ -250,6 +262,10 @@ impl Driver {
         let mut watchdog = Watchdog::new(Instant::now());
 
         loop {
+            if let Some(error) = self.session.store_failure() {
+                return Exit::Error(error);
+            }
+
             let now = Instant::now();
             if outgoing.is_none()
                 && let Some(frame) = self.session.poll_transmit(now)
@@ -292,8 +308,7 @@ impl Driver {
                         Ok(None) => {}
                         Ok(Some(bytes)) => match self.session.receive(&Incoming(bytes), now) {
                             Ok(()) => {}
-                            // The relay does not know a group in use. Listing it in a new CONNECT creates it.
-                            Err(Leave::NameGroups) => return Exit::Again,
+                            Err(Leave::NameGroups | Leave::FreeGroups) => return Exit::Again,
                             Err(Leave::Error(error)) => return Exit::Error(error),
                         },
                         Err(error) => return Exit::Error(error),
@@ -313,6 +328,17 @@ impl Driver {
                 () = self.drained.notified() => {}
                 () = tokio::time::sleep_until(wake.into()) => {}
             }
+        }
+    }
+}
+
+impl Drop for Driver {
+    /// Stops the client if its task ends early, so that nobody waits for it for ever.
+    fn drop(&mut self) {
+        let has_stopped = matches!(*self.status.borrow(), Status::Stopped(_));
+        if !has_stopped {
+            let why = std::io::Error::other("the client's task has panicked, or its runtime has shut down");
+            self.stop(Some(why.into()));
         }
     }
 }

@@ -12,23 +12,24 @@
 //! after another. The *reader* is the application's end of a subscription, and the *floor* is the lowest cursor that it
 //! has asked for.
 
+mod reconciling;
+
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::weald::recon::Range;
 use tokio::sync::oneshot;
 
-use super::handshakes::HandshakeOrder;
+use super::handshakes::{Comparison, HandshakeOrder};
 use crate::error::{Error, Refusal};
 use crate::limits::QUEUE_GRACE;
 use crate::net::backoff::Backoff;
 use crate::weald::envelope::SealedEnvelope;
 use crate::weald::events::{Event, EventQueue};
-use crate::weald::recon::{Next, Reconciled, Reconciler};
-use crate::weald::store::Store;
+use crate::weald::holdings::Holdings;
+use crate::weald::recon::{Reconciled, Reconciliation};
 
 /// The subscription on the current connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +54,10 @@ enum Recon {
     Idle,
     Wanted,
     /// A round is in flight.
-    Round(Reconciler),
-    /// Envelopes that the relay lacks are being sent, or are waiting for room in the outbox.
+    Round(Reconciliation),
+    /// Envelopes that the relay has lost are being sent, or are waiting for room in the outbox.
     Offering {
-        reconciler: Reconciler,
+        summary: Reconciled,
         /// The envelopes that are in the outbox, and that the relay has not yet acknowledged or finally refused.
         sent: HashSet<Hash>,
         /// The envelopes that wait for room in the outbox.
@@ -67,7 +68,7 @@ enum Recon {
 /// What a group wants to send.
 #[derive(Debug)]
 pub(super) enum Want {
-    Sub { from: u64 },
+    Sub { from: u64, first_handshake: u64 },
     Barrier,
     Recon { payload: Vec<u8> },
 }
@@ -89,7 +90,9 @@ pub(super) struct Group {
     floor: u64,
     /// The highest cursor (the relay's sequence number) among the group's envelopes that the client holds.
     cursor: u64,
-    handshakes: HandshakeOrder,
+    pub(super) handshakes: HandshakeOrder,
+    /// Whether a SUB may name the first handshake message wanted. It is cleared if the relay lacks that extension.
+    pub(super) may_resume: bool,
     sub: Sub,
     barrier_wanted: bool,
     /// Whether the group's frames may come on a QUIC stream of their own.
@@ -123,13 +126,14 @@ pub(super) enum Offer {
 }
 
 impl Group {
-    pub(super) fn new(id: GroupId, store: &dyn Store) -> Self {
+    pub(super) fn new(id: GroupId, handshakes: HandshakeOrder, may_resume: bool) -> Self {
         Self {
             id,
             queue: None,
             floor: 0,
-            cursor: store.cursor(id),
-            handshakes: HandshakeOrder::starting_at(store.handshakes(id)),
+            cursor: 0,
+            handshakes,
+            may_resume,
             sub: Sub::Off,
             barrier_wanted: false,
             has_stream: false,
@@ -146,12 +150,41 @@ impl Group {
     }
 
     /// Attaches a reader and asks for a SUB. `floor` is the lowest cursor that the reader wants, inclusive.
-    pub(super) fn subscribe(&mut self, queue: Arc<EventQueue>, floor: u64) {
+    pub(super) fn subscribe(&mut self, queue: Arc<EventQueue>, floor: u64, store: &Holdings) {
         self.queue = Some(queue);
         self.floor = floor;
-        self.lagging = false;
+        self.cursor = store.cursor(self.id);
+        self.handshakes.restart_at(store.handshakes(self.id));
         self.full_since = None;
-        self.sub = Sub::Wanted;
+
+        // The reader has missed the start of a replay that is under way, so it waits for the next like one that lags.
+        self.lagging = matches!(self.sub, Sub::Asked { .. } | Sub::Replaying { .. });
+        if !self.lagging {
+            self.sub = Sub::Wanted;
+        }
+    }
+
+    /// Detaches a reader that the app has dropped. What it has not taken no longer counts as held.
+    pub(super) fn forget_dropped_reader(&mut self, store: &Holdings) {
+        if self.queue.take_if(|queue| queue.is_abandoned()).is_none() {
+            return;
+        }
+        store.forget_unread(self.id);
+        self.lagging = false;
+
+        // A running reconciliation has counted on the unread envelopes.
+        self.paging = None;
+        self.recon_again = false;
+        self.recon = if self.waiters.is_empty() {
+            Recon::Idle
+        } else {
+            Recon::Wanted
+        };
+    }
+
+    /// Whether the group has a reader, or a caller of `reconcile`.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.queue.is_some() || !self.waiters.is_empty()
     }
 
     /// Asks for a reconciliation: now, or after the one that is running.
@@ -165,8 +198,7 @@ impl Group {
 
     /// Whether nothing uses this group any more.
     pub(super) fn is_idle(&self) -> bool {
-        self.queue.is_none()
-            && self.waiters.is_empty()
+        !self.is_wanted()
             && !self.recon_in_flight
             && !self.barrier_wanted
             && matches!(self.recon, Recon::Idle)
@@ -189,18 +221,50 @@ impl Group {
         }
     }
 
+    /// Whether all that the relay has replayed has arrived, and nothing more has to be fetched or put back.
+    fn is_at_rest(&self) -> bool {
+        self.sub == Sub::On && !self.lagging && matches!(self.recon, Recon::Idle)
+    }
+
+    fn report_if_caught_up(&self) {
+        if self.is_at_rest() && self.handshakes.compare() == Comparison::Agrees {
+            self.emit(Event::CaughtUp);
+        }
+    }
+
+    /// Ends the subscription if the relay's handshake messages are no longer those that the reader has got.
+    fn check_handshakes(&mut self, store: &Holdings) {
+        let Some(queue) = &self.queue else { return };
+        match self.handshakes.compare() {
+            Comparison::Agrees => {}
+            Comparison::Doubtful => {
+                self.handshakes.read_whole_log();
+                self.sub = Sub::Wanted;
+            }
+            Comparison::DiffersFrom(first) => {
+                queue.end_and_rewind(first);
+                self.queue = None;
+                store.forget_unread(self.id);
+            }
+        }
+    }
+
     // -- sending
 
     /// The next frame this group wants to send now. `barriers` says whether the relay answers WAKE queries.
-    pub(super) fn next(&mut self, store: &dyn Store, barriers: bool, now: Instant) -> Option<Want> {
-        if self.queue.as_ref().is_some_and(|queue| queue.is_abandoned()) {
-            self.queue = None;
-            self.lagging = false;
+    pub(super) fn next(&mut self, store: &Holdings, barriers: bool, now: Instant) -> Option<Want> {
+        self.forget_dropped_reader(store);
+        if self.is_at_rest() {
+            self.check_handshakes(store);
         }
 
         if self.barrier_wanted {
             self.barrier_wanted = false;
             return Some(Want::Barrier);
+        }
+
+        if !self.is_wanted() {
+            return None;
         }
 
         // Missing handshake messages take another SUB, unless a replay that will bring them is under way.
@@ -224,9 +288,20 @@ impl Group {
             // A SUB's range includes `from`. The last envelope held is deliberately asked for again: SUB_ACK reports
             // the larger of `from` and the group's highest cursor, so a higher `from` could hide the latter.
             let from = self.paging.unwrap_or(self.cursor).max(self.floor);
+            // A group's stream repeats the SUB_ACK, and with a head of 0 that would look like a downgrade.
+            let from = if self.has_stream { from.max(1) } else { from };
+
             self.sub = Sub::Asked { from };
             self.barrier_wanted = barriers;
-            return Some(Want::Sub { from });
+            let first_handshake = if self.may_resume {
+                self.handshakes.first_wanted()
+            } else {
+                0
+            };
+            return Some(Want::Sub {
+                from,
+                first_handshake,
+            });
         }
 
         // The answer to an earlier RECON has to arrive first, or it would be taken for the answer to the new one.
@@ -235,32 +310,19 @@ impl Group {
             && self.paging.is_none()
             && !self.is_subscribing()
         {
-            let mut reconciler = Reconciler::new(self.floor);
-            let payload = reconciler.open(&store.items(self.id));
-            self.recon = Recon::Round(reconciler);
+            let (reconciliation, payload) = Reconciliation::open(self.floor, &store.items(self.id));
+            self.recon = Recon::Round(reconciliation);
             self.recon_in_flight = true;
             return Some(Want::Recon { payload });
         }
         None
     }
 
-    /// The next envelope that the reconciliation has found the relay to lack. Envelopes that the store no longer has
-    /// are skipped.
-    pub(super) fn next_offer(&mut self, store: &dyn Store) -> Option<SealedEnvelope> {
-        let Recon::Offering { sent, rest, .. } = &mut self.recon else {
-            return None;
-        };
-        while let Some(hash) = rest.pop_front() {
-            if let Some(envelope) = store.envelope(self.id, &hash) {
-                sent.insert(hash);
-                return Some(envelope);
-            }
-        }
-        None
-    }
-
     /// When [`Group::next`] may next have output.
     pub(super) fn deadline(&self) -> Option<Instant> {
+        if !self.is_wanted() {
+            return None;
+        }
         self.hold_until
             .into_iter()
             .chain(self.handshakes.gap_deadline())
@@ -300,13 +362,13 @@ impl Group {
     /// Handles a SUB_ACK. `answered` says whether it answers a SUB of this client. If it does not, the relay is
     /// announcing that it has skipped frames, so a reconciliation follows. `barriers` says whether the relay answers
     /// WAKE queries, which mark the end of a replay.
-    pub(super) fn sub_ack(&mut self, answered: bool, head: u64, barriers: bool) {
+    pub(super) fn sub_ack(&mut self, answered: bool, head: u64, barriers: bool, store: &Holdings) {
         match self.sub {
             Sub::Asked { from } if answered => {
                 self.backoff.reset();
                 self.sub = Sub::Replaying { from, head, top: 0 };
                 if !barriers {
-                    self.replayed(true);
+                    self.replayed(true, store);
                 }
             }
             _ => {
@@ -334,7 +396,7 @@ impl Group {
     /// is set if the client cannot tell that the whole replay has arrived. The end is normally marked by the answer to
     /// a WAKE query sent behind the SUB, but an old relay has no WAKE, and a group's own QUIC stream is not ordered
     /// with that answer.
-    pub(super) fn replayed(&mut self, unsure: bool) {
+    pub(super) fn replayed(&mut self, unsure: bool, store: &Holdings) {
         let Sub::Replaying { from, head, top } = self.sub else {
             return;
         };
@@ -359,20 +421,22 @@ impl Group {
             }
 
             self.paging = None;
-            self.finish(Reconciled {
+            let summary = Reconciled {
                 fell_back: true,
                 ..Reconciled::default()
-            });
+            };
+            self.finish(summary, store);
         } else if is_behind || may_have_gaps || !matches!(self.recon, Recon::Idle) {
             // If a reconciliation is already wanted or running, the reader is not caught up either. A running one began
             // before this replay ended, so another follows it.
             self.want_recon();
         } else {
-            self.emit(Event::CaughtUp);
+            self.report_if_caught_up();
         }
     }
 
-    /// Stores and delivers an envelope that the relay has pushed, unless it is held already or has to be skipped.
+    /// Queues an envelope that the relay has pushed, unless it is held already or has to be skipped. Without a reader,
+    /// a reconciliation stores it.
     ///
     /// `is_own` says that this client is still sending the envelope. A replay brings such an envelope back when its
     /// SEND_ACK was lost. It is only stored, as it would have been on that SEND_ACK.
@@ -380,7 +444,7 @@ impl Group {
         &mut self,
         envelope: SealedEnvelope,
         is_own: bool,
-        store: &dyn Store,
+        store: &Holdings,
     ) -> Result<(), Error> {
         let seq = envelope.seq();
         let hash = envelope.hash();
@@ -399,21 +463,31 @@ impl Group {
             return Ok(());
         }
 
+        // Before the SUB_ACK, an envelope is left over from an earlier subscription, and would overtake the handshake
+        // messages that it needs. It is fetched again. A group's own stream is not ordered with the SUB_ACK.
+        let precedes_replay = !self.has_stream && matches!(self.sub, Sub::Wanted | Sub::Asked { .. });
+        if precedes_replay && !is_reconciling {
+            return Ok(());
+        }
+
         match store.seq_of(self.id, &hash) {
             Some(held) if held == seq => {}
             // The store has this envelope with another sequence number. Storing it again corrects the number.
-            Some(_) => store.put(envelope).map_err(Error::Store)?,
+            Some(_) => store.put(envelope)?,
             None => {
                 if self.queue.as_ref().is_some_and(|queue| queue.is_full()) {
                     self.start_lagging();
                     return Ok(());
                 }
-                store.put(envelope.clone()).map_err(Error::Store)?;
-                if let Recon::Round(reconciler) = &mut self.recon {
-                    reconciler.received += 1;
+                if let Recon::Round(reconciliation) = &mut self.recon {
+                    reconciliation.reconciler.received += 1;
                 }
-                if !is_own {
+
+                if has_reader && !is_own {
+                    store.add_unread(envelope.clone());
                     self.emit(Event::Envelope(envelope));
+                } else {
+                    store.put(envelope)?;
                 }
             }
         }
@@ -431,132 +505,30 @@ impl Group {
 
     /// Takes a HANDSHAKE, and delivers those that are next in order. It may be new, replayed, or the acknowledgement of
     /// one that this client sent.
-    pub(super) fn handshake(
-        &mut self,
-        seq: u64,
-        message: Bytes,
-        store: &dyn Store,
-        now: Instant,
-    ) -> Result<(), Error> {
+    pub(super) fn handshake(&mut self, seq: u64, message: Bytes, now: Instant) {
         // A message that is skipped here, because the group has no reader or the reader lags, is replayed after the
         // next SUB.
-        let Some(queue) = &self.queue else { return Ok(()) };
+        let Some(queue) = &self.queue else { return };
         if self.lagging {
-            return Ok(());
+            return;
         }
 
         self.handshakes.insert(seq, message, now);
         while !queue.is_full()
             && let Some((seq, message)) = self.handshakes.pop()
         {
-            store.set_handshakes(self.id, seq + 1).map_err(Error::Store)?;
             self.emit(Event::Handshake { seq, message });
         }
 
         if self.handshakes.has_next() {
             self.start_lagging();
         }
-        Ok(())
     }
 
     /// Delivers a LIVE or CALL event, or drops it if the reader's queue is full.
     pub(super) fn unstored(&mut self, event: Event) {
         if !self.lagging {
             self.emit(event);
-        }
-    }
-
-    /// Handles the relay's answer to a reconciliation round. Returns the payload of the next round, if one follows now.
-    pub(super) fn recon_answer(&mut self, ranges: Vec<Range>, store: &dyn Store) -> Option<Vec<u8>> {
-        self.recon_in_flight = false;
-        if self.lagging {
-            // Envelopes of this round were skipped because the reader's queue was full. The reconciliation starts over
-            // once the reader has room.
-            self.recon = Recon::Wanted;
-            return None;
-        }
-
-        let Recon::Round(mut reconciler) = std::mem::replace(&mut self.recon, Recon::Idle) else {
-            self.want_recon();
-            return None;
-        };
-        let next = reconciler.answered(&store.items(self.id), ranges);
-        self.proceed(reconciler, next, store)
-    }
-
-    /// Handles the acknowledgement or final refusal of an envelope that the reconciliation sent to the relay. Returns
-    /// the payload of the next round, if one follows now.
-    pub(super) fn offer_settled(&mut self, hash: Hash, offer: Offer, store: &dyn Store) -> Option<Vec<u8>> {
-        let Recon::Offering { reconciler, sent, .. } = &mut self.recon else {
-            return None;
-        };
-        let was_pending = sent.remove(&hash);
-        if was_pending && offer == Offer::Accepted {
-            reconciler.sent += 1;
-        }
-        self.offers_settled(store)
-    }
-
-    /// Continues the reconciliation if every envelope that it had to send has been acknowledged or finally refused.
-    /// Returns the payload of the next round, if one follows now.
-    pub(super) fn offers_settled(&mut self, store: &dyn Store) -> Option<Vec<u8>> {
-        match &self.recon {
-            Recon::Offering { sent, rest, .. } if sent.is_empty() && rest.is_empty() => {}
-            _ => return None,
-        }
-
-        let Recon::Offering { mut reconciler, .. } = std::mem::replace(&mut self.recon, Recon::Idle) else {
-            return None;
-        };
-        let next = reconciler.offered(&store.items(self.id));
-        self.proceed(reconciler, next, store)
-    }
-
-    /// Takes the reconciler's next step. Returns the payload of the next round, if one follows now.
-    fn proceed(&mut self, reconciler: Reconciler, next: Next, store: &dyn Store) -> Option<Vec<u8>> {
-        match next {
-            Next::Offer(hashes) => {
-                // Only envelopes whose bytes the store still has can be offered, which may be none.
-                let mut rest = VecDeque::from(hashes);
-                rest.retain(|hash| store.envelope(self.id, hash).is_some());
-                self.recon = Recon::Offering {
-                    reconciler,
-                    sent: HashSet::new(),
-                    rest,
-                };
-                // The session takes the envelopes from `next_offer`. If there are none, the next step follows at once.
-                return self.offers_settled(store);
-            }
-            Next::Round(payload) => {
-                self.recon = Recon::Round(reconciler);
-                self.recon_in_flight = true;
-                return Some(payload);
-            }
-            Next::Done => self.finish(reconciler.summary()),
-            // After too many rounds, the client normally pages through the log from the floor on. The answer to a WAKE
-            // query marks the end of each page, but it can overtake a replay on the group's own QUIC stream. There a
-            // new reconciliation is preferred as long as each one brings envelopes, and paging is the last resort.
-            Next::GiveUp if self.has_stream && reconciler.received > 0 => self.recon = Recon::Wanted,
-            Next::GiveUp => {
-                self.recon = Recon::Idle;
-                self.paging = Some(self.floor);
-                self.sub = Sub::Wanted;
-            }
-        }
-        None
-    }
-
-    /// Ends a reconciliation and reports its result, unless another one has to follow first.
-    fn finish(&mut self, done: Reconciled) {
-        self.recon = Recon::Idle;
-        if std::mem::take(&mut self.recon_again) {
-            self.recon = Recon::Wanted;
-            return;
-        }
-
-        self.emit(Event::CaughtUp);
-        for waiter in self.waiters.drain(..) {
-            let _ = waiter.send(Ok(done));
         }
     }
 
@@ -581,6 +553,12 @@ impl Group {
             }
             Operation::Sub => {}
         }
+    }
+
+    /// Asks for a plain SUB, after the relay has refused one that named the first handshake message.
+    pub(super) fn stop_resuming(&mut self) {
+        self.may_resume = false;
+        self.sub = Sub::Wanted;
     }
 
     /// Ends the subscription and the reconciliation, and reports `why` to the reader and to every waiting caller.

@@ -8,7 +8,7 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 
-use super::group::{Offer, Operation};
+use super::group::{Group, Offer, Operation};
 use super::ledger::{Due, Refused, Settled};
 use super::outbox::{Content, Reaction, Write, reaction};
 use super::{BARRIER_VERSION, Leave, LivePause, Session};
@@ -32,7 +32,7 @@ impl Session {
                     && let Some(group) = self.groups.get_mut(&envelope.group())
                 {
                     let is_own = self.outbox.awaits_ack(envelope.hash());
-                    group.push(envelope, is_own, &*self.store)?;
+                    group.push(envelope, is_own, &self.store)?;
                 }
             }
             Frame::SendAck { hash, seq } => self.on_send_ack(hash, seq, now)?,
@@ -97,12 +97,15 @@ impl Session {
         let answered = self
             .settle(|due| matches!(due, Due::Sub(asked) if *asked == id), now)?
             .is_some();
+        if answered {
+            self.subscribed.insert(id);
+        }
 
         if let Some(group) = self.groups.get_mut(&id) {
             if self.group_streams && !answered {
                 group.stream_was_reset()?;
             }
-            group.sub_ack(answered, head_seq, barriers);
+            group.sub_ack(answered, head_seq, barriers, &self.store);
         }
         Ok(())
     }
@@ -119,7 +122,7 @@ impl Session {
         let ranges =
             drover_wire::weald::recon::decode(payload).map_err(|_| Error::Protocol("undecodable RECON"))?;
         if let Some(group) = self.groups.get_mut(&id)
-            && let Some(next_round) = group.recon_answer(ranges, &*self.store)
+            && let Some(next_round) = group.recon_answer(ranges, &self.store)
         {
             self.rounds.push_back((group.id, next_round));
         }
@@ -138,7 +141,7 @@ impl Session {
         match self.settle(is_query, now)? {
             Some(Due::Barrier(id)) => {
                 if let Some(group) = self.groups.get_mut(&id) {
-                    group.replayed(self.group_streams);
+                    group.replayed(self.group_streams, &self.store);
                 }
             }
             Some(Due::Request { done, .. }) => {
@@ -199,9 +202,7 @@ impl Session {
 
         // The relay does not push a new envelope to its writer, so it is stored now.
         if let Content::Envelope(envelope) = &write.content {
-            self.store
-                .put(envelope.clone().with_seq(seq))
-                .map_err(Error::Store)?;
+            self.store.put(envelope.clone().with_seq(seq))?;
         }
         if let Some(group) = self.groups.get_mut(&write.group) {
             group.acknowledged(seq);
@@ -227,19 +228,18 @@ impl Session {
         }
 
         if let Some(group) = self.groups.get_mut(&id) {
-            group.handshake(seq, message, &*self.store, now)?;
+            group.handshake(seq, message, now);
         }
         Ok(())
     }
 
     /// Tells the reconciliation that sent `write`, if one did, whether the relay has accepted or finally refused the
-    /// envelope. Queues the reconciliation's next round if there is one.
+    /// envelope.
     fn report_to_reconciliation(&mut self, write: &Write, offer: Offer) {
         if let Some(hash) = write.offered()
             && let Some(group) = self.groups.get_mut(&write.group)
-            && let Some(payload) = group.offer_settled(hash, offer, &*self.store)
         {
-            self.rounds.push_back((group.id, payload));
+            group.offer_settled(hash, offer, &self.store);
         }
     }
 
@@ -290,7 +290,7 @@ impl Session {
     fn refuse(&mut self, due: Due, refusal: Refusal, now: Instant) -> Result<(), Leave> {
         match due {
             Due::Write(id) => self.refuse_write(id, refusal, now),
-            Due::Sub(id) => self.refuse_group(id, refusal, Operation::Sub, now),
+            Due::Sub(id) => self.refuse_sub(id, refusal, now),
             Due::Recon(id) => self.refuse_group(id, refusal, Operation::Recon, now),
             // The WAKE query that marks the end of a SUB's replay is never refused itself. An ERROR before its answer
             // means that the relay's store failed during the replay, so it counts against the SUB.
@@ -323,6 +323,22 @@ impl Session {
         Ok(())
     }
 
+    fn refuse_sub(&mut self, id: GroupId, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+        let is_wanted = |id| self.groups.get(id).is_some_and(Group::is_wanted);
+        if refusal.names_group_limit() && !self.subscribed.iter().all(is_wanted) {
+            return Err(Leave::FreeGroups);
+        }
+
+        if refusal.code == Code::NoncanonicalCbor
+            && let Some(group) = self.groups.get_mut(&id)
+            && group.may_resume
+        {
+            group.stop_resuming();
+            return Ok(());
+        }
+        self.refuse_group(id, refusal, Operation::Sub, now)
+    }
+
     fn refuse_group(
         &mut self,
         id: GroupId,
@@ -352,6 +368,7 @@ impl Session {
             Reaction::Fail => {
                 group.fail(Error::Refused(refusal));
                 self.groups.remove(&id);
+                self.store.forget_unread(id);
             }
         }
         Ok(())

@@ -68,10 +68,7 @@ impl Rig {
     }
 
     fn subscribe(&mut self) -> Subscription {
-        Subscription {
-            group: G,
-            queue: self.session.subscribe(G, 0).expect("first"),
-        }
+        self.session.subscribe(G, 0).expect("first")
     }
 }
 
@@ -310,7 +307,7 @@ fn a_downgrade_during_a_reconciliation_is_reconciled_after_it() {
         let envelope = SealedEnvelope::from_push(&encoded.clone().into()).expect("stored");
         rig.store.put(envelope.with_seq(*seq)).expect("memory");
     }
-    let _subscription = rig.subscribe();
+    let mut subscription = rig.subscribe();
     let mut rounds = 0;
     let second = loop {
         let message = rig.session.poll_transmit(rig.now).expect("goes on");
@@ -332,6 +329,7 @@ fn a_downgrade_during_a_reconciliation_is_reconciled_after_it() {
     }
     deliver(relay.frame(1, &second), &mut [&mut rig]);
     settle(&mut relay, &mut [&mut rig]);
+    events(&mut subscription);
     assert_eq!(rig.store.len(G), 102);
 }
 

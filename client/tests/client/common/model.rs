@@ -169,7 +169,9 @@ impl Model {
     /// One frame of a Ready session.
     pub fn frame(&mut self, peer: u64, message: &[u8]) -> Out {
         self.received.push(message.to_vec());
-        let frame = Frame::decode(message).unwrap();
+        let Ok(frame) = Frame::decode(message) else {
+            return vec![(peer, error(Code::NoncanonicalCbor))];
+        };
         let group = match frame {
             Frame::Sub { group, .. } | Frame::Recon { group, .. } => Some(group),
             Frame::Handshake { group, .. } | Frame::Live { group, .. } => Some(group),

@@ -47,3 +47,41 @@ fn what_found_no_room_behind_a_gap_is_replayed() {
     let arrivals = Vec::from_iter((1..300).chain([0]));
     assert_eq!(receive_in_order_of(&arrivals), (Vec::from_iter(0..=256), true));
 }
+
+#[test]
+fn a_relay_that_cannot_resume_the_handshakes_gets_a_plain_sub() {
+    let mut relay = Model::default();
+    let mut rig = Rig::new(&mut relay, 1);
+    rig.session.resumes_handshakes = true;
+    rig.store.set_handshakes(G, 3).expect("memory");
+    relay.create(G).handshakes = (0..5).map(|seq| ct(seq).to_vec()).collect();
+
+    let mut subscription = rig.subscribe();
+    let resuming = rig.session.poll_transmit(rig.now).expect("SUB");
+    assert_eq!(resuming, encode_sub(G, 0, 2));
+    deliver(relay.frame(1, &resuming), &mut [&mut rig]);
+    settle(&mut relay, &mut [&mut rig]);
+
+    let events = events(&mut subscription);
+    assert_eq!(commits(&events), [3, 4]);
+    assert_eq!(events[2..], [Event::CaughtUp]);
+}
+
+#[test]
+fn an_envelope_in_flight_does_not_overtake_the_commits_of_the_next_subscription() {
+    let mut relay = Model::default();
+    let mut rig = Rig::new(&mut relay, 1);
+    relay.create(G).handshakes.push(b"unread".to_vec());
+    let first = rig.subscribe();
+    settle(&mut relay, &mut [&mut rig]);
+
+    let (_, hash) = relay.store(G, b"in flight");
+    deliver(relay.fan_out(G, hash, 99), &mut [&mut rig]);
+    drop(first);
+    let mut second = rig.subscribe();
+    settle(&mut relay, &mut [&mut rig]);
+
+    let events = events(&mut second);
+    assert_eq!(commits(&events[..1]), [0]);
+    assert_eq!(hashes(&events), [hash]);
+}
