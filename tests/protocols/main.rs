@@ -2,6 +2,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod federation;
+mod libraries;
 mod quic;
 mod skald;
 mod trueseal;

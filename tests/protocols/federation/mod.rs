@@ -6,7 +6,7 @@ mod edge;
 mod hub;
 mod input;
 mod limits;
-mod programs;
+pub(crate) mod programs;
 mod rig;
 mod storage;
 mod vectors;
@@ -64,7 +64,7 @@ fn message(origin: &str, target: &str) -> Value {
     custom(origin, target, json!({}))
 }
 
-fn event(origin: &str, target: &str, event_type: &str, body: Value) -> Value {
+pub(crate) fn event(origin: &str, target: &str, event_type: &str, body: Value) -> Value {
     custom(
         origin,
         target,
@@ -72,7 +72,7 @@ fn event(origin: &str, target: &str, event_type: &str, body: Value) -> Value {
     )
 }
 
-fn submit_frame(envelope: impl std::fmt::Display) -> String {
+pub(crate) fn submit_frame(envelope: impl std::fmt::Display) -> String {
     format!(r#"{{"type":"submit","id":"1","envelope":{envelope}}}"#)
 }
 

@@ -12,4 +12,4 @@ mod pipes;
 mod presence;
 mod push;
 mod restart;
-mod support;
+pub(crate) mod support;

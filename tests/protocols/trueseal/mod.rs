@@ -3,7 +3,7 @@
 
 mod device;
 mod durability;
-mod fixture;
+pub(crate) mod fixture;
 mod handshake;
 mod key;
 mod library;
