@@ -6,10 +6,12 @@ import { hex, unhex, utf8 } from "../src/bytes.js";
 import { Identity, random } from "../src/crypto.js";
 import { writeReadmission } from "../src/format/report.js";
 import type { Room } from "../src/index.js";
+import { askBlob, beginChain } from "../src/log/retention.js";
 import { Group } from "../src/mls/group.js";
 import { newKeyPackage } from "../src/mls/leaf.js";
-import { asBytes } from "../src/relay/cbor.js";
+import { asArray, asBytes, asUint, encode } from "../src/relay/cbor.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
+import { signed } from "../src/relay/records.js";
 import { OLD, Release } from "./release.js";
 import { agree, deviceOf, flush, names, readmit, SLOW, texts, until, warnings, World } from "./support.js";
 
@@ -67,6 +69,55 @@ test("members put back the commits, the messages and the access set that a resto
     [host, bob].flatMap((room) => room.history.filter(({ type }) => type === "fork" || type === "unreadable")),
     [],
   );
+});
+
+test("a member does not put back what a DROP has deleted", SLOW, async (t) => {
+  const POLICY = 8;
+  const DROP = 19;
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const numbers = new Map<string, number>();
+  let storedAgain = 0;
+  proxy.toClient = (frame) => {
+    if (frame.tag !== Tag.SEND_ACK) return [frame];
+    const hash = hex(asBytes(frame.fields[0]));
+    const seq = asUint(frame.fields[1]);
+    if ((numbers.get(hash) ?? seq) !== seq) storedAgain++;
+    numbers.set(hash, seq);
+    return [frame];
+  };
+
+  const alice = await world.found("Alice", { relay: proxy.url });
+  const bob = await world.add(alice, "Bob", { host: true });
+  await flush(alice, bob);
+  await bob.close();
+  await alice.send("the checkpoint");
+  const checkpoint = unhex([...numbers.keys()].at(-1) ?? "");
+
+  await world.cheat("Bob", async ({ connection, device }) => {
+    const { venue } = device.room;
+    const hosts = [device.self.identity, deviceOf(alice).self.identity];
+    const authorizers = hosts
+      .map(({ publicKey }) => hex(publicKey))
+      .sort()
+      .map(unhex);
+    const policy = [venue.group, 1, 30, 0, 1, authorizers];
+    const signatures = await Promise.all(hosts.map(async (host) => [host.publicKey, await host.sign(encode(policy))]));
+    await beginChain(connection, venue);
+    await until("both hosts are authorizers", () =>
+      askBlob(connection, POLICY, [...policy, signatures]).catch(() => false),
+    );
+
+    const drop = [venue.group, checkpoint, [], 0, unhex("0000000000000001"), null];
+    const [, counts] = await connection.ask(DROP, [
+      1,
+      await signed(await Identity.fromSeed(venue.retentionSeed), drop),
+    ]);
+    assert.ok(asUint(asArray(counts)[0]) > 0);
+  });
+
+  await flush(await world.reopen("Bob", proxy.url), alice);
+  assert.equal(storedAgain, 0);
 });
 
 test("a restore that has lost many pages is found out, and a member on 0.3.0 goes on", OLD, async (t) => {

@@ -3,8 +3,30 @@
 import type { Connection } from "../relay/connection.js";
 import { Tag } from "../relay/frames.js";
 import type { Channel } from "./channel.js";
-import { PRESENT } from "./ledger.js";
+import { PRESENT, type Place } from "./ledger.js";
 import { storeEnvelope } from "./retention.js";
+
+/** A restored relay takes its next number from the clock, and never one below this. */
+const RESTORED_SEQ_MIN = 2 ** 32;
+/** The least distance between two numbers that counts as a restore. It is low, because rooms make no DROPs themselves. */
+const JUMP_MIN = 2 ** 16;
+
+/**
+ * Returns those of the missing envelopes that the relay has lost, and leaves out those that a DROP has deleted
+ * (docs/protocol/recon.md). `held` has the numbers of the relay's envelopes. Both lists ascend.
+ */
+export function lostAmong(missing: Place[], held: number[]): Place[] {
+  let dropped = 0;
+  for (const [at, { seq }] of missing.entries()) {
+    const next = held.find((other) => other >= seq);
+    if (next === undefined || next === seq) break;
+
+    // A restore would have lost the next envelope too, unless that is newer. A DROP covers all earlier numbers.
+    const isAfterRestore = next >= RESTORED_SEQ_MIN && next - seq >= JUMP_MIN;
+    if (!isAfterRestore) dropped = at + 1;
+  }
+  return missing.slice(dropped);
+}
 
 /** Whether the relay has lost something of this channel that this device should publish again. */
 export function mustPutBack(channel: Channel): boolean {

@@ -12,6 +12,7 @@ import type { Channel } from "./channel.js";
 import type { HandshakeReader, Item } from "./handshake-reader.js";
 import { openAhead, receiveEnvelope } from "./inbox.js";
 import type { Place } from "./ledger.js";
+import { lostAmong } from "./restore.js";
 
 /**
  * How many bytes of frames may wait to be applied, which is enough for a page and a long log of handshakes. Further
@@ -250,14 +251,15 @@ export class Subscription {
     await this.requestPage(from);
   }
 
-  /** Takes the envelopes up to the number `last` out of `expected`, and marks those that the page lacks as lost. */
+  /** Takes the envelopes up to the number `last` out of `expected`, and marks those that the relay has lost. */
   private noteLosses(expected: Place[], page: Push[], last: number): void {
     if (expected.length === 0) return;
     const shown = new Set(page.flatMap(({ envelope }) => (envelope ? hex(envelope.hash) : [])));
     const later = expected.findIndex(({ seq }) => seq > last);
-    for (const { hash } of expected.splice(0, later < 0 ? expected.length : later)) {
-      if (!shown.has(hash)) this.channel.ledger.noteLost(hash);
-    }
+    const missing = expected.splice(0, later < 0 ? expected.length : later).filter(({ hash }) => !shown.has(hash));
+
+    const held = page.map(({ seq }) => seq);
+    for (const { hash } of lostAmong(missing, held)) this.channel.ledger.noteLost(hash);
   }
 
   /** Counts a received frame against the backlog's limit, and has it applied soon if the channel is live. */
