@@ -15,8 +15,10 @@ async function startFirewall(world: World) {
   const front = createSocket("udp4");
   const flows = new Map<number, Socket>();
   let dead = new Set<number>();
+  const udp = { isDown: false };
 
   front.on("message", (packet, client) => {
+    if (udp.isDown) dead.add(client.port);
     if (dead.has(client.port)) return;
     const passBack = (answer: Buffer) => {
       if (!dead.has(client.port)) front.send(answer, client.port, client.address);
@@ -29,7 +31,7 @@ async function startFirewall(world: World) {
   world.atEnd(() => [front, ...flows.values()].forEach((socket) => socket.close()));
 
   const webTransport = { url: `https://127.0.0.1:${front.address().port}/v1`, certificateHash };
-  return { webTransport, cut: () => void (dead = new Set(flows.keys())) };
+  return { webTransport, udp, cut: () => void (dead = new Set(flows.keys())) };
 }
 
 /** Runs in the page, and notes which transport has sent last. */
@@ -47,7 +49,7 @@ const WATCH = `for (const [{ prototype }, method, transport] of [
 /** Ben's browser runs `script` before each page. Its UDP passes the firewall, and its TCP the link. */
 async function start(t: TestContext, script = "") {
   const world = await World.start(t);
-  const { webTransport, cut } = await startFirewall(world);
+  const { webTransport, udp, cut } = await startFirewall(world);
   const link = await world.link();
   const site = await serve(world, { webTransport, relay: link.url });
   const ana = await world.found("Ana");
@@ -61,7 +63,7 @@ async function start(t: TestContext, script = "") {
     await until(`"${text}" has arrived`, () => texts(ana).includes(text));
     assert.equal(await ben.page.evaluate("lastUsed"), transport, text);
   };
-  return { page: ben.page, link, cut, sendsOver };
+  return { page: ben.page, link, udp, cut, sendsOver };
 }
 
 test("a repeated stall of WebTransport leads to WebSocket, for as long as that connection works", SLOW, async (t) => {
@@ -79,6 +81,15 @@ test("a repeated stall of WebTransport leads to WebSocket, for as long as that c
   await sendsOver("websocket", "after a repeated stall");
   link.kill();
   await sendsOver("webtransport", "after a change of network");
+});
+
+test("outages that stop TCP too do not lead to WebSocket, even if they end during its turn", SLOW, async (t) => {
+  const { link, udp, sendsOver } = await start(t);
+  link.server.on("connection", () => (udp.isDown = false));
+  for (const text of ["outage 1", "outage 2", "outage 3"]) {
+    udp.isDown = true;
+    await sendsOver("webtransport", text);
+  }
 });
 
 test("WebTransport stays in use despite stalls if WebSocket is blocked, or if it is forced", SLOW, async (t) => {

@@ -1,7 +1,8 @@
 // Chooses the transport of a device's next connection, from how its earlier ones have ended.
 //
 // Some firewalls let only the start of each UDP flow pass, so that WebTransport always opens and always stalls. One
-// stall does not show that, since a sleep, an outage or a change of network causes one too.
+// stall does not show that, since a sleep, an outage or a change of network causes one too. And a stall counts only if
+// the next connection opens at once, because otherwise the whole network was gone.
 
 import { Connection } from "./connection.js";
 import type { ConnectOptions } from "./transport.js";
@@ -15,6 +16,10 @@ const TRIAL_MS = 60_000;
  */
 const WEBSOCKET_TIMEOUT_MS = 4000;
 
+/** On a working network, a connection opens within this time and a few round trips. */
+const PROMPT_MS = 1000;
+const PROMPT_ROUND_TRIPS = 4;
+
 export class Fallback {
   /** The connection that the device is using, or has used last. */
   private current: Connection | undefined;
@@ -22,17 +27,41 @@ export class Fallback {
   private trialEndsAt = 0;
   /** The latest WebSocket connection that was opened because of a repeated stall. */
   private substitute: Connection | undefined;
+  /** When the first attempt began to replace the current connection, since that last heard the relay. */
+  private dialingSince = -Infinity;
+  /** Whether the latest connection has opened so late that the network must have been gone. */
+  private wasOutage = false;
 
   /** Notes that the device goes on with this connection. */
   use(connection: Connection): void {
-    this.trialEndsAt = this.current?.hasWebTransportStalled ? performance.now() + TRIAL_MS : 0;
+    this.trialEndsAt = this.current?.hasWebTransportStalled && !this.wasOutage ? performance.now() + TRIAL_MS : 0;
     this.current = connection;
   }
 
   /** Opens a connection to follow the current one, which has ended or stalled. */
   async open(relay: string, options: ConnectOptions, timeoutMs: number | undefined): Promise<Connection> {
+    const { current } = this;
     if (options.transport) return Connection.open(relay, options, timeoutMs);
+    if (!current?.hasWebTransportStalled) return this.choose(relay, options, timeoutMs);
 
+    if (performance.now() - this.dialingSince > current.quietMs) this.dialingSince = performance.now();
+    const connection = await this.choose(relay, options, timeoutMs);
+    const promptMs = Math.min(PROMPT_MS + PROMPT_ROUND_TRIPS * current.roundTripMs, WEBSOCKET_TIMEOUT_MS);
+    this.wasOutage = performance.now() - this.dialingSince > promptMs;
+    if (!this.wasOutage || connection.transport === "webtransport") return connection;
+
+    // WebSocket may have opened only because it had its turn when the outage ended, so WebTransport gets another.
+    try {
+      const preferred = await Connection.open(relay, { ...options, transport: "webtransport" }, promptMs);
+      connection.close();
+      return preferred;
+    } catch {
+      return connection;
+    }
+  }
+
+  /** Opens a connection on the transport that the earlier ones suggest. */
+  private async choose(relay: string, options: ConnectOptions, timeoutMs: number | undefined): Promise<Connection> {
     const { current } = this;
     if (current?.hasWebTransportStalled && performance.now() < this.trialEndsAt) {
       // WebSocket gets one attempt. If that fails, the network is down or blocks it, and the usual order applies again.
