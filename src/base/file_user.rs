@@ -209,7 +209,6 @@ fn check_links_at(path: &Path, depth: u8, skipped: Option<&Path>, owner: Owner) 
     Ok(())
 }
 
-#[cfg(target_os = "linux")]
 mod system {
     use super::Owner;
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
@@ -247,20 +246,5 @@ mod system {
 
         // The kernel takes away the rights over other users' files when the file user ceases to be root.
         Ok(set_capabilities(None, rights)?)
-    }
-}
-
-/// Only Linux has a file user.
-#[cfg(not(target_os = "linux"))]
-mod system {
-    use super::Owner;
-    use std::io;
-
-    pub(super) fn begin(owner: Owner) -> io::Result<()> {
-        switch_to(owner)
-    }
-
-    pub(super) fn switch_to(_: Owner) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 }

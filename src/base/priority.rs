@@ -4,11 +4,10 @@
 /// thread's share of a busy core.
 ///
 /// `nice` alone lets a thread finish its time slice, which delays a SEND by a millisecond or more. From Linux 6.12 on,
-/// a thread that wakes up preempts one with a longer slice, so this function requests a long slice. On other systems,
+/// a thread that wakes up preempts one with a longer slice, so this function requests a long slice. On older kernels,
 /// or if a seccomp filter forbids the system call, it has no effect.
 #[allow(unsafe_code)]
 pub(crate) fn yield_to_shards() {
-    #[cfg(target_os = "linux")]
     if drover_storage::internal::priority::may_set_priority() {
         /// The time slice that this thread asks for, which is several times the kernel's default.
         const SLICE_NS: u64 = 20_000_000;
@@ -26,7 +25,6 @@ pub(crate) fn yield_to_shards() {
     }
 }
 
-#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -36,7 +36,7 @@ pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
         .map_err(|error| Failure::unavailable(error.to_string()))
 }
 
-/// SIGXFSZ, the same number on Linux, macOS and the BSDs.
+/// The number of SIGXFSZ.
 const SIGXFSZ: i32 = 25;
 
 pub(crate) fn listen(kind: SignalKind) -> Result<Signal, Failure> {

@@ -87,7 +87,7 @@ impl StoreId {
 
 /// The token, as a lock of an open file description. Unlike a process's lock, that outlasts the closing of other
 /// descriptors of the file. On a local disk it is independent of the `flock` by which the store is held.
-#[cfg(all(target_os = "linux", target_pointer_width = "64"))]
+#[cfg(target_pointer_width = "64")]
 mod token {
     use std::fs::File;
     use std::os::fd::AsRawFd as _;
@@ -128,8 +128,8 @@ mod token {
     }
 }
 
-/// Other systems have no such locks, so their stores have no token.
-#[cfg(not(all(target_os = "linux", target_pointer_width = "64")))]
+/// On a 32-bit system the offset of a lock may be too narrow for a token, so its stores have none.
+#[cfg(not(target_pointer_width = "64"))]
 mod token {
     use std::fs::File;
 

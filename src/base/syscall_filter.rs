@@ -6,7 +6,6 @@
 /// Tests whether a seccomp filter would kill the process for changing a thread's priority. If so, background work will
 /// run at normal priority. Call this early in the program, while a fork is still cheap.
 pub(crate) fn probe() {
-    #[cfg(target_os = "linux")]
     if !survives(&[
         libc::SYS_getpriority,
         libc::SYS_setpriority,
@@ -29,14 +28,10 @@ pub(crate) fn report() {
 
 /// Whether the process may call `fchown` without being killed. The call may still fail with an error.
 pub(crate) fn may_change_owner() -> bool {
-    #[cfg(target_os = "linux")]
-    return survives(&[libc::SYS_fchown]);
-    #[cfg(not(target_os = "linux"))]
-    true
+    survives(&[libc::SYS_fchown])
 }
 
 /// Whether the process may change its [file user](super::file_user) without being killed.
-#[cfg(target_os = "linux")]
 pub(crate) fn may_change_file_user() -> bool {
     survives(&[
         libc::SYS_setfsuid,
@@ -49,7 +44,6 @@ pub(crate) fn may_change_file_user() -> bool {
 /// Whether a process survives the system calls `calls`, which a forked child tries out. Returns `false` if the test
 /// cannot be made. The child passes -1 as the first argument, so `calls` may hold only calls that then fail without any
 /// effect.
-#[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 fn survives(calls: &[libc::c_long]) -> bool {
     const ZERO: libc::c_long = 0;

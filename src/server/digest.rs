@@ -2,29 +2,22 @@
 //! different builds by mistake, but is no proof of what a relay runs.
 
 use std::fs::File;
-use std::path::PathBuf;
+
+/// The path of the running executable. It stays valid if the file has been replaced since the start.
+const EXECUTABLE: &str = "/proc/self/exe";
 
 /// Returns `image`, the digest that was configured for the container image. Without one it returns a hash of the
 /// running executable, or `unknown` if that cannot be read.
 pub(crate) fn build_digest(image: Option<&str>) -> String {
     let own = || {
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(File::open(executable()?).ok()?).ok()?;
+        hasher.update_reader(File::open(EXECUTABLE).ok()?).ok()?;
         Some(format!("exe-blake3:{}", hasher.finalize().to_hex()))
     };
     image
         .map(str::to_owned)
         .or_else(own)
         .unwrap_or_else(|| "unknown".to_owned())
-}
-
-/// The path of the running executable. On Linux it stays valid if the file has been replaced since the start.
-fn executable() -> Option<PathBuf> {
-    if cfg!(target_os = "linux") {
-        Some("/proc/self/exe".into())
-    } else {
-        std::env::current_exe().ok()
-    }
 }
 
 #[cfg(test)]

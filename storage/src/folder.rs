@@ -135,7 +135,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_file_system_without_a_size_is_not_full() {
         let proc = Path::new("/proc");
         assert!(Space::of(proc).is_none());
@@ -145,7 +144,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_missing_feature_is_named_with_the_remedy() {
         // Like some network file systems, procfs cannot sync a directory.
         let said = sync(Path::new("/proc")).expect_err("fails").to_string();

@@ -1,6 +1,5 @@
 //! fjall starts its own threads, so their panic is recognised by their name. Only the first death of a thread is
 //! reported in a process, so this test is a suite of its own.
-#![cfg(target_os = "linux")]
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use drover_storage::embedded::Embedded;

@@ -29,7 +29,6 @@ fn a_stray_data_folder_is_refused_while_the_relay_runs_elsewhere() {
     }
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn a_snapshot_that_only_the_relay_can_see_fails() {
     let (relay, elsewhere) = (Relay::start(&[]), tempfile::tempdir().unwrap());

@@ -30,11 +30,7 @@ pub(crate) fn now(at: Instant) -> Now {
 
 /// Milliseconds of `CLOCK_BOOTTIME`, which also counts while the machine is suspended. It is read through the C library.
 pub(crate) fn boot_ms() -> u64 {
-    #[cfg(target_os = "linux")]
-    let clock = rustix::time::ClockId::Boottime;
-    #[cfg(not(target_os = "linux"))]
-    let clock = rustix::time::ClockId::Monotonic;
-    let time = rustix::time::clock_gettime(clock);
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
 }
 

@@ -9,7 +9,6 @@ use crate::config::RelayOptions;
 use crate::driver::choice::IoDriver;
 use crate::driver::epoll::Epoll;
 use crate::driver::{Driver, Waker};
-#[cfg(target_os = "linux")]
 use crate::driver::{tokio_uring::TokioUring, uring::Uring};
 use crate::front_end::accept::Shards as _;
 use crate::front_end::bound::{Bound, FrontEnds};
@@ -50,14 +49,12 @@ const RAISED_CEILING_MIN: u64 = 3000;
 /// The inputs from which a shard creates its driver, on its own thread.
 enum DriverInputs {
     Epoll(Box<Epoll>),
-    #[cfg(target_os = "linux")]
     Uring {
         listener: Option<TcpListener>,
         eventfd: Arc<std::os::fd::OwnedFd>,
         /// The capacity of the shard's socket table.
         sockets: u32,
     },
-    #[cfg(target_os = "linux")]
     TokioUring {
         listener: Option<TcpListener>,
         notify: Arc<tokio::sync::Notify>,
@@ -69,10 +66,6 @@ enum DriverInputs {
 impl DriverInputs {
     /// Returns the inputs and the waker for one of `shards` shards. `sockets` is the capacity of each shard's socket
     /// table, if the driver has one of fixed size.
-    #[cfg_attr(
-        not(target_os = "linux"),
-        expect(unused_variables, reason = "epoll needs neither")
-    )]
     fn new(
         io: &str,
         listener: Option<TcpListener>,
@@ -80,7 +73,6 @@ impl DriverInputs {
         sockets: u32,
     ) -> io::Result<(Self, Waker)> {
         match io {
-            #[cfg(target_os = "linux")]
             "uring" => {
                 let (waker, eventfd) = Waker::eventfd()?;
                 let inputs = Self::Uring {
@@ -90,7 +82,6 @@ impl DriverInputs {
                 };
                 Ok((inputs, waker))
             }
-            #[cfg(target_os = "linux")]
             "tokio-uring" => {
                 let (waker, notify) = crate::driver::tokio_uring::waker();
                 // This driver keeps a socket off its ring for as long as the socket may migrate to another shard.
@@ -497,13 +488,11 @@ impl ShardThread {
     fn run(self, inputs: DriverInputs) {
         match inputs {
             DriverInputs::Epoll(epoll) => self.serve(Ok(*epoll)),
-            #[cfg(target_os = "linux")]
             DriverInputs::Uring {
                 listener,
                 eventfd,
                 sockets,
             } => self.serve(Uring::new(listener, eventfd, sockets)),
-            #[cfg(target_os = "linux")]
             DriverInputs::TokioUring {
                 listener,
                 notify,

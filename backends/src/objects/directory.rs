@@ -527,7 +527,6 @@ impl Upload<'_> {
         dirty -= dirty % WRITEBACK_BYTES;
         if dirty > 0 {
             // On dirty pages this advice starts writeback without waiting for it.
-            #[cfg(target_os = "linux")]
             let _ = rustix::fs::fadvise(
                 file,
                 base + staged.flushed,

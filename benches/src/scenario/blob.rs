@@ -318,7 +318,6 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
 
     let repeat = |(url, mib): &(Vec<u8>, u64)| {
         // These threads stand for clients on other machines, so they yield the CPU.
-        #[cfg(target_os = "linux")]
         let _ = rustix::process::nice(19);
         while !stop.load(Relaxed) {
             transfer(url, *mib, || {

@@ -178,7 +178,6 @@ mod tests {
         assert!(read_one("DROVER_PORT", "8443").is_err());
     }
 
-    #[cfg(unix)]
     #[test]
     fn a_value_that_is_not_text_is_refused() {
         use std::os::unix::ffi::OsStringExt;

@@ -6,7 +6,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The `nice` value of background threads. At 10, a busy thread of normal priority gets nine times as much CPU.
-#[cfg(target_os = "linux")]
 const BACKGROUND_NICENESS: i32 = 10;
 
 static IS_FORBIDDEN: AtomicBool = AtomicBool::new(false);
@@ -22,9 +21,8 @@ pub fn forbid_priorities() {
 }
 
 /// Gives the calling thread the priority of background work, unless it has a lower one already. If that fails, only
-/// latency suffers. Only Linux has a priority for each thread.
+/// latency suffers.
 pub fn lower() {
-    #[cfg(target_os = "linux")]
     if may_set_priority() {
         use rustix::process::{getpriority_process, setpriority_process};
 

@@ -140,7 +140,6 @@ fn output_has_no_character_that_a_reader_takes_for_a_line_end() {
     assert_eq!(answer["entries"][0]["envelope"]["event_body"]["content"], TEXT);
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs script"]
 fn a_gateway_in_the_background_of_a_terminal_serves_http_and_reads_once_in_the_foreground() {

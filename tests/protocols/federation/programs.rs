@@ -292,7 +292,6 @@ fn the_gateway_serves_http_and_survives_bad_commands() {
     assert!(home.run("federation edge", 69).contains("another edge"));
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_gateway_that_cannot_write_acknowledges_nothing_and_recovers() {
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};

@@ -10,7 +10,7 @@ pub enum Io {
     Uring,
     /// io_uring through the `tokio-uring` runtime, for comparison.
     TokioUring,
-    /// epoll, or the system's equivalent.
+    /// epoll, which every kernel has.
     Epoll,
 }
 
@@ -40,16 +40,9 @@ pub struct IoDriver {
 }
 
 /// Chooses the driver for `shards` shards with at most `sockets` sockets each. The error says what does not work here.
-#[cfg(target_os = "linux")]
 pub(crate) fn probe(wanted: Io, shards: usize, sockets: u32) -> Result<IoDriver, String> {
     let try_uring = || super::uring::probe::probe(shards, sockets);
     choose(wanted, try_uring, super::tokio_uring::TokioUring::probe)
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn probe(wanted: Io, _shards: usize, _sockets: u32) -> Result<IoDriver, String> {
-    let unavailable = || Err("it requires Linux".to_owned());
-    choose(wanted, unavailable, unavailable)
 }
 
 /// Applies the operator's choice. Each `try_` function tests a driver and says what does not work.

@@ -23,13 +23,10 @@
 pub(crate) mod choice;
 pub(crate) mod chunk;
 pub(crate) mod epoll;
-#[cfg(target_os = "linux")]
 mod locked;
 pub(crate) mod steer;
 pub(crate) mod tcp_state;
-#[cfg(target_os = "linux")]
 pub(crate) mod tokio_uring;
-#[cfg(target_os = "linux")]
 pub(crate) mod uring;
 
 use bytes::BytesMut;
@@ -229,14 +226,11 @@ pub(crate) enum Waker {
     /// For the epoll driver.
     Poll(mio::Waker),
     /// For the io_uring driver, which polls this eventfd.
-    #[cfg(target_os = "linux")]
     Eventfd(std::sync::Arc<OwnedFd>),
     /// For the tokio-uring driver.
-    #[cfg(target_os = "linux")]
     Notify(std::sync::Arc<tokio::sync::Notify>),
 }
 
-#[cfg(target_os = "linux")]
 impl Waker {
     /// Creates a waker and the eventfd that it writes to.
     pub(crate) fn eventfd() -> io::Result<(Self, std::sync::Arc<OwnedFd>)> {
@@ -254,9 +248,7 @@ impl Wake for Waker {
             Self::Poll(waker) => {
                 let _ = waker.wake();
             }
-            #[cfg(target_os = "linux")]
             Self::Notify(happened) => happened.notify_one(),
-            #[cfg(target_os = "linux")]
             Self::Eventfd(eventfd) => {
                 let _ = rustix::io::write(eventfd, &1_u64.to_ne_bytes());
             }

@@ -420,21 +420,18 @@ macro_rules! each_owes {
                 super::$case(World::new(super::epoll));
             }
 
-            #[cfg(target_os = "linux")]
             #[test]
             #[ignore = "needs the uring driver"]
             fn on_uring() {
                 super::$case(World::new(super::linux::uring));
             }
 
-            #[cfg(target_os = "linux")]
             #[test]
             #[ignore = "needs the uring driver"]
             fn on_tiny_queues_of_uring() {
                 super::$case(World::new(super::linux::uring_with_tiny_queues));
             }
 
-            #[cfg(target_os = "linux")]
             #[test]
             #[ignore = "needs the tokio-uring driver"]
             fn on_tokio_uring() {
@@ -461,7 +458,6 @@ fn epoll(listener: TcpListener) -> Epoll {
     Epoll::new(listener).unwrap().0
 }
 
-#[cfg(target_os = "linux")]
 mod linux {
     use super::*;
     use crate::driver::tokio_uring::TokioUring;

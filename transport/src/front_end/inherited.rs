@@ -75,7 +75,7 @@ impl InheritedSockets {
         let mut first = None;
         for (socket, address) in unused.extract_if(.., |(_, address)| wanted.contains(address)) {
             first.get_or_insert(address);
-            let mut wakeups = if cfg!(target_os = "linux") && shards > WAITING_SHARDS_MAX {
+            let mut wakeups = if shards > WAITING_SHARDS_MAX {
                 Wakeup::for_shards(&socket, shards)?
             } else {
                 Vec::new()
@@ -143,7 +143,7 @@ impl Acceptor for Listening {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -107,7 +107,6 @@ fn bind_all(address: SocketAddr, shards: usize) -> io::Result<(Vec<TcpListener>,
     let mut listeners = Vec::with_capacity(shards);
     for _ in 0..shards.max(1) {
         let socket = socket(address)?;
-        #[cfg(unix)]
         socket.set_reuse_port(true)?;
         socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;
@@ -138,7 +137,6 @@ pub(super) fn set_options(socket: &Socket) -> io::Result<()> {
             .with_interval(DEAD_AFTER / 6)
             .with_retries(3),
     )?;
-    #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(DEAD_AFTER))?;
     Ok(())
 }
@@ -191,7 +189,6 @@ pub(crate) fn is_per_connection(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn accepted_sockets_detect_dead_peers() {
         let (listeners, address) = bind("127.0.0.1:0", 1).unwrap();

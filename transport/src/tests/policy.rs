@@ -76,7 +76,6 @@ fn drop_every_packet(socket: &TcpStream) {
 }
 
 /// The kernel alone would wait 30 s from the ping, longer than the test does.
-#[cfg(target_os = "linux")]
 #[test]
 fn a_write_to_a_vanished_peer_does_not_restart_its_time() {
     let served = served(2, |policy| {
@@ -114,7 +113,6 @@ fn a_backlog_that_drains_is_activity_and_survives_the_outbound_limit() {
     assert!(activity(&mut client) > 0);
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn a_backlog_in_the_kernel_that_drains_is_activity() {
     let served = served(1, |policy| policy.ping_interval_ms = 50);

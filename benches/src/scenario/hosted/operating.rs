@@ -378,7 +378,6 @@ impl ConnectedRelay {
 /// With `nice` alone the thread would keep a core to the end of its time slice.
 #[allow(unsafe_code)]
 fn run_only_on_idle_cores() {
-    #[cfg(target_os = "linux")]
     // SAFETY: all zeros are a valid `sched_param`, which the call only reads.
     unsafe {
         libc::pthread_setschedparam(libc::pthread_self(), libc::SCHED_IDLE, &std::mem::zeroed());

@@ -95,7 +95,6 @@ fn the_realms_of_a_chunk_share_their_syncs_and_a_refusal_among_them_is_noticed()
     assert!(loader.load(&chunk.into()).is_err());
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn a_dump_does_not_wait_for_each_short_stream() {
     let waits = || {

@@ -164,7 +164,6 @@ impl DiskFile for File {
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        #[cfg(target_os = "linux")]
         match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, bytes.max(1)) {
             // Without `fallocate`, blocks are allocated as they are written.
             Err(e) if e == rustix::io::Errno::OPNOTSUPP => {}

@@ -77,7 +77,6 @@ impl Stream {
     }
 
     pub(super) fn send_file(&mut self, file: &File, mut range: Range<u64>) -> io::Result<()> {
-        #[cfg(target_os = "linux")]
         while self.tls.is_none() && !range.is_empty() && !self.brake.follow_calls(&self.socket) {
             let bytes = self.piece(range.end - range.start);
             match rustix::fs::sendfile(&*self.socket, file, Some(&mut range.start), bytes) {

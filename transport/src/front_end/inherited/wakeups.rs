@@ -95,16 +95,10 @@ fn watch(mut poll: Poll, eventfds: &[Arc<OwnedFd>]) {
     }
 }
 
-#[cfg(target_os = "linux")]
 fn eventfd() -> io::Result<OwnedFd> {
     use rustix::event::EventfdFlags;
     Ok(rustix::event::eventfd(
         0,
         EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK,
     )?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn eventfd() -> io::Result<OwnedFd> {
-    Err(io::ErrorKind::Unsupported.into())
 }

@@ -454,6 +454,7 @@ mod tests {
     use rustls::client::danger::ServerCertVerifier as _;
     use rustls_pki_types::pem::PemObject as _;
     use rustls_pki_types::{CertificateDer, UnixTime};
+    use std::os::unix::fs::PermissionsExt as _;
     use std::time::Duration;
 
     fn dev(dir: &Path) -> Arc<Certificates> {
@@ -467,11 +468,7 @@ mod tests {
         dev(dir.path());
         let (key, cert) = (dir.path().join("dev-key.pem"), dir.path().join("dev-cert.pem"));
         let (first_key, first_cert) = (fs::read(&key).unwrap(), fs::read(&cert).unwrap());
-        #[cfg(unix)]
-        {
-            use std::os::unix::fs::PermissionsExt;
-            assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
-        }
+        assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
         dev(dir.path());
         assert_eq!(
             (fs::read(&key).unwrap(), fs::read(&cert).unwrap()),

@@ -17,7 +17,6 @@ fn survey(node: &Node) -> Receiver<Survey> {
     survey
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn a_node_starts_lapsed_and_a_sleeping_shard_wakes_when_its_lease_ends() {
     let node = alone();
