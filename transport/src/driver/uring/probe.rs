@@ -6,6 +6,7 @@ use super::ring::{Ring, Sizes};
 use crate::driver::{Driver, Ready, Waker};
 use drover_storage::internal::threads::Thread;
 use drover_storage::wake_queue::Wake as _;
+use io_uring::{IoUring, Probe, opcode};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -18,12 +19,25 @@ const OVERFLOW_BYTES: usize = 64 << 20;
 /// Runs the driver's operations on a loopback connection, with one ring per shard.
 ///
 /// # Errors
-/// The step that failed, with the system's error message.
+/// That the kernel is too old, or else the step that failed, with the system's error message.
 pub(crate) fn probe(shards: usize, sockets: u32) -> Result<(), String> {
     // On a separate thread, since a ring is bound to the thread that created it.
     let thread = Thread::for_job("drover-probe").spawn(move || attempt(shards, sockets));
     let tried = thread.map_err(|error| error.to_string())?.join();
-    tried.unwrap_or_else(|_| Err("the probe panicked".to_owned()))
+    let outcome = tried.unwrap_or_else(|_| Err("the probe panicked".to_owned()));
+
+    // An old kernel answers "Invalid argument" in whichever step first meets something that it lacks.
+    if outcome.is_err() && is_kernel_too_old() {
+        return Err("the driver needs Linux 6.8 or later".to_owned());
+    }
+    outcome
+}
+
+/// Whether the kernel says that it lacks the newest operation that the driver uses, which came with Linux 6.8.
+fn is_kernel_too_old() -> bool {
+    let mut operations = Probe::new();
+    let asked = IoUring::new(1).and_then(|ring| ring.submitter().register_probe(&mut operations));
+    asked.is_ok() && !operations.is_supported(opcode::FixedFdInstall::CODE)
 }
 
 /// Accepts, receives, sends, migrates and closes one connection. An error names its step.
