@@ -16,6 +16,7 @@
 //! | [`backup`] | `export` and `import` |
 //! | [`blob`] | `put`, `get` and `blob` |
 //! | [`tools`] | `bench`, [`demo`] and [`conform`] |
+//! | [`invite_log`] | the invites in the file of `--bootstrap-from-log` |
 //! | [`bench_quic`] | the QUIC settings of the bench's clients |
 //! | [`completions`] | `drover completions` |
 //! | [`manual`] | the man pages |
@@ -35,6 +36,7 @@ mod context;
 mod demo;
 mod federation;
 mod health;
+mod invite_log;
 mod listener;
 mod manual;
 mod node;

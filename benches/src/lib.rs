@@ -18,6 +18,7 @@
 //! | `authority` | the founder: access sets, invites |
 //! | `error` | errors, each with advice for the user |
 //! | `columns` | numbers from text files, as editors and spreadsheets save them |
+//! | `small_file` | keys and certificates, read with a limit |
 //! | `link` | one connection over TCP, TLS or QUIC |
 //! | `wsframe` | WebSocket framing: writes masked frames and reads unmasked ones |
 //! | `peer` | one blocking connection: upgrade, CONNECT, AUTH, and requests |
@@ -107,6 +108,7 @@ mod runner;
 mod scenario;
 mod series;
 mod settings;
+mod small_file;
 mod spawn;
 mod sweep;
 mod threads;

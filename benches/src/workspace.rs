@@ -6,6 +6,7 @@ use crate::keys::{hex, new_key, random};
 use crate::link::Target;
 use crate::options::{Members, Options};
 use crate::peer::{Peer, public_key};
+use crate::small_file;
 use drover_client::founding::Genesis;
 use drover_client::joining::{invite_record, pasted};
 use drover_client::{Identity, Reservation};
@@ -137,7 +138,8 @@ impl Workspace {
 
     /// Reads a file that [`save`](Self::save) wrote.
     fn load(path: &Path) -> Result<Self, Error> {
-        let text = fs::read_to_string(path).map_err(|source| Error::File {
+        let bytes = small_file::read(path)?;
+        let text = std::io::read_to_string(bytes.as_slice()).map_err(|source| Error::File {
             path: path.to_owned(),
             source,
         })?;

@@ -4,6 +4,7 @@
 //! up an unredeemed bootstrap invite of the relay, given directly or read from its log; `conform skald` needs none. Rules
 //! that are specific to Drover fail the run only with `--strict`.
 
+use super::invite_log;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::runtime::runtime;
@@ -11,6 +12,7 @@ use clap::{Args, ValueEnum};
 use drover_client::joining::invite_record;
 use drover_client::joining::pasted;
 use drover_client::{Connection, Endpoint, InviteLink, RelayUrl, Tls};
+use drover_storage::internal::small_file;
 use drover_vectors::{ANSWER_TIMEOUT, Error, Form, Invite, Mode, Options, Target, conform};
 use drover_wire::id::Token;
 use std::fs::File;
@@ -198,7 +200,7 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
         .map_err(|error| Failure::usage(format!("{url}: {error}")))?;
     let tls = match &args.ca {
         Some(path) => Some(
-            Tls::ca_pem(&read(path)?)
+            Tls::ca_pem(&small_file::read(path).map_err(|error| unreadable(path, &error))?)
                 .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?,
         ),
         None => None,
@@ -216,7 +218,7 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
         invites.push(invite(link, code.map_or("", String::as_str))?);
     }
     for path in &args.bootstrap_from_log {
-        let found = pasted::in_log(&read(path)?);
+        let found = invite_log::read(path).map_err(|error| unreadable(path, &error))?;
         if found.is_empty() {
             let what = "no invite in it; the code is printed at the first start only";
             return Err(Failure::usage(format!("{}: {what}", path.display())));
@@ -251,8 +253,8 @@ fn options(args: &ConformArgs) -> Result<Options, Failure> {
     })
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
+fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::usage(format!("{}: {error}", path.display()))
 }
 
 fn invite(link: &str, code: &str) -> Result<Invite, Failure> {

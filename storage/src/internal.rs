@@ -7,6 +7,7 @@ pub mod pools;
 pub mod priority;
 pub mod resources;
 pub mod shares;
+pub mod small_file;
 pub mod space;
 pub mod threads;
 pub mod workspaces;

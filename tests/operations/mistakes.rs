@@ -29,6 +29,34 @@ fn a_missing_or_replaced_blob_folder_is_noticed() {
 }
 
 #[test]
+fn a_huge_file_is_refused_as_settings_key_or_certificate() {
+    const REFUSAL: &str = "larger than 16 MiB";
+    let relay = Relay::start(&[]);
+    let files = certificate(relay.data.path());
+    let huge = fs::File::create(relay.data.path().join("huge")).unwrap();
+    huge.set_len(17 << 20).unwrap();
+
+    let url = relay.url().to_string();
+    for (line, code) in [
+        ("--config huge --check-config".to_owned(), 78),
+        (format!("conform {url} --ca huge --bootstrap-from-log huge"), 64),
+        (format!("bench media --url {url} --keys huge"), 69),
+    ] {
+        assert_ends(
+            &mut relay.prepare(&Vec::from_iter(line.split(' '))),
+            code,
+            REFUSAL,
+        );
+    }
+
+    for setting in ["DROVER_TLS_CERT_FILE", "DROVER_TLS_KEY_FILE"] {
+        let mut check = relay.prepare(&["--check-config"]);
+        check.envs(tls_settings(&files)).env(setting, "huge");
+        assert_ends(&mut check, 78, REFUSAL);
+    }
+}
+
+#[test]
 fn migrate_verify_and_repair_in_the_wrong_folder_say_so() {
     let relay = Relay::start(&[]);
     assert_ends(

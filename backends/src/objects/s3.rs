@@ -28,6 +28,7 @@ pub(super) use moves::Found;
 use super::threads::runtime;
 use super::{Access, ObjectName, Reporter, URL_LIFETIME_S, found, location};
 use credentials::Credentials;
+use drover_storage::internal::small_file;
 use fault::{Fault, to_io_error};
 use http::Http;
 use jiff::{SignedDuration, Timestamp};
@@ -106,7 +107,7 @@ impl Settings {
                 // Without a valid expiry, the credentials are treated as permanent.
                 Err(_) if name == "AWS_CREDENTIAL_EXPIRATION" => credentials_end = value.parse().ok(),
                 Err(_) if name == "AWS_CA_BUNDLE" => {
-                    match std::fs::read(value).and_then(|pem| Ok(Certificate::from_pem_bundle(&pem)?)) {
+                    match small_file::read(value).and_then(|pem| Ok(Certificate::from_pem_bundle(&pem)?)) {
                         Ok(roots) => {
                             for root in roots {
                                 options = options.with_root_certificate(root);

@@ -11,6 +11,7 @@ mod webtransport;
 
 use crate::error::{Doing, Error};
 use crate::options::{Options, Transport, quic_client};
+use crate::small_file;
 use drover_client::Tls;
 use rustls::ClientConfig;
 use rustls::client::UnbufferedClientConnection;
@@ -117,10 +118,7 @@ impl Target {
         };
 
         if let Some(path) = &args.ca {
-            let pem = std::fs::read(path).map_err(|source| Error::File {
-                path: path.to_owned(),
-                source,
-            })?;
+            let pem = small_file::read(path)?;
             let tls = Tls::ca_pem(&pem)
                 .map_err(|error| Error::Usage(format!("--ca {}: {error}", path.display())))?;
             return Ok(trusting(tls));

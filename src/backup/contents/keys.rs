@@ -8,6 +8,7 @@ use crate::backup::reporter::Reporter;
 use crate::base::config::{Config, Key};
 use crate::protocols::weald::blob;
 use crate::server::operator_key;
+use drover_storage::internal::small_file;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -48,7 +49,7 @@ pub(crate) fn paths(config: &Config) -> impl Iterator<Item = PathBuf> {
 /// Adds to `files` the key file at `path`, or the key files within that folder.
 fn read(name: &str, path: &Path, files: &mut Vec<KeyFile>) -> io::Result<()> {
     if is_name(name) {
-        files.push((name.into(), fs::read(path)?));
+        files.push((name.into(), small_file::read(path)?));
     } else if name.split('/').count() < NAME_PARTS_MAX && path.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;

@@ -4,7 +4,7 @@ use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
-use std::fs::File;
+use drover_storage::internal::small_file;
 use std::io::{self, BufRead as _, BufReader, Read, Seek, Write};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -13,7 +13,6 @@ const HEADER_BYTES_MAX: u64 = 64 << 10;
 /// The size of the read buffer. It is about the length of an age header with one recipient, so that little more than
 /// the header is fetched from a bucket.
 const HEADER_BYTES: usize = 2 << 10;
-const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// An archive that can be read in any order.
 pub(crate) trait Seekable: Read + Seek {}
@@ -41,13 +40,10 @@ impl BackupKey {
         let unusable = |what: &str| Failure::config(format!("{}: {path} {what}", Key::BackupKeyFile.name()));
 
         let _operator = crate::base::file_user::for_operator(path.as_ref());
-        let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))
-            .map_err(|error| {
-                let hint = crate::base::owner::owner_hint(path.as_ref(), &error);
-                unusable(&format!("cannot be read: {error}{hint}"))
-            })?;
+        let bytes = small_file::read(path).map_err(|error| {
+            let hint = crate::base::owner::owner_hint(path.as_ref(), &error);
+            unusable(&format!("cannot be read: {error}{hint}"))
+        })?;
 
         Self::parse(&drover_wire::text_file::decode(&bytes))
             .ok_or_else(|| unusable("must hold age identities, which `age-keygen` makes"))

@@ -8,6 +8,7 @@ use super::hints::{distance, nearest, wanted};
 use super::secrets::SUFFIX;
 use super::stated::{RawValue, RawValues};
 use super::table::{Key, Kind, PREFIXES, SECTIONS, Section, keys};
+use drover_storage::internal::small_file;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -35,9 +36,12 @@ pub(crate) struct FileSettings {
 pub(crate) fn read(named: Option<&Path>) -> Result<FileSettings, ConfigError> {
     let path = named.unwrap_or(Path::new(DEFAULT));
     let refuse = |what: &str| ConfigError::of_name(&path.display().to_string(), what);
-    match std::fs::read(path) {
+    match small_file::read(path) {
         Ok(bytes) => parse(&bytes, &refuse),
         Err(error) if error.kind() == ErrorKind::NotFound && named.is_none() => Ok(FileSettings::default()),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+            Err(refuse(&format!("cannot be read: {error}")))
+        }
         Err(error) => Err(refuse(&format!("cannot be read: {}", error.kind()))),
     }
 }

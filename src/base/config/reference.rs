@@ -20,6 +20,7 @@ max_connections = 2000
 
 Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
 `--config PATH`. Each start logs which file it read, or why it found none. Most relays need only [a dozen settings](../start/public-server.md#settings-for-a-small-team).
+A file of settings, keys or certificates may have up to 16 MiB.
 
 The prefix `WEALD_RELAY_` comes from Weald's original relay, whose settings keep their names so that its hosts can switch. Most settings that Drover adds begin with `DROVER_`.
 

@@ -16,6 +16,7 @@ use drover_client::{
     Client, Connection, Dialer, Endpoint, Error, Founding, Hello, Identity, InviteLink, RelayUrl, Tls,
     retention,
 };
+use drover_storage::internal::small_file;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::text_file;
 use drover_wire::weald::access::LIST_MAX;
@@ -75,7 +76,7 @@ pub(super) fn parse_hash(text: &str) -> Result<Hash, &'static str> {
 }
 
 fn read_ca(path: &Path) -> Result<Tls, Failure> {
-    Tls::ca_pem(&fs::read(path).map_err(|error| unusable(path, error))?)
+    Tls::ca_pem(&small_file::read(path).map_err(|error| unusable(path, error))?)
         .map_err(|error| unusable(path, error))
 }
 
@@ -86,7 +87,7 @@ impl DeviceArgs {
     }
 
     fn load(&self, tls: Option<Tls>) -> anyhow::Result<Device> {
-        let file: DeviceFile = serde_json::from_str(&text_file::decode(&fs::read(&self.device)?))?;
+        let file: DeviceFile = serde_json::from_str(&text_file::decode(&small_file::read(&self.device)?))?;
         anyhow::ensure!(
             self.invite_digest()
                 .is_none_or(|given| file.invite == Some(given)),

@@ -6,10 +6,12 @@
 use super::{Sealer, invite, publish};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::cli::invite_log;
 use anyhow::{Context, anyhow};
 use drover_client::wire::id::GroupId;
 use drover_client::wire::weald::error::Code;
-use drover_client::{Client, Cursor, Dialer, Endpoint, Founding, Identity, RelayUrl, Tls, joining::pasted};
+use drover_client::{Client, Cursor, Dialer, Endpoint, Founding, Identity, RelayUrl, Tls};
+use drover_storage::internal::small_file;
 use std::io::Write;
 use std::path::Path;
 
@@ -19,7 +21,7 @@ pub(super) async fn show(
     log: &Path,
     out: &mut Output<'_>,
 ) -> anyhow::Result<()> {
-    let read = |path: &Path| std::fs::read(path).with_context(|| path.display().to_string());
+    let read = |path: &Path| small_file::read(path).with_context(|| path.display().to_string());
     let tls = match ca {
         Some(path) => Some(Tls::ca_pem(&read(path)?)?),
         None => None,
@@ -28,7 +30,8 @@ pub(super) async fn show(
         url: url.clone(),
         tls,
     };
-    let (link, code) = pasted::in_log(&read(log)?)
+    let (link, code) = invite_log::read(log)
+        .with_context(|| log.display().to_string())?
         .pop()
         .context("the log holds no invite; `drover workspace new NAME` prints one")?;
     let [laptop, phone, recovery, group] = [(); 4].map(|()| Identity::generate());

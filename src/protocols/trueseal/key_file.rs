@@ -2,15 +2,13 @@
 
 use crate::base::config::sections::trueseal::error;
 use crate::base::config::{Config, ConfigError, Key};
+use drover_storage::internal::small_file;
 use drover_wire::text_file;
 use drover_wire::trueseal::Keypair;
-use std::fs::{DirBuilder, File};
-use std::io::{self, Read, Write};
+use std::fs::DirBuilder;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-
-/// The most bytes that are read from the key file. This is more than a key and any whitespace around it.
-const FILE_BYTES_MAX: u64 = 4096;
 
 pub(crate) fn path(config: &Config) -> &Path {
     Path::new(config.text(Key::TrueSealKeypairPath).unwrap_or_default())
@@ -30,9 +28,8 @@ pub(crate) fn read(config: &Config) -> Result<Option<Keypair>, ConfigError> {
 }
 
 fn read_file(config: &Config) -> Result<Option<Keypair>, ConfigError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path(config)).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    match read.and_then(|_| text_file::decode(&bytes).parse().map_err(io::Error::other)) {
+    let read = small_file::read(path(config));
+    match read.and_then(|bytes| text_file::decode(&bytes).parse().map_err(io::Error::other)) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
         stored => stored.map(Some).map_err(|cause| unusable(config, "read", &cause)),
     }

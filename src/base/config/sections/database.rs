@@ -4,10 +4,10 @@
 
 use crate::base::config::table::*;
 use drover_backends::scylla::{Options, Replication};
+use drover_storage::internal::small_file;
 use drover_wire::text_file;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use std::fs;
 use std::sync::Arc;
 
 pub(crate) const SECTION: Section = Section {
@@ -100,11 +100,16 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
         crate::base::config::readable(config, key)?;
     }
 
-    // `text_file::pem` removes indentation and byte order marks. A file that cannot be read after all yields empty
-    // text, which is refused below.
-    let pem = |path: &str| text_file::pem(&fs::read(path).unwrap_or_default()).into_bytes();
+    // `text_file::pem` removes indentation and byte order marks.
+    let pem = |key, path: &str| match small_file::read(path) {
+        Ok(bytes) => Ok(text_file::pem(&bytes).into_bytes()),
+        Err(error) => Err(ConfigError::of_key(
+            key,
+            &format!("names a file that can't be read: {error}"),
+        )),
+    };
     let certificates = |key, path: &str| {
-        let found = CertificateDer::pem_slice_iter(&pem(path)).collect::<Result<Vec<_>, _>>();
+        let found = CertificateDer::pem_slice_iter(&pem(key, path)?).collect::<Result<Vec<_>, _>>();
         found
             .ok()
             .filter(|found| !found.is_empty())
@@ -126,7 +131,7 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
         return Ok(Some(builder.with_no_client_auth()));
     };
     let chain = certificates(Key::ScyllaCertFile, &chain)?;
-    let key = PrivateKeyDer::from_pem_slice(&pem(&key));
+    let key = PrivateKeyDer::from_pem_slice(&pem(Key::ScyllaKeyFile, &key)?);
     match key.map(|key| builder.with_client_auth_cert(chain, key)) {
         Ok(Ok(built)) => Ok(Some(built)),
         Ok(Err(rustls::Error::InvalidCertificate(_))) => Err(ConfigError::of_key(

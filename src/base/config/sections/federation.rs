@@ -4,6 +4,7 @@ use crate::base::config::table::*;
 use crate::base::config::{HostPort, Value};
 use drover_client::federation::{Options, files};
 use drover_engine::federation as hub;
+use drover_storage::internal::small_file;
 use drover_wire::federation::{FRAME_BYTES_MAX, Identity, Limits, Trust};
 use std::net::IpAddr;
 use std::path::Path;
@@ -239,7 +240,7 @@ pub(crate) fn edge(config: &Config) -> Result<Options, ConfigError> {
     let mut edge = Options::default();
     if config.is_set(Key::FederationCaFile) {
         edge.tls = Some(read(config, Key::FederationCaFile, |path| {
-            std::fs::read(path)
+            small_file::read(path)
                 .map_err(Into::into)
                 .and_then(|pem| drover_client::Tls::ca_pem(&pem))
                 .map_err(|error| format!("{}: {error}", path.display()))

@@ -3,16 +3,12 @@
 use super::Fault;
 use crate::base::config::{Config, ConfigError, Key};
 use base64::prelude::*;
+use drover_storage::internal::small_file;
 use drover_wire::text_file;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use serde_json::Value;
-use std::fs::File;
-use std::io::Read as _;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Mutex;
-
-/// The most bytes that are read from a key file. This is many times the size of a Google service account file.
-const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The value of a setting that the push mode needs.
 pub(super) fn required(config: &Config, key: Key) -> Result<&str, ConfigError> {
@@ -40,8 +36,7 @@ impl KeyFile {
             json: Value::Null,
             bytes: Vec::new(),
         };
-        File::open(required(config, setting)?)
-            .and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut file.bytes))
+        file.bytes = small_file::read(required(config, setting)?)
             .map_err(|error| file.fault(&format!("it cannot be read: {error}")))?;
 
         let text = text_file::decode(&file.bytes);

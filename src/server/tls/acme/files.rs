@@ -7,6 +7,7 @@
 use crate::base::config::Config;
 use crate::base::config::sections::tls::is_dns_name;
 use anyhow::Context as _;
+use drover_storage::internal::small_file;
 use drover_transport::Certificates;
 use instant_acme::CertificateIdentifier;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
@@ -207,7 +208,7 @@ fn first_line(authority: &str) -> String {
 
 /// Reads a private key. `None` if there is no such file.
 pub(super) fn read_key(path: &Path) -> anyhow::Result<Option<KeyPair>> {
-    let key = match fs::read_to_string(path) {
+    let key = match small_file::read_to_string(path) {
         Ok(pem) => KeyPair::from_pem(&pem)
             .context("not a usable private key; restore it, or remove it to get a new one"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -4,17 +4,15 @@
 
 use super::identity::{Identity, Leaf};
 use crate::config::TlsError;
+use drover_storage::internal::small_file;
 use rustls::sign::CertifiedKey;
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The size limit of a certificate or key file. It is far above any real chain, and keeps a stray large file out of
-/// memory.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The most warnings of one scan that are logged in full; the rest are only counted. Thousands at once would overflow
 /// the log's queue.
 const WARNINGS_MAX: usize = 20;
@@ -31,8 +29,8 @@ struct Stamp {
 
 fn stamp(path: &Path) -> io::Result<Stamp> {
     let file = fs::metadata(path)?;
-    if !file.is_file() || file.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other("not a regular file of at most 1 MiB"));
+    if !file.is_file() {
+        return Err(io::Error::other("not a regular file"));
     }
 
     Ok(Stamp {
@@ -86,11 +84,9 @@ impl Files {
 
     fn read(&self) -> Result<[Vec<u8>; 2], TlsError> {
         let read = |path: &PathBuf| {
-            let mut content = Vec::new();
             // Call `stamp` first because it refuses all but regular files. Opening a named pipe would block.
-            let read =
-                stamp(path).and_then(|_| File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content));
-            read.map(|_| content).map_err(|source| TlsError::File {
+            let read = stamp(path).and_then(|_| small_file::read(path));
+            read.map_err(|source| TlsError::File {
                 path: path.clone(),
                 source,
             })

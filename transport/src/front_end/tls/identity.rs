@@ -3,6 +3,7 @@
 //! does not cover the hostname is still used, and only causes a warning.
 
 use crate::config::TlsError;
+use drover_storage::internal::small_file;
 use drover_wire::text_file;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::ParsedCertificate;
@@ -183,7 +184,7 @@ impl Leaf {
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|source| TlsError::File {
+    small_file::read(path).map_err(|source| TlsError::File {
         path: path.into(),
         source,
     })
