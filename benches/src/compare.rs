@@ -6,6 +6,7 @@
 //! Raw baselines measure the machine, so they are shown but not judged.
 
 use crate::error::{Doing as _, Error};
+use crate::operator::driver;
 use crate::options::tools::CompareOptions;
 use crate::report::chart::{self, Bar, Tone};
 use crate::report::document::{Document, RowDocument};
@@ -164,6 +165,11 @@ impl Comparison {
             pairs: Vec::new(),
             unmatched: Vec::new(),
         };
+        for (what, side) in sides {
+            if let Some(driver) = side.conditions.get(driver::TITLE) {
+                this.notes.push(format!("Driver {what}: {driver}"));
+            }
+        }
         // The note's "both" means the change under test and the different machine or build, since either moves figures.
         if before.machine != after.machine {
             this.notes

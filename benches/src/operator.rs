@@ -3,12 +3,14 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`nodes`] | what a relay says of its nodes and shards |
+//! | [`driver`] | the relay's I/O driver, for the report |
 //! | [`meter`] | the CPU time and memory of a relay on another machine |
 //! | [`limits`] | whether a measurement fits the relay's limits |
 //! | [`placement`] | names that spread workspaces evenly over the shards and nodes |
 //! | [`tenancy`] | the workspaces that the bench creates on a running relay, and their removal |
 //! | [`tenants`] | the disk space and the traffic of that relay's other workspaces |
 
+pub(crate) mod driver;
 pub(crate) mod limits;
 pub(crate) mod meter;
 pub(crate) mod nodes;

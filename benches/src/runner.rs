@@ -7,7 +7,7 @@ use crate::command::BenchCommand;
 use crate::error::Error;
 use crate::measure::{Row, merge};
 use crate::operator::tenants::Tenants;
-use crate::operator::{Operator, limits};
+use crate::operator::{Operator, driver, limits};
 use crate::options::quic_client::NewQuicClient;
 use crate::options::tools::Tool;
 use crate::options::{Options, Round};
@@ -110,6 +110,10 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
     let mut errors = Vec::new();
     if let Some(link) = network::description() {
         args.shared.conditions().entry("Link".to_owned()).or_insert(link);
+    }
+    // A spawned relay is asked for its driver when it starts.
+    if let Some(operator) = Operator::of(args) {
+        driver::note(args, &operator);
     }
     if !args.vary.is_empty() {
         tell!("{}", forecast(args)?);

@@ -3,6 +3,7 @@
 use crate::error::{Doing, Error};
 use crate::keys::{hex, random};
 use crate::operator::Operator;
+use crate::operator::driver::{self, Driver};
 use crate::options::{Options, TOKEN_FILE, Transport};
 use crate::ports::{free_address, public_address};
 use crate::{children, cores, network, wait};
@@ -76,27 +77,29 @@ impl Relay {
         relay.code = code;
 
         wait_for_listener(&relay.address, deadline).map_err(|what| relay.failure(what))?;
+        driver::note(args, &relay.operator());
         note_quic_profiles(args, &relay.private, Some(&relay.token));
         Ok(relay)
     }
 
     /// Starts a relay and waits until it is ready. This is for the nodes of a cluster, of which only one prints an invite.
     pub(crate) fn start_without_invite(args: &Options) -> Result<Self, Error> {
-        Self::spawn(args, None)?.into_ready()
+        Self::spawn(args, None)?.into_ready(args)
     }
 
     /// Imports a file into a new store, starts a relay on that store, and waits until it is ready.
     pub(crate) fn start_from(args: &Options, file: &Path) -> Result<Self, Error> {
-        let relay = Self::spawn(args, Some(file))?.into_ready()?;
+        let relay = Self::spawn(args, Some(file))?.into_ready(args)?;
         note_quic_profiles(args, &relay.private, Some(&relay.token));
         Ok(relay)
     }
 
-    fn into_ready(mut self) -> Result<Self, Error> {
+    fn into_ready(mut self, args: &Options) -> Result<Self, Error> {
         // The condition holds at once, so this call does not wait. It is made only so that the relay's standard output
         // is read and discarded from now on.
         let _ = self.child.await_output(|_| true, Duration::ZERO, drop);
         self.await_ready()?;
+        driver::note(args, &self.operator());
         Ok(self)
     }
 
@@ -289,9 +292,11 @@ impl Relay {
 
     /// The relay's I/O driver, if it reports one.
     pub(crate) fn driver(&self) -> Option<String> {
-        let ready = private_page(&self.private, "/readyz", Some(&self.token))?;
-        let ready: serde_json::Value = serde_json::from_str(&ready).ok()?;
-        Some(ready["io_driver"].as_str()?.to_owned())
+        Some(Driver::read(&self.operator())?.name)
+    }
+
+    fn operator(&self) -> Operator {
+        Operator::new(&self.private, Some(&self.token))
     }
 }
 

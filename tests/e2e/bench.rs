@@ -418,3 +418,28 @@ fn the_scenario_may_follow_the_invite_link() {
         .unwrap();
     assert!(output.status.success(), "{output:?}");
 }
+
+/// A short measurement of something other than calls.
+const INGEST: &str = "ingest --connections 1 --window 1 --seconds 0.1 --runs 1 --no-baselines";
+
+#[test]
+fn a_report_names_the_driver_and_why_it_is_not_io_uring() {
+    const TOKEN: (&str, &str) = ("WEALD_RELAY_OPERATOR_TOKEN", "a-token-that-only-this-test-uses");
+    let relay = Relay::start(&[("DROVER_IO", "epoll"), TOKEN]);
+    let running = format!(
+        "media {LOAD} --runs 1 --no-baselines --url {} --metrics {} --invite {} {}",
+        relay.url(),
+        relay.private_address(),
+        relay.link,
+        relay.code
+    );
+
+    for line in [format!("{INGEST} --spawn --env DROVER_IO=epoll"), running] {
+        let done = command(&line).envs([TOKEN]).output().unwrap();
+        let printed = String::from_utf8_lossy(&done.stdout);
+        assert!(
+            printed.contains("\nDriver: epoll (stated by DROVER_IO)\n"),
+            "{done:?}"
+        );
+    }
+}

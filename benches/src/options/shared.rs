@@ -4,7 +4,7 @@ use super::quic_client::NewQuicClient;
 use crate::error::Error;
 use drover_wire::id::GroupId;
 use ed25519_dalek::SigningKey;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// The admitted devices of a workspace, and its groups.
@@ -25,6 +25,7 @@ pub(crate) struct Shared {
     /// Makes the clients' QUIC configuration, if the calling program has supplied that function.
     pub(crate) quic_client: OnceLock<NewQuicClient>,
     conditions: Mutex<BTreeMap<String, String>>,
+    drivers: Mutex<BTreeSet<String>>,
     failures: Mutex<Vec<Error>>,
 }
 
@@ -32,6 +33,11 @@ impl Shared {
     /// The errors that ended a scenario after it had measured something. The runner reports them.
     pub(crate) fn failures(&self) -> MutexGuard<'_, Vec<Error>> {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The descriptions of the I/O drivers that the measured relays have used.
+    pub(crate) fn drivers(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.drivers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Conditions of the measurement for the report to print, by name.
