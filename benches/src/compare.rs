@@ -100,12 +100,9 @@ pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn 
 
     let [before, after] = [&args.before, &args.after].map(|path| Document::load(path));
     let comparison = Comparison::new(&before?, &after?, args.tolerance / 100.0);
-    let printed = out
-        .write_all(comparison.text().as_bytes())
-        .and_then(|()| out.flush());
-    if let Some(path) = html {
-        crate::report::write(path, &comparison.page())?;
-    }
+    let page = html.clone().map(|path| (path, comparison.page()));
+    let printed = crate::report::print(&comparison.text(), page.as_slice(), out);
+    crate::report::write(page.as_slice())?;
 
     match (comparison.changes().count(), comparison.count(Verdict::Worse)) {
         (0, _) => Err(Error::Usage("the files have no row in common".into())),

@@ -64,10 +64,10 @@ pub(crate) struct ConformArgs {
     /// How long one answer may take
     #[arg(long = "patience", value_name = "SECONDS", default_value_t = ANSWER_TIMEOUT.as_secs(), value_parser = clap::value_parser!(u64).range(1..=600), global = true)]
     timeout_s: u64,
-    /// Write JUnit XML
+    /// Write JUnit XML. `-` is standard output
     #[arg(long, value_name = "FILE", global = true)]
     junit: Option<PathBuf>,
-    /// Write JSON
+    /// Write JSON. `-` is standard output
     #[arg(long, value_name = "FILE", global = true)]
     json: Option<PathBuf>,
 }
@@ -96,6 +96,12 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         return list(out);
     }
 
+    let prints_json = args.json.as_deref().is_some_and(is_standard_output);
+    let prints_junit = args.junit.as_deref().is_some_and(is_standard_output);
+    if prints_json && prints_junit {
+        return Err(Failure::usage("only one of --json and --junit can be `-`"));
+    }
+
     let mut options = options(args)?;
     // An invite works for one run only, so create the report files before redeeming it.
     let json = create(args.json.as_deref())?;
@@ -121,9 +127,17 @@ pub(crate) fn run(args: &ConformArgs, out: &mut Output<'_>) -> Result<(), Failur
         })?,
     };
 
+    let json_text = || format!("{:#}\n", report.json());
+    let printed = if prints_json {
+        json_text()
+    } else if prints_junit {
+        report.junit()
+    } else {
+        report.table()
+    };
     // `Output::end` reports a failed write.
-    let _ = out.print(&report.table());
-    write(json, || format!("{:#}\n", report.json()))?;
+    let _ = out.print(&printed);
+    write(json, json_text)?;
     write(junit, || report.junit())?;
 
     let mode = if args.strict { Mode::Strict } else { Mode::Lenient };
@@ -172,8 +186,16 @@ async fn keep_live_invites(options: &mut Options) -> Result<(), drover_client::E
 /// A report file, with its path for error messages.
 type ReportFile<'a> = Option<(&'a Path, File)>;
 
+fn is_standard_output(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
 fn create(path: Option<&Path>) -> Result<ReportFile<'_>, Failure> {
     let Some(path) = path else { return Ok(None) };
+    if is_standard_output(path) {
+        return Ok(None);
+    }
+
     let file = File::create(path).map_err(|error| unwritten(path, &error))?;
     Ok(Some((path, file)))
 }

@@ -443,3 +443,19 @@ fn a_report_names_the_driver_and_why_it_is_not_io_uring() {
         );
     }
 }
+
+#[test]
+fn a_report_named_with_a_dash_is_printed_alone() {
+    let files = Files::new();
+    let printed = |line: &str| {
+        let done = command(line).current_dir(&files.dir).output().unwrap();
+        assert!(done.status.success() && !files.path("-").exists(), "{done:?}");
+        String::from_utf8(done.stdout).unwrap()
+    };
+
+    std::fs::write(files.path("a"), printed(&format!("{INGEST} --spawn --json -"))).unwrap();
+    assert_eq!(rows(&read(&files.path("a")), "ingest").len(), 1);
+    assert!(printed("merge a a --csv -").starts_with("name,"));
+    assert!(printed("compare a a --html -").starts_with("<!"));
+    bench(&format!("{INGEST} --spawn --json - --csv -"), 64);
+}

@@ -79,6 +79,17 @@ fn an_invite_is_not_spent_on_a_run_without_a_report() {
     assert_ne!(std::fs::metadata(&json).unwrap().len(), 0);
 }
 
+#[test]
+fn a_report_named_with_a_dash_is_printed_alone() {
+    let relay = Relay::start(&[]);
+    let mut command = relay.prepare(&["conform", &relay.url().to_string(), "--json", "-"]);
+    command.args(["--invite", &relay.link, &relay.code, "--only", "websocket.ping"]);
+
+    let done = command.output().unwrap();
+    assert!(serde_json::from_slice::<Json>(&done.stdout).is_ok(), "{done:?}");
+    assert!(!relay.data.path().join("-").exists());
+}
+
 /// Returns the command's standard error, and asserts that it is one line.
 fn sentence(done: &Output) -> String {
     let said = String::from_utf8_lossy(&done.stderr).into_owned();

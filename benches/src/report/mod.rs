@@ -39,10 +39,10 @@ use crate::machine::Machine;
 use crate::measure::Row;
 use crate::operator::tenants;
 use crate::options::Options;
-use crate::options::outputs::Outputs;
+use crate::options::outputs::{Outputs, is_standard_output};
 pub(crate) use document::{Document, RowDocument, Skipped};
-use std::io::Write;
-use std::path::Path;
+use std::io::{self, Write};
+use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Options whose values are secret, and so are left out of reports.
@@ -204,31 +204,51 @@ pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn W
     } else {
         text::plain(&document)
     };
-    let printed = out.write_all(tables.as_bytes()).and_then(|()| out.flush());
 
+    let mut files = Vec::new();
     if let Some(path) = &outputs.json {
-        write(path, &document.to_json())?;
+        files.push((path.clone(), document.to_json()));
     }
     if let Some(path) = &outputs.csv {
-        write(path, &csv::table(&document))?;
+        files.push((path.clone(), csv::table(&document)));
     }
     if let Some(path) = &outputs.html {
-        write(path, &html::page(&document))?;
+        files.push((path.clone(), html::page(&document)));
     }
     if let Some(dir) = &outputs.svg {
         for (name, drawing) in html::plots(&document) {
-            write(&dir.join(name), &drawing)?;
+            files.push((dir.join(name), drawing));
         }
     }
+
+    let printed = print(&tables, &files, out);
+    write(&files)?;
     printed.doing("print the tables")
 }
 
-/// Writes a file that the command line asks for.
-pub(crate) fn write(path: &Path, text: &str) -> Result<(), Error> {
-    std::fs::write(path, text).map_err(|source| Error::Output {
-        path: path.to_owned(),
-        source,
-    })
+/// Prints the tables to `out`. If one of the files is named `-`, its text goes there alone, and the tables go to standard
+/// error.
+pub(crate) fn print(tables: &str, files: &[(PathBuf, String)], out: &mut dyn Write) -> io::Result<()> {
+    if let Some((_, text)) = files.iter().find(|(path, _)| is_standard_output(path)) {
+        for line in tables.lines() {
+            crate::tell!("{line}");
+        }
+        out.write_all(text.as_bytes())?;
+    } else {
+        out.write_all(tables.as_bytes())?;
+    }
+    out.flush()
+}
+
+/// Writes each text to its file, except for the one that is printed.
+pub(crate) fn write(files: &[(PathBuf, String)]) -> Result<(), Error> {
+    for (path, text) in files.iter().filter(|(path, _)| !is_standard_output(path)) {
+        std::fs::write(path, text).map_err(|source| Error::Output {
+            path: path.clone(),
+            source,
+        })?;
+    }
+    Ok(())
 }
 
 /// The command line without its secrets.
