@@ -246,7 +246,10 @@ fn a_search_ends_at_what_holds_or_says_that_nothing_does() {
         69,
     );
     let said = String::from_utf8_lossy(&none.stderr);
-    assert!(said.contains("at every load"), "{said}");
+    assert!(
+        said.contains("at every load; at 1 call(s) it was stopped by "),
+        "{said}"
+    );
 }
 
 #[test]

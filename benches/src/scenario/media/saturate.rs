@@ -257,10 +257,21 @@ impl Progress<'_> {
         }
 
         self.best = None;
-        Err(Error::Unexpected(format!(
-            "p99 above {} ms, frames lost, or the generator behind its schedule, at every load",
+        Err(Error::Unexpected(self.why_nothing_held()))
+    }
+
+    /// Describes the last failure, which was at the lowest load.
+    fn why_nothing_held(&self) -> String {
+        let mut why = format!(
+            "the search for a p99 within {} ms failed at every load",
             self.bound_ms
-        )))
+        );
+        if let Some(step) = self.steps.last()
+            && let Some(failed_by) = &step.failed_by
+        {
+            why += &format!("; at {} call(s) it was stopped by {failed_by}", step.calls);
+        }
+        why
     }
 
     /// Makes at most two attempts at a load, and returns the first run that met the bound without loss.
