@@ -5,6 +5,7 @@
 //! labelled as a total is left out. Anything else, and a number that could mean two things, is refused with its line number.
 
 mod clock;
+mod rows;
 
 use crate::error::Error;
 use std::fmt::Display;
@@ -15,6 +16,12 @@ use std::path::{Path, PathBuf};
 /// The largest file that is read. The limit is high enough for hours of packets, and low enough that a wrong file, such
 /// as a device, cannot exhaust memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The numbers with which the formats of packet captures begin, in either byte order. pcap has one for each unit of time.
+const CAPTURE_FORMATS: [(u32, &str); 3] = [
+    (0xa1b2_c3d4, "pcap"),
+    (0xa1b2_3c4d, "pcap"),
+    (0x0a0d_0d0a, "pcapng"),
+];
 /// How much of a wrong field an error repeats.
 const SHOWN_CHARS_MAX: usize = 40;
 /// Field separators in order of preference, since a comma may be a decimal comma. If none occurs, spaces
@@ -138,17 +145,28 @@ impl<const N: usize> Table<N> {
     }
 }
 
-/// Reads these columns.
+/// Reads these columns. `capture_advice` tells a user who has given a packet capture what to do.
 ///
 /// # Errors
 /// [`Error::File`] if the file cannot be read, [`Error::Usage`] if it has a wrong line or no numbers.
-pub(crate) fn read<const N: usize>(path: &Path, columns: [Column; N]) -> Result<Table<N>, Error> {
+pub(crate) fn read<const N: usize>(
+    path: &Path,
+    columns: [Column; N],
+    capture_advice: &str,
+) -> Result<Table<N>, Error> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|source| Error::File {
         path: path.to_owned(),
         source,
     })?;
+
+    if let Some(format) = capture_format(&bytes) {
+        return Err(Error::Usage(format!(
+            "{} is a {format} capture, and a text file is needed: {capture_advice}",
+            path.display()
+        )));
+    }
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let most = FILE_BYTES_MAX >> 20;
         return Err(Error::Usage(format!(
@@ -158,6 +176,17 @@ pub(crate) fn read<const N: usize>(path: &Path, columns: [Column; N]) -> Result<
     }
 
     parse(path, &decode(&bytes), columns)
+}
+
+/// The format of a file that is a packet capture.
+fn capture_format(bytes: &[u8]) -> Option<&'static str> {
+    let start = u32::from_be_bytes(*bytes.first_chunk()?);
+    let (_, format) = CAPTURE_FORMATS
+        .into_iter()
+        .find(|(magic, _)| *magic == start || *magic == start.swap_bytes())?;
+
+    // The number of pcapng consists of line ends, with which a text may begin too.
+    bytes.contains(&0).then_some(format)
 }
 
 /// Decodes UTF-16 with a byte order mark, or else UTF-8, and turns every line ending into `\n`.
@@ -185,23 +214,28 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
     };
 
     let is_filler = |c: char| c.is_whitespace() || c == '"' || SEPARATORS.contains(&c);
-    let lines = (1..).zip(text.lines());
+    let lines = rows::numbered(text);
     let lines = lines.filter(|(_, line)| !is_comment(line) && !line.chars().all(is_filler));
 
     // The first line with a number decides the separator.
-    let has_number = |line: &str| {
+    let has_number = |line: &str, separator: Option<char>| {
         let is_number = |field: &&str| field.replace(',', ".").parse().is_ok_and(f64::is_finite);
         // A line that starts with a digit counts even if it is malformed, so that it is refused and not skipped as a
         // title. Between separators, any field may be the number. Between spaces only the first may, since a title such
         // as "Call of 3 May" can contain one.
         line.trim_start().starts_with(|c: char| c.is_ascii_digit())
-            || separator_of(line).is_some_and(|mark| fields(line, Some(mark)).iter().any(is_number))
+            || (separator.is_some() && fields(line, separator).iter().any(is_number))
             || fields(line, None).first().is_some_and(is_number)
     };
-    let Some((first, line)) = lines.clone().find(|(_, line)| has_number(line)) else {
+    let mut line_before = "";
+    let found = lines.clone().find_map(|(number, line)| {
+        let separator = separator_under(line_before, line, &columns).or_else(|| separator_of(line));
+        line_before = line;
+        has_number(line, separator).then_some((number, line, separator))
+    });
+    let Some((first, line, separator)) = found else {
         return Err(Error::Usage(format!("{}: no line has numbers", path.display())));
     };
-    let separator = separator_of(line);
 
     // The line just before the first line of numbers may be a header. If it has a title for every wanted column, the
     // columns are found by their titles. Otherwise they are taken from left to right.
@@ -268,6 +302,22 @@ fn is_summary(fields: &[&str]) -> bool {
         SUMMARY_LABELS
             .iter()
             .any(|label| word.eq_ignore_ascii_case(label))
+    })
+}
+
+/// Finds the separator with which `header` names the columns, and `line` has a value in each. The line's other fields are
+/// then free to contain any other separator.
+fn separator_under<const N: usize>(header: &str, line: &str, columns: &[Column; N]) -> Option<char> {
+    // A comma within a value may be a decimal comma.
+    let is_one_value = |field: &&str| !field.contains(|c| c != ',' && SEPARATORS.contains(&c));
+
+    let mut shared = SEPARATORS
+        .into_iter()
+        .filter(|mark| header.contains(*mark) && line.contains(*mark));
+    shared.find(|mark| {
+        let values = fields(line, Some(*mark));
+        let named = places(&fields(header, Some(*mark)), columns);
+        named.is_some_and(|places| places.iter().all(|at| values.get(*at).is_some_and(is_one_value)))
     })
 }
 
@@ -351,6 +401,13 @@ mod tests {
             "0,160\n20.5,1200\nTotal,1360\n",
             "No.,time,size\n1,0,160\nSubtotal,0,160\n2,20.5,1200\nTOTAL:,20.5,1360\nAverage,,680\n",
             "kind,time,size\ntotal,0,160\ntotal,20.5,1200\n",
+            "time,size,note\n0,160,a;b\tc|d\n20.5,1200,\n",
+            "note,time,size\na;b,0,160\nc,20.5,1200\n",
+            "time;note;size\n0;a\tb;160\n20,5;;1200\n",
+            "time,\"my\nnote\",size\n0,\"a \"\"b\"\"\n\n# c\n1,2,3\",160\n20.5,\"\n\",1200\n",
+            "time,size,note\n0,160,a 5\" screen\n20.5,1200,7\"\n",
+            "time,size,note\n0,160,\"cut off\n20.5,1200,\"this too\n",
+            "time, size\n0,0;160\n20,5;1200\n",
             "time|size\n0 | 160\ntime|size\n20.5 | 1200\n",
         ] {
             assert_eq!(values(text.as_bytes()), clean, "{text:?}");
@@ -368,6 +425,10 @@ mod tests {
             (
                 "time,size\r\n\r\n0,160\r\nsoon,160\r\n",
                 "line 4: the time \"soon\"",
+            ),
+            (
+                "time,size,note\n0,160,\"a\nb\"\nx,160\n",
+                "line 4: the time \"x\"",
             ),
             ("x,160\n20,160\n", "line 1: the time \"x\""),
             ("time,size\n#N/A,160\n20,160\n", "line 2: the time \"#N/A\""),

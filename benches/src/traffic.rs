@@ -24,6 +24,9 @@ const DELTA_TITLES: [&str; 4] = [
     "frame.time_delta",
     "frame.time_delta_displayed",
 ];
+/// How to make a recording of a packet capture.
+const CAPTURE_ADVICE: &str = "list one sender's packets with `tshark -r FILE -Y udp.srcport==PORT -T fields \
+                              -E header=y -e frame.time_relative -e udp.length > call.tsv`";
 /// The mean length of a talk spurt, in seconds. The lengths are exponentially distributed.
 const TALK_S: f64 = 1.0;
 /// The mean length of a pause between talk spurts, in seconds. The lengths are exponentially distributed.
@@ -100,7 +103,7 @@ impl Recording {
             Column::time("time", &["time", "ms", "sec"]),
             Column::whole("size", &["size", "len", "bytes"]),
         ];
-        let table = columns::read(path, columns)?;
+        let table = columns::read(path, columns, CAPTURE_ADVICE)?;
         let is_delta = DELTA_TITLES.contains(&table.titles[0].as_str());
         let unit_s = known_unit_s(&table).unwrap_or_else(|| guess_unit_s(path, &table));
         if let Some(line) = possible_total(&table) {
@@ -354,7 +357,7 @@ mod tests {
         all.take_while(|(at_s, _)| *at_s < seconds).collect()
     }
 
-    fn recorded(text: &str) -> Result<Traffic, String> {
+    fn recorded(text: impl AsRef<[u8]>) -> Result<Traffic, String> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), text).expect("written");
         Traffic::parse(&file.path().to_string_lossy())
@@ -505,6 +508,18 @@ mod tests {
         ] {
             let error = recorded(text).expect_err(text);
             assert!(error.contains(said), "{text:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_capture_is_refused_with_its_format_and_the_way_to_convert_it() {
+        for (start, format) in [
+            (b"\xd4\xc3\xb2\xa1\x02\0", "a pcap capture"),
+            (b"\xa1\xb2\x3c\x4d\0\x02", "a pcap capture"),
+            (b"\n\r\r\n\x1c\0", "a pcapng capture"),
+        ] {
+            let error = recorded(start).expect_err(format);
+            assert!(error.contains(format) && error.contains("tshark -r"), "{error}");
         }
     }
 }

@@ -450,7 +450,12 @@ fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
         return Ok(times.clone());
     }
 
-    let table = columns::read(Path::new(path), [Column::whole("time", &["time", "ms"])])?;
+    let capture_advice = "each line of a trace has a time in ms at which 1500 bytes may leave";
+    let table = columns::read(
+        Path::new(path),
+        [Column::whole("time", &["time", "ms"])],
+        capture_advice,
+    )?;
     let mut last_line = 0;
     let mut last_ms = 0.0;
     for &(line, [ms]) in &table.lines {
