@@ -90,6 +90,25 @@ fn a_report_named_with_a_dash_is_printed_alone() {
     assert!(!relay.data.path().join("-").exists());
 }
 
+/// A connection may send 120 CALL frames a minute, which do not fill a quarter of 480 calls.
+#[test]
+fn the_share_of_calls_is_judged_by_the_relays_own_limit() {
+    for (calls, is_skipped) in [("3", false), ("479", false), ("480", true)] {
+        let relay = Relay::start(&[("WEALD_RELAY_MAX_CONCURRENT_CALLS", calls)]);
+        let mut command = relay.prepare(&["conform", &relay.url().to_string(), "--strict"]);
+        command.args(["--invite", &relay.link, &relay.code, "--only", "call.share"]);
+
+        let done = command.output().unwrap();
+        let table = String::from_utf8_lossy(&done.stdout);
+        assert!(done.status.success(), "{calls}: {done:?}");
+        assert_eq!(
+            table.contains("limit is not reached"),
+            is_skipped,
+            "{calls}: {table}"
+        );
+    }
+}
+
 /// Returns the command's standard error, and asserts that it is one line.
 fn sentence(done: &Output) -> String {
     let said = String::from_utf8_lossy(&done.stderr).into_owned();

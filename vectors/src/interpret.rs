@@ -11,6 +11,7 @@ pub(crate) use publish::{digest, sign};
 use crate::cbor::Item;
 use crate::frames::{Fields, Form, Refusal, Schema, detail_in};
 use crate::link::{Next, ScriptConnection, Stop, Target, fail};
+use crate::report::Verdict;
 use crate::script::{Frame, Message, NEWEST_VERSION, Script, Step, Until, What};
 use crate::values::{Bad, Scope, uint};
 use bytes::Bytes;
@@ -29,9 +30,11 @@ pub(crate) struct Interpreter<'r> {
     rule: &'r str,
     form: Form,
     links: BTreeMap<String, ScriptConnection>,
+    /// Why the script cannot show whether this relay keeps the rule, if a step has found that.
+    skipped: Option<String>,
 }
 
-/// Runs a script in one wire form.
+/// Runs a script in one wire form. Its rule is then kept or skipped.
 ///
 /// # Errors
 /// Which step failed and how.
@@ -40,7 +43,7 @@ pub(crate) async fn run(
     form: Form,
     target: &Target,
     run: &crate::run::RunState,
-) -> Result<(), Stop> {
+) -> Result<Verdict, Stop> {
     // Some rate limits reset at each full minute, which must not happen while the script uses one up. If the minute is
     // nearly over, wait for the next, and a second more, since the relay's clock is known only to within a second.
     let minute_left_ms = 60_000 - run.now_ms() % 60_000;
@@ -61,7 +64,7 @@ pub(crate) async fn run(
                 .map_err(|stop| with_location(stop, &format!("at the end, {who} is fenced")))?;
         }
     }
-    Ok(())
+    Ok(interpreter.skipped.map_or(Verdict::Kept, Verdict::Skipped))
 }
 
 fn with_location(stop: Stop, place: &str) -> Stop {
@@ -84,6 +87,7 @@ impl<'r> Interpreter<'r> {
             rule,
             form,
             links: BTreeMap::new(),
+            skipped: None,
         }
     }
 

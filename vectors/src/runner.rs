@@ -221,10 +221,10 @@ impl Runner {
 
         let begun = Instant::now();
         let verdict = match interpret::run(&script, form, &self.target, &self.run).await {
-            Ok(()) if script.has_an_end() && !self.accepts_connections().await => {
+            Ok(_) if script.has_an_end() && !self.accepts_connections().await => {
                 self.crashed(&script.rule).await
             }
-            Ok(()) => Verdict::Kept,
+            Ok(verdict) => verdict,
             Err(Stop::Full(why)) => {
                 self.gone.lock().await.get_or_insert_with(|| FULL.to_owned());
                 Verdict::CutOff(why)

@@ -4,6 +4,7 @@ use crate::frames::Form;
 use crate::values::{Bad, bad};
 use serde_json::{Map, Value as Json, json};
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::path::Path;
 
 /// The newest version of the Weald protocol. An `opens` step offers it by default.
@@ -143,6 +144,10 @@ pub struct Exhausts {
     pub retry_after: u64,
     /// Whether the rate limit's window is aligned to the clock's minutes rather than starting with the first frame.
     pub aligned: bool,
+    /// If set, the refusal states a limit of the whole relay, and one connection gets that divided by this number.
+    pub(crate) share: Option<NonZeroU64>,
+    /// The most frames that can be sent before another limit applies. If the relay accepts all, the rule is skipped.
+    pub(crate) most: Option<u64>,
 }
 
 /// How far an `opens` step takes the handshake.
@@ -501,7 +506,18 @@ fn step(json: &Json) -> Result<Step, Bad> {
         "exhausts" => {
             // `figure` is the limit in the specification, and `aligned` means that it resets at each full minute. The
             // defaults describe the refusal of a per-minute rate limit.
-            only(second, &["answer", "figure", "code", "retry_after", "aligned"])?;
+            only(
+                second,
+                &[
+                    "answer",
+                    "figure",
+                    "code",
+                    "retry_after",
+                    "aligned",
+                    "share",
+                    "most",
+                ],
+            )?;
             What::Exhausts(Box::new(Exhausts {
                 message: message(first)?,
                 answer: second.get("answer").map(frame).transpose()?,
@@ -512,6 +528,8 @@ fn step(json: &Json) -> Result<Step, Bad> {
                 code: second["code"].as_str().unwrap_or("quota/rate_limited").to_owned(),
                 retry_after: second["retry_after"].as_u64().unwrap_or(60),
                 aligned: second["aligned"] == true,
+                share: second["share"].as_u64().and_then(NonZeroU64::new),
+                most: second["most"].as_u64(),
             }))
         }
         "publishes" => {

@@ -1,5 +1,5 @@
 //! The `exhausts` step, which tests a rate limit by repeating one frame, in batches, until the relay refuses it. It fails
-//! if the relay accepts more than 20 times the specified limit without a refusal.
+//! if the relay accepts more than 20 times the specified limit without a refusal, unless the step has a bound of its own.
 
 use super::Interpreter;
 use crate::cbor::Item;
@@ -33,7 +33,11 @@ impl Interpreter<'_> {
         let specified_limit = exhausts.figure;
         let most = 20 * specified_limit;
         while refused == 0 {
-            if sent > most {
+            if exhausts.most == Some(sent) {
+                self.skipped = Some(format!("the relay's limit is not reached with {sent} frames"));
+                return Ok(());
+            }
+            if exhausts.most.is_none() && sent > most {
                 return fail(format!("{sent} were accepted and none refused"));
             }
             // Frames without answers fill no queue at the relay, so large batches are safe. Each such batch ends with
@@ -43,6 +47,7 @@ impl Interpreter<'_> {
             } else {
                 (specified_limit + 1).max(sent)
             };
+            let batch = exhausts.most.map_or(batch, |most| batch.min(most - sent));
             for n in sent..sent + batch {
                 // The script refers to the frame's number as `$n`.
                 self.scope.saved.insert("n".into(), Item::Uint(n));
@@ -94,7 +99,13 @@ impl Interpreter<'_> {
         // An ERROR in the map form states no limit. Use the limit that the array form reported, or else the
         // specification's.
         let limit = limit.or_else(|| self.scope.run.known_limit(self.rule));
-        let limit = limit.unwrap_or(specified_limit);
+        let limit = match (limit, exhausts.share) {
+            (Some(whole), Some(share)) => (whole / share).max(1),
+            (Some(limit), None) => limit,
+            // The operator chooses the whole, so any share may be right if the relay has not stated it.
+            (None, Some(_)) => accepted.max(1),
+            (None, None) => specified_limit,
+        };
 
         let fits = if exhausts.aligned {
             (limit..=minutes_touched(started.elapsed()) * limit).contains(&accepted)
