@@ -239,6 +239,10 @@ fn transports_are_compared_through_a_lossy_link() {
     assert!(done.status.success(), "{stderr}");
     let report = read(json.path());
     assert!(report["conditions"].to_string().contains("recovery calls"));
+    assert!(
+        report["conditions"]["Link"].to_string().contains("(drover)"),
+        "our own link is the default"
+    );
     let (calls, stalls) = (rows(&report, "call"), rows(&report, "chat-beside-stall"));
     let transports: Vec<_> = calls.iter().map(|row| &row["settings"]["transport"]).collect();
     assert_eq!(transports, ["wss", "ws", "quic-streams", "quic-datagrams"]);
