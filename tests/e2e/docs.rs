@@ -188,6 +188,27 @@ fn the_quick_start_ends_with_the_reason_if_the_relay_cannot_start() {
 }
 
 #[test]
+fn the_check_of_a_proxy_works() {
+    let relay = Relay::start(&[]);
+    let page = read("docs/operating/proxy.md");
+    let check = between(&page, "```sh\n", "```").find(|block| block.contains("wss://"));
+    let check = check
+        .unwrap()
+        .replace("wss://relay.example", &relay.url().to_string());
+
+    let drover = relay.prepare(&[]);
+    let output = Command::new("sh")
+        .args(["-ec", &check])
+        .current_dir(relay.data.path())
+        .env_clear()
+        .envs(drover.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .env("PATH", path_with(program()))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn the_first_benchmark_works() {
     let page = root().join("docs/start/first-benchmark.md");
     let home = tempfile::tempdir().unwrap();
