@@ -282,6 +282,7 @@ async fn a_bucket_and_a_key_bring_back_a_relay_that_every_client_accepts() {
         let with_settings = old.prepare(&[]);
         let settings = with_settings
             .get_envs()
+            .filter(|(name, _)| *name != "PATH")
             .filter_map(|(name, value)| Some((name, value?)));
         let done = shell(&backup, old.data.path(), &bucket)
             .envs(settings)

@@ -253,9 +253,7 @@ async fn the_relay_serves_under_the_seccomp_profile_with_its_usual_driver() {
     relay.kill();
     let usual = relay.prepare(&[]);
     let mut command = confined(&[program()]);
-    command
-        .env_clear()
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    command.env_clear();
     command.envs(usual.get_envs().filter_map(|(name, value)| Some((name, value?))));
     // A driver that is named must work.
     command.envs(
