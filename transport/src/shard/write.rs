@@ -1,10 +1,11 @@
 //! The output path. In each round of a flush, a connection gets one vectored write, or one encryption and one write.
 //! Writes to many connections are batched into one driver call.
 //!
-//! Plain connections are written straight from the outbox; only adjacent small messages are copied into one buffer. TLS
-//! encrypts from the outbox into a buffer that the batch shares. With TLS or another framing, messages leave the outbox as
-//! they are converted, and the connection keeps what the socket did not take. A short write marks it *blocked* until it is
-//! writable again. A connection that carries MEDIA writes one [portion](crate::limits::unsent) per round.
+//! Plain connections are written straight from the outbox; only adjacent small messages are copied into one buffer, and
+//! never MEDIA. TLS encrypts from the outbox into a buffer that the batch shares. With TLS or another framing, messages
+//! leave the outbox as they are converted, and the connection keeps what the socket did not take. A short write marks it
+//! *blocked* until it is writable again. A connection that carries MEDIA writes one
+//! [portion](crate::limits::unsent) per round.
 
 use crate::driver::{Driver, Write};
 use crate::front_end::tls::{RECORD_BYTES, RECORD_OVERHEAD};
@@ -13,6 +14,7 @@ use crate::shard::connection::Conn;
 use crate::shard::slab::Slab;
 use crate::shard::sockets::Socket;
 use drover_engine::ConnId;
+use drover_engine::internal::OutboxExt as _;
 use std::io::{self, IoSlice};
 use std::mem;
 use std::ops::Range;
@@ -134,7 +136,10 @@ pub(crate) fn write<D: Driver>(
         if conn.tls.is_none() && conn.framer.is_verbatim() {
             let pieces = portion(conn.outbox.pieces(), conn.portion_bytes().min(flush.bytes_left));
             slices.extend(pieces.take(SLICES_MAX).map(IoSlice::new));
-            copied += coalesce_small(&mut slices, from, copy_below, buffer);
+            // A write has only a few MEDIA frames, so joining them would save nothing.
+            if !conn.outbox.has_media() {
+                copied += coalesce_small(&mut slices, from, copy_below, buffer);
+            }
         } else if let converted @ [_, ..] = converted(&scratch.cipher, &scratch.parts[place], buffer) {
             slices.push(IoSlice::new(converted));
         }

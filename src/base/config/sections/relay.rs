@@ -140,7 +140,7 @@ settings! {
     Io "DROVER_IO": Kind::Word(Io::WORDS), Some("auto"), Plain,
         "The I/O driver. `auto` uses `uring` if io_uring works and `epoll` otherwise. Naming a driver that does not work is an error. See [io_uring](../lab/io_uring.md).";
     CopyBelow "DROVER_COPY_BELOW": Kind::Number { min: 0, max: 65_536, off: Off::Never }, Some("2048"), Plain,
-        "Outgoing messages shorter than this many bytes are copied into one write buffer; longer ones are written in place. TLS has a fixed threshold.";
+        "Outgoing messages shorter than this many bytes are copied into one write buffer; longer ones and MEDIA frames are written in place. TLS has a fixed threshold.";
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
         "Number of shard threads. Unset: one per core.";
     IndexBytes "DROVER_INDEX_BYTES": Kind::Number { min: 1, max: 1 << 40, off: Off::Never }, Some("268435456"), Plain,
