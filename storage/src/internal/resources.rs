@@ -1,7 +1,8 @@
-//! How much memory, how many open files and how many tasks this process may use.
+//! How much memory and CPU time, how many open files and how many tasks this process may use.
 
 use rustix::process::{Resource, getrlimit, getuid};
 use std::fs;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -35,6 +36,29 @@ impl Resources {
             tasks: *TASKS,
         }
     }
+}
+
+/// The cores' worth of CPU time to which the process's container or service is limited. `None` without such a limit.
+pub fn cpu_quota() -> Option<f64> {
+    static CORES: LazyLock<Option<f64>> = LazyLock::new(|| lowest_cpu_quota(Path::new("/")));
+    *CORES
+}
+
+/// [`cpu_quota`], by the kernel's files in `root`.
+fn lowest_cpu_quota(root: &Path) -> Option<f64> {
+    let quota_of = |group: &PathBuf| {
+        // Version 2 has both numbers in the first file, and version 1 has the other two. No limit is `max` or -1.
+        let files = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"];
+        let text = files.map(|file| read(&group.join(file))).concat();
+        let mut numbers = text.split_whitespace();
+        let quota_us: u64 = numbers.next()?.parse().ok()?;
+        let period_us: NonZeroU64 = numbers.next()?.parse().ok()?;
+        (quota_us > 0).then(|| quota_us as f64 / period_us.get() as f64)
+    };
+
+    // Version 1 usually has one tree for two controllers.
+    let groups = [control_groups(root, "cpu"), control_groups(root, "cpu,cpuacct")].concat();
+    groups.iter().filter_map(quota_of).reduce(f64::min)
 }
 
 fn limit_on(resource: Resource) -> usize {
@@ -162,6 +186,28 @@ mod tests {
 
         write(root, "sys/fs/cgroup/pids/pids.max", "400\n");
         assert_eq!(tasks(root, 7, 1000), 400);
+    }
+
+    #[test]
+    fn the_lowest_cpu_quota_applies() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        write(
+            root,
+            "proc/self/cgroup",
+            "2:cpu,cpuacct:/docker/1\n0::/pods/relay\n",
+        );
+
+        for (file, text, cores) in [
+            ("pods/relay/cpu.max", "max 100000\n", None),
+            ("cpu,cpuacct/cpu.cfs_quota_us", "-1\n", None),
+            ("cpu,cpuacct/cpu.cfs_period_us", "100000\n", None),
+            ("pods/cpu.max", "250000 100000\n", Some(2.5)),
+            ("cpu,cpuacct/cpu.cfs_quota_us", "50000\n", Some(0.5)),
+        ] {
+            write(&root.join("sys/fs/cgroup"), file, text);
+            assert_eq!(lowest_cpu_quota(root), cores, "{file}");
+        }
     }
 
     #[test]
