@@ -1,6 +1,7 @@
 //! The clocks, which a shard reads once per turn, and the batching delay between turns.
 
 use drover_engine::Now;
+use rustix::time::ClockId;
 use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -30,7 +31,7 @@ pub(crate) fn now(at: Instant) -> Now {
 
 /// Milliseconds of `CLOCK_BOOTTIME`, which also counts while the machine is suspended. It is read through the C library.
 pub(crate) fn boot_ms() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = rustix::time::clock_gettime(ClockId::Boottime);
     time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000
 }
 
@@ -39,8 +40,53 @@ const LONG_TURN: Duration = Duration::from_millis(1);
 
 /// The CPU time that the calling thread has used.
 fn thread_cpu() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    cpu_time(ClockId::ThreadCPUTime)
+}
+
+fn cpu_time(clock: ClockId) -> Duration {
+    let time = rustix::time::clock_gettime(clock);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Measures how long the calling thread has not been asleep: it ran, waited for a core, or was throttled by a quota.
+///
+/// A process that exhausts its quota stands still for tens of milliseconds, which a shard must see coming. So the thread
+/// counts as awake at least for the share of the quota that the process uses.
+#[derive(Default)]
+pub(crate) struct AwakeClock {
+    /// The process's CPU quota, in cores.
+    quota: Option<f64>,
+    /// The kernel's counts at the last reading.
+    ran: Duration,
+    waited: Duration,
+    process_ran: Duration,
+}
+
+impl AwakeClock {
+    pub(crate) fn new(quota: Option<f64>) -> Self {
+        Self {
+            quota,
+            ..Self::default()
+        }
+    }
+
+    /// The time awake since the last call. While the kernel's count of the waits cannot be read, as at the limit on open
+    /// files, it leaves those out.
+    pub(crate) fn lap(&mut self) -> Duration {
+        let before = self.ran + self.waited;
+        self.ran = thread_cpu();
+        let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+        if let Some(Ok(waited_ns)) = statistics.split(' ').nth(1).map(str::parse) {
+            self.waited = Duration::from_nanos(waited_ns);
+        }
+        let awake = (self.ran + self.waited).saturating_sub(before);
+
+        let Some(cores) = self.quota else {
+            return awake;
+        };
+        let before = std::mem::replace(&mut self.process_ran, cpu_time(ClockId::ProcessCPUTime));
+        awake.max(self.process_ran.saturating_sub(before).div_f64(cores))
+    }
 }
 
 /// Measures the CPU time of a thread's long turns. That shows whether a turn was long because the shard had much to do,
@@ -79,9 +125,7 @@ impl TurnCpu {
 
 /// The messages per second between which a shard's turns grow linearly, from nothing to their full length. A few clients
 /// with one request in flight each are thus not slowed to one request per full-length turn.
-pub(crate) const MESSAGES_PER_S: Range<u64> = 10_000..50_000;
-/// The same for outgoing MEDIA frames. Twenty calls of five stay below it, even if everybody speaks.
-pub(crate) const FRAMES_PER_S: Range<u64> = 25_000..40_000;
+const MESSAGES_PER_S: Range<u64> = 10_000..50_000;
 /// Sampling interval of the message rate.
 const WINDOW: Duration = Duration::from_millis(20);
 
@@ -91,8 +135,6 @@ const WINDOW: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct Batching {
     turn_max: Duration,
-    /// The rates at which batching begins and reaches `turn_max`.
-    per_s: Range<u64>,
     window_began: Instant,
     messages: u64,
     turn: Duration,
@@ -100,10 +142,9 @@ pub(crate) struct Batching {
 
 impl Batching {
     /// Creates a batching policy whose turns last at most `turn_max`. Zero disables batching.
-    pub(crate) fn new(turn_max: Duration, per_s: Range<u64>) -> Self {
+    pub(crate) fn new(turn_max: Duration) -> Self {
         Self {
             turn_max,
-            per_s,
             window_began: Instant::now(),
             messages: 0,
             turn: Duration::ZERO,
@@ -129,7 +170,7 @@ impl Batching {
     }
 
     fn turn_length_at(&self, per_s: u64) -> Duration {
-        let Range { start, end } = self.per_s;
+        let Range { start, end } = MESSAGES_PER_S;
         self.turn_max * (per_s.clamp(start, end) - start) as u32 / (end - start) as u32
     }
 }
@@ -140,7 +181,7 @@ mod tests {
 
     #[test]
     fn an_idle_shard_never_waits_and_a_busy_one_fills_the_turn() {
-        let mut batching = Batching::new(Duration::from_micros(500), MESSAGES_PER_S);
+        let mut batching = Batching::new(Duration::from_micros(500));
         let start = batching.window_began;
         assert_eq!(
             batching.next_delay(start, start + Duration::from_micros(30), 1),
@@ -162,12 +203,24 @@ mod tests {
         );
     }
 
+    fn work(length: Duration) {
+        let until = thread_cpu() + length;
+        while thread_cpu() < until {}
+    }
+
+    #[test]
+    fn under_a_quota_work_counts_by_its_share_of_that() {
+        let length = Duration::from_millis(2);
+        for (quota, at_least) in [(None, length), (Some(64.0), length), (Some(0.01), 99 * length)] {
+            let mut awake = AwakeClock::new(quota);
+            awake.lap();
+            work(length);
+            assert!(awake.lap() >= at_least, "{quota:?}");
+        }
+    }
+
     #[test]
     fn a_long_turn_counts_its_own_work_and_not_the_time_without_a_core() {
-        let work = |length| {
-            let until = thread_cpu() + length;
-            while thread_cpu() < until {}
-        };
         let start = Instant::now();
         let second = |number| start + Duration::from_secs(number);
         let mut cpu = TurnCpu::new(start);
@@ -182,7 +235,7 @@ mod tests {
 
     #[test]
     fn the_turn_grows_with_the_rate() {
-        let batching = Batching::new(Duration::from_micros(500), MESSAGES_PER_S);
+        let batching = Batching::new(Duration::from_micros(500));
         assert_eq!(batching.turn_length_at(10_000), Duration::ZERO);
         assert_eq!(batching.turn_length_at(30_000), Duration::from_micros(250));
         assert_eq!(batching.turn_length_at(u64::MAX), Duration::from_micros(500));

@@ -10,11 +10,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The rate of outgoing MEDIA frames, per second, from which a shard may briefly delay them so that several leave in one
-/// write. This rate takes about 40 % of a core if each frame has a write of its own. The shard stops delaying frames
-/// when the rate falls below three quarters of this value.
-pub(crate) const HOLD_FROM_PER_S: u64 = 40_000;
-
 /// The settings of a relay's shards, and those that its listeners share.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -25,13 +20,13 @@ pub struct RelayOptions {
     pub directory: Arc<Directory>,
     /// The engine's settings. The relay runs one thread for each of `engine.shards`.
     pub engine: Arc<Config>,
-    /// The longest time for which a busy shard batches work before it writes, in µs; twice that if it is busy with
-    /// QUIC. 0 turns batching off.
+    /// The longest time for which a busy shard batches work before it writes, in µs; about twice that if it is busy
+    /// with QUIC or with calls. 0 turns batching off.
     pub turn_us_max: u64,
     /// The I/O driver.
     pub io: Io,
     /// On a WebSocket without TLS, adjacent queued messages shorter than this many bytes are copied into one buffer
-    /// before they are written. 0 turns the copying off.
+    /// before they are written. MEDIA frames never are. 0 turns the copying off.
     pub copy_below: usize,
     /// The certificate of the public listener.
     pub tls: TlsSource,
@@ -72,7 +67,7 @@ pub type WakeSink = Arc<dyn Fn(Vec<Wake>) + Send + Sync>;
 /// Default of [`RelayOptions::turn_us_max`].
 pub const TURN_US_MAX: u64 = 500;
 
-/// Default of [`RelayOptions::copy_below`]. Every MEDIA frame is smaller.
+/// Default of [`RelayOptions::copy_below`].
 ///
 /// Copying messages into one buffer was measured to be faster than a vectored write for sizes up to 1540 B, and slower
 /// at 4096 B. One write took these times in ns, given as vectored/copied: 1102/907 for 4 messages of 200 B, 1737/1054
@@ -117,12 +112,11 @@ pub struct ConnectionPolicy {
     /// An existing folder in which listeners keep state across restarts, namely the key for QUIC's stateless resets.
     /// Set it before adding the listeners. Without a folder, the reset key changes whenever the TLS key does.
     pub state_dir: Option<PathBuf>,
-    /// How long a shard that is busy with calls may delay a recipient's MEDIA frames, so that several leave together. 0
+    /// How long a shard that is short of time may delay a recipient's MEDIA frames, so that several leave together. 0
     /// turns the delay off.
     pub media_hold_ms: u64,
-    /// The rate of outgoing MEDIA frames, per second, at or above which a shard begins to apply `media_hold_ms`. Only
-    /// tests change it.
-    pub(crate) media_hold_from_per_s: u64,
+    /// The fraction of their longest waits that calls get even on an idle shard. Only tests change it.
+    pub(crate) pressure_min: f64,
     /// Silence after which a peer counts as dead. Only tests change it.
     pub(crate) dead_after_ms: u64,
 }
@@ -136,7 +130,7 @@ impl Default for ConnectionPolicy {
             transfer_bytes_per_s: 64 << 20,
             state_dir: None,
             media_hold_ms: 8,
-            media_hold_from_per_s: HOLD_FROM_PER_S,
+            pressure_min: 0.0,
             dead_after_ms: crate::limits::timeouts::DEAD_AFTER_MS,
         }
     }

@@ -321,6 +321,9 @@ pub trait RelayExt {
 
     /// The CPU time of the turns that took a millisecond or more, in seconds.
     fn long_turn_cpu(&self) -> Histogram;
+
+    /// The MEDIA frames that were held back to share a write.
+    fn media_held(&self) -> u64;
 }
 
 impl RelayExt for Relay {
@@ -330,6 +333,10 @@ impl RelayExt for Relay {
 
     fn long_turn_cpu(&self) -> Histogram {
         crate::metrics::LONG_TURN_SCALE.sum(self.metrics.iter().map(|metrics| &metrics.long_turn_cpu_us))
+    }
+
+    fn media_held(&self) -> u64 {
+        self.metrics.iter().map(|metrics| metrics.media_held.get()).sum()
     }
 }
 

@@ -160,6 +160,12 @@ fn indexes(page: &mut Page, running: &Running) {
 
 /// How busy the shards are, and how long they wait for the store.
 fn shards(page: &mut Page, relay: &Relay) {
+    page.counter(
+        "drover_media_frames_held_total",
+        "MEDIA frames that waited to share a write, because their shard was short of time. See DROVER_MEDIA_HOLD_MS.",
+        relay.media_held() as f64,
+    );
+
     for (name, help, histogram) in [
         (
             "drover_shard_turn_seconds",

@@ -43,3 +43,9 @@ pub mod ws;
 pub(crate) fn is_between_servers(protocol: drover_engine::core::Protocol) -> bool {
     protocol == drover_engine::federation::PROTOCOL
 }
+
+/// Whether a message, without its framing, is a frame of a call.
+#[inline]
+pub(crate) fn is_media(payload: &[u8]) -> bool {
+    drover_media::MediaFrame::parse(payload).is_some()
+}

@@ -8,8 +8,8 @@
 use crate::driver::Driver;
 use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
-use crate::front_end::is_between_servers;
 use crate::front_end::tls::{Failed, Step};
+use crate::front_end::{is_between_servers, is_media};
 use crate::shard::connection::Phase;
 use crate::shard::schedule::{Class, Job};
 use crate::shard::turn::Turn;
@@ -262,16 +262,20 @@ impl<D: Driver> Turn<D> {
             return;
         };
         self.used = conn.account.share(self.io.metrics.turns.get());
+        let requests_before = self.io.turn_requests();
         let began = Instant::now();
         work(self);
+        let has_request = self.io.turn_requests() > requests_before;
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
         conn.account.charge(self.used, began.elapsed());
 
         // Slow work must not pause for its own sake. A request that pauses its connection, as RECON does, is about to
-        // become such work, and other servers acknowledge what slow work has delivered.
-        let is_ordinary = self.used.is_productive()
+        // become such work, and other servers acknowledge what slow work has delivered. A MEDIA frame has no commit
+        // that could use the pause.
+        let is_ordinary = has_request
+            && self.used.is_productive()
             && conn.account.class().is_none()
             && !conn.paused
             && self.share_deadline.is_none()
@@ -286,6 +290,12 @@ impl<D: Driver> Turn<D> {
     fn message(&mut self, id: ConnId, message: ClientEvent) -> bool {
         self.io.turn_messages += 1;
         self.io.metrics.messages_in.add(1);
+        if let ClientEvent::Message(inbound) | ClientEvent::Datagram(inbound) = &message
+            && is_media(inbound.payload())
+        {
+            self.io.turn_media += 1;
+        }
+
         let flow = self.deliver(id, message);
         self.apply_flow(id, flow);
         flow == Flow::Refused

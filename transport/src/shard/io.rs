@@ -47,8 +47,10 @@ pub(crate) struct ShardIo<D: Driver> {
     /// Messages received in this turn, which set the next batching delay. Outgoing messages do not count: they are
     /// already batched, and a replay to one reader must not be slowed down by its message count.
     pub(crate) turn_messages: u64,
-    /// MEDIA frames that the engine has sent in this turn, including those that are still held back for batching.
+    /// How many of those messages were MEDIA frames, which cause a delay only under [pressure](super::pressure).
     pub(crate) turn_media: u64,
+    /// The MEDIA frames that were queued for their recipients since the shard last wrote its output.
+    pub(crate) unflushed_media: usize,
     /// The batches of records that the store has yet to answer.
     pub(crate) commits_in_flight: usize,
     /// The relay is stopping, and the engine has been told.
@@ -104,13 +106,14 @@ impl<D: Driver> ShardIo<D> {
             meters: Meters::default(),
             timers: Timers::default(),
             openings: Openings::default(),
-            hold: MediaHold::new(shared.policy.media_hold_ms, shared.policy.media_hold_from_per_s),
+            hold: MediaHold::new(shared.policy.media_hold_ms),
             now,
             metrics,
             shared,
             me,
             turn_messages: 0,
             turn_media: 0,
+            unflushed_media: 0,
             commits_in_flight: 0,
             draining: false,
             refuses_clients: false,
@@ -169,6 +172,11 @@ impl<D: Driver> ShardIo<D> {
             self.metrics.oversize.add(1);
             self.end(id, Cause::TooMuchBeforeLogin);
         }
+    }
+
+    /// The messages that were received in this turn, apart from MEDIA frames.
+    pub(super) fn turn_requests(&self) -> u64 {
+        self.turn_messages - self.turn_media
     }
 
     /// The connection, if it is open.

@@ -4,7 +4,6 @@
 //!
 //! With hundreds of recipients, the state of each has left the CPU cache before its next frame. So it is prefetched.
 
-use super::hold::Load;
 use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
@@ -24,16 +23,13 @@ impl<D: Driver> ShardIo<D> {
         if !conn.is_open() {
             return;
         }
-        self.turn_media += 1;
 
         // The only open connections without a permit are those that another node has forwarded here. That node holds
         // the frames back to batch them, so this node does not.
         let is_from_other_node = conn.permit.is_none();
-        let in_full_from = match conn.socket {
-            Socket::Channel(_) => Load::Medium,
-            _ => Load::High,
-        };
-        if is_from_other_node || !self.hold.offer(id, in_full_from, message, self.now.mono_ms) {
+        if !is_from_other_node && self.hold.offer(id, message, self.now.mono_ms) {
+            self.metrics.media_held.add(1);
+        } else {
             self.release_media(id);
             self.queue_media(id, message.clone());
         }
@@ -78,6 +74,7 @@ impl<D: Driver> ShardIo<D> {
     /// Queues a MEDIA frame. A multiplexer may send it outside the outbox, for example as a datagram.
     /// Otherwise it goes into the media lane of the connection's outbox.
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
+        self.unflushed_media += 1;
         if let Some(channel) = self.channel(id)
             && let Some(dropped_frames) = self.channel_media(channel, id, &message)
         {

@@ -8,7 +8,7 @@
 //! | [`logins`] | the order of handshakes, when more clients log in than the shard has time for |
 //! | [`io`], [`effects`] | a shard's connections and queues; the engine's effects on them and on the store |
 //! | [`flush`], [`close`], [`liveness`] | when queued output is written, and what follows; ending a connection; finding dead peers |
-//! | [`media`], [`hold`] | a MEDIA frame's way to its recipient; which frames wait for others under load |
+//! | [`media`], [`hold`], [`pressure`] | a MEDIA frame's way to its recipient; which frames wait for others under load; how long they wait |
 //! | [`connection`], [`slab`], [`migration`], [`inspect`] | one connection; the table of all; moving one to another shard; ranking them for the operator |
 //! | [`causes`] | reporting why a connection ends or is refused something |
 //! | [`sockets`], [`channels`] | what carries a connection's bytes; the events and output of multiplexers |
@@ -37,6 +37,7 @@ mod media;
 pub(crate) mod migration;
 pub(crate) mod offload;
 pub(crate) mod output;
+mod pressure;
 pub(crate) mod schedule;
 pub(crate) mod shared;
 pub(crate) mod slab;

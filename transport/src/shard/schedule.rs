@@ -4,8 +4,8 @@
 //!    [`RECEIVES_MAX`] receives. The rest is its *backlog*, served first in the next turn; until then it is not read.
 //! 2. A connection that is expensive to serve waits in the [`FairQueue`] of its [`Class`]. Each class has one time budget
 //!    per turn, however many connections are in it. Within a class, tenants take turns.
-//! 3. [`Class::Slow`] pauses between its rounds, but only for [`PAUSES_AFTER_INPUT`] after an ordinary request. Otherwise it
-//!    may take the whole shard.
+//! 3. [`Class::Slow`] pauses between its rounds, but only for [`PAUSES_AFTER_INPUT`] after an ordinary request, which a
+//!    MEDIA frame is not. Otherwise it may take the whole shard.
 //!
 //! Ordinary input needs no queue by tenant: a share of it takes microseconds, and a tenant that sends more than its rate
 //! limits allow is refused, which makes its connections [`Class::Unproductive`]. Writing has [its own budget](super::output).
@@ -91,7 +91,7 @@ impl Class {
     fn queue(self) -> FairQueue {
         let (budget_us, pause_factor) = match self {
             Self::Fresh => (500, 0),
-            // Pausing for three times the time spent limits this class to a quarter of the shard's time.
+            // Pausing for three times the time spent limits this class to at most a quarter of the shard's time.
             Self::Slow => (500, 3),
             Self::Long => (250, 0),
             // Pausing for 19 times the time spent limits this class to a twentieth of the shard's time, which still

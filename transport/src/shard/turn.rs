@@ -11,7 +11,7 @@
 //! The mailbox, the timers and a multiplexer's packets each get a bounded part of a turn, and the rest waits for the next.
 //! So a turn stays short when thousands of connections do the same thing at once.
 
-use crate::clock::{self, Batching, FRAMES_PER_S, MESSAGES_PER_S, TurnCpu};
+use crate::clock::{self, AwakeClock, Batching, TurnCpu};
 use crate::driver::{Driver, Ready};
 use crate::front_end::accept::Listener;
 use crate::front_end::bound::FrontEnds;
@@ -23,6 +23,7 @@ use crate::shard::cluster::ClusterState;
 use crate::shard::connection::Phase;
 use crate::shard::io::ShardIo;
 use crate::shard::mailbox::{Mailbox, ShardEvent};
+use crate::shard::pressure::{Pressure, Work};
 use crate::shard::schedule::{Class, Schedule, Share};
 use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
@@ -30,14 +31,12 @@ use drover_engine::Event;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::store::Answer;
 use drover_engine::internal::{Cause, Effects};
+use drover_storage::internal::resources::cpu_quota;
 use std::io;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// This many outgoing MEDIA frames count as one incoming message. That matters while [`Turn::media_batching`] does not
-/// apply.
-const MEDIA_PER_MESSAGE: u64 = 5;
 /// A long turn flushes after this many messages, so that the disk and the clients work while it handles the rest.
 const FLUSH_MESSAGES: u64 = 1024;
 /// Mailbox events read at a time.
@@ -95,9 +94,13 @@ pub(crate) struct Turn<D: Driver> {
     /// for TCP, so waking for a single packet is expensive. Its turns may therefore be twice as long as `batching`
     /// allows.
     multiplexer_batching: Batching,
-    /// The same for MEDIA frames, which arrive one at a time, so that waking for each is much of their cost. By
-    /// default, these turns add less than 1 ms to a chat message's median wait, which is what limits their length.
-    media_batching: Batching,
+    /// The length of a turn with MEDIA at full pressure. Frames arrive one at a time, so waking for each is much of their
+    /// cost. By default, these turns add less than 1 ms to a chat message's median wait, which is what limits them.
+    media_turn_max: Duration,
+    pressure: Pressure,
+    awake: AwakeClock,
+    /// The time that this turn has spent on writing MEDIA frames.
+    media_writes: Duration,
     pub(crate) spare: SpareDescriptor,
     /// Accepting is suspended until this time, after an error.
     pub(crate) accept_suspended_until_ms: u64,
@@ -125,9 +128,12 @@ impl<D: Driver> Turn<D> {
             used: Share::default(),
             share_deadline: None,
             events: Vec::new(),
-            batching: Batching::new(turn_max, MESSAGES_PER_S),
-            multiplexer_batching: Batching::new(2 * turn_max, MESSAGES_PER_S),
-            media_batching: Batching::new(turn_max * 9 / 4, FRAMES_PER_S),
+            batching: Batching::new(turn_max),
+            multiplexer_batching: Batching::new(2 * turn_max),
+            media_turn_max: turn_max * 9 / 4,
+            pressure: Pressure::new(Instant::now()),
+            awake: AwakeClock::new(cpu_quota()),
+            media_writes: Duration::ZERO,
             spare: SpareDescriptor::new(),
             accept_suspended_until_ms: 0,
             drained: false,
@@ -168,20 +174,22 @@ impl<D: Driver> Turn<D> {
 
     /// Returns how long input may collect after the turn that has just ended, and resets the counts of its work.
     fn next_delay(&mut self, began: Instant, ended: Instant) -> Duration {
-        let media = mem::take(&mut self.io.turn_media);
+        let for_media = self.pace_calls(began, ended);
+        let requests = self.io.turn_requests();
+        self.io.turn_messages = 0;
+        self.io.turn_media = 0;
+
         let forwarded = match &mut self.forwarder {
             Some(forwarder) => forwarder.take_work(),
             None => 0,
         };
-        let messages = mem::take(&mut self.io.turn_messages) + media / MEDIA_PER_MESSAGE + forwarded;
         let multiplexers = self.io.sockets.multiplexers.iter_mut();
         let multiplexer_work = multiplexers.map(|multiplexer| multiplexer.take_work()).sum();
 
-        let for_messages = self.batching.next_delay(began, ended, messages);
+        let for_messages = self.batching.next_delay(began, ended, requests + forwarded);
         let for_multiplexers = self
             .multiplexer_batching
             .next_delay(began, ended, multiplexer_work);
-        let for_media = self.media_batching.next_delay(began, ended, media);
 
         // A chat message has waited for the calls once, before it was read. Its answer does not wait for them again.
         let delay = for_messages.max(for_multiplexers);
@@ -189,6 +197,23 @@ impl<D: Driver> Turn<D> {
             return delay;
         }
         delay.max(for_media)
+    }
+
+    /// Updates the pressure after a turn, and fits the hold to it. Returns the batching delay that calls ask for.
+    fn pace_calls(&mut self, began: Instant, ended: Instant) -> Duration {
+        let work = Work {
+            total: ended - began,
+            media_writes: mem::take(&mut self.media_writes),
+        };
+        self.pressure.note_turn(ended, work, || self.awake.lap());
+        let fraction = self.pressure.fraction().max(self.io.shared.policy.pressure_min);
+        self.io.hold.set_pressure(fraction);
+
+        let had_media = self.io.turn_media > 0 || !work.media_writes.is_zero();
+        if !had_media {
+            return Duration::ZERO;
+        }
+        self.media_turn_max.mul_f64(fraction).saturating_sub(work.total)
     }
 
     /// Evicts the connections that remain, and shuts the multiplexers down.
@@ -365,6 +390,21 @@ impl<D: Driver> Turn<D> {
         self.shard.end_of_turn(self.io.now, &mut self.io);
         self.run_deferred();
 
+        let frames = mem::take(&mut self.io.unflushed_media);
+        if frames == 0 {
+            self.write_output();
+            return;
+        }
+
+        // All output leaves together, so MEDIA is charged with its part of the writes.
+        let writes = self.io.dirty.len().max(frames);
+        let began = Instant::now();
+        self.write_output();
+        self.media_writes += began.elapsed().mul_f64(frames as f64 / writes as f64);
+    }
+
+    /// Writes the queued output to sockets, other nodes and multiplexers.
+    fn write_output(&mut self) {
         self.io.flush_dirty();
         self.write_large_outputs();
         self.flush_forwarder();

@@ -13,7 +13,7 @@ fn served(budget_ms: u64) -> Served {
         |config| {
             let mut bound = public(config, "127.0.0.1:0");
             bound.policy().media_hold_ms = budget_ms;
-            bound.policy().media_hold_from_per_s = 0;
+            bound.policy().pressure_min = 1.0;
             bound
         },
     )
@@ -38,6 +38,21 @@ fn another_message_is_not_delayed_and_follows_the_held_frames() {
             assert_eq!(receive(&mut client), expected);
         }
     }
+}
+
+#[test]
+fn frames_that_share_a_write_are_not_copied() {
+    let served = served(HOUR_MS);
+    let mut client = waiting(&served);
+    say(&mut client, "echo");
+    for expected in ["b", "c", "echo"] {
+        assert_eq!(receive(&mut client), expected);
+    }
+
+    // The shard counts a write after making it, and before it reads on.
+    say(&mut client, "noop");
+    assert_eq!(served.until(|m| m.messages_in == 4).copied_bytes, 0);
+    assert_eq!(crate::relay::RelayExt::media_held(served.relay()), 2);
 }
 
 #[test]

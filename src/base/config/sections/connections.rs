@@ -13,7 +13,7 @@ settings! {
     PingInterval "DROVER_PING_INTERVAL": Kind::Duration, Some("45s"), Plain,
         "An authenticated WebSocket that was sent nothing for this long is pinged. Keep it below your proxy's idle timeout.";
     MediaHoldMs "DROVER_MEDIA_HOLD_MS": Kind::Number { min: 0, max: 50, off: Off::Never }, Some("8"), Plain,
-        "How long a shard that sends over 40 000 MEDIA frames a second holds a recipient's frames, so that several share one write or packet. Below 70 000 frames, one for a WebSocket client waits only if another is expected in that time. A shard that is behind may add 4 ms. 0 holds none.";
+        "The longest time for which a shard holds a recipient's MEDIA frames, so that several share one write or packet. It holds them only while it is short of time, and no longer than it must. A shard that is behind may add 4 ms. 0 holds none.";
     OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
         "Limit on messages queued for all clients together, in MiB. Unless you set it, it is at most a quarter of the [memory](../operating/running.md#memory).";
     TransferMibPerS "DROVER_TRANSFER_MIB_PER_S": Kind::Number { min: 0, max: 1 << 20, off: Off::Never }, Some("64"), Plain,

@@ -5,7 +5,7 @@
 //! This is the only place where a forwarded message waits for others: the answers come back batched already.
 
 use super::state::{Command, State, lock};
-use crate::clock::{Batching, MESSAGES_PER_S};
+use crate::clock::Batching;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ impl Batch {
     pub(super) fn new(period_max: Duration) -> Self {
         Self(Mutex::new(Held {
             commands: Vec::new(),
-            batching: Batching::new(period_max, MESSAGES_PER_S),
+            batching: Batching::new(period_max),
             sent: Instant::now(),
         }))
     }

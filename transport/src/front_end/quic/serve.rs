@@ -10,7 +10,8 @@ use super::stats::{Count, PathReport, Stats};
 use crate::clock;
 use crate::driver::{Burst, PacketSender};
 use crate::front_end::accept::Context;
-use crate::front_end::framing::{Framer, Item};
+use crate::front_end::framing::{Framer, Item, payload};
+use crate::front_end::is_media;
 use crate::front_end::multiplexer::{ChannelId, Event, Flushed, Input, Multiplexer};
 use crate::limits::connections::Permit;
 use crate::limits::source;
@@ -34,7 +35,7 @@ const PACKETS_MAX: usize = 256;
 /// [`PACKETS_MAX`], because a handshake's packet costs twenty times as much as other packets.
 const READ_TIME: Duration = Duration::from_micros(1500);
 /// When the shard derives its batching delay from its load, a sent datagram counts as this many messages. It costs
-/// about twice a TCP write.
+/// about twice a TCP write. MEDIA does not count, because calls wait only when the shard is short of time.
 const DATAGRAM_WEIGHT: u64 = 2;
 /// When the shard derives its batching delay from its load, a packet forwarded to another shard counts as this many
 /// messages. A packet that is forwarded alone costs a wake-up of both shards, and a longer delay lets more packets
@@ -501,7 +502,9 @@ impl Multiplexer for Quic {
         let stats = self.stats(channel.into());
         stats[Count::DatagramsSent].add(1);
         stats[Count::DatagramsShed].add(dropped as u64);
-        self.work += DATAGRAM_WEIGHT;
+        if !is_media(payload(message)) {
+            self.work += DATAGRAM_WEIGHT;
+        }
         Some(dropped)
     }
 
