@@ -29,7 +29,7 @@ const SUMS: [&str; 11] = [
 ];
 /// Figures that are merged by taking the maximum: worst cases, and each generator's reading of the whole
 /// relay.
-const LARGEST: [&str; 9] = [
+const LARGEST: [&str; 10] = [
     "seconds",
     "late_p99_ms",
     "late_max_ms",
@@ -39,6 +39,7 @@ const LARGEST: [&str; 9] = [
     "server_cores",
     "server_waited_cores",
     "shed",
+    "held",
 ];
 /// Figures that are merged by taking the minimum, which is their worst case.
 const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];

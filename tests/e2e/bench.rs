@@ -83,7 +83,7 @@ fn spawned_relays_over_ws_and_wss_their_files_and_their_comparison() {
         assert_eq!(row["runs"].as_array().unwrap().len(), 2);
         assert!(figure(row, "ops") > 0.0 && figure(row, "cpu_ms_per_1000") > 0.0);
         assert!(figure(row, "p50_ms") <= figure(row, "p99_ms") && figure(row, "p99_ms") > 0.0);
-        for counted in ["lost", "shed", "copied_bytes", "forwarded_bytes"] {
+        for counted in ["lost", "shed", "held", "copied_bytes", "forwarded_bytes"] {
             assert!(figure(row, counted) >= 0.0);
         }
     }

@@ -11,6 +11,7 @@
 //! | [`answer`] | the result in a sentence |
 //! | [`drift`] | remarks on runs that were not steady |
 //! | [`limits`] | remarks on windows and buffers that held a row back |
+//! | [`held`] | a remark on the frames that a busy relay held back |
 //! | [`threads`] | each kind of thread's share of the CPU time |
 //! | [`html`] | the page of a measurement |
 //! | [`page`] | the frame and tables of any page |
@@ -24,6 +25,7 @@ mod csv;
 pub(crate) mod document;
 mod drift;
 mod figures;
+mod held;
 mod html;
 pub(crate) mod labels;
 mod limits;
@@ -187,7 +189,8 @@ fn shard_loads(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
 /// Prints the tables to `out` and writes the requested files. The files are written even if `out` is closed.
 pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn Write) -> Result<(), Error> {
     document.answer = answer::sentence(&document);
-    for remark in [limits::remarks(&document.rows), drift::remarks(&document.rows)].concat() {
+    let rows = &document.rows;
+    for remark in [limits::remarks(rows), drift::remarks(rows), held::remarks(rows)].concat() {
         document.answer += &format!(" {remark}");
     }
     if document.conditions.contains_key(tenants::NOTE) && !document.rows.is_empty() {

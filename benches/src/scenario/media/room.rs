@@ -408,6 +408,8 @@ pub(super) fn forwarded_crew(
 /// Media counters from the relay's /metrics.
 struct Counters {
     shed: f64,
+    /// The frames that the relay has held back to share a write, if it reports them.
+    held: Option<f64>,
     /// The bytes that the relay has copied, if it reports them.
     copied: Option<f64>,
     /// The media bytes that the relay has forwarded, if it reports them.
@@ -423,6 +425,7 @@ impl Counters {
         };
         Some(Self {
             shed: value("weald_relay_media_frames_total{result=\"shed\"}")?,
+            held: value("drover_media_frames_held_total"),
             copied: value("weald_relay_copied_bytes_total"),
             forwarded: value("weald_relay_media_forwarded_bytes_total"),
         })
@@ -432,6 +435,7 @@ impl Counters {
         let difference = |name, after: Option<f64>, before: Option<f64>| Some((name, after? - before?));
         [
             difference("shed", Some(self.shed), Some(before.shed)),
+            difference("held", self.held, before.held),
             difference("copied_bytes", self.copied, before.copied),
             difference("forwarded_bytes", self.forwarded, before.forwarded),
         ]
