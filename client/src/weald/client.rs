@@ -168,6 +168,8 @@ impl ClientBuilder {
 
 /// A relay client that reconnects automatically and loses no acknowledged data. The handle is cheap to clone: clones
 /// share one connection, which closes when the last one is dropped.
+///
+/// After a restore of the relay, it puts lost envelopes back only in the groups that it subscribes to or reconciles.
 #[derive(Clone)]
 pub struct Client {
     dialer: Dialer,

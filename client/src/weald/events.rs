@@ -240,8 +240,9 @@ impl Subscription {
     ///
     /// # Errors
     /// Once the stream has ended, every call returns the reason: [`Error::Stopped`] after the client stopped, or the
-    /// relay's refusal of this subscription. [`Error::Protocol`] means that the relay has lost or replaced handshake
-    /// messages that were delivered, as after a restore. The next subscription then begins at the first such number.
+    /// relay's refusal of this subscription. [`Error::Protocol`] means that the relay's handshake messages are no longer
+    /// those that were delivered, as after a restore. The next subscription then begins at the first number that is known
+    /// to differ. A client that has started since the restore knows only their count (docs/clients/rust.md).
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             let woken = self.queue.readable.notified();
