@@ -35,6 +35,10 @@ use crate::weald::uplink::Uplink;
 
 use requests::Awaited;
 
+/// The first protocol version that has WAKE. A WAKE query is always answered, and in order, so the client can use it as
+/// a barrier that shows when the relay has processed all earlier frames.
+pub(crate) const BARRIER_VERSION: u16 = 4;
+
 /// The length of every AUTH challenge.
 const CHALLENGE_BYTES: usize = 32;
 

@@ -36,7 +36,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
 use crate::error::{Error, Refusal};
 use crate::limits::{CONNECT_GROUPS_MAX, REQUESTS_MAX};
-use crate::weald::connection::{Incoming, encode};
+use crate::weald::connection::{BARRIER_VERSION, Incoming, encode};
 use crate::weald::envelope::SealedEnvelope;
 use crate::weald::events::{EventQueue, Subscription};
 use crate::weald::holdings::Holdings;
@@ -48,10 +48,6 @@ use handshakes::HandshakeOrder;
 use ledger::{Due, Ledger};
 pub(crate) use outbox::Done;
 use outbox::{Content, Outbox};
-
-/// The first protocol version that has WAKE. A WAKE query is always answered, and in order, so the client can use it as
-/// a barrier that shows when the relay has processed all earlier frames.
-pub(crate) const BARRIER_VERSION: u16 = 4;
 
 /// A caller's request stays queued while this many frames of any kind are in flight. It exceeds `REQUESTS_MAX`, the
 /// limit of the queue, because writes, LIVE frames and SUBs count too. The exact factor does not matter.
@@ -434,7 +430,7 @@ fn encode_sub(group: GroupId, from_seq: u64, first_handshake: u64) -> Bytes {
     writer.array(2).uint(u64::from(plain.tag()));
     writer
         .array(3)
-        .bytes(&group.0)
+        .bytes(group.0)
         .uint(from_seq)
         .uint(first_handshake);
     out.into()

@@ -5,9 +5,8 @@ use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::frame::{Frame, Wake};
 use futures_util::SinkExt;
 
-use super::{Connection, Incoming};
+use super::{BARRIER_VERSION, Connection, Incoming};
 use crate::error::Error;
-use crate::weald::session::BARRIER_VERSION;
 
 /// The answer that the relay owes.
 #[derive(Clone, Copy, PartialEq, Eq)]
