@@ -21,6 +21,7 @@
 //! | [`folder`] | creating and probing data folders |
 //! | [`private_file`] | files and folders that only their owner may read |
 //! | [`file_user`] | the owner of the files that root creates for another user's relay |
+//! | [`symlink`] | following a symbolic link only where the kernel would |
 //! | [`inodes`] | a disk's inodes, in metrics and error messages |
 //! | [`owner`] | file owners in error messages |
 //! | [`sandbox`] | paths that systemd hides, in error messages |
@@ -55,6 +56,7 @@ pub(crate) mod signals;
 pub(crate) mod size;
 pub(crate) mod store_id;
 pub(crate) mod store_lock;
+pub(crate) mod symlink;
 pub(crate) mod syscall_filter;
 pub(crate) mod tenant_queue;
 

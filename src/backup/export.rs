@@ -31,8 +31,9 @@ use super::repository::{Policy, Repository};
 use crate::base::config::Config;
 use crate::base::database;
 use crate::base::failure::Failure;
-use crate::base::file_user;
+use crate::base::file_user::{self, Intent};
 use crate::base::output::Output;
+use crate::base::symlink::file_to_replace;
 use crate::protocols::weald::workspace;
 use drover_backends::internal::BucketExt as _;
 use flate2::Compression;
@@ -149,7 +150,7 @@ pub(crate) fn run(config: &Config, options: &Options, reporter: &dyn Reporter) -
 
     let mut chain = None;
     if let Some(policy) = &options.chain {
-        let _operator = options.to.enter();
+        let _operator = options.to.enter(Intent::Write);
         let mut repository = Repository::open(access, &options.to)?;
         repository.lock()?;
         chain = Some((repository, policy));
@@ -182,8 +183,7 @@ pub(crate) fn run(config: &Config, options: &Options, reporter: &dyn Reporter) -
         label: Label::default(),
     };
 
-    // An archive for a pipe or a bucket may still follow one that is in a file.
-    let _operator = options.to.enter().or_else(|| options.since.as_ref()?.enter());
+    let _operator = options.to.enter(Intent::Write);
     match chain {
         Some((repository, policy)) => chain::to_repository(export, repository, policy, options.takes_over),
         None => single_file::to_file(export, options),
@@ -267,7 +267,9 @@ impl Export<'_> {
         let mut to = self.to.clone();
         if is_set_aside {
             // If the destination is a symbolic link, the new name is derived from the file that it points to.
-            to = to.resolved();
+            if let Location::File(path) = &mut to {
+                *path = file_to_replace(path).map_err(|error| ExportFailure::new(&self.to, &error))?;
+            }
             to = to.sibling(&format!("{}.incomplete", to.name().unwrap_or_default()));
         }
 

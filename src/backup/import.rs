@@ -41,7 +41,7 @@ use super::repository::Repository;
 use super::repository::restore_points::show_time;
 use crate::base::config::{Config, Environment};
 use crate::base::failure::Failure;
-use crate::base::file_user;
+use crate::base::file_user::{self, Intent};
 use crate::protocols::weald::blob;
 use crate::server::identity::Instance;
 use crate::server::remote::{refuse_a_stray_default_store, refuse_to_replace_nothing};
@@ -88,7 +88,7 @@ pub(crate) fn run(
         return import(config, environment, options, options.files.clone(), reporter);
     };
 
-    let _operator = place.enter();
+    let _operator = place.enter(Intent::Read);
     let access = Access::new(config, reporter)?;
     let repository = Repository::open(&access, place)?;
     let point = repository.point(options.at_ms)?;
@@ -170,7 +170,7 @@ fn import(
     // Do not fill a store at the default location if the operator's relay uses another data folder.
     refuse_a_stray_default_store(config)?;
     if let Some(receipt) = &options.receipt {
-        check_receipt_folder(receipt)?;
+        check_receipt(receipt)?;
     }
     let plan = Plan::new(config, environment, std::mem::take(&mut summary.keys), setup)?;
 
@@ -293,7 +293,7 @@ fn refuse_overwriting_receipt(
     receipt: &Location,
     files: &[Location],
 ) -> Result<(), Failure> {
-    let _operator = receipt.enter();
+    let _operator = receipt.enter(Intent::Write);
     refuse_the_backup_key(config, receipt)?;
     if files.iter().any(|file| file.is_same(receipt)) {
         return Err(Failure::usage(format!(
@@ -303,14 +303,16 @@ fn refuse_overwriting_receipt(
     Ok(())
 }
 
-/// Fails if `--receipt` names a new file in a folder that cannot be written.
-fn check_receipt_folder(receipt: &Location) -> Result<(), Failure> {
-    let _operator = receipt.enter();
-    if let Location::File(path) = receipt
-        && !path.exists()
-    {
-        let writable = tempfile::tempfile_in(path.with_file_name("."));
-        writable.map_err(|error| unusable(format!("the receipt {}", path.display()), &error))?;
+/// Fails if `--receipt` names a symbolic link that the kernel refuses, or a new file in a folder that cannot be written.
+fn check_receipt(receipt: &Location) -> Result<(), Failure> {
+    let Location::File(path) = receipt else {
+        return Ok(());
+    };
+    let _operator = receipt.enter(Intent::Write);
+    let unwritable = |error| unusable(format!("the receipt {}", path.display()), &error);
+
+    if !path.try_exists().map_err(unwritable)? {
+        tempfile::tempfile_in(path.with_file_name(".")).map_err(unwritable)?;
     }
     Ok(())
 }
@@ -330,7 +332,7 @@ fn write_receipt(
     });
     let receipt = format!("{receipt:#}\n");
 
-    let _operator = to.enter();
+    let _operator = to.enter(Intent::Write);
     let written = match to {
         Location::Pipe => reporter.report(&receipt),
         Location::File(path) => {

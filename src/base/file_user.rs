@@ -10,7 +10,8 @@
 use crate::base::config::{Config, Storage};
 use crate::base::logging::complain;
 use crate::base::owner::user;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags};
+use rustix::io::Errno;
 use std::cell::Cell;
 use std::fs::{File, Metadata};
 use std::io;
@@ -102,18 +103,44 @@ fn set_root(is_root: bool) -> bool {
     IS_ROOT.replace(is_root)
 }
 
+/// What a command is about to do with a file or folder of the operator's.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Intent {
+    Read,
+    Write,
+}
+
 /// Makes the thread root, for work on a file or folder of the operator's, such as an archive. It stays the relay's user if
-/// `path` is in the data folder, or on a share that denies root.
-pub(crate) fn for_operator(path: &Path) -> Scope {
+/// `path` is in the data folder, or on a share that denies root this work.
+pub(crate) fn for_operator(path: &Path, intent: Intent) -> Scope {
     let scope = Scope::enter(true);
     if let Some(adopted) = ADOPTED.get()
         && let Some(existing) = nearest_existing(path)
-        && (existing.starts_with(&adopted.data_dir)
-            || rustix::fs::access(&existing, rustix::fs::Access::READ_OK).is_err())
+        && (existing.starts_with(&adopted.data_dir) || denies_root(path, existing, intent))
     {
         set_root(false);
     }
     scope
+}
+
+/// Whether a share that takes root for another user denies it the work on `path`, of which `existing` can be seen.
+fn denies_root(path: &Path, existing: PathBuf, intent: Intent) -> bool {
+    let denies = |place: &PathBuf, right| rustix::fs::access(place, right) == Err(Errno::ACCESS);
+
+    // Each chain of archives has a numbered folder, which is private even if the folder around it is not.
+    let entries = path.read_dir().into_iter().flatten().flatten();
+    let numbered = entries.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
+    let mut places = Vec::from_iter(numbered.map(|entry| entry.path()).filter(|path| path.is_dir()));
+    places.push(existing.clone());
+    if places.iter().any(|place| denies(place, Access::READ_OK)) {
+        return true;
+    }
+
+    // A file is either written in place, or replaced by a new one in its folder.
+    if existing.is_file() {
+        places.push(existing.with_file_name("."));
+    }
+    intent == Intent::Write && places.iter().all(|place| denies(place, Access::WRITE_OK))
 }
 
 /// Makes the thread the relay's user, for work in the data folder that may happen within [`for_operator`].

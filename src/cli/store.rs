@@ -81,7 +81,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
     let is_complete = || {
-        let _operator = file_user::for_operator(&folder);
+        let _operator = file_user::for_operator(&folder, file_user::Intent::Read);
         Embedded::is_complete(&folder)
     };
     let existed = is_complete();

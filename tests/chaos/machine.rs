@@ -12,12 +12,12 @@ use std::path::Path;
 use std::process::Command;
 
 /// The user that the relay runs as.
-const USER: u32 = 65532;
+pub(crate) const USER: u32 = 65532;
 /// The shell command that runs the relay as [`USER`].
-const AS_USER: &str = r#"exec setpriv --reuid=65532 --regid=65532 --clear-groups "$0" "$@""#;
+pub(crate) const AS_USER: &str = r#"exec setpriv --reuid=65532 --regid=65532 --clear-groups "$0" "$@""#;
 
 /// The files and folders in `folder` that do not belong to this user and the group of the same number.
-fn not_owned_by(user: u32, folder: &Path) -> String {
+pub(crate) fn not_owned_by(user: u32, folder: &Path) -> String {
     let mut find = Command::new("find");
     find.arg(folder)
         .args(format!("! -uid {user} -o ! -gid {user}").split(' '));
@@ -25,7 +25,7 @@ fn not_owned_by(user: u32, folder: &Path) -> String {
 }
 
 /// A relay with a workspace, that runs as [`USER`].
-async fn relay_of_user() -> (Relay, Ledger) {
+pub(crate) async fn relay_of_user() -> (Relay, Ledger) {
     let mut relay = Relay::start(&[("DROVER_SHARDS", "1")]);
     relay.set("DROVER_PUBLIC_URL", &format!("http://{}", relay.address()));
     let ledger = Ledger::open(&relay).await;
@@ -92,46 +92,6 @@ async fn a_backup_by_root_does_not_stop_those_of_the_folders_owner() {
     lchown(&chain, Some(0), Some(0)).unwrap();
     let said = String::from_utf8(as_user().stderr).unwrap();
     assert!(said.contains(&format!("{chain:?} is owned by root")), "{said}");
-}
-
-/// Like a file server, `fuse2fs` knows only the caller's file user.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the right to change user, the right to mount, fuse2fs"]
-async fn root_has_all_its_rights_on_a_share() {
-    let (mut relay, ledger) = relay_of_user().await;
-    let image = tempfile::NamedTempFile::new().unwrap();
-    image.as_file().set_len(1 << 30).unwrap();
-    let share = Mounted {
-        place: tempfile::tempdir().unwrap(),
-    };
-    let script = r#"mkfs.ext4 -q -O ^has_journal "$0" && fuse2fs "$0" "$1" && mkdir -m 700 "$1/chain""#;
-    let mut mount = Command::new("sh");
-    mount
-        .args(["-c", script])
-        .arg(image.path())
-        .arg(share.place.path());
-    assert!(mount.status().unwrap().success());
-
-    let run = |relay: &Relay, line: &str| {
-        let line = line.replace("SHARE", share.place.path().to_str().unwrap());
-        relay.command(&Vec::from_iter(line.split(' ')));
-        assert_eq!(not_owned_by(USER, relay.data.path()), "", "{line}");
-    };
-    run(&relay, "export SHARE/all.tar");
-    run(&relay, "export --since SHARE/all.tar SHARE/increment.tar");
-    run(&relay, "export --chain SHARE/chain");
-    run(&relay, "import --check SHARE/all.tar SHARE/increment.tar");
-    run(&relay, "federation keygen main --key-file SHARE/hub.key");
-    relay.stop();
-    run(&relay, "export --chain SHARE/chain");
-    run(&relay, "snapshot SHARE/copy");
-    run(
-        &relay,
-        "import --replace --chain SHARE/chain --receipt SHARE/receipt",
-    );
-
-    relay.kill_and_restart_in(AS_USER);
-    assert!(ledger.upload(&relay).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,7 @@ mod keeper;
 mod kill;
 mod ledger;
 mod machine;
+mod roots_files;
 mod shares;
 mod skald;
 mod starts;

@@ -8,6 +8,7 @@ use crate::backup::format::{read_from_end, reader};
 use crate::backup::reporter::Reporter;
 use crate::base::config::{Config, Key};
 use crate::base::failure::{Failure, Kind};
+use crate::base::file_user::Intent;
 use crate::protocols::weald::blob;
 use drover_backends::internal::BucketExt as _;
 use drover_backends::objects::BlobStore;
@@ -147,6 +148,7 @@ impl<'a> Access<'a> {
             message: failure.message,
         };
         let missing = || UnreadableArchive::new(Cause::Missing, at, "there is no such archive");
+        let _operator = at.enter(Intent::Read);
 
         // `Remote` leaves the error of a failed request here, since the decryption and tar layers would make it look
         // like damage to the archive.

@@ -1,5 +1,6 @@
 //! Names the place of an archive: a file, an object in a bucket, or a pipe.
 
+use crate::base::file_user::{Intent, Scope, for_operator};
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -18,9 +19,9 @@ pub(crate) enum Location {
 
 impl Location {
     /// Lets the calling thread work on this location with the operator's rights, until the result is dropped.
-    pub(crate) fn enter(&self) -> Option<crate::base::file_user::Scope> {
+    pub(crate) fn enter(&self, intent: Intent) -> Option<Scope> {
         match self {
-            Self::File(path) => Some(crate::base::file_user::for_operator(path)),
+            Self::File(path) => Some(for_operator(path, intent)),
             Self::S3 { .. } | Self::Pipe => None,
         }
     }

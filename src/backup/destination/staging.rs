@@ -9,6 +9,7 @@ use crate::backup::format::reader;
 use crate::base::failure::{Failure, Kind};
 use crate::base::file_user::give_to_folder_owner;
 use crate::base::folder::{is_full, warning_if_temporary};
+use crate::base::symlink::file_to_replace;
 use drover_backends::internal::BucketExt as _;
 use drover_storage::folder::sync_if_supported;
 use rustix::fs::{CWD, OFlags, RenameFlags};
@@ -90,11 +91,6 @@ pub(crate) struct StagedArchive {
     partial: Option<PathBuf>,
 }
 
-/// The file that an export to `path` replaces. A symbolic link stays, and its target is replaced.
-fn resolve_symlinks(path: &Path) -> PathBuf {
-    fs::canonicalize(path).unwrap_or_else(|_| path.into())
-}
-
 impl StagedArchive {
     pub(crate) fn new(to: &Location) -> Result<Self, ExportFailure> {
         let unwritable = |error| ExportFailure::new(to, &error);
@@ -103,7 +99,7 @@ impl StagedArchive {
             return Ok(Self { file, partial: None });
         };
 
-        let path = resolve_symlinks(path);
+        let path = file_to_replace(path).map_err(unwritable)?;
         let partial = path.with_file_name(format!(
             ".{}.partial",
             path.file_name().unwrap_or_default().display()
@@ -151,7 +147,7 @@ impl StagedArchive {
 
         match (to, &self.partial) {
             (Location::File(path), Some(partial)) => {
-                let path = resolve_symlinks(path);
+                let path = file_to_replace(path).map_err(unwritable)?;
                 rename(partial, &path, if_exists).map_err(unwritable)?;
                 // The next export to `to` uses the same hidden name, so `drop` must no longer remove it.
                 self.partial = None;

@@ -2,6 +2,7 @@
 
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
+use crate::base::file_user::{Intent, for_operator};
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 use drover_storage::internal::small_file;
@@ -39,7 +40,7 @@ impl BackupKey {
         };
         let unusable = |what: &str| Failure::config(format!("{}: {path} {what}", Key::BackupKeyFile.name()));
 
-        let _operator = crate::base::file_user::for_operator(path.as_ref());
+        let _operator = for_operator(path.as_ref(), Intent::Read);
         let bytes = small_file::read(path).map_err(|error| {
             let hint = crate::base::owner::owner_hint(path.as_ref(), &error);
             unusable(&format!("cannot be read: {error}{hint}"))

@@ -12,6 +12,7 @@ use crate::backup::format::reader::{self, Member, Summary};
 use crate::backup::reporter::Reporter;
 use crate::base::config::Config;
 use crate::base::failure::Failure;
+use crate::base::file_user::Intent;
 use crate::server::transfer::export::previous_state;
 use drover_engine::weald::blob::ledger_prefixes;
 use drover_engine::weald::transfer::abandonment;
@@ -140,7 +141,7 @@ impl<'a> Source<'a> {
         let mut newest_holders = HashMap::new();
 
         for from in locations {
-            let _operator = from.enter();
+            let _operator = from.enter(Intent::Read);
             let file = fetch(config, &from, reporter)?;
             // A read error is ignored here: `file` may be a folder with the data of another relay implementation, which
             // is converted below.

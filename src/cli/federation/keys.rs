@@ -3,9 +3,10 @@
 use crate::base::config::sections::federation as settings;
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
-use crate::base::file_user::{for_operator, give_to_folder_owner};
+use crate::base::file_user::{Intent, for_operator, give_to_folder_owner};
 use crate::base::output::Output;
 use crate::base::random;
+use crate::base::symlink::file_to_replace;
 use crate::protocols::federation::report;
 use drover_client::clock::now_ms;
 use drover_client::federation::files;
@@ -134,7 +135,12 @@ impl Command {
             Self::Trust(TrustCommand::Add(add)) => trust_path(&add.trust)?,
             Self::Trust(TrustCommand::Check(trust)) | Self::Verify { trust, .. } => trust_path(trust)?,
         };
-        let _operator = for_operator(&path);
+        let intent = match self {
+            Self::Keygen { .. } | Self::Trust(TrustCommand::Add(_)) => Intent::Write,
+            _ => Intent::Read,
+        };
+        let _operator = for_operator(&path, intent);
+
         let text = match self {
             Self::Keygen { edge_id, force, .. } => keygen(&edge_id, &path, force)?,
             Self::Trust(TrustCommand::Add(add)) => add.run(&path)?,
@@ -170,6 +176,7 @@ fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
     let result = if path == Path::new("-") {
         read(&mut io::stdin())
     } else {
+        let _operator = for_operator(&path, Intent::Read);
         File::open(&path).and_then(|mut file| read(&mut file))
     };
     result.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
@@ -196,8 +203,7 @@ enum Existing {
 /// Writes atomically, so that a running hub never reads half a file. A replaced file keeps its owner if that is permitted.
 fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), Failure> {
     let attempt = || {
-        // Replace a symbolic link's target, not the link. A file that does not exist yet has no canonical path.
-        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let path = file_to_replace(path)?;
         let dir = path.parent().unwrap_or(&path);
         let mut file = tempfile::NamedTempFile::new_in(dir)?;
         give_to_folder_owner(file.path());
