@@ -93,7 +93,7 @@ async fn after_restarts(restarts: u64, records: u64) -> (Relay, Workspace) {
 
 #[tokio::test(start_paused = true)]
 async fn an_old_stream_is_read_in_few_round_trips() {
-    for (restarts, round_trips) in [(40, 3), (400, 16)] {
+    for (restarts, replay_round_trips, round_trips) in [(40, 4, 3), (400, 26, 16)] {
         let (relay, ws) = after_restarts(restarts, 2).await;
         let all = Vec::from_iter(1..=2 * restarts);
 
@@ -103,10 +103,10 @@ async fn an_old_stream_is_read_in_few_round_trips() {
             let records = ask(|done| ws.store.read_seqs(ws.stream(0), all.clone(), PAGE_BYTES, done)).await;
             assert_eq!(Vec::from_iter(records.iter().map(|record| record.seq)), all);
         };
-        for cost in [
-            relay.cost(replay).await,
-            relay.cost(index).await,
-            relay.cost(chosen).await,
+        for (cost, round_trips) in [
+            (relay.cost(replay).await, replay_round_trips),
+            (relay.cost(index).await, round_trips),
+            (relay.cost(chosen).await, round_trips),
         ] {
             assert!(cost.round_trips <= round_trips, "{cost:?}");
             assert_eq!(cost.requests.len() as u64, restarts, "{cost:?}");
@@ -123,11 +123,11 @@ async fn a_page_reads_little_more_than_it_holds() {
 
 /// Any of the records could have 1 MiB, so each of these buckets could be full.
 #[tokio::test(start_paused = true)]
-async fn a_round_asks_at_most_four_buckets_that_may_be_full() {
+async fn a_round_asks_only_one_bucket_that_may_be_full() {
     let (relay, ws) = after_restarts(12, 32).await;
     ws.read(0, 1, PAGE_BYTES).await;
     let page = async { assert_eq!(ws.read(0, 1000, PAGE_BYTES).await.len(), 12 * 32) };
-    assert_eq!(relay.cost(page).await.round_trips, 3);
+    assert_eq!(relay.cost(page).await.round_trips, 12);
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,8 +18,6 @@ use std::sync::atomic::Ordering::Relaxed;
 const FIRST_READ_RECORDS: usize = 8;
 /// A soft limit on the bytes that one round of queries returns. The queries' row limits are estimated from it.
 const READ_BYTES: usize = 4 << 20;
-/// The most bytes that a round can return if that estimate is wrong, because large records follow small ones.
-const MISJUDGED_READ_BYTES: usize = 4 * BUCKET_BYTES;
 /// About the size of the largest record.
 const LARGE_RECORD_BYTES: usize = 1 << 20;
 
@@ -60,12 +58,12 @@ pub(crate) async fn read(
     Ok(page.records)
 }
 
-/// Shortens a round so that it returns at most [`MISJUDGED_READ_BYTES`], however large its records turn out to be.
+/// Shortens a round so that it returns no more than one full bucket does, even if large records follow small ones.
 fn limit_worst_case(reads: &mut Vec<BucketRead>) {
     let mut bytes = 0;
     reads.retain(|read| {
         bytes += read.limit.saturating_mul(LARGE_RECORD_BYTES).min(BUCKET_BYTES);
-        bytes <= MISJUDGED_READ_BYTES
+        bytes <= BUCKET_BYTES
     });
 }
 
