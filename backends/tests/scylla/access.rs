@@ -1,8 +1,8 @@
 //! Finding the node and the keyspace, the causes of failures, and what an export asks of the database.
 
 use crate::Keyspace;
-use crate::proxy::{Fault, Proxy};
-use drover_backends::scylla::{Options, Scylla};
+use crate::proxy::{Fault, Proxy, Refusal};
+use drover_backends::scylla::{ConnectError, Options, Scylla};
 use drover_storage::archive::{Source, dump};
 use drover_storage::contract::{Subject, realm, wait};
 use drover_storage::control::{ControlBatch, Outcome, Write};
@@ -86,4 +86,32 @@ fn a_contact_point_that_accepts_and_never_answers_stops_no_start() {
             .insert(0, listener.local_addr().unwrap().to_string());
     }
     assert_eq!(put(&Scylla::open(options).unwrap(), "a"), Ok(Outcome::Applied));
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_CQL"]
+fn a_start_waits_for_the_schema_to_spread_but_names_a_missing_permission() {
+    const UNAUTHORIZED: u32 = 0x2100;
+    const INVALID: u32 = 0x2200;
+    let keyspace = Keyspace::new();
+    let proxy = Proxy::start(&keyspace.0.hosts[0]);
+    let open_despite = |code, message| {
+        // That is more often than a start repeats a query for any other reason.
+        let times = 15;
+        proxy.refuse(Refusal {
+            marker: "SELECT version FROM",
+            code,
+            message,
+            times,
+        });
+        Scylla::open(through(&proxy, &keyspace)).map(drop)
+    };
+
+    open_despite(INVALID, "table meta does not exist").unwrap();
+    open_despite(INVALID, "unconfigured table meta").unwrap();
+    let denied = open_despite(UNAUTHORIZED, "User relay has no SELECT permission");
+    assert!(
+        matches!(&denied, Err(ConnectError::Unusable(why)) if why.contains("no SELECT permission")),
+        "{denied:?}"
+    );
 }

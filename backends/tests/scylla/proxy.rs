@@ -50,6 +50,34 @@ struct State {
     held: Option<(Arc<Mutex<TcpStream>>, Vec<u8>)>,
     stalled_node: Option<[u8; 8]>,
     has_stalled_a_poll: bool,
+    refusal: Option<Refusal>,
+}
+
+/// The error with which the next requests that contain `marker` are answered.
+pub(crate) struct Refusal {
+    pub(crate) marker: &'static str,
+    pub(crate) code: u32,
+    pub(crate) message: &'static str,
+    pub(crate) times: usize,
+}
+
+impl Refusal {
+    /// The frame that refuses `request`, if that is to be refused.
+    fn answer(&mut self, request: &[u8]) -> Option<Vec<u8>> {
+        if self.times == 0 || !String::from_utf8_lossy(request).contains(self.marker) {
+            return None;
+        }
+        self.times -= 1;
+
+        let length = (self.message.len() as u16).to_be_bytes();
+        let body = [&self.code.to_be_bytes()[..], &length, self.message.as_bytes()].concat();
+        Some(error_frame(request, &body))
+    }
+}
+
+fn error_frame(request: &[u8], body: &[u8]) -> Vec<u8> {
+    let head = [0x84, 0, request[2], request[3], ERROR, 0, 0, 0, body.len() as u8];
+    [&head, body].concat()
 }
 
 #[derive(Clone)]
@@ -100,6 +128,10 @@ impl Proxy {
     /// Applies the fault to every batch that contains these bytes.
     pub(crate) fn fail(&self, marker: &[u8], fault: Fault) {
         self.state().rule = Some((marker.into(), fault));
+    }
+
+    pub(crate) fn refuse(&self, refusal: Refusal) {
+        self.state().refusal = Some(refusal);
     }
 
     pub(crate) fn is_holding(&self) -> bool {
@@ -218,6 +250,11 @@ impl Proxy {
                 self.deliver_late();
             }
 
+            if let Some(answer) = self.state().refusal.as_mut().and_then(|it| it.answer(&request)) {
+                answers.lock().unwrap().write_all(&answer)?;
+                continue;
+            }
+
             let matches = |marker: &[u8]| {
                 is_write(&request) && (0..request.len()).any(|at| request[at..].starts_with(marker))
             };
@@ -251,8 +288,7 @@ impl Proxy {
                     break;
                 }
             };
-            let head = [0x84, 0, request[2], request[3], ERROR, 0, 0, 0, body.len() as u8];
-            answers.lock().unwrap().write_all(&[&head, body].concat())?;
+            answers.lock().unwrap().write_all(&error_frame(&request, body))?;
         }
         server.shutdown(Shutdown::Both)
     }

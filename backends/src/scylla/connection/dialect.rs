@@ -22,44 +22,26 @@ pub(crate) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
 ///
 /// On ScyllaDB they also keep tombstones for a fixed time, as Cassandra always does, since a tombstone has to outlive
 /// delayed writes. In the other mode, `repair`, a keyspace with one replica drops tombstones at once.
-pub(crate) const TABLE_OPTIONS: [TableOptions; 4] = [
+pub(crate) const TABLE_OPTIONS: [&str; 4] = [
     // ScyllaDB merges an old file that reaches the threshold with the next tier of files. With
     // `unchecked_tombstone_compaction` it would do so every hour.
-    TableOptions {
-        clause: " WITH tombstone_gc = {'mode': 'timeout'} AND memtable_flush_period_in_ms = 86400000 \
-                 AND compaction = {'class': 'IncrementalCompactionStrategy', 'tombstone_threshold': '0', \
-                 'tombstone_compaction_interval': '604800'}",
-        erases_in_time: true,
-    },
+    " WITH tombstone_gc = {'mode': 'timeout'} AND memtable_flush_period_in_ms = 86400000 \
+     AND compaction = {'class': 'IncrementalCompactionStrategy', 'tombstone_threshold': '0', \
+     'tombstone_compaction_interval': '604800'}",
     // This set is for ScyllaDB's open-source releases, up to 6.2, which lack `IncrementalCompactionStrategy`.
-    TableOptions {
-        clause: " WITH tombstone_gc = {'mode': 'timeout'}",
-        erases_in_time: false,
-    },
+    " WITH tombstone_gc = {'mode': 'timeout'}",
     // Cassandra rewrites an old file alone, and applies the other files' tombstones and newer values to it. It skips a
     // file whose share of tombstones is at most the threshold, and refuses a negative threshold. So only NaN, with which
     // every comparison fails, makes it rewrite a file that has no tombstone.
-    TableOptions {
-        clause: " WITH memtable_flush_period_in_ms = 86400000 \
-                 AND compaction = {'class': 'SizeTieredCompactionStrategy', 'tombstone_threshold': 'NaN', \
-                 'tombstone_compaction_interval': '604800', 'unchecked_tombstone_compaction': 'true', \
-                 'provide_overlapping_tombstones': 'cell'}",
-        erases_in_time: true,
-    },
+    " WITH memtable_flush_period_in_ms = 86400000 \
+     AND compaction = {'class': 'SizeTieredCompactionStrategy', 'tombstone_threshold': 'NaN', \
+     'tombstone_compaction_interval': '604800', 'unchecked_tombstone_compaction': 'true', \
+     'provide_overlapping_tombstones': 'cell'}",
     // The last resort has no options, because a guardrail or a hosted database may forbid all of the above.
-    TableOptions {
-        clause: "",
-        erases_in_time: false,
-    },
+    "",
 ];
-
-/// One choice of options for a new table.
-pub(crate) struct TableOptions {
-    /// What is appended to `CREATE TABLE`.
-    pub(crate) clause: &'static str,
-    /// Whether the options bound the time for which deleted data stays in the table's files.
-    pub(crate) erases_in_time: bool,
-}
+/// The compaction option that bounds the time for which deleted data stays in a table's files.
+pub(crate) const ERASING_OPTION: &str = "tombstone_compaction_interval";
 
 /// How many records of these sizes go into the next batch. A large one goes alone.
 pub(crate) fn batch_len(sizes: impl Iterator<Item = usize>) -> usize {
@@ -106,6 +88,14 @@ where
 /// protocol has no error code for that.
 pub(crate) fn is_about_tombstones(message: &str) -> bool {
     message.contains("tombstone") || message.contains("TOMBSTONE")
+}
+
+/// Whether a node has rejected a query because it does not know the table or its keyspace. That has the same error code
+/// as any other invalid query.
+pub(crate) fn is_about_unknown_table(message: &str) -> bool {
+    ["does not exist", "unconfigured table", "Can't find a"]
+        .iter()
+        .any(|words| message.contains(words))
 }
 
 /// A keyspace as a statement must spell it. Without quotes, capitals would be folded.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a starting node retries reading or initializing the keyspace's schema version. Nodes that start together
-/// compete for that write, and a table that one of them has just created may not be known on all database nodes yet.
+/// compete for that write.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Schema changes and `TRUNCATE` are much slower than other requests.
 const DDL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -145,6 +145,13 @@ impl<'a> Schema<'a> {
         let began = Instant::now();
         loop {
             match attempt().await {
+                // The first database node has the table, so this one has yet to learn of it.
+                Err(ConnectError::Unusable(message)) if dialect::is_about_unknown_table(&message) => {
+                    if began.elapsed() >= DDL_TIMEOUT {
+                        let message = format!("the schema has not reached all database nodes: {message}");
+                        return Err(ConnectError::Unavailable(message));
+                    }
+                }
                 // A busy replica may be slow to learn of a new table, so it gets as much time as a schema change.
                 Err(ConnectError::Unavailable(_)) if initialize && began.elapsed() < DDL_TIMEOUT => {}
                 Err(_) if began.elapsed() < VERSION_TIMEOUT => {}
@@ -168,10 +175,9 @@ impl<'a> Schema<'a> {
     /// Creates the missing tables and columns. Another process may be doing the same.
     async fn add_missing(&self) -> Result<(), ConnectError> {
         for item in missing(&self.columns().await?)? {
-            let added = if item.statement.starts_with("CREATE") {
-                self.create_table(&item).await
-            } else {
-                self.execute(&item.statement).await
+            let added = match item.new_table {
+                Some(table) => self.create_table(table, &item.statement).await,
+                None => self.execute(&item.statement).await,
             };
             if added.is_err() && missing(&self.columns().await?)?.contains(&item) {
                 return added;
@@ -181,23 +187,30 @@ impl<'a> Schema<'a> {
     }
 
     /// Creates a missing table with the first of [`dialect::TABLE_OPTIONS`] that the server accepts.
-    async fn create_table(&self, table: &Missing) -> Result<(), ConnectError> {
+    async fn create_table(&self, table: &str, statement: &str) -> Result<(), ConnectError> {
         let mut created = Ok(());
         for options in dialect::TABLE_OPTIONS {
-            created = self
-                .execute(&format!("{}{}", table.statement, options.clause))
-                .await;
-            if created.is_ok() && !options.erases_in_time {
-                tracing::warn!(
-                    "the database has refused the compaction options of {}, so deleted data can stay in its files: see docs/operating/scylladb.md",
-                    table.what
-                );
-            }
+            created = self.execute(&format!("{statement}{options}")).await;
             if !matches!(created, Err(ConnectError::Unusable(_))) {
                 break;
             }
         }
-        created
+        created?;
+
+        // Once another relay has created the table, the statement succeeds with any options. Only the table itself
+        // shows which ones it has.
+        let keyspace = &self.options.keyspace;
+        let query = format!(
+            "SELECT compaction FROM system_schema.tables WHERE keyspace_name = '{keyspace}' AND table_name = '{table}'"
+        );
+        let found = self.select::<(Option<BTreeMap<String, String>>,)>(&query).await?;
+        let mut compactions = found.iter().filter_map(|(compaction,)| compaction.as_ref());
+        if !compactions.any(|options| options.contains_key(dialect::ERASING_OPTION)) {
+            tracing::warn!(
+                "the database has refused the compaction options of table {table}, so deleted data can stay in its files: see docs/operating/scylladb.md"
+            );
+        }
+        Ok(())
     }
 
     /// Whether every table and column is there.
@@ -361,6 +374,8 @@ struct Missing {
     what: String,
     /// The statement that adds it.
     statement: String,
+    /// The table's name, if the whole table is missing.
+    new_table: Option<&'static str>,
 }
 
 /// What a keyspace with these columns lacks. Fails if a column has another type than Drover's. In the returned
@@ -373,6 +388,7 @@ fn missing(found: &[Column]) -> Result<Vec<Missing>, ConnectError> {
             missing.push(Missing {
                 what: format!("table {table}"),
                 statement: create,
+                new_table: Some(table),
             });
             continue;
         }
@@ -385,6 +401,7 @@ fn missing(found: &[Column]) -> Result<Vec<Missing>, ConnectError> {
                 None => missing.push(Missing {
                     what: format!("column {table}.{name}"),
                     statement: format!("ALTER TABLE $.{table} ADD {name} {kind}"),
+                    new_table: None,
                 }),
                 // The database reports a column's type without `static`.
                 Some((.., found)) if found == kind.trim_end_matches(" static") => {}
