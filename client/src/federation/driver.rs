@@ -334,6 +334,7 @@ impl Driver {
             inbox: state.inbox.len(),
             last_entry: state.last_entry,
             cursor: self.machine.cursor().cloned(),
+            delayed_targets: self.machine.delayed_targets(),
         });
         for event in events {
             _ = self.events.send(event);

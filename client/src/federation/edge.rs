@@ -24,6 +24,9 @@ pub struct Status {
     pub last_entry: u64,
     /// The last delivery that the edge has processed from the queue (outbox) that the hub keeps for it.
     pub cursor: Option<Cursor>,
+    /// The target edges whose envelopes the hub refuses for now, each with its code, such as `OUTBOX_FULL`. They are
+    /// sent again until the hub takes them.
+    pub delayed_targets: Vec<(String, String)>,
 }
 
 /// A running edge. Clones share it, and it stops when the last one is dropped.

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// The most `submit` frames that may be unanswered at once, even if the hub allows more.
 pub(super) const SUBMIT_WINDOW_MAX: u64 = 256;
+/// One target edge may hold this many times as much of the queue as it leaves free, which is seven eighths at most.
+const HELD_PER_FREE: u64 = 7;
 
 /// The hub's final answer to an envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,7 +199,7 @@ impl Machine {
     /// Signs an envelope and queues it. Its id is made from the time and `random`.
     ///
     /// # Errors
-    /// If the sender is not a federated agent, the envelope is invalid, or the queue is full.
+    /// If the sender is not a federated agent, the envelope is invalid, or the queue has no room for its target.
     pub fn send(&mut self, draft: Draft, random: [u8; 16]) -> Result<Uuid, Code> {
         if self.state.agents.get(draft.sender_agent) != Some(&Visibility::Federated) {
             return Err(Code::UnknownSender);
@@ -212,7 +214,7 @@ impl Machine {
         }
         Envelope::parse(&text)?;
 
-        if self.state.pending_bytes >= self.options.queue_bytes_max {
+        if !self.has_room_for(target) {
             return Err(Code::QueueFull);
         }
         self.change(Change::Pending(
@@ -222,6 +224,24 @@ impl Machine {
             text.into(),
         ));
         Ok(id)
+    }
+
+    /// Whether the queue takes another envelope for this target. The envelopes for an absent edge never leave it, so the
+    /// targets that hold most are refused first.
+    fn has_room_for(&self, target: &str) -> bool {
+        let bytes_max = self.options.queue_bytes_max;
+        let free = bytes_max.saturating_sub(self.state.pending_bytes);
+        match self.state.bytes_by_target.get(target) {
+            Some(held) => held.div_ceil(HELD_PER_FREE) <= free,
+            // Many absent edges can still fill the queue, one after another. The others then send one envelope at a
+            // time, for which the queue may grow to twice its size.
+            None => free > 0 || (self.is_connected() && self.state.pending_bytes / 2 < bytes_max),
+        }
+    }
+
+    /// The target edges whose envelopes the hub has refused for now, each with the hub's code.
+    pub(super) fn delayed_targets(&self) -> Vec<(String, String)> {
+        self.connection.pipeline.delayed_targets()
     }
 
     /// Removes the inbox entries up to this number.
@@ -371,13 +391,14 @@ impl Machine {
             }
             Frame::SubmitErr {
                 id,
+                code,
                 retryable: true,
                 retry_after_ms,
                 ..
             } => {
                 self.connection
                     .pipeline
-                    .retry(event_id(&id), self.mono_ms, retry_after_ms);
+                    .retry(event_id(&id), &code, self.mono_ms, retry_after_ms);
             }
             Frame::SubmitErr { id, code, .. } => {
                 // The code is text of the hub's choosing, so its length is bounded before it reaches the application.

@@ -73,8 +73,8 @@ pub struct Options {
     pub reconnect_max: Duration,
     /// The largest envelope that agents may send.
     pub envelope_bytes_max: u64,
-    /// The most bytes in the queue of envelopes that wait for the hub's answer. The same limit applies separately to
-    /// the inbox.
+    /// The most bytes in the queue of envelopes that wait for the hub's answer, of which one target edge may have seven
+    /// eighths. The same limit applies separately to the inbox.
     pub queue_bytes_max: u64,
 }
 

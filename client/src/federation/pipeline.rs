@@ -32,6 +32,8 @@ struct Throttle {
     until_ms: u64,
     /// The current back-off in milliseconds. It is used if the hub's refusal does not say how long to wait.
     delay_ms: u64,
+    /// The code with which the hub has refused the oldest envelope, until that has its final answer.
+    code: Option<String>,
 }
 
 #[derive(Default)]
@@ -92,17 +94,22 @@ impl Pipeline {
         {
             throttle.window += 1;
             throttle.delay_ms = 0;
+            throttle.code = None;
         }
         Some(submit)
     }
 
     /// Removes a submit that the hub has refused with a retryable error, and throttles the submits to its target. The
     /// envelope stays pending, so it is submitted again later.
-    pub(super) fn retry(&mut self, id: Uuid, mono_ms: u64, retry_after_ms: Option<u64>) {
+    pub(super) fn retry(&mut self, id: Uuid, code: &str, mono_ms: u64, retry_after_ms: Option<u64>) {
         let Some(submit) = self.remove(id) else { return };
         let drained = self.lane(&submit.target).next().is_none();
 
         let throttle = self.throttles.entry(submit.target).or_default();
+        // While the lane drains, the hub refuses submits only because it has refused their predecessors.
+        if throttle.code.is_none() || throttle.window > 0 {
+            throttle.code = Some(format!("{code:.64}"));
+        }
         if drained {
             throttle.window = 1;
             throttle.delay_ms = (throttle.delay_ms * 2).clamp(RETRY_FIRST_MS, RETRY_MAX_MS);
@@ -112,6 +119,13 @@ impl Pipeline {
 
         let retry_at_ms = mono_ms + retry_after_ms.unwrap_or(throttle.delay_ms);
         throttle.until_ms = throttle.until_ms.max(retry_at_ms);
+    }
+
+    pub(super) fn delayed_targets(&self) -> Vec<(String, String)> {
+        let throttles = self.throttles.iter();
+        throttles
+            .filter_map(|(target, throttle)| Some((target.clone(), throttle.code.clone()?)))
+            .collect()
     }
 
     fn remove(&mut self, id: Uuid) -> Option<Submit> {

@@ -57,6 +57,8 @@ pub struct State {
     pub(super) pending: BTreeMap<String, BTreeMap<u64, (Uuid, Arc<str>)>>,
     pub(super) last_pending: u64,
     pub(super) pending_bytes: u64,
+    /// The part of `pending_bytes` that each target edge in `pending` has.
+    pub(super) bytes_by_target: BTreeMap<String, u64>,
     pub(super) seen: SeenSet,
     pub(super) idempotent: SeenSet,
     pub(super) inbox: VecDeque<Entry>,
@@ -75,15 +77,22 @@ impl State {
             Change::Pending(n, target_edge, id, text) => {
                 self.last_pending = self.last_pending.max(n);
                 self.pending_bytes += text.len() as u64;
+                *self.bytes_by_target.entry(target_edge.clone()).or_default() += text.len() as u64;
                 self.pending.entry(target_edge).or_default().insert(n, (id, text));
             }
             Change::Answered(n, target) => {
                 let Some(queue) = self.pending.get_mut(&target) else {
                     return;
                 };
-                self.pending_bytes -= queue.remove(&n).map_or(0, |(_, text)| text.len() as u64);
+                let bytes = queue.remove(&n).map_or(0, |(_, text)| text.len() as u64);
+                self.pending_bytes -= bytes;
                 if queue.is_empty() {
                     self.pending.remove(&target);
+                    self.bytes_by_target.remove(&target);
+                } else {
+                    self.bytes_by_target
+                        .entry(target)
+                        .and_modify(|held| *held -= bytes);
                 }
             }
             Change::Seen(event_id_digest, at_ms) => self.seen.insert(event_id_digest, at_ms),

@@ -22,10 +22,11 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use command::Refusal;
-use drover_client::federation::{Edge, Event};
+use drover_client::federation::{Edge, Event, Outcome, Status};
 use drover_engine::core::budget::LogThrottle;
 use drover_storage::folder::Anchor;
 use rustix::fs::Access;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ use tokio::sync::oneshot;
 /// How long the gateway goes on sending queued envelopes to the hub after standard input has ended. Any that are left
 /// stay queued for the next start.
 const LINGER: Duration = Duration::from_secs(5);
+/// How often the log repeats that the hub refuses the envelopes for an edge.
+const DELAY_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// HTTP connections beyond those that long polls may hold, so that other requests are always served.
 const SPARE_CONNECTIONS: u32 = 256;
 /// The file descriptors that the gateway needs besides its HTTP connections: for the journal, the connection to the hub
@@ -143,6 +146,7 @@ async fn gateway(config: &Config, agents: Vec<String>) -> Result<(), Failure> {
     let mut output = std::pin::pin!(async {
         tokio::join!(
             collect_events(&api),
+            log_delayed_targets(edge),
             stdio::print_events(&api, &stdout),
             stdio::print_entries(edge, &stdout)
         )
@@ -238,12 +242,38 @@ fn router(api: Arc<Api>, anchor: Arc<Anchor>) -> Router {
         .with_state(api)
 }
 
+/// Logs for which target edges the hub refuses envelopes for now, until this edge stops.
+async fn log_delayed_targets(edge: &Edge) {
+    let mut logged = BTreeSet::new();
+    let mut logged_since = Instant::now();
+    loop {
+        let is_news = |status: &Status| {
+            if logged_since.elapsed() >= DELAY_LOG_INTERVAL {
+                logged.clear();
+                logged_since = Instant::now();
+            }
+            status.delayed_targets.iter().any(|delay| !logged.contains(delay))
+        };
+        if edge.wait_for(is_news).await.is_err() {
+            return;
+        }
+
+        for (target, code) in edge.status().delayed_targets {
+            if logged.insert((target.clone(), code.clone())) {
+                tracing::warn!(edge = %Safe(target.escape_debug()), code = %Safe(code.escape_debug()),
+                    "the hub refuses envelopes for this edge for now; they stay queued");
+            }
+        }
+    }
+}
+
 /// Records the edge's events for the stdio and HTTP interfaces, and logs those that matter to an operator.
 async fn collect_events(api: &Api) {
     let mut events = api.edge.events();
     let started = Instant::now();
     let mut last_reason = String::new();
-    let mut throttle = LogThrottle::default();
+    let mut rejections = LogThrottle::default();
+    let mut refusals = LogThrottle::default();
 
     loop {
         let event = match events.recv().await {
@@ -269,8 +299,14 @@ async fn collect_events(api: &Api) {
                 tracing::info!(event_id = %Safe(id), "dropped an event of an unknown type or with an opaque body")
             }
             Event::Rejected(seq, code) => {
-                if let Some(suppressed) = throttle.due(started.elapsed().as_millis() as u64) {
+                if let Some(suppressed) = rejections.due(started.elapsed().as_millis() as u64) {
                     tracing::warn!(seq, code = %Safe(code), suppressed, "rejected a delivery");
+                }
+            }
+            Event::Outcome(id, Outcome::Refused(code)) => {
+                if let Some(suppressed) = refusals.due(started.elapsed().as_millis() as u64) {
+                    tracing::warn!(event_id = %Safe(id), code = %Safe(code.escape_debug()), suppressed,
+                        "the hub refused an envelope for good");
                 }
             }
             _ => {}

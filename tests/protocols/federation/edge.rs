@@ -253,3 +253,24 @@ fn full_queues_push_back_without_losing_anything() {
         (Some(1000), 1)
     );
 }
+
+#[test]
+fn absent_edges_leave_room_in_the_queue_for_the_others() {
+    let mut edge = Beta::start(|options| options.queue_bytes_max = 40_000);
+    let mut fill = |target: &str| {
+        (0..1000)
+            .take_while(|_| edge.send("builder", target).is_ok())
+            .count()
+    };
+
+    let first = fill(GAMMA);
+    let second = fill(ALPHA);
+    assert!(
+        (first / 10..=first / 6).contains(&second) && second > 5,
+        "{first}, {second}"
+    );
+
+    // However many are absent, a further edge gets an envelope through, until the queue has twice its size.
+    let further = Vec::from_iter((0..200).map(|n| fill(&format!("edge-{n:05}"))));
+    assert!(!further[..first].contains(&0) && further[199] == 0, "{further:?}");
+}

@@ -124,3 +124,24 @@ fn long_polls_are_refused_above_their_limit_and_block_nothing_else() {
         until(|| waiting() == 0);
     }
 }
+
+#[test]
+fn a_gateway_names_an_absent_edge_and_goes_on_sending_to_the_others() {
+    let hub = Hub::start(false);
+    let [home, beta_home] = [ALPHA, BETA].map(|id| Home::new(id, &format!("ws://{}", hub.address)));
+    let alpha = Gateway::start(&home, &[("DROVER_FEDERATION_QUEUE_MAX_BYTES", "20000")]);
+    let beta = Gateway::start(&beta_home, &[]);
+    let has_logged = |words: [&str; 2]| {
+        let log = std::fs::read_to_string(home.path("gateway.log")).unwrap();
+        log.lines()
+            .any(|line| words.iter().all(|word| line.contains(word)))
+    };
+
+    until(|| alpha.call(post(GAMMA, "waits"))["code"] == "QUEUE_FULL" && has_logged([GAMMA, "OUTBOX_FULL"]));
+    until(|| has_logged([GAMMA, "refused a send"]));
+    let sent = alpha.call(post(BETA, "passes"));
+    assert_eq!(beta.line("agents")["envelope"]["event_id"], sent["event_id"]);
+
+    alpha.call(post("unknown", "is refused"));
+    until(|| has_logged(["UNKNOWN_TARGET", "for good"]));
+}

@@ -133,7 +133,7 @@ impl Gateway {
             .envs(env.iter().copied())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(Stdio::null());
+            .stderr(fs::File::create(home.path("gateway.log")).unwrap());
         let mut child = Process(command.spawn().unwrap());
         let (output, (sender, lines)) = (BufReader::new(child.stdout.take().unwrap()), mpsc::channel());
         std::thread::spawn(move || {

@@ -1,6 +1,7 @@
 //! The edge gateway's commands and events, as JSON objects. They are the same on stdio and over HTTP.
 
 use super::command::{self, Command, Refusal, Verdict, answer};
+use crate::base::logging::Safe;
 use axum::http::StatusCode;
 use drover_client::federation::{Edge, Entry, Error, Event, Outcome, Visibility};
 use drover_engine::core::budget::LogThrottle;
@@ -38,7 +39,8 @@ pub(super) struct Api {
     polls: Semaphore,
     polls_max: usize,
     started: Instant,
-    warnings: Mutex<LogThrottle>,
+    poll_warnings: Mutex<LogThrottle>,
+    queue_warnings: Mutex<LogThrottle>,
 }
 
 /// Formats JSON text as a single line that is safe to print on a terminal. CR and LF are removed, and characters such
@@ -79,7 +81,8 @@ impl Api {
             polls: Semaphore::new(polls_max),
             polls_max,
             started: Instant::now(),
-            warnings: Mutex::default(),
+            poll_warnings: Mutex::default(),
+            queue_warnings: Mutex::default(),
         }
     }
 
@@ -206,7 +209,7 @@ impl Api {
         let Ok(_permit) = self.polls.try_acquire() else {
             let limit = self.polls_max;
             if let Some(suppressed) = self
-                .warnings
+                .poll_warnings
                 .lock()
                 .await
                 .due(self.started.elapsed().as_millis() as u64)
@@ -298,6 +301,7 @@ impl Api {
             (Code::BadField, _) if refs_count > 64 => ("causal_refs", REFS_RULE),
             (Code::BadField, _) => ("to", ADDRESS_RULE),
             (Code::QueueFull, _) => {
+                self.log_full_queue(&to).await;
                 return Err(Refusal::new(
                     code.as_str(),
                     "too much is waiting for the hub; retry later",
@@ -306,6 +310,16 @@ impl Api {
             _ => return Err(Error::Refused(code).into()),
         };
         Err(Fault::new(code, field, rule).into())
+    }
+
+    /// Logs that the queue has no room for the edge in `address`.
+    async fn log_full_queue(&self, address: &str) {
+        let (_agent, edge) = address.split_once('@').unwrap_or_default();
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        if let Some(suppressed) = self.queue_warnings.lock().await.due(now_ms) {
+            tracing::warn!(edge = %Safe(edge.escape_debug()), suppressed,
+                "refused a send: the queue has no room for this edge; see DROVER_FEDERATION_QUEUE_MAX_BYTES");
+        }
     }
 
     /// Waits for events after position `after`, and returns the last one's position and the events. Returns `None` once
