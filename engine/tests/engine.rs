@@ -19,6 +19,7 @@ mod cases {
     mod crash;
     mod dropping;
     mod failover;
+    mod handshake_cache;
     mod handshake_order;
     mod history;
     mod id_files;

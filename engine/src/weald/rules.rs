@@ -210,6 +210,10 @@ impl Rules for Weald {
 
     fn end_of_turn(&mut self, now: Now, fx: &mut dyn Effects) {
         self.env.now = now;
+        for (ticket, page) in std::mem::take(&mut self.log.cached_pages) {
+            self.on_stored(ticket, Answer::Read(Ok(page)), fx);
+            self.settle(fx);
+        }
 
         while let Some((realm_idx, task)) = self.objects.next_unblocked() {
             self.enqueue(realm_idx, Box::new(task), fx);
@@ -232,10 +236,17 @@ impl Rules for Weald {
         let timer = self.sessions.timers.next_ms();
         // The periodic sweep evicts pages of the groups' indexes. A shard without groups need not wake up for it.
         let sweep = (!self.log.groups.is_empty()).then_some(self.next_sweep_ms);
-        [timer, sweep, self.collector.next_ms(), self.realtime.next_ms()]
-            .into_iter()
-            .flatten()
-            .min()
+        let pages = (!self.log.cached_pages.is_empty()).then_some(0);
+        [
+            timer,
+            sweep,
+            pages,
+            self.collector.next_ms(),
+            self.realtime.next_ms(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn has_work(&self) -> bool {

@@ -19,7 +19,7 @@ use std::sync::mpsc;
 const OFFER: u8 = 1;
 const BYE: u8 = 4;
 
-fn one() -> RealmId {
+pub(super) fn one() -> RealmId {
     RealmId("ws:one".into())
 }
 
@@ -30,7 +30,7 @@ fn founded(mut w: World) -> (World, Workspace, C) {
     (w, ws, c)
 }
 
-fn order(w: &mut World, order: Order) -> Result<Tenant, Refused> {
+pub(super) fn order(w: &mut World, order: Order) -> Result<Tenant, Refused> {
     let (sender, receiver) = mpsc::channel();
     let reply = Box::new(move |answer| drop(sender.send(answer)));
     let (shard, mail) = Mail::tenant(one(), order, reply, w.config.shards);
@@ -39,7 +39,7 @@ fn order(w: &mut World, order: Order) -> Result<Tenant, Refused> {
     receiver.try_recv().unwrap_or(Err(Refused::Unavailable))
 }
 
-fn show(w: &mut World) -> Tenant {
+pub(super) fn show(w: &mut World) -> Tenant {
     order(w, Order::Show).unwrap()
 }
 
@@ -73,7 +73,7 @@ fn auth(w: &mut World, ws: &Workspace) -> Got {
 }
 
 /// Runs the removal for at most this many writes. Returns whether the name is free.
-fn remove(w: &mut World, writes: usize) -> bool {
+pub(super) fn remove(w: &mut World, writes: usize) -> bool {
     let (generation, left) = (show(w).generation, Cell::new(writes));
     let pause = || {
         left.get()

@@ -122,7 +122,7 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
 fn indexes(page: &mut Page, running: &Running) {
     page.gauge(
         "drover_index_bytes",
-        "Bytes of memory used by the group indexes of all shards.",
+        "Bytes of memory used by the group indexes and cached handshakes of all shards.",
         running.directory.index_bytes() as f64,
     );
 

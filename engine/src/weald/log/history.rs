@@ -13,7 +13,7 @@ use crate::weald::connection::{Session, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
 use drover_storage::internal::shares::Bounds;
-use drover_storage::stream::Stream;
+use drover_storage::stream::{Kind, Stream};
 
 /// The usual size of a page, which takes about a third of a millisecond to read and send. A page ends with the record
 /// that exceeds this size.
@@ -117,7 +117,7 @@ impl Log {
             } else {
                 FIRST_PAGE_BYTES
             };
-            self.read_page(realm, session, request, page_bytes, fx);
+            self.read_page(realm, session, request, page_bytes, env, fx);
         }
     }
 
@@ -128,6 +128,7 @@ impl Log {
         session: &mut Session,
         mut request: PageRequest,
         page_bytes: usize,
+        env: &Env,
         fx: &mut dyn Effects,
     ) {
         let conn = request.conn;
@@ -173,6 +174,18 @@ impl Log {
 
         self.history.take(&realm, places);
         let ticket = self.tickets.issue(pending);
+
+        if request.stream.kind == Kind::HANDSHAKES
+            && let Waiting::Replay(replay) = &session.waiting
+            && let Selection::From { seq, records_max } = request.records
+        {
+            let cached = &mut self.groups[replay.group].cached_handshakes;
+            let page = cached.page(seq, records_max, bytes_max, env.now.mono_ms);
+            if !page.is_empty() {
+                self.cached_pages.push((ticket, page));
+                return;
+            }
+        }
         let realm_id = &self.store_queue.realm_ids[realm];
         fx.read_for(realm_id, ticket, request.into_read(bytes_max));
     }

@@ -12,7 +12,7 @@ pub(crate) mod reconcile;
 pub(crate) mod replay;
 
 use crate::core::budget::LogThrottle;
-use crate::core::{Cause, ConnId, Tickets, Track, invariant};
+use crate::core::{Cause, ConnId, Ticket, Tickets, Track, invariant};
 use crate::weald::connection::Search;
 use crate::weald::context::store_queue::StoreQueue;
 use crate::weald::ids::{GroupIdx, PROTOCOL, RealmIdx};
@@ -20,6 +20,7 @@ use crate::weald::realm::tables::GroupTable;
 use crate::weald::refusal::Refusal;
 use drops::Drops;
 use drover_storage::internal::shares::Shares;
+use drover_storage::log::Record;
 use drover_wire::weald::envelope_hashes::EnvelopeHashes;
 use drover_wire::weald::error::Code;
 use history::{Charge, PageRequest};
@@ -37,6 +38,9 @@ pub(crate) struct Log {
     pub(crate) answering: Shares<RealmIdx, ConnId>,
     /// The queued store reads of replays and RECONs, and the places that each workspace holds for such reads.
     pub(crate) history: Shares<RealmIdx, PageRequest>,
+    /// Pages of handshakes that were found in memory. The end of the turn hands them over like answers of the store, so
+    /// that they too take turns.
+    pub(crate) cached_pages: Vec<(Ticket, Vec<Record>)>,
     /// The connection whose page of history was the last to be sent to the store.
     last_reader: Option<ConnId>,
     /// The queue of the store reads that connections cause, except those in `history`. Most are the log's, but lookups
@@ -91,6 +95,7 @@ impl Log {
             tickets: Tickets::second(PROTOCOL),
             answering: Shares::default(),
             history: Shares::default(),
+            cached_pages: Vec::new(),
             last_reader: None,
             store_queue: StoreQueue::default(),
             broken: Vec::new(),

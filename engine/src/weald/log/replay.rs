@@ -369,6 +369,9 @@ impl Log {
                 // The store lacks handshakes that it acknowledged. Report an error instead of skipping them.
                 return Replayed::Failed(group_idx);
             }
+            for record in &records {
+                self.cache_handshake(group_idx, record.seq, &record.bytes, env);
+            }
             replay.read.extend(records);
             return self.advance_replay(member, env, fx);
         }

@@ -93,6 +93,8 @@ pub struct Directory {
     calls: Arc<CallTable>,
     /// The bytes of memory that the stream indexes of all shards use.
     index_bytes: AtomicUsize,
+    /// The bytes of memory that the cached handshakes of all shards use.
+    handshake_bytes: AtomicUsize,
     /// The limit on `index_bytes`. Without it, only each shard's own limit applies.
     pub(crate) index_bytes_max: OnceLock<usize>,
     pub(crate) index_counts: IndexCounts,
@@ -396,9 +398,20 @@ impl Directory {
         });
     }
 
-    /// The memory of all shards' stream indexes. Each shard counts its own at least every ten seconds.
+    /// The memory of all shards' stream indexes and cached handshakes. Each shard counts its own at least every ten
+    /// seconds.
     pub fn index_bytes(&self) -> usize {
+        self.index_bytes_without_handshakes() + self.handshake_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn index_bytes_without_handshakes(&self) -> usize {
         self.index_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Updates [`Self::index_bytes`] for a shard whose cached handshakes have changed in size from `before` to `now`.
+    pub(crate) fn count_handshake_bytes(&self, before: usize, now: usize) {
+        self.handshake_bytes
+            .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Updates [`Self::index_bytes`] for a shard whose indexes have changed in size from `before` to `now`.

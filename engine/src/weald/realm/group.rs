@@ -2,6 +2,7 @@
 //!
 //! A *run* is the envelopes that one commit adds to a group, encoded as consecutive PUSH messages in one buffer.
 
+use super::handshake_cache::CachedHandshakes;
 use crate::core::Ticket;
 use crate::core::event::ConnId;
 use crate::core::index::{Evicted, Index};
@@ -300,6 +301,7 @@ pub(crate) struct Group {
     pub(crate) realm: RealmIdx,
     pub(crate) envelopes: Loaded,
     pub(crate) handshakes: Loaded,
+    pub(crate) cached_handshakes: CachedHandshakes,
     pub(crate) subscribers: Vec<Subscriber>,
     /// The group's envelopes in the batch that is still being filled, and has not gone to the store yet.
     pub(crate) run: EnvelopeRun,
@@ -324,6 +326,7 @@ impl Group {
             realm,
             envelopes: Loaded::Cold,
             handshakes: Loaded::Cold,
+            cached_handshakes: CachedHandshakes::default(),
             subscribers: Vec::new(),
             run: EnvelopeRun::default(),
             backlog: Backlog::default(),

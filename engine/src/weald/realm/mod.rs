@@ -17,6 +17,7 @@ pub(crate) mod disk;
 pub(crate) mod figures;
 pub(crate) mod footprint;
 pub(crate) mod group;
+mod handshake_cache;
 pub(crate) mod inspect;
 pub(crate) mod ledger;
 pub(crate) mod loads;

@@ -3,6 +3,7 @@
 use super::Realm;
 use super::footprint::Census;
 use super::group::Group;
+use super::handshake_cache::CacheSizes;
 use super::terms::State;
 use crate::core::{RealmSlot, Realms};
 use crate::weald::ids::{GroupIdx, RealmIdx, Table};
@@ -100,6 +101,7 @@ pub(crate) struct GroupTable {
     groups: Table<GroupIdx, Group>,
     by_id: HashMap<GroupId, GroupIdx>,
     by_realm: HashMap<RealmIdx, Vec<GroupIdx>>,
+    cache_sizes: CacheSizes,
 }
 
 impl GroupTable {
@@ -150,7 +152,37 @@ impl GroupTable {
             .flatten()
         {
             let group = &mut self.groups[group_idx];
+            self.cache_sizes.clear(group_idx, &mut group.cached_handshakes);
             *group = Group::new(group.id, group.realm, now_ms);
+        }
+    }
+
+    /// The memory of all groups' [cached handshakes](super::handshake_cache).
+    pub(crate) fn handshake_bytes(&self) -> usize {
+        self.cache_sizes.total()
+    }
+
+    /// Caches a durable handshake if all earlier ones are cached, and keeps all groups together within `bytes_max`.
+    pub(crate) fn cache_handshake(&mut self, group: GroupIdx, seq: u64, message: &[u8], bytes_max: usize) {
+        self.cache_sizes
+            .push(group, &mut self.groups[group].cached_handshakes, seq, message);
+        self.shrink_handshakes(bytes_max);
+    }
+
+    /// Evicts handshakes of the groups that have cached most, until at most `bytes_max` are left.
+    pub(crate) fn shrink_handshakes(&mut self, bytes_max: usize) {
+        while self.cache_sizes.total() > bytes_max
+            && let Some(group) = self.cache_sizes.largest()
+        {
+            self.cache_sizes
+                .pop(group, &mut self.groups[group].cached_handshakes);
+        }
+    }
+
+    pub(crate) fn evict_unused_handshakes(&mut self, group: GroupIdx, now_ms: u64) {
+        let cached = &mut self.groups[group].cached_handshakes;
+        if cached.is_unused(now_ms) {
+            self.cache_sizes.clear(group, cached);
         }
     }
 }

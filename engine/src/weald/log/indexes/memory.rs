@@ -1,4 +1,5 @@
-//! Keeps a shard's indexes within their budget, and frees what has not been needed lately.
+//! Keeps a shard's indexes within their budget, and frees what has not been needed lately. Cached handshakes get a
+//! part of what the indexes leave free, so they never displace one.
 
 use super::CACHED_MS;
 use super::filing::Occasion;
@@ -37,6 +38,8 @@ pub(crate) struct IndexMemory {
     grown: usize,
     /// The size of the filters, including those that are being built.
     filters: usize,
+    /// The size of the cached handshakes, as the process-wide sum has it.
+    handshakes: usize,
     sweep: Sweep,
 }
 
@@ -115,9 +118,23 @@ impl IndexMemory {
             return env.config.index_bytes_max;
         };
 
-        let of_others = env.directory.index_bytes().saturating_sub(self.counted);
+        let of_others = env
+            .directory
+            .index_bytes_without_handshakes()
+            .saturating_sub(self.counted);
         let left = (share * env.config.shards).saturating_sub(of_others);
         left.clamp(share, env.config.index_bytes_max)
+    }
+
+    /// The memory that this shard's cached handshakes may use. It is half of what the indexes leave free, because those
+    /// can grow before the next count.
+    fn handshake_room(&self, env: &Env) -> usize {
+        let mut free = self.budget(env).saturating_sub(self.counted + self.grown);
+        if let Some(share) = equal_share(env) {
+            let mean = env.directory.index_bytes_without_handshakes() / env.config.shards;
+            free = free.min(share.saturating_sub(mean));
+        }
+        free / 2
     }
 
     /// The total size of the indexes at which eviction stops. It is a sixteenth below their budget, so that they can
@@ -193,6 +210,24 @@ impl GroupTable {
 }
 
 impl Log {
+    /// Keeps a durable handshake in memory, if the group's earlier ones are there and the indexes leave room.
+    pub(crate) fn cache_handshake(&mut self, group: GroupIdx, seq: u64, message: &[u8], env: &Env) {
+        let room = self.index_memory.handshake_room(env);
+        self.groups.cache_handshake(group, seq, message, room);
+    }
+
+    /// Evicts the cached handshakes for which the indexes leave no room, and counts the others.
+    fn fit_handshakes(&mut self, env: &Env) {
+        self.groups
+            .shrink_handshakes(self.index_memory.handshake_room(env));
+
+        let bytes = self.groups.handshake_bytes();
+        let before = std::mem::replace(&mut self.index_memory.handshakes, bytes);
+        if before != bytes {
+            env.directory.count_handshake_bytes(before, bytes);
+        }
+    }
+
     /// Adds `records` new or newly read records to the estimate of the indexes' size. Evicts pages or indexes if the
     /// estimate exceeds their budget and has grown enough since the size was last added up.
     pub(crate) fn indexes_grew(
@@ -203,6 +238,7 @@ impl Log {
         fx: &mut dyn Effects,
     ) {
         self.index_memory.grown += records * RECORD_BYTES;
+        self.fit_handshakes(env);
 
         let IndexMemory { counted, grown, .. } = &self.index_memory;
         let budget = self.index_memory.budget(env);
@@ -232,6 +268,7 @@ impl Log {
             let group = &mut self.groups[group_idx];
             group.evict_unused_pages(env.now.mono_ms);
             group.evict_unused_filters(env.now.mono_ms);
+            self.groups.evict_unused_handshakes(group_idx, env.now.mono_ms);
             for kind in KINDS {
                 self.file_if_due(group_idx, kind, Occasion::Sweep, env, fx);
             }
@@ -252,6 +289,7 @@ impl Log {
         } else {
             self.index_memory.set(bytes, env);
         }
+        self.fit_handshakes(env);
         true
     }
 

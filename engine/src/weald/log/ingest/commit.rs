@@ -194,6 +194,10 @@ impl Log {
             } else {
                 self.broken_group(handshake.group, "a commit found no index");
             }
+            // Only a replay begins a group's copy, because clients that ask for the missing handshakes need none.
+            if !self.groups[handshake.group].cached_handshakes.is_empty() {
+                self.cache_handshake(handshake.group, handshake.seq, &handshake.message, env);
+            }
         }
         for run in &batch.runs {
             if let Loaded::Warm(index) = &mut self.groups[run.group].envelopes {
