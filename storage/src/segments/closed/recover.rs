@@ -48,9 +48,7 @@ pub(crate) fn recover(
     options: &Options,
 ) -> Result<Recovered, OpenError> {
     let scanned = scan_log(files, control, store)?;
-    let summaries = scanned.sealed.iter().filter_map(|listed| listed.summary.as_ref());
-    let rows = summaries.map(|summary| u64::from(summary.rows)).sum();
-    memory::check(&files.folder, rows, options)?;
+    memory::check(&scanned, options)?;
     scanned.repair(control)
 }
 

@@ -15,6 +15,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// About how much memory each row of an index takes in the catalog.
 pub(crate) const ROW_BYTES: u64 = 50;
+/// About how much memory each stream takes in the catalog, besides its rows.
+pub(crate) const STREAM_BYTES: u64 = 110;
 /// The most streams that are changed while the catalog's lock is held once, so that no read waits long for it.
 const STEP_STREAMS: usize = 128;
 

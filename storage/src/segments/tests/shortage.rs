@@ -268,6 +268,36 @@ fn a_start_says_how_much_memory_a_catalog_needs_that_cannot_fit() {
 }
 
 #[test]
+fn a_start_counts_the_memory_of_streams_that_have_one_row_each() {
+    const STREAMS: usize = 200;
+    let mut host = Host::new(SEGMENT_BYTES, RESERVE_BYTES, STREAMS as _, RECORD_BYTES);
+    for tenant in 0..STREAMS {
+        host.write_day(tenant, 1).expect("writes");
+    }
+    host.settle();
+    let Host { sim, log, .. } = host;
+    let rows: u64 = log
+        .core
+        .sealed()
+        .iter()
+        .map(|it| u64::from(it.summary.rows))
+        .sum();
+    drop(log);
+    let with = |memory_bytes| Options {
+        memory_bytes,
+        swap_bytes: 0,
+        segment_bytes: SEGMENT_BYTES,
+        ..small()
+    };
+
+    let Err(OpenError::Unusable { reason, .. }) = open(&sim, with(rows * 150)) else {
+        panic!("it opens");
+    };
+    assert!(reason.contains(&format!("about {rows} groups")), "{reason}");
+    open(&sim, with(rows * 170)).expect("opens");
+}
+
+#[test]
 fn the_manifest_forgets_the_segments_that_an_erasure_has_replaced() {
     let mut host = mixed();
     host.delete(0);
