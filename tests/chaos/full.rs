@@ -164,7 +164,7 @@ impl Mounted {
         Self { place }
     }
 
-    fn resize(&self, size: &str) {
+    pub(crate) fn resize(&self, size: &str) {
         let options = format!("remount,size={size}");
         let mount = Command::new("mount")
             .args(["-o", &options])
@@ -173,7 +173,7 @@ impl Mounted {
         assert!(mount.unwrap().success());
     }
 
-    fn database(&self) -> String {
+    pub(crate) fn database(&self) -> String {
         format!("file://{}/store", self.place.path().display())
     }
 }
@@ -422,4 +422,19 @@ async fn a_start_on_a_disk_that_takes_nothing_says_so() {
     tokio::time::timeout(Duration::from_secs(30), ledger.check(&relay))
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_search_for_room_is_logged_once() {
+    let faults = Faults::new();
+    let relay = faults.start(&OPEN_BUDGETS);
+    let mut ledger = Ledger::open(&relay).await;
+    faults.begin("write ENOSPC in .seg");
+    send_until_refused(&mut ledger, &relay, 20_000).await;
+
+    until("several attempts", || {
+        !is_ready(&relay) && faults.hits().lines().count() > 6
+    })
+    .await;
+    assert_eq!(relay.log().matches("could not be made yet").count(), 1);
 }

@@ -69,6 +69,8 @@ pub(crate) struct Maintenance {
     next_segments: Mutex<HashMap<usize, Open>>,
     /// Per writer: whether a spare segment has been requested.
     next_segment_wanted: Vec<AtomicBool>,
+    /// Whether the last attempt to create a spare segment has failed. Only the first failure in a row is logged.
+    next_segment_failed: AtomicBool,
     compaction_wanted: AtomicBool,
     /// Callers that have not been passed on to the compactor yet.
     pub(crate) waiters: Mutex<Waiters>,
@@ -102,6 +104,7 @@ impl Maintenance {
             sealers: (0..pools.log_sealers).map(sealer).collect(),
             next_segments: Mutex::default(),
             next_segment_wanted: (0..writers).map(|_| AtomicBool::new(false)).collect(),
+            next_segment_failed: AtomicBool::new(false),
             compaction_wanted: AtomicBool::new(false),
             waiters: Mutex::default(),
             seal_failed: AtomicBool::new(false),
@@ -271,20 +274,27 @@ fn create_spare_segment(writing: &Writing, writer: usize) {
     }
 
     let room = writing.core.options.segment_bytes;
-    match Open::create(
+    let created = Open::create(
         &writing.core,
         writer,
         PROBE_BYTES.min(room),
         room,
         Purpose::Records,
-    ) {
+    );
+    let had_failed = writing
+        .maintenance
+        .next_segment_failed
+        .swap(created.is_err(), Ordering::Relaxed);
+    match created {
         Ok(next_segment) => {
             writing.note_success();
             lock(&writing.maintenance.next_segments).insert(writer, next_segment);
         }
         Err(error) => {
             // The writer creates a segment itself when it needs one, and reports any failure.
-            tracing::warn!(%error, "the next segment could not be made yet");
+            if !had_failed {
+                tracing::warn!(%error, "the next segment could not be made yet");
+            }
             writing.maintenance.next_segment_wanted[writer].store(false, Ordering::Relaxed);
         }
     }
