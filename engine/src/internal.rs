@@ -15,7 +15,7 @@ pub use crate::weald::realm::directory::internal::DirectoryExt;
 pub use crate::weald::realm::group::IndexCounts;
 pub use crate::weald::realm::meter::TotalsExt;
 pub use crate::weald::realm::names::placeholder;
-pub use crate::weald::realm::terms::WorkspaceDefaults;
+pub use crate::weald::realm::terms::{ArchivedTerms, WorkspaceDefaults};
 pub use crate::weald::refusal::FRAME_NAMES;
 pub use crate::weald::router::mail::CompletionExt;
 pub use crate::weald::tenant::incarnations::Incarnations;

@@ -275,3 +275,42 @@ async fn tenants_of_a_protocol_that_is_off_are_added_with_a_warning() {
         assert!(done.status.success() && warned == warnings, "{done:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_says_how_it_changes_the_state_and_the_limits() {
+    let mut site = Site::start();
+    Team::found(&site, "a").await;
+    let changes = |site: &Site, line: &str| {
+        let done = site
+            .relay
+            .prepare(&Vec::from_iter(line.split(' ')))
+            .output()
+            .unwrap();
+        assert!(done.status.success(), "{done:?}");
+        let said = String::from_utf8(done.stderr).unwrap();
+        let lines = said
+            .lines()
+            .filter_map(|line| line.split_once("restoring workspace a "));
+        Vec::from_iter(lines.map(|(_, change)| change.to_owned()))
+    };
+    changes(&site, "workspace set a --media-bytes 5000 --calls 3");
+    changes(&site, "export all.tar");
+    changes(
+        &site,
+        "workspace set a --state suspended --media-bytes 9000 --connections 7",
+    );
+
+    let expected = [
+        "changes its state from suspended to active",
+        "changes its limit media_bytes from 9000 to 5000",
+        "changes its limit connections from 7 to the default",
+    ];
+    site.stop();
+    assert_eq!(
+        changes(&site, "import --check --replace-workspace a all.tar"),
+        expected
+    );
+    site.relay.restart();
+    assert_eq!(changes(&site, "import --replace-workspace a all.tar"), expected);
+    assert!(changes(&site, "import --replace-workspace a all.tar").is_empty());
+}

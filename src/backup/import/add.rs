@@ -5,6 +5,7 @@
 //! are stored, and the tenants are sent one after the other. While that lasts, a file in the data folder names the source.
 //! A repeated command skips the tenants that the relay shows to have come from that source, and no others.
 
+mod reverted_terms;
 mod sender;
 mod sorter;
 
@@ -112,6 +113,9 @@ pub(super) fn run(
     let tenants = || sorter.tenants().filter(|items| !left_out.contains(&items.realm));
     let counts = Counts::of(tenants());
     counts.warn_of_unserved(config, reporter);
+    for (realm, archived) in &sorter.terms {
+        reverted_terms::warn(config, store.as_deref(), realm, archived, reporter);
+    }
 
     if only_checks {
         fail_on_problems(

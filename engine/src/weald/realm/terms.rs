@@ -1,6 +1,6 @@
 //! A workspace's *terms*: the state and the limits that the operator has given it.
 
-use super::ledger::Ledger;
+use super::ledger::{Ledger, QUOTA};
 use super::records;
 use crate::core::Cause;
 use crate::weald::refusal::Refusal;
@@ -123,6 +123,17 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
+    /// The workspace's own value of a limit. `media_limit` is the record of that limit, in which `None` means no limit.
+    pub(crate) fn limit(&self, limit: Limit, media_limit: Option<Option<u64>>) -> Option<u64> {
+        match limit {
+            Limit::LogBytes => self.log_bytes,
+            Limit::MediaBytes => media_limit.map(|bytes| bytes.unwrap_or(LIMIT_MAX)),
+            Limit::Connections => self.connections,
+            Limit::Calls => self.calls,
+            Limit::IngressBytesPerMinute => self.ingress_bytes_per_minute,
+        }
+    }
+
     /// Sets these limits. The limit on media bytes is not part of `Terms`, but has a record of its own. If `limits`
     /// includes it, this returns the write that stores that record.
     pub(crate) fn set_limits(&mut self, limits: &[(Limit, Option<u64>)]) -> Option<Write> {
@@ -146,6 +157,34 @@ impl Terms {
         } else {
             records::put(records::TERMS.to_vec(), self)
         }
+    }
+}
+
+/// The state and the limits that a workspace has in an archive.
+#[derive(Default)]
+pub struct ArchivedTerms {
+    terms: Terms,
+    media_limit: Option<Option<u64>>,
+}
+
+impl ArchivedTerms {
+    /// Takes note of a record of the workspace's main partition.
+    pub fn note(&mut self, key: &[u8], value: &[u8]) {
+        match key {
+            records::TERMS => self.terms = records::get(value).unwrap_or_default(),
+            QUOTA => self.media_limit = records::get(value).ok(),
+            _ => {}
+        }
+    }
+
+    /// What the workspace's clients may do.
+    pub fn state(&self) -> State {
+        self.terms.state
+    }
+
+    /// The workspace's own value of a limit, or `None` if the relay's applies.
+    pub fn limit(&self, limit: Limit) -> Option<u64> {
+        self.terms.limit(limit, self.media_limit)
     }
 }
 

@@ -136,13 +136,7 @@ impl Tenant {
 
     /// The workspace's own value of a limit; `None` if the relay's applies. A media quota of "no limit" is [`LIMIT_MAX`].
     pub fn limit(&self, limit: Limit) -> Option<u64> {
-        match limit {
-            Limit::LogBytes => self.terms.log_bytes,
-            Limit::MediaBytes => self.media_limit.map(|bytes| bytes.unwrap_or(LIMIT_MAX)),
-            Limit::Connections => self.terms.connections,
-            Limit::Calls => self.terms.calls,
-            Limit::IngressBytesPerMinute => self.terms.ingress_bytes_per_minute,
-        }
+        self.terms.limit(limit, self.media_limit)
     }
 }
 

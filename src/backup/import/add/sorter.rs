@@ -4,7 +4,7 @@
 use crate::backup::relay_watch::WatchedFile;
 use crate::server::transfer::Tenant;
 use drover_engine::internal::adding::inbox::FLOOR_REALM;
-use drover_engine::internal::workspace_name;
+use drover_engine::internal::{ArchivedTerms, workspace_name};
 use drover_engine::weald::removal::DELETING;
 use drover_engine::weald::transfer::{SALT, UNFINISHED, partition_named};
 use drover_engine::{skald, trueseal};
@@ -73,6 +73,8 @@ pub(super) struct Sorter<'a> {
     bytes: u64,
     /// The workspaces that `--replace-workspace` selects. An empty set means that the import takes all tenants.
     wanted: BTreeSet<RealmId>,
+    /// The state and the limits that those workspaces have in the source.
+    pub(super) terms: BTreeMap<RealmId, ArchivedTerms>,
     realms: BTreeMap<RealmId, TenantExtents>,
     streams: Vec<StreamExtent>,
     unfinished_inboxes: BTreeSet<Stream>,
@@ -111,6 +113,10 @@ impl<'a> Sorter<'a> {
         Self {
             file: BufWriter::with_capacity(256 << 10, scratch),
             bytes: 0,
+            terms: wanted
+                .iter()
+                .map(|realm| (realm.clone(), ArchivedTerms::default()))
+                .collect(),
             wanted,
             realms: BTreeMap::new(),
             streams: Vec::new(),
@@ -208,6 +214,10 @@ impl<'a> Sorter<'a> {
                 }
 
                 append(&mut found.records, extent);
+                // Only the main partition has the realm's own name.
+                if let Some(terms) = self.terms.get_mut(&RealmId(partition.into())) {
+                    terms.note(key, value);
+                }
                 return true;
             }
             Item::Name {
