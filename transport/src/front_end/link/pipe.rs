@@ -7,6 +7,7 @@
 use super::record::{HEAD_BYTES, Record};
 use super::state::{Command, Writer, lock};
 use crate::clock;
+use crate::front_end::quic::quinn_internals::fence::{Fence, fenced};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::mem;
@@ -29,7 +30,7 @@ const STREAM_FOR_MS: u64 = 1_000;
 const BEHIND_MS: u64 = 100;
 /// How long the other node may delay an acknowledgement.
 const ACK_DELAY_MS: u64 = 25;
-/// The least time between two [`Tracked`] writes, whose acknowledgements are watched to detect that the link is behind.
+/// The least time between two tracked writes, whose acknowledgements are watched to detect that the link is behind.
 const TRACK_PAUSE_MS: u64 = 10;
 
 /// Sends the datagrams of one link.
@@ -150,19 +151,6 @@ impl Inbox {
     }
 }
 
-/// The bytes of one write, with a token that shows when they are acknowledged. quinn keeps this value until the other
-/// node has acknowledged the bytes, and the token's reference count drops then.
-struct Tracked {
-    records: Vec<u8>,
-    _token: Arc<()>,
-}
-
-impl AsRef<[u8]> for Tracked {
-    fn as_ref(&self) -> &[u8] {
-        &self.records
-    }
-}
-
 /// The shard's end of a forwarded connection's stream. Dropping it ends the stream.
 pub(super) struct Pipe {
     pub(super) inbox: Arc<Inbox>,
@@ -172,12 +160,12 @@ pub(super) struct Pipe {
     /// Until this time, droppable records such as media are sent on the ordered stream instead of as datagrams, so that
     /// they do not overtake an earlier record on that stream.
     stream_until_ms: u64,
-    /// Until this time, writes to the stream are [`Tracked`], which shows whether the link is falling behind. Tracking
+    /// Until this time, writes to the stream are tracked, which shows whether the link is falling behind. Tracking
     /// starts when a record that may be dropped, such as media, is sent on the stream. 0 while nothing is tracked.
     track_until_ms: u64,
-    /// For each [`Tracked`] write, oldest first: when it was made, in milliseconds, and a token whose reference count
+    /// For each tracked write, oldest first: when it was made, in milliseconds, and a fence whose reference count
     /// falls to 1 once the other node has acknowledged it.
-    tracked: VecDeque<(u64, Arc<()>)>,
+    tracked: VecDeque<(u64, Fence)>,
 }
 
 impl Pipe {
@@ -276,10 +264,9 @@ impl Pipe {
     /// Whether the oldest tracked write is still unacknowledged [`BEHIND_MS`] after its acknowledgement was expected,
     /// which is one round trip and [`ACK_DELAY_MS`] after the write.
     fn is_behind(&mut self, now_ms: u64) -> bool {
-        // Forget the acknowledged writes. quinn holds the other clone of each `token` with the write's bytes, and drops
-        // both when they are acknowledged.
-        while let Some((_, token)) = self.tracked.front()
-            && Arc::strong_count(token) == 1
+        // Forget the acknowledged writes.
+        while let Some((_, fence)) = self.tracked.front()
+            && Arc::strong_count(fence) == 1
         {
             self.tracked.pop_front();
         }
@@ -297,7 +284,7 @@ impl Pipe {
     }
 
     /// Takes the queued records for one write. Until `track_until_ms`, at most one write per [`TRACK_PAUSE_MS`] is
-    /// [`Tracked`], so that `is_behind` can see how late its acknowledgement is.
+    /// tracked, so that `is_behind` can see how late its acknowledgement is.
     fn take_out(&mut self, now_ms: u64) -> Bytes {
         let records = mem::take(&mut self.out);
         if now_ms >= self.track_until_ms {
@@ -308,12 +295,9 @@ impl Pipe {
             .back()
             .is_none_or(|(at_ms, _)| now_ms >= at_ms + TRACK_PAUSE_MS)
         {
-            let token = Arc::new(());
-            self.tracked.push_back((now_ms, token.clone()));
-            return Bytes::from_owner(Tracked {
-                records,
-                _token: token,
-            });
+            let fence = Fence::default();
+            self.tracked.push_back((now_ms, fence.clone()));
+            return fenced(records, vec![fence]);
         }
         records.into()
     }

@@ -32,7 +32,7 @@
 
 pub(super) mod bbr;
 pub(crate) mod controller;
-pub(super) mod fence;
+pub(crate) mod fence;
 pub(super) mod hooks;
 pub(super) mod new_address;
 pub(crate) mod pacing;
