@@ -4,11 +4,13 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`service`] | the interface between a protocol and the process |
+//! | [`disks`] | measuring the free disk space that the protocols share |
 //! | [`weald`] | Weald's object store, push notifications, workspaces and further listeners |
 //! | [`skald`] | Skald's routes and push notifications |
 //! | [`trueseal`] | TrueSeal's ports and key |
 //! | [`federation`] | the federation hub |
 
+pub(crate) mod disks;
 pub(crate) mod federation;
 pub(crate) mod service;
 pub(crate) mod skald;

@@ -1,6 +1,7 @@
 //! What Drover's other crates need of the engine. It is no part of the public interface, and may change in any release.
 
 pub use crate::cause::{Cause, Topic};
+pub use crate::core::disk_budget::{DiskBudgetExt, RECORD_OVERHEAD_BYTES, WithDiskBudget};
 pub use crate::core::internal::{Effects, Rules, RulesFactory, Shard};
 pub use crate::core::outbox::internal::OutboxExt;
 pub use crate::core::paged::PagedVec;

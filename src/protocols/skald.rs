@@ -8,8 +8,10 @@ use crate::base::config::sections::skald as settings;
 use crate::base::config::{Config, ConfigError, Key};
 use crate::base::failure::Failure;
 use crate::base::random;
+use crate::protocols::disks::Held;
 use crate::protocols::service::{Service, Setup, unraised};
 use drover_engine::core::Counter;
+use drover_engine::internal::WithDiskBudget as _;
 use drover_engine::skald::{self, Metrics, PROTOCOL, Skald};
 use drover_storage::prometheus;
 use drover_transport::internal::{ConnectionLimitExt as _, add_protocol};
@@ -45,20 +47,24 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
 
     let pusher = Pusher::new(config)?;
     let shards: Vec<Arc<Metrics>> = (0..config.shards()).map(|_| Arc::default()).collect();
+    let metrics = shards.clone();
+    let disk_budget = setup.disks.budget_for_queues(config, move || held(&metrics));
+
     let engine = Arc::new(settings::engine_config(config));
     let metrics = shards.clone();
     let sink = pusher.sink();
     add_protocol(setup.relay, move |index| {
         let shard_count = metrics.len();
         let secret_seed = random();
-        Box::new(Skald::new(
+        let skald = Skald::new(
             engine.clone(),
             index,
             shard_count,
             secret_seed,
             sink.clone(),
             metrics[index].clone(),
-        ))
+        );
+        Box::new(skald.with_disk_budget(disk_budget.clone()))
     });
 
     let listen = settings::listen_address(config)?;
@@ -113,6 +119,13 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     }))
 }
 
+fn held(shards: &[Arc<Metrics>]) -> Held {
+    Held {
+        messages: shards.iter().map(|shard| shard.queued_messages.get()).sum(),
+        bytes: shards.iter().map(|shard| shard.queued_bytes.get()).sum(),
+    }
+}
+
 impl Service for SkaldService {
     fn started(&self, relay: &Relay) {
         let post = relay.poster();
@@ -151,6 +164,17 @@ impl Service for SkaldService {
             "drover_skald_members",
             "Agents and clients that are logged in.",
             sum(|m| &m.members),
+        );
+        let Held { messages, bytes } = held(&self.shards);
+        page.gauge(
+            "drover_skald_queued_messages",
+            "Stored messages that wait for their recipients.",
+            messages as f64,
+        );
+        page.gauge(
+            "drover_skald_queued_bytes",
+            "Bytes of the stored messages.",
+            bytes as f64,
         );
 
         let counters = [

@@ -1,8 +1,11 @@
 //! Skald on a full disk. The protocol has no error for a failed write, so the sender must see a close.
 
+use crate::full::Mounted;
+use crate::ledger::{Fate, Ledger};
 use drover_client::Error::Closed;
-use drover_client::skald::{self, Agent, Error, Event, Keys, Message};
+use drover_client::skald::{self, Agent, Device, Error, Event, Keys, Message};
 use drover_test_support::faults::Faults;
+use drover_test_support::relay::Relay;
 use drover_test_support::wait::soon;
 
 #[tokio::test]
@@ -38,4 +41,48 @@ async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
         soon(agent.next()).await
     });
     assert_eq!(echo.await.unwrap(), Event::Message(message.clone()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
+async fn queues_leave_room_for_workspaces_and_for_recipients_who_are_online() {
+    let disk = Mounted::tmpfs("320m");
+    let relay = Relay::start(&[
+        ("WEALD_RELAY_DATABASE_URL", &disk.database()),
+        ("DROVER_SKALD", "on"),
+        ("DROVER_SKALD_QUEUE_MAX_PER_DEST", "1000000"),
+        ("DROVER_SKALD_CONN_MSG_PER_MIN", "1000000"),
+    ]);
+    let mut ledger = Ledger::open(&relay).await;
+    let [own, phone] = [(); 2].map(|()| Keys::generate());
+    let mut agent = Agent::connect(&relay.endpoint(), &own).await.unwrap();
+    let invitation = agent.invite(0).await.unwrap();
+    skald::pair(&relay.endpoint(), &phone, &invitation, &Device::ios(""))
+        .await
+        .unwrap();
+    agent.authorize(&[phone.public()]).await.unwrap();
+
+    let mut is_refused = async |to: &Keys| {
+        let message = Message {
+            peer: to.public(),
+            nonce: [1; 12],
+            ciphertext: vec![2; 60_000],
+            live: false,
+        };
+        agent.send(&message).await.unwrap();
+        agent.presence().await.unwrap();
+        agent
+            .received()
+            .any(|event| event == Event::Error("queue_full".into()))
+    };
+    while !is_refused(&phone).await {}
+    assert!(relay.metric("drover_skald_queued_bytes") > 20 << 20);
+
+    for _ in 0..30 {
+        assert!(!is_refused(&own).await);
+        assert_eq!(ledger.send(&relay, 50_000).await, Fate::Acknowledged);
+    }
+
+    disk.resize("640m");
+    soon(async { while is_refused(&phone).await {} }).await;
 }

@@ -8,7 +8,7 @@ use drover_test_support::wait::{self, eventually};
 
 /// Each kind of thread that a relay needs from its start, and the tasks that it needs.
 #[cfg(debug_assertions)]
-const NEEDED: [&str; 27] = [
+const NEEDED: [&str; 26] = [
     "drover-cql",
     "drover-listen",
     "drover-qlog",
@@ -28,7 +28,6 @@ const NEEDED: [&str; 27] = [
     "drover-shard-1",
     "drover-ringer",
     "disk-room",
-    "trueseal-disk",
     "trueseal-health",
     "wakes",
     "reload",

@@ -20,6 +20,7 @@
 //! | `index` | the sequence numbers and ids of a stream |
 //! | [`invariant`] | reporting a state that must not occur |
 //! | [`budget`], `refusal_log` | rate limits for admission; the log line about a limit that refuses |
+//! | `disk_budget` | the room that a protocol's queues may take on the disk |
 //! | `refused` | what the operator is told about a refused request |
 //! | [`wake`], [`Counter`] | push notifications; a metric |
 //! | [`import`], `adding` | where imported records go; writing a tenant to a store that is in use |
@@ -32,6 +33,7 @@ mod commits;
 pub(crate) mod compat;
 mod connections;
 mod counter;
+pub(crate) mod disk_budget;
 pub mod effects;
 pub mod event;
 pub mod import;

@@ -10,6 +10,7 @@
 use super::edge::{Agent, EdgeId};
 use super::records::{self, Change, JOURNAL, ROUTING_LOG, Record, Route, Row, append};
 use crate::core::Commits;
+use crate::core::disk_budget::Reservation;
 use bytes::Bytes;
 use drover_storage::Generation;
 use drover_storage::stream::{Append, Delete, Part};
@@ -34,6 +35,7 @@ pub(super) struct Batch {
     appends: Vec<Append>,
     last_position: u64,
     compaction: Option<Compaction>,
+    pub(super) disk: Reservation,
     /// The route and journal position of each envelope that was accepted into this batch.
     pub(super) rows: Vec<Row>,
     /// The edges whose outbox numbering (the epoch, and the last and the acknowledged sequence number) is written with

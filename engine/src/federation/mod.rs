@@ -33,6 +33,7 @@ pub use metrics::{EdgeMetrics, Metrics};
 pub use records::{Route, Row, mark_restored, routing_log};
 
 use crate::core::budget::LogThrottle;
+use crate::core::disk_budget::{DiskBudget, WithDiskBudget};
 use crate::core::internal::{Effects, Rules};
 use crate::core::refusal_log::RefusalLog;
 use crate::core::{
@@ -108,6 +109,7 @@ pub struct Hub {
     stopping: bool,
     edges: Edges,
     journal: Journal,
+    disk_budget: Option<Arc<DiskBudget>>,
     sessions: Connections<Session>,
     /// Connections that may have something to send at the end of the turn.
     writable: BTreeSet<ConnId>,
@@ -153,6 +155,7 @@ impl Hub {
             stopping: false,
             edges: Edges::default(),
             journal: Journal::default(),
+            disk_budget: None,
             sessions: Connections::default(),
             writable: BTreeSet::new(),
             awaiting_commit: BTreeSet::new(),
@@ -205,6 +208,13 @@ impl Hub {
         // therefore stay for `seen_retention_ms` even if `routing_log_retention_ms` is shorter.
         let log_since_ms = now.wall_ms.saturating_sub(self.config.routing_log_retention_ms);
         self.journal.compact_before_ms = Some(since_ms.min(log_since_ms));
+    }
+}
+
+impl WithDiskBudget for Hub {
+    fn with_disk_budget(mut self, budget: Option<Arc<DiskBudget>>) -> Self {
+        self.disk_budget = budget;
+        self
     }
 }
 

@@ -6,6 +6,7 @@ use super::edge::EdgeId;
 use super::outbox::{Entry, Source};
 use super::records::{Change, Route};
 use super::session::{NO_BATCH, Reply};
+use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, ConnId, Now};
 use drover_wire::federation::{CONTROL_PLANE, Code, Envelope, Frame, Uuid, close, json};
 
@@ -167,6 +168,15 @@ impl Hub {
         // which may be permanent, takes precedence.
         if !in_order || self.backing_off {
             return Err(Code::Unavailable);
+        }
+
+        // Edges are trusted, so a connected one is expected to empty its outbox.
+        if target.is_some_and(|target| self.edges[target].conn.is_none())
+            && let Some(budget) = &self.disk_budget
+            && !self.journal.commits.open.disk.add(budget, text.len())
+        {
+            self.refusals.refused(now.mono_ms, "hub_disk_share", FIXED);
+            return Err(Code::OutboxFull);
         }
 
         let edge = &mut self.edges[origin];

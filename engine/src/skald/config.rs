@@ -97,6 +97,10 @@ pub struct Metrics {
     pub pipe_bytes: Counter,
     /// Namespaces removed for inactivity.
     pub namespaces_removed: Counter,
+    /// Stored messages that wait for their recipients (a gauge). A namespace counts once it has been used or swept.
+    pub queued_messages: Counter,
+    /// The size of those messages (a gauge).
+    pub queued_bytes: Counter,
 }
 
 /// A message that was stored for an offline phone.

@@ -6,8 +6,10 @@ use super::queue::Horizon;
 use super::records::{Change, QueueKey};
 use super::session::Session;
 use super::sweep::Sweep;
+use super::usage::Usage;
 use super::{Config, Metrics, PushSink};
 use crate::core::budget::LogThrottle;
+use crate::core::disk_budget::{DiskBudget, Reservation};
 use crate::core::internal::Effects;
 use crate::core::refusal_log::RefusalLog;
 use crate::core::slot_counts::SlotCounts;
@@ -40,6 +42,8 @@ pub(super) struct Common {
     pub(super) rendezvous: HashMap<[u8; 32], ConnId>,
     /// The sum of `backed_up_bytes` over all members on this shard.
     pub(super) backed_up_bytes: usize,
+    pub(super) usage: Usage,
+    pub(super) disk_budget: Option<Arc<DiskBudget>>,
     pub(super) sweep: Sweep,
     pub(super) placement: Placement,
     /// For each cluster slot, the number of this shard's namespaces that have a connection.
@@ -78,6 +82,7 @@ pub(super) struct Batch {
     pub(super) due_ms: Option<u64>,
     /// The size of the messages accepted for the batch.
     pub(super) bytes: usize,
+    pub(super) disk: Reservation,
     /// The members whose queues the batch appends to.
     pub(super) recipients: Vec<(NamespaceIdx, PublicKey)>,
     /// Connections whose replies or reading wait for the batch.

@@ -8,6 +8,7 @@ use super::namespace::{CACHE_MS, Member, Namespace, Purge};
 use super::records::{Change, Header, MemberKind, Membership, PairingWindow, QueueKey};
 use super::session::{End, encoded};
 use super::sweep;
+use super::usage::Queued;
 use crate::core::refusal_log::FIXED;
 use crate::core::{Caller, Cause, CloseHow, ConnId, Request};
 use drover_storage::Partition;
@@ -448,7 +449,8 @@ impl Namespace {
         // push token is cleared first to prevent those.
         self.members[at].record.push_token.clear();
         self.disconnect(at, End::Evicted(Cause::DeviceRemoved), cx);
-        let member = self.members.remove(at);
+        let mut member = self.members.remove(at);
+        cx.shard.usage.update(&mut member.counted, Queued::default());
         self.close_pipes_of(&member.key, cx);
         if !member.is(MemberKind::Pending) {
             self.purge(member.record.queue, member.queue.head, cx);

@@ -8,6 +8,7 @@ use super::namespace::{Namespace, WatchedWrite};
 use super::queue::{messages_of, stream};
 use super::records::QueueKey;
 use super::session::{End, Session, encoded};
+use crate::core::refusal_log::FIXED;
 use crate::core::{Cause, ConnId, RefusedRequest, Request};
 use drover_storage::StoreError;
 use drover_storage::log::Record;
@@ -77,9 +78,19 @@ impl Namespace {
             queue.expire(horizon);
             // An online recipient is not blamed for messages that await their commit or are in its outbox, so for it
             // only the rest, the backlog, counts.
-            if queue.stored_messages() >= limit && (!is_online || queue.backlog(horizon.durable) >= limit) {
+            if queue.stored().messages >= limit && (!is_online || queue.backlog(horizon.durable) >= limit) {
                 cx.log_limit("queue", "DROVER_SKALD_QUEUE_MAX_PER_DEST");
                 return Err((Code::QueueFull, Cause::RecipientQueueFull));
+            }
+
+            if let Some(budget) = &shard.disk_budget {
+                let bytes = message.encoded_len();
+                let fits = shard.commits.open(track).disk.add(budget, bytes)
+                    || (is_online && budget.overdraw(bytes));
+                if !fits {
+                    cx.log_limit("skald_disk_share", FIXED);
+                    return Err((Code::QueueFull, Cause::DiskShareTaken));
+                }
             }
 
             let has_used_its_share = shard.commits.has_used_its_share(track, ALL_BATCHES_BYTES_MAX);
@@ -94,7 +105,7 @@ impl Namespace {
             // If the batch or the queue is full because commits lag behind the sender, the sender is paused until this
             // batch is durable, instead of having its next message refused.
             let is_batch_full = has_used_its_share || open.bytes >= BATCH_BYTES_MAX;
-            sender.throttled = is_batch_full || queue.stored_messages() + 1 >= limit;
+            sender.throttled = is_batch_full || queue.stored().messages + 1 >= limit;
             shard.metrics.stored.add(1);
         }
 
@@ -240,6 +251,7 @@ impl Namespace {
         let mut appends = Vec::new();
         member.queue.seal(queue, |append| appends.push(append));
         member.queue.expire(cx.horizon(self.index));
+        cx.shard.usage.update(&mut member.counted, member.queue.stored());
 
         if let Some(seq) = member.queue.take_trim() {
             self.trim(queue, seq, cx);
@@ -308,7 +320,13 @@ impl Namespace {
     pub(super) fn written(&mut self, at: usize, cx: &mut Context) {
         let member = &mut self.members[at];
         if let (Some(WatchedWrite { runs, .. }), Some(conn)) = (member.writing.take(), member.conn) {
+            let before = member.queue.stored();
             cx.shard.metrics.delivered.add(member.queue.written(runs) as u64);
+            if let Some(budget) = &cx.shard.disk_budget {
+                let left = member.queue.stored();
+                budget.repay(before.messages - left.messages, before.bytes - left.bytes);
+            }
+
             self.release(conn, cx);
             self.deliver(at, cx);
         }

@@ -45,6 +45,11 @@ impl Loading {
                 return None;
             }
             Ok(None) => {
+                cx.shard.usage.forget(&self.namespace.realm);
+                for member in &mut self.namespace.members {
+                    cx.shard.usage.update(&mut member.counted, member.queue.stored());
+                }
+
                 for (queue, head) in self.purges {
                     self.namespace.purge(queue, head, cx);
                 }

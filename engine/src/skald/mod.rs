@@ -11,6 +11,7 @@
 //! | `pipe` | spliced connections |
 //! | `records`, `load`, `sweep` | the stored form, reading it, and freeing what has expired |
 //! | [`import`], `adding` | the stored form of what another relay held; adding a namespace to a store that is in use |
+//! | `usage` | how much the queues store |
 //! | `remote` | what is sent to other nodes |
 //! | `config`, `context` | settings and counters; what a shard's namespaces share |
 
@@ -32,10 +33,12 @@ mod remote;
 mod router;
 mod session;
 mod sweep;
+mod usage;
 
 pub use config::{Config, Metrics, Push, PushSink};
 pub use records::{HEADER_KEY, is_namespace, purge_mark, queue_of};
 
+use crate::core::disk_budget::{DiskBudget, WithDiskBudget};
 use crate::core::internal::{Effects, Rules};
 use crate::core::outbox::Outbound;
 use crate::core::{
@@ -116,6 +119,8 @@ impl Skald {
     ) -> Self {
         let shard = Common {
             sweep: sweep::Sweep::new(index, config.gc_interval_ms),
+            usage: usage::Usage::new(metrics.clone()),
+            disk_budget: None,
             config,
             metrics,
             push,
@@ -155,6 +160,13 @@ impl Skald {
                 shard: &mut self.shard,
             },
         }
+    }
+}
+
+impl WithDiskBudget for Skald {
+    fn with_disk_budget(mut self, budget: Option<Arc<DiskBudget>>) -> Self {
+        self.shard.disk_budget = budget;
+        self
     }
 }
 
@@ -305,6 +317,7 @@ impl Rules for Skald {
     fn placed(&mut self, now: Now, placement: &Placement, fx: &mut dyn Effects) {
         self.shard.placement = placement.clone();
         self.shard.sweep.lister.placed(now, placement);
+        self.shard.usage.forget_moved(|realm| placement.is_here(realm));
         self.router(now, fx).stop_moved();
     }
 

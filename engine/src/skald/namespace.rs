@@ -6,6 +6,7 @@ use super::queue::Queue;
 use super::receipt::Receipt;
 use super::records::{Header, MemberKind, Membership, QueueKey};
 use super::session::{End, MemberConnection, Stage, encoded, outbound};
+use super::usage::Queued;
 use crate::core::{Cause, CloseHow, ConnId, Placement};
 use drover_storage::cluster::{self, Owner};
 use drover_storage::{Generation, RealmId};
@@ -80,6 +81,8 @@ pub(super) struct Member {
     pub(super) key: PublicKey,
     pub(super) record: Membership,
     pub(super) queue: Queue,
+    /// What the shard's gauges count for the queue.
+    pub(super) counted: Queued,
     pub(super) conn: Option<ConnId>,
     /// Whether the last presence event about this member was ONLINE.
     pub(super) announced: bool,
@@ -102,6 +105,7 @@ impl Member {
             key,
             record,
             queue: Queue::default(),
+            counted: Queued::default(),
             conn: None,
             announced: false,
             announce_after: None,

@@ -8,6 +8,7 @@
 //! until it is handed over for push notifications.
 
 use super::records::QueueKey;
+use super::usage::Queued;
 use crate::core::outbox::{self, Outbound};
 use bytes::Bytes;
 use drover_storage::log::{IndexEntry, Record};
@@ -91,7 +92,7 @@ pub(super) struct Queue {
     runs: VecDeque<MessageRun>,
     /// The number of entries at the front of `runs` that are in the recipient's outbox.
     sent: usize,
-    stored_messages: usize,
+    stored: Queued,
     live_cost: usize,
     /// The size of the stored messages that have been neither delivered nor handed over for push notifications. Until
     /// one of the two happens, a message keeps the copy in memory that it was accepted with.
@@ -127,7 +128,8 @@ impl Queue {
         let accepted_ms = bytes::Buf::get_u64(&mut id);
         let messages = bytes::Buf::get_u32(&mut id) as usize;
 
-        self.stored_messages += messages;
+        self.stored.messages += messages;
+        self.stored.bytes += entry.bytes as usize;
         self.runs.push_back(MessageRun {
             seq: Some(entry.seq),
             batch: NO_BATCH,
@@ -139,9 +141,9 @@ impl Queue {
         });
     }
 
-    /// The number of store-and-forward messages that have not been written to the recipient's socket.
-    pub(super) fn stored_messages(&self) -> usize {
-        self.stored_messages
+    /// The store-and-forward messages that have not been written to the recipient's socket.
+    pub(super) fn stored(&self) -> Queued {
+        self.stored
     }
 
     /// The number of stored messages that are durable, but have not yet been put into the recipient's outbox.
@@ -218,7 +220,8 @@ impl Queue {
         if message.live {
             self.live_cost += bytes + outbox::MESSAGE_COST;
         } else {
-            self.stored_messages += 1;
+            self.stored.messages += 1;
+            self.stored.bytes += bytes;
             self.unannounced_bytes += bytes;
         }
     }
@@ -349,7 +352,9 @@ impl Queue {
                 Some(record) => self.runs[at].body = Body::InMemory(record.bytes.clone()),
                 None => {
                     tracing::warn!("skald: skipping a queue record that is missing or damaged");
-                    self.stored_messages -= self.runs.remove(at).map_or(0, |run| run.messages);
+                    self.stored.messages -= self.runs[at].messages;
+                    self.stored.bytes -= self.runs[at].bytes;
+                    self.runs.remove(at);
                 }
             }
         }
@@ -405,7 +410,8 @@ impl Queue {
         };
         match run.seq {
             Some(_) => {
-                self.stored_messages -= run.messages;
+                self.stored.messages -= run.messages;
+                self.stored.bytes -= run.bytes;
                 if run.unannounced {
                     self.unannounced_bytes -= run.bytes;
                 }

@@ -66,9 +66,13 @@ impl Router<'_> {
             }
         }
         if namespace.can_unload(cx) {
+            for member in &namespace.members {
+                cx.shard.usage.keep(&namespace.realm, member.counted);
+            }
             // `stopping` counts the namespaces that this node has given up but not unloaded. `is_settled` waits for 0.
             if namespace.stopped {
                 cx.shard.stopping -= 1;
+                cx.shard.usage.forget(&namespace.realm);
             }
             self.namespaces.release(index);
         }

@@ -17,13 +17,12 @@
 //! | [`import`] | the stored form of what another relay held |
 //! | [`transfer`], `adding` | the names and marks of inboxes; adding one to a store that is in use |
 //! | `config` | settings and counters |
-//! | `store_limit`, `disk_budget` | the limits on all inboxes together |
+//! | `store_limit` | the limit on all inboxes together |
 
 pub(crate) mod adding;
 mod commit;
 mod config;
 mod deliver;
-mod disk_budget;
 pub mod import;
 mod inbox;
 mod index;
@@ -37,8 +36,8 @@ mod store_limit;
 mod sweep;
 pub mod transfer;
 
+pub use crate::core::disk_budget::DiskBudget;
 pub use config::{Config, Metrics};
-pub use disk_budget::DiskBudget;
 pub use store_limit::StoreLimit;
 
 use crate::core::budget::LogThrottle;

@@ -2,6 +2,7 @@
 //! without their inbox being loaded. This is the only lock on the push path, and exists only if the limit is set.
 
 use super::index::Blob;
+use crate::core::disk_budget::RECORD_OVERHEAD_BYTES;
 use drover_storage::log::IndexEntry;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,10 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The width of the periods into which blobs are grouped by expiry time. A blob counts against the limit for at most
 /// this long after it has expired.
 const PERIOD_MS: u64 = 2_000;
-/// The bytes that the embedded store writes in addition to an envelope, rounded up, for a blob that is alone in its
-/// inbox and in its commit.
-pub(super) const BLOB_OVERHEAD_BYTES: u64 = 300;
-/// The blobs' overhead ([`BLOB_OVERHEAD_BYTES`] each) has a separate budget, as large as the limit but at least this
+/// The blobs' overhead ([`RECORD_OVERHEAD_BYTES`] each) has a separate budget, as large as the limit but at least this
 /// large, so that a very small limit does not refuse every blob.
 const OVERHEAD_BYTES_MIN: u64 = 64 << 10;
 
@@ -61,7 +59,7 @@ impl StoreLimit {
     pub fn new(bytes_max: u64) -> Self {
         Self {
             max: Usage {
-                blobs: bytes_max.max(OVERHEAD_BYTES_MIN) / BLOB_OVERHEAD_BYTES,
+                blobs: bytes_max.max(OVERHEAD_BYTES_MIN) / RECORD_OVERHEAD_BYTES,
                 bytes: bytes_max,
             },
             used: Arc::default(),

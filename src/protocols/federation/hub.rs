@@ -8,6 +8,7 @@ use crate::base::failure::Failure;
 use crate::base::http::peers::{at_owner, first_slot};
 use crate::base::logging::Safe;
 use crate::base::random;
+use crate::protocols::disks::Held;
 use crate::protocols::service::{Service, Setup, unraised};
 use arc_swap::ArcSwap;
 use axum::extract::{Path, Request};
@@ -18,6 +19,7 @@ use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use drover_engine::core::Counter;
 use drover_engine::federation::{Config, EdgeMetrics, Hub, Metrics, reconfigure, trust_update};
+use drover_engine::internal::WithDiskBudget as _;
 use drover_storage::Store;
 use drover_storage::internal::threads::needed_task;
 use drover_storage::prometheus::Page;
@@ -100,15 +102,24 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         trust: ArcSwap::from_pointee(trust),
         trust_valid: true.into(),
     });
+
+    // A hub that runs alone has no neighbour to leave room for.
+    let mut disk_budget = None;
+    if setup.alone.is_none() {
+        let metrics = shared.metrics.clone();
+        disk_budget = setup.disks.budget_for_queues(settings, move || held(&metrics));
+    }
+
     let hub = shared.clone();
     add_protocol(setup.relay, move |shard| {
-        Box::new(Hub::new(
+        let rules = Hub::new(
             hub.config.clone(),
             hub.trust.load_full(),
             hub.metrics.clone(),
             shard,
             random(),
-        ))
+        );
+        Box::new(rules.with_disk_budget(disk_budget.clone()))
     });
 
     Ok(Box::new(HubService {
@@ -117,6 +128,14 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
         limit,
         watcher: Mutex::new(Some(watcher)),
     }))
+}
+
+fn held(metrics: &Metrics) -> Held {
+    let edges = metrics.edges();
+    Held {
+        messages: edges.values().map(|edge| edge.outbox_count.get()).sum(),
+        bytes: edges.values().map(|edge| edge.outbox_bytes.get()).sum(),
+    }
 }
 
 impl Shared {

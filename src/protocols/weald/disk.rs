@@ -1,39 +1,25 @@
 //! Tells the shards how much room is left on the disks that workspaces share. When a disk is nearly full, they refuse
 //! the workspaces that store most first (docs/reference/shares.md). The store is told of those refusals in return.
 
-use crate::base::config::Config;
-use crate::base::failure::Failure;
+use crate::protocols::service::Setup;
 use drover_backends::internal::DirectoryExt as _;
 use drover_backends::objects::BlobStore;
 use drover_engine::Directory;
 use drover_engine::internal::DirectoryExt as _;
-use drover_storage::Store;
 use drover_storage::internal::StoreExt as _;
 use drover_storage::internal::space::{Gauge, Purpose};
-use drover_storage::internal::threads::Thread;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
-/// The pause between two measurements of free disk space. A workspace can overrun its share of the disk by what it
-/// writes in this time.
-const INTERVAL: Duration = Duration::from_millis(250);
-
-/// Starts a thread that measures the disks of the embedded store and of the blob folder, for as long as the relay runs.
-/// A measurement can block, for example on a network file system, so no shard may make it. The shards read the
-/// results from `directory`, the registry of workspaces that they share.
-pub(crate) fn watch(
-    config: &Config,
-    store: &Arc<dyn Store>,
-    objects: &Arc<BlobStore>,
-    directory: &Arc<Directory>,
-) -> Result<(), Failure> {
+/// Has the disks of the embedded store and of the blob folder measured, for as long as the relay runs. The shards read
+/// the results from `directory`, the registry of workspaces that they share.
+pub(crate) fn watch(setup: &mut Setup<'_>, objects: &Arc<BlobStore>, directory: &Arc<Directory>) {
+    let config = setup.config;
     let store_folder = config.is_embedded().then(|| config.store_dir());
     if store_folder.is_none() && objects.as_directory().is_none() {
-        return Ok(());
+        return;
     }
 
-    let store = Arc::downgrade(store);
+    let store = Arc::downgrade(setup.store);
     let objects = Arc::downgrade(objects);
     let directory = Arc::downgrade(directory);
     // This returns `None` only once the relay has stopped. A disk that cannot be measured is reported as unknown.
@@ -54,14 +40,5 @@ pub(crate) fn watch(
         }
         Some(())
     };
-
-    let repeat = move || {
-        while measure().is_some() {
-            thread::sleep(INTERVAL);
-        }
-    };
-    match Thread::needed("disk-room").spawn(repeat) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(Failure::unavailable(error.to_string())),
-    }
+    setup.disks.watch(measure);
 }

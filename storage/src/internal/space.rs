@@ -30,6 +30,12 @@ pub enum Purpose {
         /// The space that pushes must leave free, if the operator has set it.
         min_free_bytes: Option<u64>,
     },
+    /// The queues of Skald or the outboxes of the federation hub. They leave as much free as pushes do by default, or
+    /// as much as they hold, if that is less. So they go on working where others have filled the disk that far.
+    Queues {
+        /// The size of the protocol's stored messages.
+        held_bytes: u64,
+    },
     /// Work that can be left undone, such as sorting. It must not make the disk short.
     Optional,
     /// Large control records that clients can add at will. They leave room for a compaction of the control store.
@@ -91,6 +97,12 @@ impl Gauge {
             Purpose::Pushes { min_free_bytes } => {
                 let margin = (self.total_bytes.saturating_sub(reserve) / 4).min(PUSHES_MARGIN_BYTES_MAX);
                 min_free_bytes.unwrap_or(reserve.saturating_add(margin))
+            }
+            Purpose::Queues { held_bytes } => {
+                // Each byte that they take adds to what they hold, so the two meet half way.
+                let half = self.room(Purpose::Records).midpoint(held_bytes);
+                let pushes = Purpose::Pushes { min_free_bytes: None };
+                self.floor(pushes).min(reserve.saturating_add(half))
             }
             // A disk this small is taken to hold nothing but objects, so it keeps no room for the store.
             Purpose::Objects if self.total_bytes < OBJECTS_FLOOR_BYTES_MAX => self.total_bytes / 20,
@@ -199,6 +211,21 @@ mod tests {
         assert_eq!(floors_mib(pushes(None)), [256, 306, 1280, 2304]);
         assert_eq!(floors_mib(pushes(Some(7 << 20))), [7; 4]);
         assert_eq!(floors_mib(Purpose::Objects), [5, 22, 272, 512]);
+    }
+
+    #[test]
+    fn queues_are_refused_only_if_they_hold_more_than_they_leave() {
+        let room_mib = |above_reserve_mib: u64, held_mib: u64| {
+            let gauge = Gauge::new(Some(RESERVE_BYTES + (above_reserve_mib << 20)), RESERVE_BYTES);
+            gauge.room(Purpose::Queues {
+                held_bytes: held_mib << 20,
+            }) >> 20
+        };
+        assert_eq!([room_mib(10_000, 50_000), room_mib(2048, 50_000)], [7952, 0]);
+        assert_eq!(
+            [room_mib(100, 0), room_mib(70, 30), room_mib(50, 50)],
+            [50, 20, 0]
+        );
     }
 
     #[test]

@@ -9,6 +9,8 @@ use drover_engine::core::{
     Answer, CloseHow, CloseReason, ConnId, Effects, Flow, Mail, Migration, Now, Peer, Request, Rules, Ticket,
 };
 use drover_engine::federation::{Config, Hub, Metrics, trust_update};
+use drover_engine::internal::WithDiskBudget as _;
+use drover_engine::trueseal::DiskBudget;
 use drover_storage::StoreError;
 use drover_storage::memory::Memory;
 use drover_wire::federation::Trust;
@@ -67,6 +69,8 @@ impl Effects for Outside {
 
 pub(crate) struct Rig {
     pub(crate) hub: Hub,
+    /// The hub's room on the disk, until it restarts.
+    pub(crate) disk_budget: Arc<DiskBudget>,
     pub(crate) config: Config,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) store: Memory,
@@ -99,8 +103,11 @@ pub(crate) fn start(configure: impl FnOnce(&mut Config)) -> (Rig, ConnId, ConnId
     let (mut config, metrics) = (Config::new(identity(HUB)), Arc::default());
     configure(&mut config);
     let trust = Trust::of(&[ALPHA, BETA, GAMMA].map(identity));
+    let disk_budget = Arc::new(DiskBudget::default());
+    disk_budget.measure(|| u64::MAX);
     let mut rig = Rig {
-        hub: boot(&config, &trust, &metrics),
+        hub: boot(&config, &trust, &metrics).with_disk_budget(Some(disk_budget.clone())),
+        disk_budget,
         config,
         metrics,
         store: Memory::default(),

@@ -237,3 +237,18 @@ fn a_broken_invariant_drops_the_realm_and_acknowledges_nothing() {
         assert_eq!(hub.envelopes(gamma), [kept, retried]);
     }
 }
+
+#[test]
+fn on_a_short_disk_only_envelopes_for_absent_edges_are_refused() {
+    let (mut rig, alpha, _) = start(|_| ());
+    let mut submit_with = |room_bytes, target| {
+        rig.disk_budget.measure(|| room_bytes);
+        rig.submit(alpha, message(ALPHA, target))
+    };
+    assert_eq!(submit_with(0, GAMMA), "OUTBOX_FULL");
+    assert_eq!(submit_with(0, BETA), "accepted");
+    // Each commit gives its reservation back.
+    for _ in 0..3 {
+        assert_eq!(submit_with(1000, GAMMA), "accepted");
+    }
+}

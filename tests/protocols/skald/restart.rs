@@ -4,6 +4,7 @@ use crate::skald::support::*;
 use base64::prelude::*;
 use drover_test_support::relay::Process;
 use drover_test_support::runs::usual_or_long;
+use drover_test_support::wait::until;
 use drover_wire::{hex, skald::Platform};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, Read};
@@ -129,4 +130,27 @@ async fn the_log_holds_no_secret_and_shutdown_sends_close_frames() {
             assert!(!log.contains(&form), "{form} in {log}");
         }
     }
+}
+
+#[tokio::test]
+async fn the_metrics_count_what_is_stored_also_while_its_namespace_is_not_in_memory() {
+    let mut home = Home::on(Relay::start_embedded(&[("DROVER_SKALD", "on")])).await;
+    let counts = |relay: &Relay, messages: u64| {
+        until(|| relay.metric("drover_skald_queued_messages") == messages);
+        until(|| (1000 * messages..=1100 * messages).contains(&relay.metric("drover_skald_queued_bytes")));
+    };
+    home.agent.send(&numbered(&home.b, 0, 1000)).await.unwrap();
+    home.store(0..20, 1000).await;
+    counts(&home.relay, 21);
+
+    // The first sweep loads the namespace and unloads it, and the login loads it again.
+    home.relay.kill_and_restart();
+    counts(&home.relay, 21);
+    home.reconnect().await;
+    counts(&home.relay, 21);
+
+    collect(&home).await;
+    counts(&home.relay, 1);
+    home.agent.authorize(&[home.a.public()]).await.unwrap();
+    counts(&home.relay, 0);
 }
