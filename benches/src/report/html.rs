@@ -200,8 +200,8 @@ impl Shown<'_> {
             .enumerate()
             .filter_map(|(number, line)| {
                 let rows = &line.points;
-                let is_baseline_or_other_server = self.document.is_yardstick(line.first_row());
-                let tone = if is_baseline_or_other_server {
+                // Other servers get colours here, because crosses and error bars have no dashes to tell them apart.
+                let tone = if line.first_row().is_baseline() {
                     Tone::Baseline
                 } else {
                     Tone::Result(number)
