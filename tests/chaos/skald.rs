@@ -6,7 +6,7 @@ use drover_client::Error::Closed;
 use drover_client::skald::{self, Agent, Device, Error, Event, Keys, Message};
 use drover_test_support::faults::Faults;
 use drover_test_support::relay::Relay;
-use drover_test_support::wait::soon;
+use drover_test_support::wait::{soon, until};
 
 #[tokio::test]
 async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
@@ -41,6 +41,7 @@ async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
         soon(agent.next()).await
     });
     assert_eq!(echo.await.unwrap(), Event::Message(message.clone()));
+    until(|| relay.metric("drover_skald_queued_messages") == 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

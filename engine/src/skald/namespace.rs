@@ -401,7 +401,9 @@ impl Namespace {
         for job in std::mem::take(&mut self.jobs) {
             job.refuse(self.refusal(), cx);
         }
-        self.members.clear();
+        for member in self.members.drain(..) {
+            cx.shard.usage.keep(&self.realm, member.counted);
+        }
 
         // The namespace's writes in the open batch are dropped, so that later messages are not stored after earlier
         // ones were lost.
