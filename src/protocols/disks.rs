@@ -48,7 +48,7 @@ impl Disks {
             budget.measure(|| {
                 let gauge = Gauge::of(&folder);
                 // The free space shrinks as the overdraft grows, so that takes a third of what was left.
-                budget.allow_overdraft(gauge.room(Purpose::Records) / 2);
+                budget.allow_overdraft(gauge.room(Purpose::Passing) / 2);
                 // If the free space is unknown, messages are refused only when the store's write fails.
                 if gauge.is_known() {
                     room_bytes(gauge)

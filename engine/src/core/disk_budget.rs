@@ -33,8 +33,7 @@ fn cost(messages: usize, bytes: usize) -> u64 {
 }
 
 /// Adds `cost` to `sum`, unless that would exceed `max`.
-fn add_within(sum: &AtomicU64, cost: u64, max: &AtomicU64) -> bool {
-    let max = max.load(Relaxed);
+fn add_within(sum: &AtomicU64, cost: u64, max: u64) -> bool {
     sum.fetch_update(Relaxed, Relaxed, |sum| (sum + cost <= max).then_some(sum + cost))
         .is_ok()
 }
@@ -56,7 +55,7 @@ impl DiskBudget {
 
     /// Counts a message if it fits.
     pub(crate) fn reserve(&self, bytes: usize) -> bool {
-        add_within(&self.admitted, cost(1, bytes), &self.admitted_max)
+        add_within(&self.admitted, cost(1, bytes), self.admitted_max.load(Relaxed))
     }
 
     /// Notes that messages which were counted are on the disk now, or will never be.
@@ -65,9 +64,13 @@ impl DiskBudget {
     }
 
     /// Admits a message beyond the budget, because it is expected to leave the disk at once. Recipients can fail to
-    /// read, so this has a limit too.
-    pub(crate) fn overdraw(&self, bytes: usize) -> bool {
-        add_within(&self.overdraft, cost(1, bytes), &self.overdraft_max)
+    /// read, so this has a limit too, of which each must leave the others as much as its `unread_bytes`.
+    pub(crate) fn overdraw(&self, bytes: usize, unread_bytes: usize) -> bool {
+        let max = self
+            .overdraft_max
+            .load(Relaxed)
+            .saturating_sub(unread_bytes as u64);
+        add_within(&self.overdraft, cost(1, bytes), max)
     }
 
     /// Reduces the overdraft by messages that have been delivered.
@@ -148,10 +151,19 @@ mod tests {
         budget.allow_overdraft(cost(10, 1000));
         let overdrawn = |room| {
             budget.measure(|| room);
-            (0..1000).filter(|_| budget.overdraw(100)).count()
+            (0..1000).filter(|_| budget.overdraw(100, 0)).count()
         };
         assert_eq!([overdrawn(0), overdrawn(99)], [10, 0]);
         budget.repay(3, 300);
         assert_eq!([overdrawn(0), overdrawn(1 << 20)], [3, 10]);
+    }
+
+    #[test]
+    fn a_recipient_who_does_not_read_leaves_half_of_the_overdraft() {
+        let budget = DiskBudget::default();
+        budget.allow_overdraft(cost(10, 600_000));
+        let unread = (0..).take_while(|count| budget.overdraw(60_000, count * 60_000));
+        assert_eq!(unread.count(), 5);
+        assert!(budget.overdraw(60_000, 0));
     }
 }

@@ -86,7 +86,7 @@ impl Namespace {
             if let Some(budget) = &shard.disk_budget {
                 let bytes = message.encoded_len();
                 let fits = shard.commits.open(track).disk.add(budget, bytes)
-                    || (is_online && budget.overdraw(bytes));
+                    || (is_online && budget.overdraw(bytes, queue.stored().bytes));
                 if !fits {
                     cx.log_limit("skald_disk_share", FIXED);
                     return Err((Code::QueueFull, Cause::DiskShareTaken));

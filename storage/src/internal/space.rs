@@ -16,6 +16,8 @@ const SHORT_RESERVES: u64 = 3;
 const COMPACTION_BYTES_MAX: u64 = 512 << 20;
 /// By default, anonymous pushes leave a quarter of the disk's size above the reserve free, but at most this much.
 const PUSHES_MARGIN_BYTES_MAX: u64 = 2 << 30;
+/// The least space above the reserve that queues leave. The log needs some to free that of delivered messages.
+const QUEUES_MARGIN_BYTES_MIN: u64 = 4 << 20;
 /// The least space above the reserve that media objects leave, since the store may be on the same disk.
 const OBJECTS_MARGIN_BYTES: u64 = 16 << 20;
 /// Media objects leave a twentieth of the disk free, but at most this much.
@@ -30,12 +32,15 @@ pub enum Purpose {
         /// The space that pushes must leave free, if the operator has set it.
         min_free_bytes: Option<u64>,
     },
-    /// The queues of Skald or the outboxes of the federation hub. They leave as much free as pushes do by default, or
-    /// as much as they hold, if that is less. So they go on working where others have filled the disk that far.
+    /// The queues of Skald or the outboxes of the federation hub. They leave half as much again as pushes do by default,
+    /// so that pushes go on. If they hold less than that, they leave only as much as they hold, and so go on working
+    /// where others have filled the disk.
     Queues {
         /// The size of the protocol's stored messages.
         held_bytes: u64,
     },
+    /// Messages to connected recipients, when their protocol's queues have no room.
+    Passing,
     /// Work that can be left undone, such as sorting. It must not make the disk short.
     Optional,
     /// Large control records that clients can add at will. They leave room for a compaction of the control store.
@@ -92,18 +97,18 @@ impl Gauge {
     /// The space that writes for this purpose must leave free.
     pub fn floor(self, purpose: Purpose) -> u64 {
         let reserve = self.reserve_bytes;
+        let pushes_margin = (self.total_bytes.saturating_sub(reserve) / 4).min(PUSHES_MARGIN_BYTES_MAX);
         match purpose {
             _ if reserve == 0 => 0,
             Purpose::Pushes { min_free_bytes } => {
-                let margin = (self.total_bytes.saturating_sub(reserve) / 4).min(PUSHES_MARGIN_BYTES_MAX);
-                min_free_bytes.unwrap_or(reserve.saturating_add(margin))
+                min_free_bytes.unwrap_or(reserve.saturating_add(pushes_margin))
             }
             Purpose::Queues { held_bytes } => {
                 // Each byte that they take adds to what they hold, so the two meet half way.
                 let half = self.room(Purpose::Records).midpoint(held_bytes);
-                let pushes = Purpose::Pushes { min_free_bytes: None };
-                self.floor(pushes).min(reserve.saturating_add(half))
+                reserve.saturating_add(half.min(pushes_margin / 2 * 3).max(QUEUES_MARGIN_BYTES_MIN))
             }
+            Purpose::Passing => reserve.saturating_add(QUEUES_MARGIN_BYTES_MIN),
             // A disk this small is taken to hold nothing but objects, so it keeps no room for the store.
             Purpose::Objects if self.total_bytes < OBJECTS_FLOOR_BYTES_MAX => self.total_bytes / 20,
             Purpose::Objects => (self.total_bytes / 20)
@@ -221,7 +226,8 @@ mod tests {
                 held_bytes: held_mib << 20,
             }) >> 20
         };
-        assert_eq!([room_mib(10_000, 50_000), room_mib(2048, 50_000)], [7952, 0]);
+        assert_eq!([room_mib(10_000, 50_000), room_mib(3072, 50_000)], [6928, 0]);
+        assert_eq!([room_mib(5, 0), room_mib(4, 0)], [1, 0]);
         assert_eq!(
             [room_mib(100, 0), room_mib(70, 30), room_mib(50, 50)],
             [50, 20, 0]
