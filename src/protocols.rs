@@ -10,7 +10,7 @@
 //! | [`trueseal`] | TrueSeal's ports and key |
 //! | [`federation`] | the federation hub |
 
-pub(crate) mod disks;
+mod disks;
 pub(crate) mod federation;
 pub(crate) mod service;
 pub(crate) mod skald;

@@ -16,6 +16,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 /// Injects the fault planned for a sync, if any, and returns the failed call's result.
 fn sync(name: &str, fd: c_int) -> Option<c_int> {
@@ -201,6 +202,20 @@ pub unsafe extern "C" fn flock(fd: c_int, operation: c_int) -> c_int {
         Some(fault) => fail(fault.errno) as c_int,
         None => (unsafe { libc::syscall(libc::SYS_flock, fd, operation) }) as c_int,
     }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn statvfs64(path: *const c_char, result: *mut libc::statvfs64) -> c_int {
+    let planned = || fault(Call::Space, "statvfs", || unsafe { bytes_of(path) });
+    let Some(Fault { errno, .. }) = planned() else {
+        // This is no system call. On a 64-bit system, the C library has the same function under a second name.
+        return unsafe { libc::statvfs(path, result.cast()) };
+    };
+
+    while planned().is_some() {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    fail(errno) as c_int
 }
 
 // The `open` functions get a mode argument only with some flags. Otherwise the kernel ignores whatever is in its place.

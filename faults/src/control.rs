@@ -14,6 +14,7 @@ pub(crate) enum Call {
     Open,
     DirSync,
     Lock,
+    Space,
     Thread,
     Sleep,
 }
@@ -28,6 +29,7 @@ impl Call {
             Self::Open => "open",
             Self::DirSync => "dirsync",
             Self::Lock => "lock",
+            Self::Space => "space",
             Self::Thread => "thread",
             Self::Sleep => "sleep",
         }

@@ -6,7 +6,7 @@
 //!
 //! | Word | Meaning |
 //! | --- | --- |
-//! | `CALLS` | names joined by commas: `sync` (fsync, fdatasync, sync_file_range), `write` (write, pwrite, writev, pwritev and their later forms), `grow` (ftruncate, fallocate), `open`, `dirsync` (`sync` of directories only), `lock` (flock), `thread` (pthread_create), `sleep` (nanosleep) |
+//! | `CALLS` | names joined by commas: `sync` (fsync, fdatasync, sync_file_range), `write` (write, pwrite, writev, pwritev and their later forms), `grow` (ftruncate, fallocate), `open`, `dirsync` (`sync` of directories only), `lock` (flock), `space` (statvfs, which fails only when the fault ends, like a share that does not answer), `thread` (pthread_create), `sleep` (nanosleep) |
 //! | `ERRNO` | `EIO`, `ENOSPC`, `EDQUOT`, `EMFILE`, `EINTR`, `EINVAL`, `EAGAIN` or `ENOLCK` |
 //! | `skip N` | the first N of these calls work |
 //! | `times N` | after N failures they work again |

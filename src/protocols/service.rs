@@ -3,7 +3,6 @@
 use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::member::Member;
-use crate::protocols::disks::Disks;
 use drover_storage::prometheus::Page;
 use drover_storage::{RealmId, Store};
 use drover_transport::{BindError, Bound, Relay, TlsSource, Transport};
@@ -65,8 +64,6 @@ pub(crate) struct Setup<'a> {
     /// If only one protocol is served, without Weald, this is the setting that turns it on. Weald's listener does not
     /// exist then, so no route can be added to it.
     pub(crate) alone: Option<Key>,
-    /// The measurements of free disk space, which begin once all protocols are attached.
-    pub(crate) disks: Disks,
 }
 
 impl Setup<'_> {

@@ -8,7 +8,7 @@ use crate::base::config::sections::skald as settings;
 use crate::base::config::{Config, ConfigError, Key};
 use crate::base::failure::Failure;
 use crate::base::random;
-use crate::protocols::disks::Held;
+use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
 use drover_engine::core::Counter;
 use drover_engine::internal::WithDiskBudget as _;
@@ -48,7 +48,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let pusher = Pusher::new(config)?;
     let shards: Vec<Arc<Metrics>> = (0..config.shards()).map(|_| Arc::default()).collect();
     let metrics = shards.clone();
-    let disk_budget = setup.disks.budget_for_queues(config, move || held(&metrics));
+    let disk_budget = disks::budget_for_queues(config, move || held(&metrics))?;
 
     let engine = Arc::new(settings::engine_config(config));
     let metrics = shards.clone();

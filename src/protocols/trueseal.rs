@@ -75,7 +75,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let min_free_bytes = Arc::new(ArcSwapOption::from_pointee(
         config.limit(Key::TrueSealMinFreeBytes),
     ));
-    let disk_budget = disk::budget(setup, min_free_bytes.clone());
+    let disk_budget = disk::budget(config, min_free_bytes.clone())?;
     let push_rate = config.fraction(Key::TrueSealPushRate);
     add_protocol(setup.relay, move |shard| {
         let shard = TrueSeal::new(shard, shared.clone(), of_shard[shard].clone()).with_push_rate(push_rate);

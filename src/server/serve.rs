@@ -290,7 +290,6 @@ impl Server {
             member: running.member.as_ref(),
             tls: source,
             alone,
-            disks: Default::default(),
         };
         let mut services = services::attach(&running, setup)?;
         sockets.check_used()?;

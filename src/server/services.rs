@@ -46,7 +46,7 @@ pub(super) fn attach(running: &Running, mut setup: Setup<'_>) -> Result<Vec<Box<
         weald::quic::attach(&mut setup)?;
         weald::app::attach(&mut setup);
         let media = Media::attach(&mut setup, &running.directory, running.may_delete_objects())?;
-        weald::disk::watch(&mut setup, &media.objects, &running.directory);
+        weald::disk::watch(&setup, &media.objects, &running.directory)?;
         services.push(Box::new(running.media.get_or_init(|| media).clone()));
     }
     for protocol in SERVICES {
@@ -54,6 +54,5 @@ pub(super) fn attach(running: &Running, mut setup: Setup<'_>) -> Result<Vec<Box<
             services.push((protocol.attach)(&mut setup)?);
         }
     }
-    setup.disks.start()?;
     Ok(services)
 }

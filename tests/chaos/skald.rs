@@ -5,7 +5,6 @@ use crate::ledger::{Fate, Ledger};
 use drover_client::Error::Closed;
 use drover_client::skald::{self, Agent, Device, Error, Event, Keys, Message};
 use drover_test_support::faults::Faults;
-use drover_test_support::relay::Relay;
 use drover_test_support::wait::{soon, until};
 
 #[tokio::test]
@@ -48,7 +47,8 @@ async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
 #[ignore = "needs the right to mount"]
 async fn queues_leave_room_for_workspaces_and_for_recipients_who_are_online() {
     let disk = Mounted::tmpfs("320m");
-    let relay = Relay::start(&[
+    let faults = Faults::new();
+    let relay = faults.start(&[
         ("WEALD_RELAY_DATABASE_URL", &disk.database()),
         ("DROVER_SKALD", "on"),
         ("DROVER_SKALD_QUEUE_MAX_PER_DEST", "1000000"),
@@ -84,6 +84,9 @@ async fn queues_leave_room_for_workspaces_and_for_recipients_who_are_online() {
         assert_eq!(ledger.send(&relay, 50_000).await, Fate::Acknowledged);
     }
 
+    // New room is noticed even while the blob folder, which may be on a share, does not answer.
+    faults.begin("space EIO in /blobs");
+    until(|| faults.has_hit());
     disk.resize("640m");
     soon(async { while is_refused(&phone).await {} }).await;
 }

@@ -8,7 +8,7 @@ use crate::base::failure::Failure;
 use crate::base::http::peers::{at_owner, first_slot};
 use crate::base::logging::Safe;
 use crate::base::random;
-use crate::protocols::disks::Held;
+use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
 use arc_swap::ArcSwap;
 use axum::extract::{Path, Request};
@@ -107,7 +107,7 @@ pub(crate) fn attach(setup: &mut Setup<'_>) -> Result<Box<dyn Service>, Failure>
     let mut disk_budget = None;
     if setup.alone.is_none() {
         let metrics = shared.metrics.clone();
-        disk_budget = setup.disks.budget_for_queues(settings, move || held(&metrics));
+        disk_budget = disks::budget_for_queues(settings, move || held(&metrics))?;
     }
 
     let hub = shared.clone();

@@ -1,7 +1,8 @@
 //! Keeps anonymous pushes from taking the disk space that the other protocols need.
 
-use crate::base::config::Key;
-use crate::protocols::service::Setup;
+use crate::base::config::{Config, Key};
+use crate::base::failure::Failure;
+use crate::protocols::disks;
 use arc_swap::ArcSwapOption;
 use drover_engine::trueseal::DiskBudget;
 use drover_storage::internal::space::Purpose;
@@ -12,10 +13,9 @@ use std::sync::Arc;
 /// unknown. `min_free_setting` holds the value of `DROVER_TRUESEAL_MIN_FREE_BYTES`, if it has one, which a reload of the
 /// settings may replace.
 pub(super) fn budget(
-    setup: &mut Setup<'_>,
+    config: &Config,
     min_free_setting: Arc<ArcSwapOption<u64>>,
-) -> Option<Arc<DiskBudget>> {
-    let config = setup.config;
+) -> Result<Option<Arc<DiskBudget>>, Failure> {
     if !config.is_embedded() {
         // A cluster cannot use `DROVER_TRUESEAL_MAX_STORE_BYTES`, since no node knows the size of all inboxes.
         let is_cluster = config.is_set(Key::NodeSecret);
@@ -29,7 +29,7 @@ pub(super) fn budget(
     }
 
     let mut was_short = false;
-    setup.disks.budget(config, move |gauge| {
+    disks::budget(config, move |gauge| {
         let pushes = Purpose::Pushes {
             min_free_bytes: min_free_setting.load_full().map(|bytes| *bytes),
         };

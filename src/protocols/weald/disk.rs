@@ -1,6 +1,8 @@
 //! Tells the shards how much room is left on the disks that workspaces share. When a disk is nearly full, they refuse
 //! the workspaces that store most first (docs/reference/shares.md). The store is told of those refusals in return.
 
+use crate::base::failure::Failure;
+use crate::protocols::disks;
 use crate::protocols::service::Setup;
 use drover_backends::internal::DirectoryExt as _;
 use drover_backends::objects::BlobStore;
@@ -12,11 +14,15 @@ use std::sync::Arc;
 
 /// Has the disks of the embedded store and of the blob folder measured, for as long as the relay runs. The shards read
 /// the results from `directory`, the registry of workspaces that they share.
-pub(crate) fn watch(setup: &mut Setup<'_>, objects: &Arc<BlobStore>, directory: &Arc<Directory>) {
+pub(crate) fn watch(
+    setup: &Setup<'_>,
+    objects: &Arc<BlobStore>,
+    directory: &Arc<Directory>,
+) -> Result<(), Failure> {
     let config = setup.config;
     let store_folder = config.is_embedded().then(|| config.store_dir());
     if store_folder.is_none() && objects.as_directory().is_none() {
-        return;
+        return Ok(());
     }
 
     let store = Arc::downgrade(setup.store);
@@ -40,5 +46,5 @@ pub(crate) fn watch(setup: &mut Setup<'_>, objects: &Arc<BlobStore>, directory: 
         }
         Some(())
     };
-    setup.disks.watch(measure);
+    disks::watch(measure)
 }
