@@ -529,8 +529,11 @@ impl Connection {
     /// has deleted. At the relay's limit of rounds in a minute, it waits as long as the relay asks.
     /// Cancel-safe: what has been stored stays, and the next call does the rest.
     ///
+    /// The envelopes of other subscribed groups wait for [`Connection::recv`], as during any request.
+    ///
     /// # Errors
-    /// [`Error::Refused`], [`Error::Store`], connection failures. [`Error::Protocol`] after 64 rounds without progress.
+    /// [`Error::Refused`], [`Error::Store`], connection failures. [`Error::Protocol`] after 64 rounds without progress,
+    /// or if too many frames wait for `recv`.
     pub async fn reconcile(&mut self, group: GroupId, store: &dyn Store) -> Result<Reconciled, Error> {
         self.run_reconciliation(group, store).await
     }

@@ -6,7 +6,7 @@ mod losses;
 use std::collections::HashSet;
 
 use drover_wire::id::Hash;
-use drover_wire::weald::recon::{self, Item, Mode, OPEN_END, Range};
+use drover_wire::weald::recon::{self, Item, Mode, Range};
 
 use crate::limits::RECON_ROUNDS_MAX;
 
@@ -76,12 +76,13 @@ impl Reconciler {
     /// Returns the payload of the first RECON frame. `items` lists the envelopes that the client's store holds, in
     /// ascending order.
     pub fn open(&mut self, items: &[Item]) -> Vec<u8> {
-        self.begin(recon::opening(self.above_floor(items)))
+        self.rounds = 0;
+        self.ask(recon::opening(self.above_floor(items)))
     }
 
-    /// Returns the payload of the first RECON frame, given the ranges that describe everything from the floor on.
-    fn begin(&mut self, opening: Vec<Range>) -> Vec<u8> {
-        self.rounds = 1;
+    /// Counts a round and returns its payload, given the ranges that describe everything from the floor on.
+    fn ask(&mut self, described: Vec<Range>) -> Vec<u8> {
+        self.rounds += 1;
         let mut ranges = Vec::new();
         if self.floor > 0 {
             ranges.push(Range {
@@ -89,11 +90,8 @@ impl Reconciler {
                 mode: Mode::Skip,
             });
         }
-        // A `floor` of `OPEN_END` excludes every envelope, so the skipped range then covers everything and no other
-        // follows.
-        if self.floor < OPEN_END {
-            ranges.extend(opening);
-        }
+        // A range that ends at the floor is empty, and the relay refuses two ranges with the same bound.
+        ranges.extend(described.into_iter().filter(|range| range.upper > self.floor));
         encode(&ranges)
     }
 
@@ -182,6 +180,7 @@ fn encode(ranges: &[Range]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use drover_wire::weald::recon::OPEN_END;
     use std::collections::BTreeSet;
 
     fn id(n: u64) -> Hash {
@@ -303,7 +302,7 @@ mod tests {
         reconciler.open(&mine);
         let nothing = || {
             vec![Range {
-                upper: recon::OPEN_END,
+                upper: OPEN_END,
                 mode: Mode::Ids(vec![]),
             }]
         };

@@ -14,6 +14,8 @@ use super::{Next, Reconciler};
 const RESTORED_SEQ_MIN: u64 = 1 << 32;
 /// The least distance between two numbers that counts as a restore. The clock advances this far in a second.
 const JUMP_MIN: u64 = 1 << 20;
+/// The most envelopes whose numbers are checked one by one. Each takes two of a RECON's 1024 ranges.
+const CHECKED_MAX: usize = 256;
 
 /// One reconciliation of one group. Unlike a plain [`Reconciler`], it makes at most one offer, which is its last step.
 #[derive(Debug)]
@@ -23,17 +25,20 @@ pub(crate) struct Reconciliation {
     top: u64,
     /// The client's items that the relay lacks.
     missing: HashSet<Item>,
+    /// Whether the round of [`number_check`] has been sent.
+    has_checked_numbers: bool,
 }
 
 impl Reconciliation {
     /// Begins to reconcile the `items` from cursor `floor` on. Also returns the payload of the first RECON frame.
     pub(crate) fn open(floor: u64, items: &[Item]) -> (Self, Vec<u8>) {
         let mut reconciler = Reconciler::new(floor);
-        let payload = reconciler.begin(opening(reconciler.above_floor(items)));
+        let payload = reconciler.ask(opening(reconciler.above_floor(items)));
         let reconciliation = Self {
             reconciler,
             top: items.last().map_or(0, item_seq),
             missing: HashSet::new(),
+            has_checked_numbers: false,
         };
         (reconciliation, payload)
     }
@@ -57,7 +62,15 @@ impl Reconciliation {
         }
 
         missing.sort_unstable();
-        match lost(&missing, &items) {
+        let lost = lost(&missing, &items);
+        let dropped = &missing[..missing.len() - lost.len()];
+        if !dropped.is_empty() && !self.has_checked_numbers {
+            self.has_checked_numbers = true;
+            let ranges = number_check(dropped, self.reconciler.above_floor(&items));
+            return Next::Round(self.reconciler.ask(ranges));
+        }
+
+        match lost {
             [] => Next::Done,
             lost => Next::Offer(lost.iter().map(item_id).collect()),
         }
@@ -76,10 +89,38 @@ fn opening(items: &[Item]) -> Vec<Range> {
     let newer = runs.next_back().unwrap_or_default();
     let older = &items[..items.len() - newer.len()];
 
+    let lasts = [older.last(), newer.last()].into_iter().flatten();
+    let ends = lasts.map(|last| item_seq(last).saturating_add(1));
+    describe(items, ends, Mode::Ids(Vec::new()))
+}
+
+/// Gives each of the `held` envelopes that makes others look `dropped` a range of its own. Its number may be from before
+/// a restore, and the relay then pushes it with the present one.
+fn number_check(dropped: &[Item], held: &[Item]) -> Vec<Range> {
+    let first = dropped.first().map_or(0, item_seq);
+    let last = dropped.last().map_or(0, item_seq);
+
+    let mut ends = vec![first];
+    let following = held.iter().map(item_seq).skip_while(|seq| *seq < first);
+    for seq in following.take(CHECKED_MAX) {
+        ends.extend([seq, seq.saturating_add(1)]);
+        if seq > last {
+            break;
+        }
+    }
+
+    // With a stale number, two envelopes can have the same one.
+    ends.sort_unstable();
+    ends.dedup();
+    describe(held, ends, Mode::Skip)
+}
+
+/// Describes `items` in ranges that cross none of the ascending `ends`. What follows the last end gets the mode `rest`.
+fn describe(mut items: &[Item], ends: impl IntoIterator<Item = u64>, rest: Mode) -> Vec<Range> {
     let mut ranges = Vec::new();
-    for part in [older, newer] {
-        let Some(last) = part.last() else { continue };
-        let end = item_seq(last).saturating_add(1);
+    for end in ends {
+        let (part, later) = items.split_at(items.partition_point(|item| item_seq(item) < end));
+        items = later;
         for mut range in recon::opening(part) {
             range.upper = range.upper.min(end);
             ranges.push(range);
@@ -89,7 +130,7 @@ fn opening(items: &[Item]) -> Vec<Range> {
     if ranges.last().is_none_or(|range| range.upper < OPEN_END) {
         ranges.push(Range {
             upper: OPEN_END,
-            mode: Mode::Ids(Vec::new()),
+            mode: rest,
         });
     }
     ranges
@@ -133,5 +174,61 @@ mod tests {
         check("numbers used again", &[2, 3], &[1, 2, 4], &[2, 3]);
         check("a DROP and a restore", &[1, 3], &[2, RESTORED], &[3]);
         check("a restore and a DROP", &[1, RESTORED], &[RESTORED + 1], &[]);
+    }
+
+    /// A log in which each letter is an envelope, and its place is its number. A dot is a gap.
+    fn log(letters: &str) -> Vec<Item> {
+        let numbered = (1..).zip(letters.bytes()).filter(|(_, letter)| *letter != b'.');
+        numbered
+            .map(|(seq, letter)| recon::item(seq, &Hash([letter; 32])))
+            .collect()
+    }
+
+    /// Reconciles two [logs](log), and returns the letters that the client offers.
+    fn put_back(floor: u64, client: &str, relay: &str) -> String {
+        let mut held = log(client);
+        let (mut reconciliation, mut payload) = Reconciliation::open(floor, &held);
+        loop {
+            let ranges = recon::decode(&payload).expect("a valid round");
+            let answer = recon::answer(&log(relay), ranges, 255);
+            for pushed in &answer.owed {
+                held.retain(|item| item_id(item) != item_id(pushed));
+                held.push(*pushed);
+            }
+            held.sort_unstable();
+
+            match reconciliation.answered(held.clone(), answer.ranges) {
+                Next::Round(next) => payload = next,
+                Next::Offer(lost) => return lost.iter().map(|hash| char::from(hash.0[0])).collect(),
+                Next::Done => return String::new(),
+                Next::GiveUp => panic!("no end between {client} and {relay}"),
+            }
+        }
+    }
+
+    #[test]
+    fn an_envelope_that_came_back_under_another_number_proves_no_drop() {
+        for floor in 0..=2 {
+            assert_eq!(put_back(floor, "abcde", "ae"), "bcd");
+            assert_eq!(put_back(floor, "abcde", "ace"), "bd");
+            assert_eq!(put_back(floor, "abcd", "axbd"), "c");
+            assert_eq!(put_back(floor, "abcde", "..c.e"), "");
+        }
+    }
+
+    #[test]
+    fn a_copy_of_the_store_gets_everything_back_whatever_others_have_put_back_first() {
+        let client = "abcdefghijklmnopqrstuvwxyz";
+        for saved in 0..client.len() {
+            for every in 1..8 {
+                let (kept, lost) = client.split_at(saved);
+                let returned: String = lost.chars().rev().step_by(every).collect();
+                let rest = lost.replace(|letter| returned.contains(letter), "");
+
+                for relay in [format!("{kept}{returned}"), format!("{kept}AB{returned}CD")] {
+                    assert_eq!(put_back(0, client, &relay), rest, "{relay}");
+                }
+            }
+        }
     }
 }
