@@ -5,7 +5,8 @@ use crate::ledger::{Fate, Ledger};
 use drover_client::Error::Closed;
 use drover_client::skald::{self, Agent, Device, Error, Event, Keys, Message};
 use drover_test_support::faults::Faults;
-use drover_test_support::wait::{soon, until};
+use drover_test_support::relay::Relay;
+use drover_test_support::wait::{eventually, soon, until};
 
 #[tokio::test]
 async fn a_failed_write_closes_with_1011_and_the_namespace_recovers() {
@@ -89,4 +90,31 @@ async fn queues_leave_room_for_workspaces_and_for_recipients_who_are_online() {
     until(|| faults.has_hit());
     disk.resize("640m");
     soon(async { while is_refused(&phone).await {} }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
+async fn delivered_messages_give_back_the_last_room_above_the_reserve() {
+    let disk = Mounted::tmpfs("263m");
+    let relay = Relay::start(&[
+        ("WEALD_RELAY_DATABASE_URL", &disk.database()),
+        ("DROVER_SKALD", "on"),
+        ("DROVER_SKALD_CONN_MSG_PER_MIN", "1000000"),
+    ]);
+    let keys = Keys::generate();
+    let mut agent = Agent::connect(&relay.endpoint(), &keys).await.unwrap();
+    let message = Message {
+        peer: keys.public(),
+        nonce: [1; 12],
+        ciphertext: vec![2; 60_000],
+        live: false,
+    };
+
+    for _ in 0..200 {
+        eventually(async || {
+            agent.send(&message).await.unwrap();
+            matches!(agent.next().await.unwrap(), Event::Message(_))
+        })
+        .await;
+    }
 }

@@ -9,6 +9,8 @@ use std::collections::HashSet;
 
 /// An open segment is ended early only once it has 1/`EARLY_END_DIVISOR` of the segment size.
 const EARLY_END_DIVISOR: u64 = 16;
+/// The same for a disk on which writes would be refused before the segment has grown to that size.
+const LAST_END_DIVISOR: u64 = 256;
 
 /// If the disk is short, has the writers end the segments that hold deleted records, because only sealed ones can be
 /// rewritten. `with_dead` has the numbers of those segments, and loses the ones that are no longer open.
@@ -17,12 +19,16 @@ pub(super) fn end_open_segments(writing: &Writing, with_dead: &mut HashSet<u64>)
     let mut hot = core.view.read().hot.clone();
     with_dead.retain(|number| hot.iter().any(|segment| segment.number == *number));
 
-    let length_min = core.options.segment_bytes / EARLY_END_DIVISOR;
-    hot.retain(|segment| with_dead.contains(&segment.number) && segment.read().of.length >= length_min);
+    let early_bytes = core.options.segment_bytes / EARLY_END_DIVISOR;
+    let last_bytes = core.options.segment_bytes / LAST_END_DIVISOR;
+    hot.retain(|segment| with_dead.contains(&segment.number) && segment.read().of.length >= last_bytes);
     for segment in hot {
         let gauge = core.gauge();
-        if !gauge.is_short() || !gauge.allows(Purpose::Relief, length_min) {
+        if !gauge.is_short() || !gauge.allows(Purpose::Relief, early_bytes) {
             return;
+        }
+        if segment.read().of.length < early_bytes && gauge.allows(Purpose::Passing, early_bytes) {
+            continue;
         }
         if writing.end_segment(segment.writer, segment.number).is_ok() {
             with_dead.remove(&segment.number);
