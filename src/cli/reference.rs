@@ -93,19 +93,14 @@ fn meaning(argument: &Arg) -> String {
     text
 }
 
+/// Writes a link to the section of each subcommand.
 fn subcommands(out: &mut String, command: &Command) {
-    let listed = Vec::from_iter(command.get_subcommands().filter(|it| !it.is_hide_set()));
-    if listed.is_empty() {
-        return;
-    }
-
-    out.push_str("\n| Command | What it does |\n| --- | --- |\n");
-    for subcommand in listed {
+    let listed = command.get_subcommands().filter(|it| !it.is_hide_set());
+    let links = Vec::from_iter(listed.map(|subcommand| {
         let anchor = full_name(subcommand).replace(' ', "-");
-        let about = subcommand.get_about().map(ToString::to_string);
-        let link = format!("[`{}`](#{anchor})", subcommand.get_name());
-        row(out, &link, &sentence(&about.unwrap_or_default()));
-    }
+        format!("[`{}`](#{anchor})", subcommand.get_name())
+    }));
+    let _ = writeln!(out, "\nThe commands are {}.", links.join(", "));
 }
 
 /// Writes the table of a command's own arguments. A global argument is listed only for the command that declares it.
@@ -150,11 +145,11 @@ fn section(out: &mut String, command: &Command, parent: Option<&Command>) {
     let usage = command.clone().render_usage().to_string();
     let forms = Vec::from_iter(usage.trim_start_matches("Usage:").lines().map(str::trim));
     let usage = forms.join("\n");
-    if usage != format!("{name} [OPTIONS]") {
+    if usage.trim_end_matches(" <COMMAND>") != format!("{name} [OPTIONS]") {
         let _ = writeln!(out, "\n```text\n{usage}\n```");
     }
 
-    // Only the program gets a table of its commands, because the sections of other subcommands follow at once.
+    // Only the program gets a list of its commands, because the sections of other subcommands follow at once.
     if parent.is_none() {
         subcommands(out, command);
     }
