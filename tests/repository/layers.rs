@@ -47,7 +47,7 @@ const WEALD_LAYERS: [&str; 17] = [
     "ids",
 ];
 
-/// The layers that extend `Weald`, and may therefore name what `weald/mod.rs` defines.
+/// The layers that extend `Weald`, and may therefore name what `weald.rs` defines.
 const WEALD_ITSELF: [&str; 3] = ["rules", "router", "session"];
 
 /// The modules of `backends/src/scylla`, from the top.

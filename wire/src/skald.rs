@@ -14,7 +14,7 @@ mod sealed;
 /// The frame types. Protobuf has no fixed-size fields, so lengths are unchecked here.
 #[allow(missing_docs, reason = "generated; the schema documents each message")]
 pub mod proto {
-    include!("relay.generated.rs");
+    include!("skald/relay.generated.rs");
 }
 
 pub use login::{Device, Login, Role, challenge_bytes};
