@@ -1,5 +1,5 @@
 # Tries new seeds of every simulation, and of the web client's random tests, each night. A failure prints its seed and trace, and docs/internals/testing.md says how to replay it.
-# It also fuzzes every target. fuzz/README.md says what to do with an input that fails.
+# It also fuzzes every target. tests/fuzz/README.md says what to do with an input that fails.
 name: seeds
 on:
   schedule:
@@ -71,9 +71,9 @@ jobs:
         run: |
           mkdir failures
           status=0
-          for corpus in fuzz/corpus/*; do
+          for corpus in tests/fuzz/corpus/*; do
             target=$(basename "$corpus")
-            fuzz/run "$target" -max_total_time=240 -verbosity=0 -artifact_prefix="failures/$target-" || status=1
+            tests/fuzz/run "$target" -max_total_time=240 -verbosity=0 -artifact_prefix="failures/$target-" || status=1
           done
           exit "$status"
       - if: failure()

@@ -258,7 +258,7 @@ pub(crate) fn take_bytes<T>(
 }
 
 /// The items that the crate's `internal` module exports. The name of this one keeps their `impl`s in other crates out of
-/// `api/`.
+/// `tests/api/`.
 pub(crate) mod internal {
     use super::*;
     use crate::log::internal::Outline;

@@ -5,7 +5,7 @@ use crate::{ROOT, sources};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Files whose own public items mention earlier types or adapters, and cannot change or move without changing `api/`.
+/// Files whose own public items mention earlier types or adapters, and cannot change or move without changing `tests/api/`.
 const EXEMPT: [&str; 5] = [
     // `Effects::store`.
     "engine/src/core/effects.rs",

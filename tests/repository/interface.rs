@@ -1,4 +1,4 @@
-//! The public items of the promised crates are those that `api/` lists. `UPDATE_DOCS=1` rewrites the lists.
+//! The public items of the promised crates are those that `tests/api/` lists. `UPDATE_DOCS=1` rewrites the lists.
 
 use crate::{ROOT, cargo};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -64,7 +64,7 @@ fn the_page_of_each_crate_lists_its_public_items() {
         "rustdoc describes a crate differently unless it comes with {release}x"
     );
 
-    let (api, json) = (Path::new(ROOT).join("api"), tempfile::tempdir().unwrap());
+    let (api, json) = (Path::new(ROOT).join("tests/api"), tempfile::tempdir().unwrap());
     let mut arguments = vec!["test", "--doc", "--locked", "--quiet"];
     arguments.extend(PROMISED.iter().flat_map(|name| ["-p", name]));
     cargo(

@@ -94,11 +94,11 @@ const CIRCLES: &[(&str, &str)] = &[
         "a loading inbox holds the pushes that wait for it, and pushes and commits change the inbox",
     ),
     (
-        "sim/src/cluster",
+        "tests/sim/src/cluster",
         "`Io` holds the state of the processes, the links and the database, whose modules each add their methods to it",
     ),
     (
-        "sim/src/database",
+        "tests/sim/src/database",
         "statements are parsed against the schema's tables, and the schema keeps the parsed statements",
     ),
     (
@@ -333,13 +333,15 @@ fn the_layers_of_the_embedded_store_import_only_downwards() {
 
 #[test]
 fn no_folder_of_any_crate_has_a_new_circle() {
-    let members = Path::new(ROOT)
-        .read_dir()
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let mut crates: Vec<_> = members.filter(|path| path.join("Cargo.toml").exists()).collect();
-    assert!(crates.len() > 10);
-    crates.extend(["", "tests/support", "tests/features"].map(|path| Path::new(ROOT).join(path)));
+    let mut crates: Vec<_> = [Path::new(ROOT), &Path::new(ROOT).join("tests")]
+        .iter()
+        .flat_map(|folder| folder.read_dir().unwrap())
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.join("src/lib.rs").exists())
+        .collect();
+    crates.push(ROOT.into());
+    assert!(crates.len() > 14);
+
     let mut found = BTreeMap::new();
     for src in crates.iter().map(|path| path.join("src")) {
         let files = files(&src);

@@ -1,5 +1,5 @@
 //! Property tests of the payload codec, of author chains in any order of arrival, and of the monitor, which must raise
-//! no false alarm. Arbitrary bytes are covered in `fuzz/`.
+//! no false alarm. Arbitrary bytes are covered in `tests/fuzz/`.
 
 use bytes::Bytes;
 use drover_client::payload::attest::{ATTEST_PERIOD_MS, Monitor};

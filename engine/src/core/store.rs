@@ -148,7 +148,7 @@ fn numbers_ascend(part: &Part) -> bool {
         .is_sorted_by(|a, b| a.stream != b.stream || a.seq < b.seq)
 }
 
-/// The contents of the variants that are not promised. The name of this module keeps those variants out of `api/`.
+/// The contents of the variants that are not promised. The name of this module keeps those variants out of `tests/api/`.
 pub(crate) mod internal {
     use drover_storage::internal::ids;
 

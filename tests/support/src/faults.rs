@@ -1,4 +1,4 @@
-//! Controls the fault-injection library in `faults/` from a test.
+//! Controls the fault-injection library in `tests/faults/` from a test.
 
 use crate::relay::Relay;
 use crate::wait::eventually;
@@ -62,7 +62,7 @@ impl Faults {
         Relay::start(&all)
     }
 
-    /// Makes the given calls fail from now on. `faults/src/lib.rs` describes the syntax.
+    /// Makes the given calls fail from now on. `tests/faults/src/lib.rs` describes the syntax.
     pub fn begin(&self, words: &str) {
         let _ = fs::remove_file(self.control().with_extension("hits"));
         // Write and rename, so that the library never reads a partial file.

@@ -1,5 +1,5 @@
 //! Property tests: decoding is the inverse of encoding for any value. Properties of arbitrary bytes are tested in
-//! `fuzz/`.
+//! `tests/fuzz/`.
 
 mod bodies;
 

@@ -1,5 +1,5 @@
 //! Every target, bounded: its corpus, then so many rounds of inputs made and damaged with a fixed seed. A failure
-//! prints the input, to be put into `fuzz/corpus/TARGET/`.
+//! prints the input, to be put into `tests/fuzz/corpus/TARGET/`.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;

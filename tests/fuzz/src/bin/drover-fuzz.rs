@@ -1,4 +1,4 @@
-//! One target under libFuzzer: `fuzz/run TARGET`. The name comes by the environment, because libFuzzer takes all words
+//! One target under libFuzzer: `tests/fuzz/run TARGET`. The name comes by the environment, because libFuzzer takes all words
 //! of the command line for its own.
 #![no_main]
 

@@ -1,5 +1,5 @@
 //! Fuzz targets for every decoder and state machine. `cargo test -p drover-fuzz` runs them bounded, with a fixed seed;
-//! `fuzz/run TARGET` runs one unbounded under libFuzzer. README.md says how.
+//! `tests/fuzz/run TARGET` runs one unbounded under libFuzzer. README.md says how.
 //!
 //! | Module | Story |
 //! | --- | --- |
@@ -18,10 +18,10 @@ pub mod reference;
 pub mod targets;
 
 // The engine's tests and this crate share one world.
-#[path = "../../engine/tests/world/mod.rs"]
+#[path = "../../../engine/tests/world/mod.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, unused_imports, clippy::unwrap_used)]
 mod world;
 
-#[path = "../../engine/tests/nodes/mod.rs"]
+#[path = "../../../engine/tests/nodes/mod.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, unused_imports, clippy::unwrap_used)]
 mod nodes;
