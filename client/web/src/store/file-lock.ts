@@ -1,4 +1,4 @@
-// Keeps a second process from opening a store in files.
+// Keeps a second process or thread from opening a store in files.
 
 import { createHash } from "node:crypto";
 import { once } from "node:events";
@@ -24,7 +24,9 @@ export async function lock(path: string): Promise<() => Promise<unknown>> {
     // Node has no file locks on these systems, but only one process can listen on a name.
     const name = `drover-${createHash("sha256").update(path).digest("hex")}`;
     const server = createServer((socket) => socket.destroy()).unref();
-    await once(server.listen(process.platform === "linux" ? `\0${name}` : `\\\\.\\pipe\\${name}`), "listening");
+    const address = process.platform === "linux" ? `\0${name}` : `\\\\.\\pipe\\${name}`;
+    // Without `exclusive`, the workers of a `cluster` would share one socket, and each would think that it has the lock.
+    await once(server.listen({ path: address, exclusive: true }), "listening");
     return () => once(server.close(), "close");
   } catch (cause) {
     // These two codes mean that another process has the name or the file lock.
