@@ -18,6 +18,8 @@ const Answer = { UPLOAD: 1, DOWNLOAD: 4 } as const;
 
 /** A file is held in memory, and goes to the relay in one request. */
 const FILE_BYTES_MAX = 50 * 1024 * 1024;
+
+/** How long a transfer may take if it has the network to itself. */
 const TRANSFER_TIMEOUT_MS = 10 * 60 * 1000;
 
 /** The nonce for every file. It can be constant, because each key encrypts only one file. */
@@ -31,9 +33,22 @@ export interface FilesState {
   own?: Venue;
 }
 
+/** Uploaded files that one manifest will claim together. */
+interface Claim {
+  connection: Connection;
+  venue: Venue;
+  addresses: Bytes[];
+  done: Promise<void>;
+}
+
 export class Files {
   /** The controllers that abort the transfers under way. */
   private readonly transfers = new Set<AbortController>();
+  /** For each connection, the search for a venue that is under way on it. */
+  private readonly searches = new WeakMap<Connection, Promise<Venue>>();
+  /** The claims that wait for their turn, and can still take further files. */
+  private readonly waitingClaims = new Set<Claim>();
+  private lastClaim: Promise<unknown> = Promise.resolve();
 
   /** Without `origins`, the relay may name any web address for the files. */
   constructor(
@@ -48,22 +63,20 @@ export class Files {
    */
   async upload(connection: Connection, options: ConnectOptions, file: File): Promise<Attachment> {
     if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB. Choose a smaller one.");
+    const venue = await this.venueOn(connection, options);
+
     const key = random(32);
     const cipher = await Cipher.fromKey(key);
     const ciphertext = await cipher.encrypt(NONCE, new Uint8Array(await file.arrayBuffer()));
     const address = hash(ciphertext);
 
-    // The relay keeps a file only if a group's retention key signs for it. If a member has taken over the room's key,
-    // the file goes to a group of this device's own, which the attachment then names.
-    const { venue: shared } = this.room;
-    const venue = (await holdsChain(connection, shared)) ? shared : await this.ownVenue(connection, options);
     const { form, fields } = await askBlob(connection, Request.PUT, [EMPTY, venue.group, address, ciphertext.length]);
     if (form !== Answer.UPLOAD) throw malformed("no address for the upload");
     const init = { method: "PUT", body: unshared(ciphertext) };
     await this.transfer(fields[0], init, async (response) => response.body?.cancel());
 
-    await claim(connection, venue, address);
-    const elsewhere = venue !== shared && { group: hex(venue.group) };
+    await this.claimInTurn(connection, venue, address);
+    const elsewhere = !equal(venue.group, this.room.venue.group) && { group: hex(venue.group) };
     return { name: file.name, type: file.type, size: file.size, hash: hex(address), key: hex(key), ...elsewhere };
   }
 
@@ -91,6 +104,49 @@ export class Files {
     for (const transfer of this.transfers) transfer.abort(reason);
   }
 
+  /**
+   * Returns the group for a new file. Files that are sent at once share one search, because its requests count against
+   * the relay's rate limit, and because each search might create a group.
+   */
+  private venueOn(connection: Connection, options: ConnectOptions): Promise<Venue> {
+    let search = this.searches.get(connection);
+    if (!search) {
+      search = this.findVenue(connection, options).finally(() => this.searches.delete(connection));
+      this.searches.set(connection, search);
+    }
+    return search;
+  }
+
+  /**
+   * Finds a group whose retention key can sign for a file, without which the relay would not keep it. That is the room,
+   * unless a member has taken over its key. The file then goes to a group of this device's own.
+   */
+  private async findVenue(connection: Connection, options: ConnectOptions): Promise<Venue> {
+    const { venue: shared } = this.room;
+    return (await holdsChain(connection, shared)) ? shared : this.ownVenue(connection, options);
+  }
+
+  /**
+   * Has the relay keep a file. Each manifest builds on the one before it, so this device makes one at a time, and the
+   * next one claims all files that have been uploaded meanwhile.
+   */
+  private claimInTurn(connection: Connection, venue: Venue, address: Bytes): Promise<void> {
+    for (const waiting of this.waitingClaims) {
+      if (waiting.connection !== connection || !equal(waiting.venue.group, venue.group)) continue;
+      waiting.addresses.push(address);
+      return waiting.done;
+    }
+
+    const begin = () => {
+      this.waitingClaims.delete(next);
+      return claim(connection, venue, next.addresses);
+    };
+    const next: Claim = { connection, venue, addresses: [address], done: this.lastClaim.then(begin) };
+    this.waitingClaims.add(next);
+    this.lastClaim = next.done.catch(() => undefined);
+    return next.done;
+  }
+
   /** Returns this device's own group for files, and creates one if it has none whose retention chain it controls. */
   private async ownVenue(connection: Connection, options: ConnectOptions): Promise<Venue> {
     const { self, turns } = this.room.context;
@@ -114,8 +170,14 @@ export class Files {
   private async transfer<T>(address: Value | undefined, init: RequestInit, read: (response: Response) => Promise<T>) {
     const url = this.urlIn(address);
     const transfer = new AbortController();
-    const timer = setTimeout(() => transfer.abort(), TRANSFER_TIMEOUT_MS);
     this.transfers.add(transfer);
+
+    // Transfers that run side by side share the network, so each is charged only its share of the time.
+    let chargedMs = 0;
+    const timer = setInterval(() => {
+      chargedMs += TRANSFER_TIMEOUT_MS / this.transfers.size;
+      if (chargedMs >= TRANSFER_TIMEOUT_MS) transfer.abort();
+    }, TRANSFER_TIMEOUT_MS);
 
     try {
       const response = await fetch(url, { ...init, signal: transfer.signal, credentials: "omit", redirect: "error" });
@@ -131,7 +193,7 @@ export class Files {
         "The file could not be transferred. Try again. If it keeps failing, check the relay's DROVER_PUBLIC_URL.";
       throw new RoomError("unreachable", message, { cause });
     } finally {
-      clearTimeout(timer);
+      clearInterval(timer);
       this.transfers.delete(transfer);
     }
   }

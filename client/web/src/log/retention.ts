@@ -26,6 +26,9 @@ const EPOCH = 0;
 const MANIFEST_FILES_MAX = 4096;
 const CLAIM_ATTEMPTS_MAX = 10;
 
+/** How much longer the pause after a lost claim may be with each attempt. That is about one attempt on a usual path. */
+const CLAIM_PAUSE_MS = 100;
+
 /** Makes a BLOB request, and returns which form its answer has, and the answer's fields. */
 export async function askBlob(connection: Connection, request: number, fields: Value[]) {
   const [form, answer] = await connection.ask(Tag.BLOB, [request, fields]);
@@ -55,23 +58,29 @@ export async function holdsChain(connection: Connection, venue: Venue): Promise<
   return epoch === EPOCH && (await unfreeze(connection, venue));
 }
 
-/** Adds a file to the group's manifest, without which the relay would delete it after a day. */
-export async function claim(connection: Connection, { group, retentionSeed }: Venue, address: Bytes): Promise<void> {
+/** Adds files to the group's manifest, without which the relay would delete them after a day. */
+export async function claim(connection: Connection, { group, retentionSeed }: Venue, added: Bytes[]): Promise<void> {
   const signer = await Identity.fromSeed(retentionSeed);
-  for (let attempt = 1; ; attempt++) {
+  for (let attempt = 1; attempt <= CLAIM_ATTEMPTS_MAX; attempt++) {
     const [, , sequence, previous = null, files] = (await askBlob(connection, Request.POSITION, [group])).fields;
 
     // A file that has been claimed once stays, so the oldest can leave a full manifest.
-    const listed = [...asArray(files), address].slice(-MANIFEST_FILES_MAX);
+    const listed = [...asArray(files), ...added].slice(-MANIFEST_FILES_MAX);
     const manifest = await signed(signer, [group, EPOCH, asUint(sequence), previous, listed]);
     try {
       await askBlob(connection, Request.MANIFEST, manifest);
       return;
     } catch (error) {
-      // If another member's manifest has come first, the next attempt builds on that.
-      if (!isRefusal(error, DOES_NOT_FIT) || attempt === CLAIM_ATTEMPTS_MAX) throw error;
+      if (!isRefusal(error, DOES_NOT_FIT)) throw error;
     }
+
+    // Another member's manifest has come first, and the next attempt builds on that. The pause is random, so that the
+    // members that have lost do not all collide again.
+    await new Promise((resolve) => setTimeout(resolve, Math.random() * attempt * CLAIM_PAUSE_MS));
   }
+
+  const message = "Too many members are sending files just now. Try again in a moment.";
+  throw new RoomError("refused", message, { relayCode: DOES_NOT_FIT, retryable: true });
 }
 
 /**
