@@ -2,8 +2,6 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`config`] | settings |
-//! | [`size`] | sizes with units |
 //! | [`failure`] | errors and exit codes |
 //! | [`output`] | command output: escaping and write errors |
 //! | [`logging`] | log output and the redaction of secrets |
@@ -25,18 +23,15 @@
 //! | [`inodes`] | a disk's inodes, in metrics and error messages |
 //! | [`owner`] | file owners in error messages |
 //! | [`sandbox`] | paths that systemd hides, in error messages |
-//! | [`handoff_key`] | the operator's public key, to which a new workspace's first invite is encrypted |
 //! | [`http`] | HTTP listeners outside the shards |
 //! | [`private_client`] | the HTTP client for the private listener |
 //! | [`push_client`] | the HTTP client for push services |
 //! | [`tenant_queue`] | the queue in which tenants take turns at a push service |
 
-pub(crate) mod config;
 pub(crate) mod database;
 pub(crate) mod failure;
 pub(crate) mod file_user;
 pub(crate) mod folder;
-pub(crate) mod handoff_key;
 pub(crate) mod http;
 pub(crate) mod inodes;
 pub(crate) mod limits;
@@ -53,7 +48,6 @@ pub(crate) mod runtime;
 pub(crate) mod sandbox;
 pub(crate) mod settings_file;
 pub(crate) mod signals;
-pub(crate) mod size;
 pub(crate) mod store_id;
 pub(crate) mod store_lock;
 pub(crate) mod symlink;

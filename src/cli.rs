@@ -53,10 +53,10 @@ mod top;
 mod trueseal;
 mod workspace;
 
-use crate::base::config::{self, Environment};
 use crate::base::failure::Failure;
 use crate::base::logging;
 use crate::base::output::Output;
+use crate::config::{self, Environment};
 use crate::server::{preflight, serve, services};
 use clap::FromArgMatches as _;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
@@ -259,12 +259,12 @@ fn config_argument(args: &[OsString]) -> Option<PathBuf> {
     file
 }
 
-/// Applies [`crate::base::config::path_argument`] to every path of every command.
+/// Applies [`crate::config::path_argument`] to every path of every command.
 fn with_checked_paths(command: clap::Command) -> clap::Command {
     command.mut_subcommands(with_checked_paths).mut_args(|arg| {
         let is_path = arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>();
         if is_path {
-            arg.value_parser(PathBufValueParser::new().try_map(crate::base::config::path_argument))
+            arg.value_parser(PathBufValueParser::new().try_map(crate::config::path_argument))
         } else {
             arg
         }

@@ -24,15 +24,17 @@
 //! | [`backup`] | exports, imports, and the deletion of old backups |
 //! | [`server`] | the relay process: startup, shutdown and the private listener |
 //! | [`protocols`] | what attaches each protocol to the process |
-//! | [`base`] | settings, errors, output, logging, and opening the store |
+//! | [`base`] | errors, output, logging, HTTP, and opening the store |
+//! | [`config`] | the settings |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
 
 mod backup;
 mod base;
 mod cli;
+mod config;
 mod protocols;
 mod server;
 
-pub use base::config::{Environment, check_settings};
 pub use cli::main;
+pub use config::{Environment, check_settings};

@@ -4,14 +4,14 @@
 //! command that changes it; read-only, while relays may be running; or as a node of a cluster. A keyspace into which an
 //! import did not finish is refused, except for another import. [`probe`] is the store's readiness check.
 
-pub(crate) use crate::base::config::sections::database::cluster;
+pub(crate) use crate::config::sections::database::cluster;
 
-use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::folder::make_private;
 use crate::base::owner::owner_hint;
 use crate::base::store_id::StoreId;
 use crate::base::store_lock::{self, Wait};
+use crate::config::{Config, Key};
 use drover_backends::internal::{OptionsExt as _, keyspace};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, Options, Scylla};
 use drover_storage::embedded::Embedded;

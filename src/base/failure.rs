@@ -1,6 +1,6 @@
 //! Why a command failed, what the operator can do about it, and its exit code.
 
-use crate::base::config::ConfigError;
+use crate::config::ConfigError;
 use std::error::Error;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};

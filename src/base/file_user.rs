@@ -7,9 +7,9 @@
 //! The process keeps root's rights on local disks, but a file server sees only the file user. So a thread is root again
 //! while it works on [the operator's files](for_operator), and [gives away](give_to_folder_owner) those that it creates.
 
-use crate::base::config::{Config, Storage};
 use crate::base::logging::complain;
 use crate::base::owner::user;
+use crate::config::{Config, Storage};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use std::cell::Cell;

@@ -1,8 +1,8 @@
 //! Creating and probing data folders.
 
-use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::private_file::create_private;
+use crate::config::{Config, Key};
 use std::io::ErrorKind;
 use std::path::Path;
 

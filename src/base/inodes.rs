@@ -1,7 +1,7 @@
 //! The inodes of the data's disks. Each file and folder takes one. A disk that has run out of them refuses new files with
 //! the same error as a full one, although it shows free space.
 
-use crate::base::config::{Config, Storage};
+use crate::config::{Config, Storage};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;

@@ -1,8 +1,8 @@
 //! A minimal client of the private listener, for commands such as `healthcheck`, `status` and `workspace`: one HTTP
 //! request per plain TCP connection.
 
-use crate::base::config::HostPort;
 use crate::base::store_id::StoreId;
+use crate::config::HostPort;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;

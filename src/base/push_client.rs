@@ -7,7 +7,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::base::config::Config;
+use crate::config::Config;
 use bytes::Bytes;
 use drover_client::internal::Proxy;
 use futures_util::{

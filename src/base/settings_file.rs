@@ -1,8 +1,8 @@
 //! Tells the operator which settings file is in use, or why there is none. `relay.toml` is optional, so a relay that
 //! misses it serves its defaults.
 
-use crate::base::config::Config;
 use crate::base::logging::Safe;
+use crate::config::Config;
 use std::path::Path;
 
 /// Names that people give the settings file, and that are more than a typo away from the right one.

@@ -5,7 +5,7 @@
 //! relay draws a random *token*, and locks the byte at that offset of its store's `LOCK` file. Whoever reaches that file,
 //! by whichever path, can ask the kernel for the offset. The token is in no copy, needs no space, and ends with the relay.
 
-use crate::base::config::Config;
+use crate::config::Config;
 use axum::http::HeaderMap;
 use drover_storage::internal::embedded::is_held;
 use std::fs::File;

@@ -3,8 +3,8 @@
 //! A relay holds its store from early in its start, some time before it listens, and a command holds the store of a
 //! stopped relay while it runs. Both states usually pass within seconds, so whoever meets one waits.
 
-use crate::base::config::{Config, Key};
 use crate::base::private_client;
+use crate::config::{Config, Key};
 use drover_storage::internal::embedded;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};

@@ -1,8 +1,8 @@
 //! Applies the relay's QUIC settings to the clients of `drover bench`, with the relay's own parser and code.
 
-use crate::base::config::Config;
-use crate::base::config::Key;
-use crate::base::config::sections::quic as settings;
+use crate::config::Config;
+use crate::config::Key;
+use crate::config::sections::quic as settings;
 use drover_benches::{HandleEvent, QuicClient, QuicPacer};
 use drover_transport::internal::Pacer;
 use drover_transport::quic::quinn_proto::{Connection, Side, Transmit, TransportConfig};

@@ -1,8 +1,8 @@
 //! Where a command finds its settings.
 
-use crate::base::config::{Config, Environment, Key, Role};
 use crate::base::failure::Failure;
 use crate::base::{file_user, inodes, logging};
+use crate::config::{Config, Environment, Key, Role};
 use crate::server::services::load_config;
 use std::path::Path;
 

@@ -1,10 +1,10 @@
 //! `drover node`: inspecting and steering a cluster. The commands need only the database.
 
 use super::context::Context;
-use crate::base::config::Key;
 use crate::base::database;
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::config::Key;
 use crate::protocols::weald::workspace;
 use drover_backends::internal::keyspace;
 use drover_backends::scylla::{Admin, AdminError, NodeInfo, Options};

@@ -3,12 +3,12 @@
 //! visible from here.
 
 use super::context::Context;
-use crate::base::config::Config;
 use crate::base::database;
 use crate::base::failure::Failure;
 use crate::base::file_user;
 use crate::base::output::Output;
 use crate::cli::store_check;
+use crate::config::Config;
 use crate::server;
 use crate::server::remote::{
     no_store, refuse_a_stray_default_store, refuse_beside_a_relay, request_with_retries, unexpected,

@@ -2,11 +2,11 @@
 //! into a new store and applies the clients' earlier DROP requests (deletions of messages) there again. This module
 //! also prints the result of `drover snapshot`, and warns if a copy is on a temporary file system.
 
-use crate::base::config::{Config, Key};
 use crate::base::database::store_failure;
 use crate::base::failure::Failure;
 use crate::base::folder::warning_if_temporary;
 use crate::base::output::Output;
+use crate::config::{Config, Key};
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::embedded::{Damage, Embedded};
 use drover_storage::internal::embedded;

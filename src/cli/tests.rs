@@ -2,7 +2,7 @@
 
 use super::workspace::stopped_store;
 use super::*;
-use crate::base::config::Config;
+use crate::config::Config;
 
 /// Runs `drover ARGS` with this environment. Returns the exit code, the output and the error message.
 fn drover(args: &[&str], environment: &[(&str, &str)]) -> (u8, String, String) {
@@ -251,7 +251,7 @@ fn a_further_workspace_is_sealed_too() {
         ("DROVER_DATA_DIR", data.as_str()),
         (
             "WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY",
-            crate::base::handoff_key::tests::PAIR.1,
+            crate::config::handoff_key::tests::PAIR.1,
         ),
     ];
     let (code, out, message) = drover(&["workspace", "new", "team.example"], &settings);

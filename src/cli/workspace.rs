@@ -7,11 +7,11 @@ pub(super) mod live;
 
 use super::context::Context;
 use super::listener::{Listener, Location};
-use crate::base::config::Config;
-use crate::base::config::sections::tls::link_hostname;
 use crate::base::database::{self, Opened};
 use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::config::Config;
+use crate::config::sections::tls::link_hostname;
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::{blob, workspace};
 use crate::server::remote::{no_store, refuse_a_stray_store, refuse_beside_a_relay, unexpected};

@@ -2,7 +2,7 @@
 //! values to the clients of all nodes (docs/reference/cluster.md). Limits on a node's own connections, calls and memory
 //! are not among them.
 
-use crate::base::config::{Config, Key, Value};
+use crate::config::{Config, Key, Value};
 use drover_backends::internal::Policy;
 
 /// Lists which settings of one protocol the nodes of a cluster compare with each other.
@@ -103,7 +103,7 @@ fn text(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::config::table::Shown;
+    use crate::config::table::Shown;
 
     #[test]
     fn every_stricter_value_is_one_of_its_setting_and_no_secret_is_compared() {

@@ -7,12 +7,12 @@
 //! it only warns of inaccessible data if the data folder belongs to neither root nor the current user, and of a
 //! missed settings file.
 
-use crate::base::config::sections::{federation, node};
-use crate::base::config::{Config, HostPort, Key, Role, Storage, other_listeners};
 use crate::base::database::{open_embedded_to_serve, store_failure};
 use crate::base::failure::Failure;
 use crate::base::owner::{owner_hint, user};
 use crate::base::settings_file;
+use crate::config::sections::{federation, node};
+use crate::config::{Config, HostPort, Key, Role, Storage, other_listeners};
 use drover_storage::Store;
 use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};

@@ -4,11 +4,11 @@
 //! begun to drain. [`Running`] also probes the store and the object store, starts snapshots and collector passes, and
 //! reports a failure that only a restart can fix.
 
-use crate::base::config::sections::tls::link_hostname;
-use crate::base::config::{Config, Key, Storage};
 use crate::base::database;
 use crate::base::folder::probe_folder;
 use crate::base::member::Member;
+use crate::config::sections::tls::link_hostname;
+use crate::config::{Config, Key, Storage};
 use crate::protocols::service::Service;
 use crate::protocols::weald::ringer::{self, Ringer};
 use crate::protocols::weald::workspace::{self, Banner};

@@ -13,8 +13,6 @@ mod last_resort;
 mod reload;
 mod settings;
 
-use crate::base::config::sections::connections;
-use crate::base::config::{Config, HostPort, Key, Role, Storage};
 use crate::base::database;
 use crate::base::failure::Failure;
 use crate::base::folder::{is_full, make_private, probe_folder};
@@ -26,6 +24,8 @@ use crate::base::purge;
 use crate::base::runtime::runtime;
 use crate::base::signals::Signals;
 use crate::base::store_id::StoreId;
+use crate::config::sections::connections;
+use crate::config::{Config, HostPort, Key, Role, Storage};
 use crate::protocols::service::{Service, Setup, bind_failure, listen_failure};
 use crate::protocols::weald::gap;
 use crate::protocols::weald::handoff::HandoffPage;

@@ -5,8 +5,8 @@
 mod acme;
 mod coverage;
 
-use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
+use crate::config::{Config, Key};
 use crate::protocols::service::{Service, bind_failure};
 use drover_engine::Directory;
 use drover_transport::{Certificates, TlsError, TlsSource};

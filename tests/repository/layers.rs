@@ -102,7 +102,7 @@ const CIRCLES: &[(&str, &str)] = &[
         "statements are parsed against the schema's tables, and the schema keeps the parsed statements",
     ),
     (
-        "src/base/config",
+        "src/config",
         "the table lists every section, and each section declares its settings and rules with the table's types",
     ),
     (

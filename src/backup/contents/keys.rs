@@ -5,7 +5,7 @@ use super::holdings;
 use crate::backup::format::key_names::{ACME, BY_SETTING, DEV_KEY, KeyFile, TRUESEAL, is_name, setting};
 use crate::backup::format::manifest::Holdings;
 use crate::backup::reporter::Reporter;
-use crate::base::config::{Config, Key};
+use crate::config::{Config, Key};
 use crate::protocols::weald::blob;
 use crate::server::operator_key;
 use drover_storage::internal::small_file;

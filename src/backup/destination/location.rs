@@ -84,7 +84,7 @@ impl FromStr for Location {
             },
             _ if text.is_empty() => Err("must not be empty".into()),
             _ if text == "-" => Ok(Self::Pipe),
-            _ => crate::base::config::path_argument(text.into()).map(Self::File),
+            _ => crate::config::path_argument(text.into()).map(Self::File),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::backup::disk_space::ReserveKeepingWriter;
 use crate::backup::relay_watch::RelayWatch;
-use crate::base::config::Config;
+use crate::config::Config;
 use drover_storage::internal::pace::{Pace, PacedWriter};
 use std::io::{self, Write};
 

@@ -1,8 +1,8 @@
 //! Encrypting archives in the age format, with the identities in `DROVER_BACKUP_KEY_FILE`.
 
-use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::file_user::{Intent, for_operator};
+use crate::config::{Config, Key};
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 use drover_storage::internal::small_file;

@@ -1,7 +1,7 @@
 //! The names that a key file may have under `keys/` in an archive.
 
-use crate::base::config::Key;
-use crate::base::config::sections::tls::is_dns_name;
+use crate::config::Key;
+use crate::config::sections::tls::is_dns_name;
 
 /// The key files whose path is given by a setting: each one's name in an archive, and that setting. All other key files
 /// are in the data folder, where their name is their relative path.

@@ -1,7 +1,7 @@
 //! The objects that an import adds to the object store: the space they need, and their removal if the import fails.
 
 use crate::backup::contents::object_transfer::ExistingObjects;
-use crate::base::config::{Config, Storage};
+use crate::config::{Config, Storage};
 use drover_backends::objects::BlobStore;
 use drover_storage::blob::ObjectName;
 use std::collections::{BTreeSet, HashMap};

@@ -10,10 +10,10 @@
 use crate::backup::format::reader::{self, Member};
 use crate::backup::format::writer::Writer;
 use crate::backup::reporter::Reporter;
-use crate::base::config::Config;
 use crate::base::database::{cluster, open_keyspace};
 use crate::base::database::{open_embedded, store_failure};
 use crate::base::failure::Failure;
+use crate::config::Config;
 use crate::server::identity::Identity;
 use drover_backends::scylla::Scylla;
 use drover_storage::Store;

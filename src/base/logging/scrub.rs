@@ -9,7 +9,7 @@
 //! Works on bytes, since every pattern is ASCII: text in other scripts is never cut, and a line that is not UTF-8 is
 //! still written.
 
-use crate::base::config::{is_public_setting, is_setting};
+use crate::config::{is_public_setting, is_setting};
 use std::ops::Range;
 
 const MARKER: &[u8] = b"[redacted]";

@@ -1,8 +1,8 @@
 //! `drover demo federation`: a hub and two edges in a temporary folder.
 
-use crate::base::config::{Config, Key};
 use crate::base::output::Output;
 use crate::base::random;
+use crate::config::{Config, Key};
 use crate::protocols::federation::report;
 use crate::server::serve::Server;
 use anyhow::Context;

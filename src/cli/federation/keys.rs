@@ -1,12 +1,12 @@
 //! The offline commands: `keygen`, `trust add`, `trust check`, `sign` and `verify`.
 
-use crate::base::config::sections::federation as settings;
-use crate::base::config::{Config, Key};
 use crate::base::failure::Failure;
 use crate::base::file_user::{Intent, for_operator, give_to_folder_owner};
 use crate::base::output::Output;
 use crate::base::random;
 use crate::base::symlink::file_to_replace;
+use crate::config::sections::federation as settings;
+use crate::config::{Config, Key};
 use crate::protocols::federation::report;
 use drover_client::clock::now_ms;
 use drover_client::federation::files;

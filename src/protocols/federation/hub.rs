@@ -2,12 +2,12 @@
 
 use super::reload::Watcher;
 use super::report;
-use crate::base::config::Key;
-use crate::base::config::sections::federation as settings;
 use crate::base::failure::Failure;
 use crate::base::http::peers::{at_owner, first_slot};
 use crate::base::logging::Safe;
 use crate::base::random;
+use crate::config::Key;
+use crate::config::sections::federation as settings;
 use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
 use arc_swap::ArcSwap;
@@ -188,7 +188,7 @@ impl Service for HubService {
         tokio::spawn(needed_task("hub-trust", watch));
     }
 
-    fn reconfigure(&self, relay: &Relay, config: &crate::base::config::Config) -> Vec<Key> {
+    fn reconfigure(&self, relay: &Relay, config: &crate::config::Config) -> Vec<Key> {
         let hub = settings::with_reloaded(Config::clone(&self.shared.config), config);
         relay.post(hub.home(), reconfigure(Arc::new(hub)));
         let ceiling = config.limit(settings::max_connections_key(config));

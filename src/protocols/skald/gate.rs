@@ -2,7 +2,7 @@
 //! per address.
 
 use super::text_page;
-use crate::base::config::{Config, Key};
+use crate::config::{Config, Key};
 use drover_engine::core::budget::Window;
 use drover_engine::internal::RefusalLog;
 use drover_transport::source::{self, Network};

@@ -1,7 +1,7 @@
 //! The relay's key file. Every installed device has the public key, so an existing file is never replaced.
 
-use crate::base::config::sections::trueseal::error;
-use crate::base::config::{Config, ConfigError, Key};
+use crate::config::sections::trueseal::error;
+use crate::config::{Config, ConfigError, Key};
 use drover_storage::internal::small_file;
 use drover_wire::text_file;
 use drover_wire::trueseal::Keypair;

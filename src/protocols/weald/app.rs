@@ -7,7 +7,7 @@
 mod compression;
 mod folder;
 
-use crate::base::config::app::App;
+use crate::config::app::App;
 use crate::protocols::service::Setup;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;

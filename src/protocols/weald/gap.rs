@@ -2,8 +2,8 @@
 //! always begin with `https://HOSTNAME`, since clients accept nothing else. If the relay does not answer there itself,
 //! the operator is told which proxy or port forwarding is needed.
 
-use crate::base::config::sections::tls::{link_port, own_host};
-use crate::base::config::{Config, Key};
+use crate::config::sections::tls::{link_port, own_host};
+use crate::config::{Config, Key};
 use std::net::IpAddr;
 
 /// A mismatch in the settings between the relay's public listener and the address in its invite links and blob URLs.

@@ -3,8 +3,8 @@
 //! key. Anyone with the operator token may fetch them until the invite expires, but only the owner of the private key
 //! can decrypt them.
 
-use crate::base::handoff_key::HandoffKey;
 use crate::base::http::bearer;
+use crate::config::handoff_key::HandoffKey;
 use crate::protocols::weald::workspace;
 use arc_swap::ArcSwap;
 use base64::Engine as _;
@@ -181,7 +181,7 @@ fn text(status: &'static str, body: &str) -> Page {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::handoff_key::tests::{ID, PAIR, key, open};
+    use crate::config::handoff_key::tests::{ID, PAIR, key, open};
     use drover_storage::embedded::Embedded;
     use drover_storage::{Generation, Partition, wait};
     use serde_json::Value;

@@ -20,7 +20,7 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
-use crate::base::config::{Config, Key};
+use crate::config::{Config, Key};
 use dispatcher::{Dispatcher, Warnings};
 use drover_backends::internal::RuntimeThread;
 use drover_engine::core::{Mail, shard_of};

@@ -6,8 +6,8 @@
 //! banner shows neither. This file also has the rules for workspace names; a workspace's id is `ws:` followed by its
 //! name.
 
-use crate::base::config::Config;
-use crate::base::handoff_key::{HandoffKey, SealError};
+use crate::config::Config;
+use crate::config::handoff_key::{HandoffKey, SealError};
 use drover_engine::internal::workspace_id;
 use drover_engine::weald::bootstrap::{self, Handoff, Minted};
 use drover_storage::control::Outcome;

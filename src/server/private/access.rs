@@ -1,8 +1,8 @@
 //! Who may use an operator route. The tokens are read for each request, since SIGHUP may change them.
 
 use super::{Surface, audit};
-use crate::base::config::Key;
 use crate::base::http::{TOKEN_HEADER, bearer};
+use crate::config::Key;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;

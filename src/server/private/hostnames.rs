@@ -3,9 +3,9 @@
 //! cluster's map and the workspaces' names, so no workspace is loaded for it.
 
 use super::{Surface, listing};
-use crate::base::config::sections::tls::dns_name;
 use crate::base::http::body::Refusal;
 use crate::base::http::query::Query;
+use crate::config::sections::tls::dns_name;
 use crate::server::running::Running;
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};

@@ -6,7 +6,7 @@
 
 use super::process;
 use super::ready::Readiness;
-use crate::base::config::Key;
+use crate::config::Key;
 use crate::server::running::{Counters, Running, closed};
 use drover_engine::internal::DirectoryExt as _;
 use drover_engine::internal::{Cause, FRAME_NAMES};

@@ -4,8 +4,8 @@
 use super::access::Role;
 use super::metrics::sum;
 use super::{Surface, peers, process};
-use crate::base::config::{Config, Key};
 use crate::base::http::sorted;
+use crate::config::{Config, Key};
 use crate::server::running::Running;
 use axum::extract::State;
 use axum::http::Method;

@@ -1,7 +1,7 @@
 //! What the private listener shows of QUIC: profiles on `/readyz`, `/metrics`, and `/quic/connections`.
 
-use crate::base::config::sections::quic as settings;
-use crate::base::config::table::{Key, Kind};
+use crate::config::sections::quic as settings;
+use crate::config::table::{Key, Kind};
 use crate::server::running::Running;
 use drover_storage::prometheus::Page;
 use drover_transport::Relay;

@@ -4,8 +4,8 @@
 //! protocol is ready and, on a database, its node is live. Only a request with the operator token gets the detailed
 //! document.
 
-use crate::base::config::Key;
 use crate::base::member::Member;
+use crate::config::Key;
 use crate::server::running::{self, Health, Running};
 use drover_engine::weald::metrics::{Counter, Metrics as EngineMetrics};
 use drover_storage::internal::StoreExt as _;

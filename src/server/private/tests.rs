@@ -4,9 +4,9 @@ mod bodies;
 mod listing;
 mod series;
 
-use crate::base::config::{Config, HostPort};
-use crate::base::handoff_key::tests::{self as handoff, ID, PAIR};
 use crate::base::private_client::{Credentials, Response, STEP, ask};
+use crate::config::handoff_key::tests::{self as handoff, ID, PAIR};
+use crate::config::{Config, HostPort};
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::workspace;
 use crate::server::operator_key;

@@ -7,7 +7,7 @@ use crate::base::http::body::{Body, Refusal};
 use crate::base::http::peers::{RequestParts, at_owner};
 use crate::base::http::query::Query;
 use crate::base::http::sorted;
-use crate::base::size;
+use crate::config::size;
 use crate::protocols::weald::inspect::{self, NO_SUCH};
 use crate::protocols::weald::workspace;
 use crate::server::running::{Mint, Running};

@@ -3,8 +3,8 @@
 //! operator has configured a public key to which invites are sealed (the *handoff key*), link and code are never
 //! printed. In a cluster only the workspace's owner does any of this.
 
-use crate::base::config::sections::tls::link_hostname;
 use crate::base::logging::{self, Safe};
+use crate::config::sections::tls::link_hostname;
 use crate::protocols::weald::gap;
 use crate::protocols::weald::workspace::{self, Banner, Shown};
 use crate::server::running::{Mint, Running};

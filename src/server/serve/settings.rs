@@ -2,10 +2,10 @@
 //! other change is reported as needing a restart. The settings in effect are recorded in the data folder.
 
 use super::{engine_config, workspace_defaults};
-use crate::base::config::sections::connections;
-use crate::base::config::{Config, Key, RELOADED};
 use crate::base::logging::{self, AUDIT};
 use crate::base::settings_file;
+use crate::config::sections::connections;
+use crate::config::{Config, Key, RELOADED};
 use crate::protocols::service::unraised;
 use crate::protocols::weald::blob;
 use crate::protocols::weald::handoff::HandoffPage;

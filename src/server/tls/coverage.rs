@@ -4,9 +4,9 @@
 #[cfg(feature = "acme")]
 use super::acme::Acme;
 use super::{AcmeCounts, now_s};
-use crate::base::config::Config;
-use crate::base::config::sections::tls::{own_host, workspace_host};
 use crate::base::http::body::{Body, Refusal};
+use crate::config::Config;
+use crate::config::sections::tls::{own_host, workspace_host};
 use crate::protocols::service::Service;
 use axum::body::Bytes;
 use axum::extract::State;

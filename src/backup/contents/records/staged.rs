@@ -3,9 +3,9 @@
 
 use super::{Recheck, Records, SNAPSHOT_TIMEOUT, failed, leave_previous, unreadable};
 use crate::backup::lineage::subject::name_of;
-use crate::base::config::Config;
 use crate::base::database::store_failure;
 use crate::base::failure::Failure;
+use crate::config::Config;
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::server::remote::{request_with_retries, unexpected};
 use crate::server::snapshot::EXPORT_FOLDER;

@@ -1,7 +1,7 @@
 //! Tells the operator how `--replace-workspace` changes a workspace's state and limits, which go back to the archive's.
 
 use crate::backup::reporter::Reporter;
-use crate::base::config::Config;
+use crate::config::Config;
 use crate::protocols::weald::inspect::Question;
 use crate::server::remote::ask_as_operator;
 use crate::server::transfer::describe;

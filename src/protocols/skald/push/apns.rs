@@ -2,8 +2,8 @@
 
 use super::credentials::{self, Bearer, KeyFile};
 use super::{Fault, Http, Notification, Pauses, TIMEOUT, Verdict, json_post};
-use crate::base::config::sections::skald::is_apple_id;
-use crate::base::config::{Config, ConfigError, Key};
+use crate::config::sections::skald::is_apple_id;
+use crate::config::{Config, ConfigError, Key};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use drover_wire::hex;

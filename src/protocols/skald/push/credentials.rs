@@ -1,7 +1,7 @@
 //! Key files, JWTs and cached bearer tokens.
 
 use super::Fault;
-use crate::base::config::{Config, ConfigError, Key};
+use crate::config::{Config, ConfigError, Key};
 use base64::prelude::*;
 use drover_storage::internal::small_file;
 use drover_wire::text_file;
@@ -29,7 +29,7 @@ pub(super) struct KeyFile {
 
 impl KeyFile {
     pub(super) fn read(config: &Config, setting: Key, expected: &'static str) -> Result<Self, ConfigError> {
-        crate::base::config::readable(config, setting)?;
+        crate::config::readable(config, setting)?;
         let mut file = Self {
             setting,
             expected,

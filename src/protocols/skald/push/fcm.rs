@@ -2,8 +2,8 @@
 
 use super::credentials::{self, Bearer, KeyFile};
 use super::{Fault, Http, Notification, Pauses, TIMEOUT, Verdict, fault, json_post};
-use crate::base::config::table::Kind;
-use crate::base::config::{Config, ConfigError, Key};
+use crate::config::table::Kind;
+use crate::config::{Config, ConfigError, Key};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use hyper::{Request, StatusCode};

@@ -1,7 +1,7 @@
 //! Posts notifications to the operator's own push gateway, which adds the credentials for Apple and Google.
 
 use super::{Fault, Http, Notification, Verdict, credentials, json_post};
-use crate::base::config::{Config, ConfigError, Key};
+use crate::config::{Config, ConfigError, Key};
 use aws_lc_rs::hmac;
 use drover_wire::hex;
 use hyper::StatusCode;

@@ -2,7 +2,7 @@
 //! host looks less widely reachable than the relay's, such as a container's name or a private address behind a public
 //! relay. Nothing is resolved or contacted.
 
-use crate::base::config::{Config, Key};
+use crate::config::{Config, Key};
 use std::net::IpAddr;
 
 /// From where a host can be reached.

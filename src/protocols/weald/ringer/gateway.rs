@@ -1,7 +1,7 @@
 //! One request to the push gateway, and what its answer means.
 
-use crate::base::config::{Config, Key};
 use crate::base::push_client::{self, BodyLost, PushClient};
+use crate::config::{Config, Key};
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use drover_engine::weald::wake::Wake;
 use std::fmt::Write as _;

@@ -3,8 +3,8 @@
 
 use super::fault::{Fault, Kind};
 use super::now_s;
-use crate::base::config::{self, Config};
 use crate::base::push_client::{BodyLost, Options, PushClient, retry_after};
+use crate::config::{self, Config};
 use bytes::Bytes;
 use drover_transport::{Certificates, ChallengeAnswer};
 use futures_util::future::BoxFuture;

@@ -4,8 +4,8 @@
 //! causes a renewal. Each `state.json` holds a host name's renewal state, its [plan](super::plan), and is left out of
 //! backups.
 
-use crate::base::config::Config;
-use crate::base::config::sections::tls::is_dns_name;
+use crate::config::Config;
+use crate::config::sections::tls::is_dns_name;
 use anyhow::Context as _;
 use drover_storage::internal::small_file;
 use drover_transport::Certificates;

@@ -1,7 +1,7 @@
 //! Settings for the connections of all protocols: proxies that send a PROXY header, the ping interval, how long MEDIA
 //! frames are delayed for batching, the limit on queued output, and the rate of blob transfers.
 
-use crate::base::config::table::*;
+use crate::config::table::*;
 use drover_transport::ConnectionPolicy;
 use drover_transport::source::Network;
 

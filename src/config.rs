@@ -6,6 +6,8 @@
 //! | [`table`] | how a feature declares its settings |
 //! | [`sections`] | the settings of each feature |
 //! | [`kind`] | the types of values, and their parsers |
+//! | [`size`] | sizes with units |
+//! | [`handoff_key`] | the operator's public key, to which a new workspace's first invite is encrypted |
 //! | [`typed`] | quotes, blanks and comments around a value |
 //! | [`environment`] | names in the process environment |
 //! | [`mod@file`] | relay.toml |
@@ -30,6 +32,7 @@ mod environment;
 mod file;
 #[cfg(test)]
 mod forms;
+pub(crate) mod handoff_key;
 mod hints;
 mod kind;
 mod last_start;
@@ -42,6 +45,7 @@ mod rules;
 pub(crate) mod saved;
 mod secrets;
 pub(crate) mod sections;
+pub(crate) mod size;
 mod stated;
 pub(crate) mod table;
 #[cfg(test)]
@@ -57,8 +61,8 @@ pub(crate) use rules::{other_listeners, readable};
 pub(crate) use table::Key;
 pub(crate) use typed::path_argument;
 
-use crate::base::handoff_key::HandoffKey;
 use drover_client::internal::{Proxy, UnusableProxy};
+use handoff_key::HandoffKey;
 use stated::SecretFiles;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

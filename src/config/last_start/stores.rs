@@ -7,8 +7,8 @@
 //! store leaves the file `FORMER` in the default one. A store that is put in its place has no such file.
 
 use super::{FOLDER, LastStart, store_name};
-use crate::base::config::table::keys;
-use crate::base::config::{Config, ConfigError, Database, Key, Source, Storage, Value};
+use crate::config::table::keys;
+use crate::config::{Config, ConfigError, Database, Key, Source, Storage, Value};
 use drover_storage::embedded::Embedded;
 use drover_storage::internal::embedded::is_held;
 use std::fs::{self, File};

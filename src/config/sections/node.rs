@@ -4,8 +4,8 @@
 //! address that other nodes dial.
 
 use super::{federation, quic};
-use crate::base::config::table::*;
-use crate::base::config::{HostPort, Value};
+use crate::config::table::*;
+use crate::config::{HostPort, Value};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The types of setting values. Errors never quote a value, since it may be a secret in the wrong variable.
 
-use crate::base::handoff_key::HandoffKey;
-use crate::base::size;
+use super::handoff_key::HandoffKey;
+use super::size;
 use axum::http::Uri;
 use base64::Engine as _;
 use base64::alphabet;

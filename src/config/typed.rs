@@ -4,8 +4,8 @@
 
 use super::Source;
 use super::kind::{self, Database, Kind, Storage, Value};
+use super::size;
 use super::table::{GIGABYTE, Key};
-use crate::base::size;
 use drover_storage::embedded::Embedded;
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,6 @@
 //! Skald's settings.
 
-use crate::base::config::table::*;
+use crate::config::table::*;
 use drover_engine::skald;
 use std::path::Path;
 

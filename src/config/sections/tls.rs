@@ -1,6 +1,6 @@
 //! The settings for several host names and for ACME, and the host name that a workspace's links and blob URLs use.
 
-use crate::base::config::table::*;
+use crate::config::table::*;
 use drover_engine::internal::workspace_name;
 use drover_storage::RealmId;
 use drover_transport::Certificates;

@@ -1,7 +1,7 @@
 //! The settings of the process and of the Weald protocol, in the order `--check-config` prints them.
 
-use crate::base::config::table::*;
-use crate::base::config::{app, rules};
+use crate::config::table::*;
+use crate::config::{app, rules};
 use drover_transport::Io;
 
 pub(crate) const SECTION: Section = Section {

@@ -1,6 +1,6 @@
 //! The `[trueseal]` settings.
 
-use crate::base::config::table::*;
+use crate::config::table::*;
 use drover_wire::trueseal::{ENVELOPE_BYTES_MAX, TTL_MS_MAX};
 use std::time::Duration;
 

@@ -140,7 +140,7 @@ pub(super) fn warnings(config: &Config, role: Role) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::config::{ConfigError, file};
+    use crate::config::{ConfigError, file};
 
     fn warnings_of(toml: &str) -> Vec<String> {
         let stated = file::parse(toml.as_bytes(), &|what| ConfigError::of_name("test", what)).unwrap();

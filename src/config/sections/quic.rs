@@ -2,8 +2,8 @@
 //! and each `[quic.profile.NAME]` adds another, which needs an address of its own and inherits the rest. It is unrelated
 //! to `WEALD_RELAY_PROFILE`.
 
-use crate::base::config::table::*;
-use crate::base::config::{Source, Value};
+use crate::config::table::*;
+use crate::config::{Source, Value};
 use drover_transport::internal::{Recovery, TuningExt as _};
 use drover_transport::quic::{Congestion, Qlog, QlogFilter, Tuning};
 use std::net::IpAddr;
@@ -241,7 +241,7 @@ pub(crate) fn qlog_filter(profile: &Config, qlog: Arc<Qlog>) -> QlogFilter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::config::check_settings;
+    use crate::config::check_settings;
 
     #[test]
     fn the_recovery_chooses_the_defaults_of_each_profile_and_stated_values_stay() {

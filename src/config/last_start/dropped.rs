@@ -4,9 +4,9 @@
 //! started. One that brings none has probably missed its settings file by running in the wrong folder.
 
 use super::LastStart;
-use crate::base::config::stated::SecretFiles;
-use crate::base::config::table::{SECTIONS, keys};
-use crate::base::config::{Config, ConfigError, Key, Source, Value, file};
+use crate::config::stated::SecretFiles;
+use crate::config::table::{SECTIONS, keys};
+use crate::config::{Config, ConfigError, Key, Source, Value, file};
 use std::path::Path;
 
 /// Without one of these settings, or without a protocol's switch, a relay is not the one that its clients know.

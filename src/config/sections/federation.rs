@@ -1,7 +1,7 @@
 //! The settings of the hub and the edge gateway.
 
-use crate::base::config::table::*;
-use crate::base::config::{HostPort, Value};
+use crate::config::table::*;
+use crate::config::{HostPort, Value};
 use drover_client::federation::{Options, files};
 use drover_engine::federation as hub;
 use drover_storage::internal::small_file;
@@ -187,7 +187,7 @@ fn read<T, E: std::fmt::Display>(
     key: Key,
     read: fn(&Path) -> Result<T, E>,
 ) -> Result<T, ConfigError> {
-    crate::base::config::readable(config, key)?;
+    crate::config::readable(config, key)?;
     read(path(config, key)?).map_err(|error| ConfigError::of_key(key, &format!("is unusable: {error}")))
 }
 

@@ -2,7 +2,7 @@
 //! the declarations. A feature has one file like this in [`sections`], and one line in [`SECTIONS`]:
 //!
 //! ```text
-//! use crate::base::config::table::*;
+//! use crate::config::table::*;
 //!
 //! pub(crate) const SECTION: Section = Section {
 //!     switch: Some(Key::Mail),

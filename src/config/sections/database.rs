@@ -2,7 +2,7 @@
 //! and password must be set together, as must the client's certificate and key. Certificate files are refused while TLS
 //! is off. The `hosted` profile requires at least three replicas.
 
-use crate::base::config::table::*;
+use crate::config::table::*;
 use drover_backends::scylla::{Options, Replication};
 use drover_storage::internal::small_file;
 use drover_wire::text_file;
@@ -97,7 +97,7 @@ fn tls(config: &Config) -> Result<Option<rustls::ClientConfig>, ConfigError> {
     }
 
     for key in [Key::ScyllaCaFile, Key::ScyllaCertFile, Key::ScyllaKeyFile] {
-        crate::base::config::readable(config, key)?;
+        crate::config::readable(config, key)?;
     }
 
     // `text_file::pem` removes indentation and byte order marks.

@@ -192,7 +192,7 @@ fn two_names_of_one_setting_with_different_values_are_warned_of() {
         let environment = pairs.map(|(name, value)| (name.into(), value.into())).collect();
         Config::without_file(&environment)
             .unwrap()
-            .warnings(crate::base::config::Role::Other)
+            .warnings(crate::config::Role::Other)
     };
     let names = Vec::from_iter(
         [&Key::TrueSealWriteStall.name]
