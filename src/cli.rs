@@ -53,10 +53,10 @@ mod top;
 mod trueseal;
 mod workspace;
 
-use crate::base::failure::Failure;
 use crate::base::logging;
 use crate::base::output::Output;
 use crate::config::{self, Environment};
+use crate::failure::Failure;
 use crate::server::{preflight, serve, services};
 use clap::FromArgMatches as _;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
@@ -137,8 +137,8 @@ Exit codes:
 
 /// Runs the program and returns its exit code.
 pub fn main(args: &[OsString]) -> ExitCode {
-    crate::base::purge::start_thread();
-    crate::base::syscall_filter::probe();
+    crate::os::purge::start_thread();
+    crate::os::syscall_filter::probe();
     let environment = std::env::vars_os().collect();
 
     let ended = run(args, &environment, &mut std::io::stdout());

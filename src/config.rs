@@ -61,6 +61,7 @@ pub(crate) use rules::{other_listeners, readable};
 pub(crate) use table::Key;
 pub(crate) use typed::path_argument;
 
+use crate::failure::Failure;
 use drover_client::internal::{Proxy, UnusableProxy};
 use handoff_key::HandoffKey;
 use stated::SecretFiles;
@@ -131,6 +132,12 @@ impl ConfigError {
     /// An error about a file or an unknown name.
     pub(crate) fn of_name(name: &str, what: &str) -> Self {
         Self(format!("{} {what}", name.escape_debug()))
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        Self::config(error.to_string())
     }
 }
 

@@ -24,8 +24,10 @@
 //! | [`backup`] | exports, imports, and the deletion of old backups |
 //! | [`server`] | the relay process: startup, shutdown and the private listener |
 //! | [`protocols`] | what attaches each protocol to the process |
-//! | [`base`] | errors, output, logging, HTTP, and opening the store |
+//! | [`base`] | output, logging, HTTP, and opening the store |
 //! | [`config`] | the settings |
+//! | [`os`] | small wrappers around the operating system |
+//! | [`failure`] | errors and exit codes |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
 
@@ -33,6 +35,8 @@ mod backup;
 mod base;
 mod cli;
 mod config;
+mod failure;
+mod os;
 mod protocols;
 mod server;
 

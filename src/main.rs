@@ -7,7 +7,7 @@ static GLOBAL: MiMalloc = MiMalloc;
 
 /// The value for mimalloc's option `purge_delay`. Memory that has been free for this long is returned to the system by
 /// whichever thread next frees a page. After many connections have ended, that would hold up a shard for tens of
-/// milliseconds. The delay is long enough that the library's own purging (`base/purge.rs`) comes first even under load.
+/// milliseconds. The delay is long enough that the library's own purging (`os/purge.rs`) comes first even under load.
 const PURGE_DELAY_MS: std::ffi::c_long = 60_000;
 
 /// The value for mimalloc's option `page_max_reclaim`. In mimalloc, a thread that frees a block in a page that no thread

@@ -1,8 +1,8 @@
 //! Checks of free disk space. An import checks that its data fits before it changes anything, and archives are kept
 //! from using up the *reserve*: the free space below which the embedded store refuses writes.
 
-use crate::base::failure::Failure;
 use crate::config::{Config, Storage};
+use crate::failure::Failure;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
 use drover_storage::internal::pace::Durable;

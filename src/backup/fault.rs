@@ -3,7 +3,7 @@
 //! The stores, the relay's routes and the readers report every problem as a `Failure`. This is the only place where the
 //! backup code reads its kind. Decisions about what to delete, to retry or to advise are made from a [`Fault`].
 
-use crate::base::failure::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 
 /// Where the cause of a failure lies.
 #[derive(Clone, Copy, PartialEq)]

@@ -2,8 +2,8 @@
 //! own files slowly, so that they do not hold up the relay's disk syncs. The command asks whether there are clients by
 //! sending an import step, so `import --add` sends its real steps through this module too.
 
-use crate::base::failure::Failure;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::server::remote::{refuse_beside_a_relay, request_with_retries, unexpected};
 use crate::server::transfer::IDLE;
 use crate::server::transfer::export::check_room;

@@ -1,6 +1,6 @@
 //! How an export or an import speaks to the operator. The caller supplies a [`Reporter`], and decides where the text goes.
 
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use std::fmt;
 use std::io::{self, Read, Write};
 

@@ -24,7 +24,7 @@ pub(super) use self::prune::{Deletion, PruneError};
 use super::destination::access::{Access, Cause, UnreadableArchive};
 use super::destination::location::Location;
 use super::format::manifest::{Holdings, Label};
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use crate::protocols::weald::blob;
 use drover_backends::objects::BlobStore;
 use drover_storage::blob::ObjectName;
@@ -136,7 +136,7 @@ fn list_folder(folder: &Path) -> io::Result<BTreeMap<Number, Archive>> {
         let files = match fs::read_dir(chain.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) => {
-                let hint = crate::base::owner::owner_hint(&chain.path(), &error);
+                let hint = crate::os::owner::owner_hint(&chain.path(), &error);
                 return Err(io::Error::new(
                     error.kind(),
                     format!("its folder {name}: {error}{hint}"),

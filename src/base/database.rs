@@ -6,12 +6,12 @@
 
 pub(crate) use crate::config::sections::database::cluster;
 
-use crate::base::failure::Failure;
 use crate::base::folder::make_private;
-use crate::base::owner::owner_hint;
 use crate::base::store_id::StoreId;
 use crate::base::store_lock::{self, Wait};
 use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::os::owner::owner_hint;
 use drover_backends::internal::{OptionsExt as _, keyspace};
 use drover_backends::scylla::{ConnectError, Node, NodeOptions, Options, Scylla};
 use drover_storage::embedded::Embedded;
@@ -128,7 +128,7 @@ pub(crate) fn store_failure(error: OpenError) -> Failure {
 pub(crate) async fn probe(store: &dyn Store) -> Result<(), String> {
     if let Some(problem) = store.health().problem() {
         let cause = store.cause().unwrap_or_else(|| problem.to_owned());
-        return Err(super::inodes::explain(&cause).into_owned());
+        return Err(crate::os::inodes::explain(&cause).into_owned());
     }
 
     let (sender, receiver) = oneshot::channel();

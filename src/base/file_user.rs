@@ -8,8 +8,8 @@
 //! while it works on [the operator's files](for_operator), and [gives away](give_to_folder_owner) those that it creates.
 
 use crate::base::logging::complain;
-use crate::base::owner::user;
 use crate::config::{Config, Storage};
+use crate::os::owner::user;
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use std::cell::Cell;
@@ -167,7 +167,7 @@ pub(crate) fn give_to_folder_owner(path: &Path) {
     let give = || -> io::Result<()> {
         let folder = File::open(path.with_file_name("."))?;
         let owner = folder.metadata()?;
-        if owner.uid() == 0 || !crate::base::syscall_filter::may_change_owner() {
+        if owner.uid() == 0 || !crate::os::syscall_filter::may_change_owner() {
             return Ok(());
         }
 
@@ -244,7 +244,7 @@ mod system {
     /// Makes the first [`switch_to`] of this process. If the process lacks a right that it needs, nothing is changed.
     pub(super) fn begin(owner: Owner) -> io::Result<()> {
         let needed = CapabilitySet::SETUID | CapabilitySet::SETGID | CapabilitySet::DAC_OVERRIDE;
-        if !crate::base::syscall_filter::may_change_file_user()
+        if !crate::os::syscall_filter::may_change_file_user()
             || !capabilities(None)?.effective.contains(needed)
         {
             return Err(io::Error::other("this process may not change its user"));

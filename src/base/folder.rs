@@ -1,8 +1,8 @@
 //! Creating and probing data folders.
 
-use crate::base::failure::Failure;
-use crate::base::private_file::create_private;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::os::private_file::create_private;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -14,7 +14,7 @@ pub(crate) fn make_private(key: Key, folder: &Path) -> Result<(), Failure> {
             "{}: {} can't be used as a folder: {error}{}",
             key.name(),
             folder.display(),
-            super::sandbox::hint(folder).unwrap_or_default()
+            crate::os::sandbox::hint(folder).unwrap_or_default()
         );
         match error.kind() {
             ErrorKind::AlreadyExists

@@ -3,9 +3,9 @@
 //! The store fails if it cannot open a file, so client sockets may not use the last [`DESCRIPTORS_RESERVED`] descriptors,
 //! or the last half of the limit if that is fewer.
 
-use crate::base::failure::Failure;
 use crate::config::sections::federation;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use drover_transport::DESCRIPTORS_RESERVED;
 use drover_transport::internal::{descriptors_of_shards_min, descriptors_of_threads};
 use rustix::process::{Resource, getrlimit, setrlimit};

@@ -7,9 +7,9 @@ mod queue;
 mod scrub;
 mod target;
 
-use crate::base::failure::Failure;
-use crate::base::inodes;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::os::inodes;
 use drover_client::terminal;
 use drover_storage::internal::threads::Thread;
 use queue::Queue;

@@ -3,7 +3,7 @@
 //!
 //! Standard error is written through [`crate::base::logging::complain`], which escapes too.
 
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use drover_client::terminal;
 use std::io::{self, ErrorKind, Write};
 

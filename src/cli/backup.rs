@@ -1,12 +1,12 @@
 //! `drover export` and `drover import`: their arguments, and where their output goes. [`crate::backup`] does the work.
 
 use crate::backup::{Location, Policy, Progress, Reporter, export, import};
-use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::output::Output;
 use crate::cli::context::Context;
 use crate::cli::progress;
 use crate::cli::store::telling_of_rise;
+use crate::failure::Failure;
 use jiff::Timestamp;
 use std::cell::RefCell;
 use std::fmt;
@@ -26,7 +26,7 @@ impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
         crate::base::limits::raise();
         crate::base::limits::avoid_huge_pages();
-        crate::base::priority::yield_to_shards();
+        crate::os::priority::yield_to_shards();
         drover_backends::internal::keep_priority();
 
         let config = &context.config_for_data()?;

@@ -5,9 +5,9 @@
 mod transfer;
 
 use super::context::Context;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::protocols::weald::blob::orphans::{PATH, report};
 use crate::protocols::weald::blob::{open_existing, unavailable};
 use crate::server::remote::{StoreAccess, open_for_reading, request_with_retries, unexpected};

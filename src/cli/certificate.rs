@@ -1,10 +1,10 @@
 //! `drover certificate`: asks the running relay for a new certificate by ACME, and reports how that went.
 
 use super::context::Context;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::base::private_client::STEP;
 use crate::config::sections::tls::own_host;
+use crate::failure::Failure;
 use crate::protocols::weald::workspace::now_ms;
 use crate::server::remote::{await_relay, request_with_retries, unexpected};
 use crate::server::tls::RENEWAL_WAIT;

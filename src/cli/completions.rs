@@ -1,8 +1,8 @@
 //! `drover completions`, which prints a shell's completion script.
 
 use super::context::Context;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::failure::Failure;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 

@@ -5,9 +5,9 @@
 //! that are specific to Drover fail the run only with `--strict`.
 
 use super::invite_log;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
-use crate::base::runtime::runtime;
+use crate::failure::Failure;
+use crate::os::runtime::runtime;
 use clap::{Args, ValueEnum};
 use drover_client::joining::invite_record;
 use drover_client::joining::pasted;

@@ -1,10 +1,11 @@
 //! Where a command finds its settings.
 
-use crate::base::failure::Failure;
-use crate::base::{file_user, inodes, logging};
-use crate::config::{Config, Environment, Key, Role};
+use crate::base::{file_user, logging};
+use crate::config::{Config, Environment, Key, Role, Storage};
+use crate::failure::Failure;
+use crate::os::inodes;
 use crate::server::services::load_config;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The sources of the settings.
 pub(crate) struct Context<'a> {
@@ -44,8 +45,21 @@ impl Context<'_> {
 /// Prepares the process for work on the data that `config` names, and returns `config`.
 pub(super) fn prepare_for(config: Config) -> Config {
     file_user::adopt(&config);
-    inodes::watch(&config);
+    inodes::watch(data_folders(&config));
     config
+}
+
+/// The folders that hold the relay's data, each with the words that stand for it in a message.
+fn data_folders(config: &Config) -> Vec<(&'static str, PathBuf)> {
+    let mut folders = Vec::new();
+    if config.is_embedded() {
+        folders.push(("the store", config.store_dir()));
+    }
+    if let Storage::Folder(folder) = config.storage() {
+        folders.push(("the blob folder", folder));
+    }
+    folders.push(("the data folder", config.data_dir()));
+    folders
 }
 
 fn print_warnings(config: &Config) {

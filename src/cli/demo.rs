@@ -13,8 +13,8 @@ mod running;
 mod skald;
 mod trueseal;
 
-use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::failure::Failure;
 use anyhow::{Context, bail};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use drover_client::wire::error::Code;
@@ -75,7 +75,7 @@ enum Protocol {
 /// the demo times out. A failure after `out` was closed is ignored.
 pub(crate) fn demo(args: &DemoArgs, out: &mut Output<'_>) -> Result<(), Failure> {
     // The worker thread keeps the clients' tasks running while the demo blocks, as it does to restart the relay.
-    let runtime = crate::base::runtime::runtime()?;
+    let runtime = crate::os::runtime::runtime()?;
     let shown = runtime.block_on(async {
         if let Some((url, log)) = args.relay.as_ref().zip(args.bootstrap_from_log.as_ref()) {
             return tokio::time::timeout(TIMEOUT, running::show(url, args.ca.as_deref(), log, out)).await;

@@ -5,9 +5,9 @@ mod inspect;
 mod keys;
 
 use super::context::{Context, config_with};
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::config::Key;
+use crate::failure::Failure;
 use crate::server::serve;
 use crate::server::services::load_config;
 use drover_client::federation::Error;

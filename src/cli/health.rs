@@ -2,9 +2,9 @@
 //! `status` gets the detailed report only if the operator token is configured, and the store's version in any case.
 
 use super::context::Context;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::server::private::store_version;
 use crate::server::remote::ask;
 use serde_json::{Map, Value};

@@ -1,12 +1,12 @@
 //! The private listener that `drover workspace` and `drover top` ask: that of the relay on this machine, with its
 //! `operator.key`, or the one at `--url`, with a token.
 
-use crate::base::failure::Failure;
 use crate::base::http::TOKEN_HEADER;
 use crate::base::private_client::{ANSWER_BYTES_MAX, Response, STEP};
 use crate::base::push_client::{BodyLost, Options, PushClient};
-use crate::base::runtime::runtime;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::os::runtime::runtime;
 use crate::server::operator_key;
 use crate::server::remote::{await_relay, request_with_retries, unexpected};
 use base64::Engine as _;

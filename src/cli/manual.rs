@@ -1,8 +1,8 @@
 //! `drover man-pages`, with which `deploy/release` makes the man pages from the command line's definition.
 
 use super::context::Context;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
+use crate::failure::Failure;
 use clap::CommandFactory as _;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -2,9 +2,9 @@
 
 use super::context::Context;
 use crate::base::database;
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::config::Key;
+use crate::failure::Failure;
 use crate::protocols::weald::workspace;
 use drover_backends::internal::keyspace;
 use drover_backends::scylla::{Admin, AdminError, NodeInfo, Options};

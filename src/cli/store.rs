@@ -4,11 +4,11 @@
 
 use super::context::Context;
 use crate::base::database;
-use crate::base::failure::Failure;
 use crate::base::file_user;
 use crate::base::output::Output;
 use crate::cli::store_check;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::server;
 use crate::server::remote::{
     no_store, refuse_a_stray_default_store, refuse_beside_a_relay, request_with_retries, unexpected,

@@ -3,10 +3,10 @@
 //! also prints the result of `drover snapshot`, and warns if a copy is on a temporary file system.
 
 use crate::base::database::store_failure;
-use crate::base::failure::Failure;
 use crate::base::folder::warning_if_temporary;
 use crate::base::output::Output;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::embedded::{Damage, Embedded};
 use drover_storage::internal::embedded;

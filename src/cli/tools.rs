@@ -1,10 +1,10 @@
 //! Commands that read no settings: `demo`, `bench` and `conform`.
 
 use super::context::Context;
-use crate::base::failure::Failure;
 use crate::base::limits;
 use crate::base::output::Output;
 use crate::cli::demo;
+use crate::failure::Failure;
 use std::ffi::OsString;
 
 #[derive(Debug, clap::Subcommand)]
@@ -30,7 +30,7 @@ impl Command {
             Self::Bench(args) => {
                 // Each connection of the benchmark needs a file descriptor.
                 limits::raise();
-                crate::base::signals::on_interruption(drover_benches::abandon)?;
+                crate::os::signals::on_interruption(drover_benches::abandon)?;
                 match drover_benches::run_with(&args, super::bench_quic::client, out) {
                     Err(drover_benches::Error::System { .. }) if out.is_closed() => Ok(()),
                     ended => ended.map_err(bench_failure),

@@ -1,9 +1,9 @@
 //! `drover trueseal`.
 
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::cli::context::{Context, config_with};
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::protocols::trueseal::key_file;
 use crate::server::serve;
 use drover_wire::trueseal::{Keypair, RelayAddress};

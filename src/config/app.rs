@@ -2,7 +2,7 @@
 
 use super::kind::Kind;
 use super::{Config, ConfigError, Key};
-use crate::base::owner::owner_hint;
+use crate::os::owner::owner_hint;
 use axum::http::Uri;
 use std::fs::File;
 use std::path::Path;

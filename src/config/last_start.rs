@@ -17,7 +17,7 @@ use super::saved::{SavedSettings, key_named};
 use super::stated::{Place, RawValue, SecretFiles};
 use super::table::keys;
 use super::{Config, ConfigError, Environment, Key, Source, Value, environment, typed};
-use crate::base::private_file::write_private;
+use crate::os::private_file::write_private;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};

@@ -45,7 +45,7 @@ pub(crate) fn readable(config: &Config, key: Key) -> Result<(), ConfigError> {
         return Ok(());
     };
 
-    let owner = crate::base::owner::owner_hint(path.as_ref(), &error);
+    let owner = crate::os::owner::owner_hint(path.as_ref(), &error);
     // If the setting holds key material (PEM or JSON) instead of a path, the error must not quote it.
     let path = if path.contains("-----") {
         "PEM instead of a path".to_owned()

@@ -57,7 +57,7 @@ pub(super) fn read(name: &str, allowed: Lines, path: &str, source: Source) -> Re
         io::read_to_string(File::open(&path)?.take(FILE_BYTES_MAX))
     };
     let text = read().map_err(|error| {
-        let owner = crate::base::owner::owner_hint(path.as_ref(), &error);
+        let owner = crate::os::owner::owner_hint(path.as_ref(), &error);
         refuse(&format!("names a file that can't be read: {error}{owner}"))
     })?;
 

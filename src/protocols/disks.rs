@@ -1,8 +1,8 @@
 //! Measures free disk space for all protocols. A measurement can block, for example on a network file system, so no
 //! shard may make it.
 
-use crate::base::failure::Failure;
 use crate::config::Config;
+use crate::failure::Failure;
 use drover_engine::internal::{DiskBudgetExt as _, RECORD_OVERHEAD_BYTES};
 use drover_engine::trueseal::DiskBudget;
 use drover_storage::internal::space::{Gauge, Purpose};

@@ -1,8 +1,8 @@
 //! The interface between a protocol and the process. A protocol attaches itself to a [`Setup`] and returns a [`Service`].
 
-use crate::base::failure::Failure;
 use crate::base::member::Member;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use drover_storage::prometheus::Page;
 use drover_storage::{RealmId, Store};
 use drover_transport::{BindError, Bound, Relay, TlsSource, Transport};

@@ -4,10 +4,10 @@
 mod gate;
 mod push;
 
-use crate::base::failure::Failure;
 use crate::base::random;
 use crate::config::sections::skald as settings;
 use crate::config::{Config, ConfigError, Key};
+use crate::failure::Failure;
 use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
 use drover_engine::core::Counter;

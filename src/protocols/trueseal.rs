@@ -4,12 +4,12 @@ mod disk;
 pub(crate) mod key_file;
 
 use crate::base::database;
-use crate::base::failure::Failure;
 use crate::base::http::listener;
 use crate::base::http::listener::listen_http;
 use crate::base::logging::Safe;
 use crate::base::member::Member;
 use crate::config::{Config, ConfigError, HostPort, Key};
+use crate::failure::Failure;
 use crate::protocols::service::{Service, Setup, unraised};
 use arc_swap::ArcSwapOption;
 use axum::Router;

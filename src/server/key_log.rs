@@ -1,8 +1,8 @@
 //! Logs TLS secrets to the file that `SSLKEYLOGFILE` names. The variable is honoured only with `DROVER_LAB=on`, since a
 //! shell may have exported it for a browser.
 
-use crate::base::failure::Failure;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 
 const VARIABLE: &str = "SSLKEYLOGFILE";
 

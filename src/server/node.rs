@@ -6,12 +6,12 @@
 //! folder is recognised by a marker file in it. Without a node secret the relay must be the keyspace's only member.
 
 use super::policy;
-use crate::base::failure::Failure;
 use crate::base::logging::Safe;
 use crate::base::member::Member;
 use crate::base::{database, random};
 use crate::config::sections::{federation, node as settings};
 use crate::config::{Config, Key, Storage};
+use crate::failure::Failure;
 use crate::protocols::service::listen_failure;
 use crate::protocols::trueseal::key_file;
 use drover_backends::internal::NodeOptionsExt as _;

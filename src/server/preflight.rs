@@ -8,11 +8,11 @@
 //! missed settings file.
 
 use crate::base::database::{open_embedded_to_serve, store_failure};
-use crate::base::failure::Failure;
-use crate::base::owner::{owner_hint, user};
 use crate::base::settings_file;
 use crate::config::sections::{federation, node};
 use crate::config::{Config, HostPort, Key, Role, Storage, other_listeners};
+use crate::failure::Failure;
+use crate::os::owner::{owner_hint, user};
 use drover_storage::Store;
 use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};

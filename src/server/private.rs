@@ -45,10 +45,10 @@ mod tests;
 pub(super) mod transfer;
 mod workspaces;
 
-use crate::base::failure::write_hint;
 use crate::base::http::body::{Body, Refusal};
 use crate::base::http::{peers, sorted};
 use crate::base::store_id::StoreId;
+use crate::failure::write_hint;
 use crate::protocols::weald::blob;
 use crate::server::running::Running;
 use axum::body::Bytes;

@@ -5,12 +5,12 @@
 //! probably given the wrong data folder, and is refused.
 
 use crate::base::database::{cluster, open_embedded, read_keyspace, store_failure};
-use crate::base::failure::Failure;
 use crate::base::logging::complain;
 use crate::base::private_client::{self, Credentials, Payload};
 use crate::base::store_id::StoreId;
 use crate::base::store_lock;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
 use drover_storage::Store;

@@ -14,18 +14,18 @@ mod reload;
 mod settings;
 
 use crate::base::database;
-use crate::base::failure::Failure;
 use crate::base::folder::{is_full, make_private, probe_folder};
 use crate::base::http::listener::{self, listen_http};
 use crate::base::limits;
 use crate::base::logging::{self, Safe};
-use crate::base::owner::owner_hint;
-use crate::base::purge;
-use crate::base::runtime::runtime;
-use crate::base::signals::Signals;
 use crate::base::store_id::StoreId;
 use crate::config::sections::connections;
 use crate::config::{Config, HostPort, Key, Role, Storage};
+use crate::failure::Failure;
+use crate::os::owner::owner_hint;
+use crate::os::purge;
+use crate::os::runtime::runtime;
+use crate::os::signals::Signals;
 use crate::protocols::service::{Service, Setup, bind_failure, listen_failure};
 use crate::protocols::weald::gap;
 use crate::protocols::weald::handoff::HandoffPage;
@@ -108,7 +108,7 @@ fn start_and_serve(mut config: Config, alone: Option<Key>, out: &mut dyn Write) 
         purge::end_thread();
     }
     limits::avoid_huge_pages();
-    crate::base::syscall_filter::report();
+    crate::os::syscall_filter::report();
     let role = if alone.is_none() {
         Role::WealdRelay
     } else {

@@ -2,9 +2,9 @@
 //! command. To add a protocol, implement [`Service`] and add an entry to [`SERVICES`].
 
 use super::running::Running;
-use crate::base::failure::Failure;
 use crate::config::sections::federation::check_files as check_federation_files;
 use crate::config::{Config, ConfigError, Environment, Key};
+use crate::failure::Failure;
 use crate::protocols::service::{Service, Setup};
 use crate::protocols::weald::blob::Media;
 use crate::protocols::{federation, skald, trueseal, weald};

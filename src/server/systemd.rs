@@ -1,8 +1,8 @@
 //! Running under systemd (docs/operating/install.md): the sockets that it passes, and the notices of readiness and shutdown. Without
 //! systemd there are no such sockets, and the notices go nowhere.
 
-use crate::base::failure::Failure;
 use crate::config::{Config, HostPort, Key};
+use crate::failure::Failure;
 use crate::server::running::Running;
 use drover_transport::{InheritedSockets, Relay};
 use sd_notify::NotifyState;

@@ -5,8 +5,8 @@
 mod acme;
 mod coverage;
 
-use crate::base::failure::Failure;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::protocols::service::{Service, bind_failure};
 use drover_engine::Directory;
 use drover_transport::{Certificates, TlsError, TlsSource};
@@ -99,6 +99,6 @@ pub(super) fn inspect(config: &Config) -> Result<Vec<String>, Failure> {
 }
 
 fn folder_failure(folder: &str, error: TlsError) -> Failure {
-    let hint = crate::base::sandbox::hint(folder.as_ref()).unwrap_or_default();
+    let hint = crate::os::sandbox::hint(folder.as_ref()).unwrap_or_default();
     Failure::config(format!("{}: {error}{hint}", Key::TlsCertDir.name()))
 }

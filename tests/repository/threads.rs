@@ -23,7 +23,7 @@ const FOLDERS: [&str; 10] = [
 const STARTERS: [&str; 3] = [
     "storage/src/internal/threads.rs",
     "client/src/threads.rs",
-    "src/base/runtime.rs",
+    "src/os/runtime.rs",
 ];
 
 /// The first way in which `text` starts a thread, before its module of tests.

@@ -8,9 +8,9 @@ mod staged;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
-use crate::base::failure::Failure;
 use crate::base::private_client;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::server::identity::Identity;
 use crate::server::remote::{
     StoreAccess, connect_as_operator, no_answer, open_for_reading, request_with_retries, unexpected,

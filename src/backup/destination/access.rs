@@ -6,9 +6,9 @@ use crate::backup::format::encryption::{BackupKey, LacksKey, Seekable, is_encryp
 use crate::backup::format::manifest::Label;
 use crate::backup::format::{read_from_end, reader};
 use crate::backup::reporter::Reporter;
-use crate::base::failure::{Failure, Kind};
 use crate::base::file_user::Intent;
 use crate::config::{Config, Key};
+use crate::failure::{Failure, Kind};
 use crate::protocols::weald::blob;
 use drover_backends::internal::BucketExt as _;
 use drover_backends::objects::BlobStore;

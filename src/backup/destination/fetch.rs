@@ -3,8 +3,8 @@
 use super::location::Location;
 use crate::backup::disk_space::{ReserveKeepingWriter, scratch_folder};
 use crate::backup::reporter::Reporter;
-use crate::base::failure::Failure;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::protocols::weald::blob;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};

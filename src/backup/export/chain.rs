@@ -3,7 +3,7 @@
 use super::{Export, ExportOutcome, OlderArchives};
 use crate::backup::destination::staging::{ExportFailure, IfExists};
 use crate::backup::repository::{Deletion, NextArchive, Policy, PruneError, Repository};
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 
 /// Writes the repository's next archive, and deletes old chains.
 pub(super) fn to_repository(

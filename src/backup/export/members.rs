@@ -13,7 +13,7 @@ use crate::backup::format::writer::Writer;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use crate::protocols::weald::{blob, workspace};
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{self as relay, Claim};

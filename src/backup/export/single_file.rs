@@ -9,7 +9,7 @@ use crate::backup::format::manifest::Label;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::Subject;
 use crate::backup::lineage::succession;
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use std::collections::HashSet;
 
 /// Writes one archive, or with `--since` an increment, where the operator has said.

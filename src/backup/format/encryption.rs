@@ -1,8 +1,8 @@
 //! Encrypting archives in the age format, with the identities in `DROVER_BACKUP_KEY_FILE`.
 
-use crate::base::failure::Failure;
 use crate::base::file_user::{Intent, for_operator};
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 use drover_storage::internal::small_file;
@@ -42,7 +42,7 @@ impl BackupKey {
 
         let _operator = for_operator(path.as_ref(), Intent::Read);
         let bytes = small_file::read(path).map_err(|error| {
-            let hint = crate::base::owner::owner_hint(path.as_ref(), &error);
+            let hint = crate::os::owner::owner_hint(path.as_ref(), &error);
             unusable(&format!("cannot be read: {error}{hint}"))
         })?;
 

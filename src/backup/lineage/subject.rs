@@ -5,7 +5,7 @@ use super::history::History;
 use super::previous_archive::PreviousArchive;
 use crate::backup::destination::location::Location;
 use crate::backup::format::manifest::Label;
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use crate::server::identity::Identity;
 use drover_engine::internal::workspace_name;
 use drover_storage::RealmId;

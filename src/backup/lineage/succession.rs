@@ -12,7 +12,7 @@ use super::subject::Subject;
 use crate::backup::destination::location::Location;
 use crate::backup::format::manifest::{Label, Predecessor};
 use crate::backup::reporter::Reporter;
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use crate::protocols::weald::workspace::now_ms;
 use crate::server::identity::Instance;
 use drover_storage::first_seq_of_copy;

@@ -3,7 +3,7 @@
 use super::{Number, Repository, Verdict};
 use crate::backup::contents::{holdings, setup};
 use crate::backup::format::manifest::{Holdings, Label};
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use std::collections::BTreeMap;
 
 impl Repository<'_> {

@@ -11,9 +11,9 @@ use crate::backup::format::manifest::Predecessor;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::Subject;
 use crate::backup::lineage::succession::{self, Relation};
-use crate::base::failure::Failure;
 use crate::base::file_user::give_to_folder_owner;
-use crate::base::private_file::create_private;
+use crate::failure::Failure;
+use crate::os::private_file::create_private;
 use drover_storage::folder::sync_if_supported;
 use std::fs::{File, TryLockError};
 

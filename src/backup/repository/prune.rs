@@ -16,7 +16,7 @@ use crate::backup::contents::missing_objects::AbsentObjects;
 use crate::backup::destination::access::{Cause, UnreadableArchive};
 use crate::backup::destination::location::Location;
 use crate::backup::lineage::previous_archive::PreviousArchive;
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use drover_storage::blob::ObjectName;
 use std::{fs, io};
 

@@ -4,7 +4,7 @@
 use super::{Number, Repository, Verdict};
 use crate::backup::contents::holdings;
 use crate::backup::destination::location::Location;
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use jiff::Timestamp;
 
 /// A restore point. `--at` sorts the points by the derived `Ord`, so the order of the fields matters.

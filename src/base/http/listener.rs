@@ -2,8 +2,8 @@
 //! request's head and body, and the body's size. `axum::serve` is not used because it limits neither connections nor
 //! idle time, so idle connections could use up the file descriptors that the public listener needs.
 
-use crate::base::failure::Failure;
 use crate::config::{HostPort, Key};
+use crate::failure::Failure;
 use axum::Router;
 use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::extract::Request;

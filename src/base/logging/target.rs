@@ -2,10 +2,11 @@
 //! organise the source tree are removed from it.
 
 /// Prefixes of module paths, and what a log line shows instead. The first match applies.
-const RENAMED: [(&str, &str); 32] = [
+const RENAMED: [(&str, &str); 33] = [
     ("drover::base::http::", "drover::private::"),
     ("drover::base::push_client", "drover::gateway"),
     ("drover::base::", "drover::"),
+    ("drover::os::", "drover::"),
     ("drover::protocols::weald::", "drover::"),
     ("drover::protocols::", "drover::"),
     ("drover::server::preflight", "drover::serve::preflight"),

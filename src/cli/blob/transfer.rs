@@ -5,10 +5,10 @@
 //! it, and then adds its hash to the group's manifest, so that the relay keeps it. If the manifest is full or another
 //! device controls it, `put` only warns. `get` downloads by hash and verifies the content.
 
-use crate::base::failure::Failure;
 use crate::base::output::Output;
-use crate::base::runtime::runtime;
 use crate::cli::progress::Progress;
+use crate::failure::Failure;
+use crate::os::runtime::runtime;
 use crate::protocols::weald::workspace::hex;
 use drover_client::blob::Transfer;
 use drover_client::internal::ErrorExt as _;

@@ -4,9 +4,9 @@
 //! and sends it an encrypted message. The workspace stays on the relay.
 
 use super::{Sealer, invite, publish};
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::cli::invite_log;
+use crate::failure::Failure;
 use anyhow::{Context, anyhow};
 use drover_client::wire::id::GroupId;
 use drover_client::wire::weald::error::Code;

@@ -4,14 +4,14 @@ mod api;
 mod command;
 mod stdio;
 
-use crate::base::failure::Failure;
 use crate::base::http::listener;
 use crate::base::logging::{self, Safe};
-use crate::base::runtime::runtime;
 use crate::base::settings_file;
-use crate::base::signals::Signals;
 use crate::config::sections::federation as settings;
 use crate::config::{Config, Key, Role};
+use crate::failure::Failure;
+use crate::os::runtime::runtime;
+use crate::os::signals::Signals;
 use crate::protocols::federation::reload::Watcher;
 use crate::server::preflight;
 use api::Api;

@@ -1,10 +1,10 @@
 //! `drover federation status` and `drover federation log`.
 
 use crate::base::database::{self, Opened};
-use crate::base::failure::Failure;
 use crate::base::output::Output;
 use crate::config::sections::federation as settings;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::protocols::federation::report::log_page;
 use crate::server::remote;
 use drover_storage::Store;

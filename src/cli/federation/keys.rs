@@ -1,12 +1,12 @@
 //! The offline commands: `keygen`, `trust add`, `trust check`, `sign` and `verify`.
 
-use crate::base::failure::Failure;
 use crate::base::file_user::{Intent, for_operator, give_to_folder_owner};
 use crate::base::output::Output;
 use crate::base::random;
-use crate::base::symlink::file_to_replace;
 use crate::config::sections::federation as settings;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
+use crate::os::symlink::file_to_replace;
 use crate::protocols::federation::report;
 use drover_client::clock::now_ms;
 use drover_client::federation::files;
@@ -208,7 +208,7 @@ fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), F
         let mut file = tempfile::NamedTempFile::new_in(dir)?;
         give_to_folder_owner(file.path());
         if let Ok(old) = path.metadata()
-            && crate::base::syscall_filter::may_change_owner()
+            && crate::os::syscall_filter::may_change_owner()
         {
             let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
         }

@@ -2,10 +2,10 @@
 //! connections, and deletion. The relay checks the values, and its JSON is printed as it is.
 
 use super::{Answer, confirmed, see};
-use crate::base::failure::Failure;
 use crate::cli::listener::Listener;
 use crate::cli::table::{elements, number, plain, size, table};
 use crate::config::size::{self, is_unlimited};
+use crate::failure::Failure;
 use crate::protocols::weald::inspect::{Question, in_a_path, not_understood, tell_summary, utc};
 use crate::protocols::weald::workspace;
 use drover_engine::weald::tenant::LIMIT_MAX;

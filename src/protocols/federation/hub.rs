@@ -2,12 +2,12 @@
 
 use super::reload::Watcher;
 use super::report;
-use crate::base::failure::Failure;
 use crate::base::http::peers::{at_owner, first_slot};
 use crate::base::logging::Safe;
 use crate::base::random;
 use crate::config::Key;
 use crate::config::sections::federation as settings;
+use crate::failure::Failure;
 use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
 use arc_swap::ArcSwap;

@@ -1,8 +1,8 @@
 //! Reloading the trust file when it changes and on SIGHUP.
 
-use crate::base::failure::Failure;
 use crate::config::sections::federation as settings;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use drover_client::federation::{Error, files};
 use drover_wire::federation::Trust;
 use std::os::unix::fs::MetadataExt;

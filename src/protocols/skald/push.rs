@@ -18,12 +18,12 @@ mod queue;
 mod retry;
 mod webhook;
 
-use crate::base::failure::Failure;
 use crate::base::logging::Safe;
 use crate::base::push_client::{Options, PushClient};
 use crate::base::random;
 use crate::config::sections::skald::push_mode;
 use crate::config::{Config, ConfigError, Key};
+use crate::failure::Failure;
 use drover_engine::core::budget::LogThrottle;
 use drover_engine::skald::PushSink;
 use drover_storage::internal::threads::needed_task;

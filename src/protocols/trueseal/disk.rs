@@ -1,7 +1,7 @@
 //! Keeps anonymous pushes from taking the disk space that the other protocols need.
 
-use crate::base::failure::Failure;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::protocols::disks;
 use arc_swap::ArcSwapOption;
 use drover_engine::trueseal::DiskBudget;

@@ -81,8 +81,8 @@ fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {
         &format!(
             "names the key file {:?}, which cannot be {how}: {cause}{}{}",
             path(config),
-            crate::base::owner::owner_hint(path(config), cause),
-            crate::base::failure::write_hint(cause)
+            crate::os::owner::owner_hint(path(config), cause),
+            crate::failure::write_hint(cause)
         ),
     )
 }

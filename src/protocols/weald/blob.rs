@@ -13,9 +13,9 @@ mod reach;
 pub(crate) mod removal;
 pub(crate) mod routes;
 
-use crate::base::failure::Failure;
 use crate::config::sections::{node, tls};
 use crate::config::{Config, Key, Storage};
+use crate::failure::Failure;
 use crate::protocols::service::{Service, Setup};
 use drover_backends::internal::BlobStoreExt as _;
 use drover_backends::objects::{BlobStore, cause};

@@ -1,7 +1,7 @@
 //! Tells the shards how much room is left on the disks that workspaces share. When a disk is nearly full, they refuse
 //! the workspaces that store most first (docs/reference/shares.md). The store is told of those refusals in return.
 
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use crate::protocols::disks;
 use crate::protocols::service::Setup;
 use drover_backends::internal::DirectoryExt as _;

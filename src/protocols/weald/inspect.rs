@@ -1,7 +1,7 @@
 //! The queries behind `drover workspace list`, `show` and `log`. A running relay and a stopped store give the same
 //! answer.
 
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use crate::protocols::weald::workspace::hex;
 use drover_engine::Directory;
 use drover_engine::internal::{Row, TotalsExt as _, Unlisted, workspace_name};

@@ -3,11 +3,11 @@
 //! Each profile is one UDP port with its own tuning, and serves WebTransport too. With `DROVER_QUIC=auto`, QUIC is off
 //! without TLS or on a hosted relay, and a port that cannot be bound is only a warning; with `on` it fails the start.
 
-use crate::base::failure::{Failure, Kind};
 use crate::base::logging::Safe;
 use crate::config::Value;
 use crate::config::sections::{federation, quic as settings};
 use crate::config::{Config, Key, table};
+use crate::failure::{Failure, Kind};
 use crate::protocols::service::Setup;
 use drover_transport::quic::{Application, QuicListener};
 use drover_transport::{Route, TlsSource, WebSocketListener};

@@ -1,6 +1,6 @@
 //! The standard `process_*` metrics, read from /proc where it exists, and the store's disk usage.
 
-use crate::base::inodes::Inodes;
+use crate::os::inodes::Inodes;
 use drover_storage::folder::Space;
 use drover_storage::prometheus::Page;
 use rustix::param::{clock_ticks_per_second, page_size};

@@ -3,7 +3,7 @@
 use super::access::Role;
 use super::{Surface, peers};
 use crate::base::http::body::{Body, Refusal};
-use crate::base::priority::yield_to_shards;
+use crate::os::priority::yield_to_shards;
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::protocols::weald::workspace;
 use crate::server::identity::Identity;

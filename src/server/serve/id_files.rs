@@ -1,8 +1,8 @@
 //! Starts the threads of the id files, in which the shards look for duplicates of old records.
 
-use crate::base::failure::Failure;
 use crate::base::member::Member;
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use drover_engine::internal::{stored_barrier, workspace_of};
 use drover_storage::Store;
 use drover_storage::cluster::{Owner, Slot};

@@ -1,7 +1,7 @@
 //! Makes sure that a relay which has failed exits, even if its start or its shutdown waits for the part that has failed.
 
-use crate::base::failure::Failure;
 use crate::base::logging;
+use crate::failure::Failure;
 use drover_storage::internal::threads::Thread;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //! every few seconds. SIGHUP also has [`super::settings`] apply the settings file.
 //! The certificate's public key is saved, so that the next start can warn if it has changed.
 
-use crate::base::failure::Failure;
-use crate::base::signals;
 use crate::config::Config;
+use crate::failure::Failure;
+use crate::os::signals;
 use crate::protocols::service::Service;
 use drover_storage::internal::threads::needed_task;
 use drover_storage::prometheus::Page;

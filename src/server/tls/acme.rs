@@ -19,11 +19,11 @@ mod rename;
 mod renewer;
 
 use super::{AcmeCounts, RENEWAL_WAIT, now_s};
-use crate::base::failure::Failure;
 use crate::base::folder::make_private;
 use crate::base::http::body::Refusal;
 use crate::config::sections::tls::{dns_name, is_in_folder, own_host};
 use crate::config::{Config, Key};
+use crate::failure::Failure;
 use crate::protocols::service::bind_failure;
 use authority::Authority;
 use axum::http::StatusCode;

@@ -5,7 +5,7 @@
 //! its content (4 bytes, little-endian), and that content.
 
 use super::export;
-use crate::base::priority::yield_to_shards;
+use crate::os::priority::yield_to_shards;
 use crate::server::running::Running;
 use bytes::Bytes;
 use drover_engine::internal::Incarnations;

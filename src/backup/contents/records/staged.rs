@@ -4,8 +4,8 @@
 use super::{Recheck, Records, SNAPSHOT_TIMEOUT, failed, leave_previous, unreadable};
 use crate::backup::lineage::subject::name_of;
 use crate::base::database::store_failure;
-use crate::base::failure::Failure;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::protocols::weald::inspect::NO_SUCH;
 use crate::server::remote::{request_with_retries, unexpected};
 use crate::server::snapshot::EXPORT_FOLDER;

@@ -13,10 +13,10 @@
 use super::{FILE_SETTINGS, Setup};
 use crate::backup::format::key_names::{self, KeyFile};
 use crate::backup::reporter::Reporter;
-use crate::base::failure::{Failure, Kind};
-use crate::base::private_file::{create_private, write_private};
 use crate::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
 use crate::config::{Config, Environment, Key, Source};
+use crate::failure::{Failure, Kind};
+use crate::os::private_file::{create_private, write_private};
 use crate::server::remote::a_relay_answers;
 use crate::server::transfer::export::last_backup_s;
 use base64::Engine as _;

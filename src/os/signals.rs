@@ -1,7 +1,7 @@
 //! Signals: SIGTERM and SIGINT stop the relay, SIGHUP reloads, SIGUSR1, SIGUSR2 and SIGXFSZ are ignored. A command that
 //! has something to clean up uses [`on_interruption`] instead.
 
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// On SIGINT, SIGTERM or SIGHUP, runs `clean_up` and exits with 128 plus the signal's number.
@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Exit code 69 if the runtime or a thread cannot be created.
 #[cfg(feature = "bench")]
 pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
-    let runtime = crate::base::runtime::runtime()?;
+    let runtime = crate::os::runtime::runtime()?;
     let thread = drover_storage::internal::threads::Thread::for_job("drover-signals");
     let started = thread.spawn(move || {
         runtime.block_on(async {

@@ -1,6 +1,6 @@
 //! The tokio runtime.
 
-use crate::base::failure::Failure;
+use crate::failure::Failure;
 use drover_backends::internal::keep_blocking_thread;
 use drover_storage::internal::pools::Pools;
 use drover_storage::internal::threads::started_by_tokio;

@@ -31,7 +31,7 @@ pub(crate) fn may_change_owner() -> bool {
     survives(&[libc::SYS_fchown])
 }
 
-/// Whether the process may change its [file user](super::file_user) without being killed.
+/// Whether the process may change its [file user](crate::base::file_user) without being killed.
 pub(crate) fn may_change_file_user() -> bool {
     survives(&[
         libc::SYS_setfsuid,

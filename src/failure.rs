@@ -1,6 +1,5 @@
 //! Why a command failed, what the operator can do about it, and its exit code.
 
-use crate::config::ConfigError;
 use std::error::Error;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -124,12 +123,6 @@ pub(crate) fn write_hint(error: &(dyn Error + 'static)) -> &'static str {
         "\nUnder systemd, add the folder to the unit's ReadWritePaths=; in a container, use a volume."
     } else {
         ""
-    }
-}
-
-impl From<ConfigError> for Failure {
-    fn from(error: ConfigError) -> Self {
-        Self::config(error.to_string())
     }
 }
 

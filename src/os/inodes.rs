@@ -1,7 +1,6 @@
 //! The inodes of the data's disks. Each file and folder takes one. A disk that has run out of them refuses new files with
 //! the same error as a full one, although it shows free space.
 
-use crate::config::{Config, Storage};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -32,16 +31,9 @@ impl Inodes {
     }
 }
 
-/// Has [`explain`] look at the disks of these settings. Only the first call has an effect.
-pub(crate) fn watch(config: &Config) {
-    let mut folders = Vec::new();
-    if config.is_embedded() {
-        folders.push(("the store", config.store_dir()));
-    }
-    if let Storage::Folder(folder) = config.storage() {
-        folders.push(("the blob folder", folder));
-    }
-    folders.push(("the data folder", config.data_dir()));
+/// Has [`explain`] look at the disks of these folders, and call each by the words beside it. Only the first call has an
+/// effect.
+pub(crate) fn watch(folders: Vec<(&'static str, PathBuf)>) {
     let _ = FOLDERS.set(folders);
 }
 
