@@ -124,7 +124,7 @@ const CIRCLES: &[(&str, &str)] = &[
     ),
     (
         "transport/src/front_end/quic",
-        "a listener binds its ports and the multiplexer that serves them, and they and each link read its settings",
+        "a listener binds its ports and the multiplexer that serves them, and they and each connection read its settings",
     ),
     (
         "transport/src/shard",

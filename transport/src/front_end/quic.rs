@@ -9,23 +9,23 @@
 //! | `udp`, `endpoints`, `port` | one shard's socket and endpoints of a listener; admission of handshakes |
 //! | `openings` | tells the packets that open connections from the others, which are served first |
 //! | `ids` | connection ids, which steer packets to the connection's shard |
-//! | `links` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
-//! | `link`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
-//! | `gate` | holds back the output of a link in a call until it can leave |
+//! | `connections` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
+//! | `connection`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
+//! | `gate` | holds back the output of a connection in a call until it can leave |
 //! | `quinn_internals` | all that relies on what the library does not promise; read it before updating quinn |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
 //! | `mapping` | Weald's hello, framing and close codes |
-//! | `serve` | the multiplexer, through which the loop serves the links |
+//! | `serve` | the multiplexer, through which the loop serves the connections |
 //! | `stats`, `listing`, `causes`, `qlog` | what can be observed |
-//! | `simulation` | a link on a simulated network, for tests and fuzzing |
+//! | `simulation` | a connection on a simulated network, for tests and fuzzing |
 
 mod causes;
+mod connection;
+mod connections;
 mod ecn;
 mod endpoints;
 mod gate;
 mod ids;
-mod link;
-mod links;
 mod listener;
 mod listing;
 mod mapping;

@@ -97,7 +97,7 @@ pub(super) struct Gate {
     overtaking: Option<usize>,
     /// Set when stream data was passed to quinn-proto, until it has built the next packet.
     awaits_packet: bool,
-    /// Set when streams that had to wait may write again. The link clears it, and reports the connection as writable.
+    /// Set when streams that had to wait may write again. The connection clears it, and reports itself as writable.
     pub(super) is_renewed: bool,
     /// Whether quinn-proto has data that the congestion window or pacing keeps it from sending.
     is_blocked: bool,

@@ -167,7 +167,7 @@ impl Transport for QuicListener {
                 let quic = relay.multiplexer(shard, |multiplexer_index| {
                     Quic::new(multiplexer_index, shard, shards)
                 });
-                quic.links
+                quic.connections
                     .ports
                     .push(Port::new(profile.clone(), shard, udp, &key));
             }

@@ -1,4 +1,5 @@
-//! What a link sends: the control stream, one stream per group, datagrams, and a stream for media too large for those.
+//! What a connection sends: the control stream, one stream per group, datagrams, and a stream for media too large for
+//! those.
 //!
 //! Messages wait in our queues and are handed to the library in small chunks, so that they can still be dropped. In a
 //! call, the [`Gate`] says how much.
@@ -258,9 +259,9 @@ pub(crate) struct Output {
     /// Limits how much output quinn-proto holds during a voice or video call. It is created with the first datagram or
     /// MEDIA frame.
     pub(super) gate: Option<Box<Gate>>,
-    /// A datagram was queued since the link last sent packets.
+    /// A datagram was queued since the connection last sent packets.
     pub(super) has_datagram: bool,
-    /// The bytes of stream data that were passed to quinn-proto since the link last sent packets.
+    /// The bytes of stream data that were passed to quinn-proto since the connection last sent packets.
     pub(super) new_bytes: usize,
     send_window: u64,
     /// Whether the gate may cap the congestion window on a slow path.
@@ -325,8 +326,9 @@ impl Output {
             && !self.gate.as_ref().is_some_and(|gate| gate.limits_streams())
     }
 
-    /// Whether the output since the link last sent packets is less than one full UDP send, with no backlog. The link's
-    /// queues are then far from full, so a turn that has run out of time may leave the sending to the next one.
+    /// Whether the output since the connection last sent packets is less than one full UDP send, with no backlog. The
+    /// connection's queues are then far from full, so a turn that has run out of time may leave the sending to the next
+    /// one.
     pub(super) fn is_small(&self) -> bool {
         self.new_bytes < SEND_BYTES && !self.has_backlog()
     }
@@ -501,7 +503,7 @@ impl Output {
             return None;
         }
 
-        // This keeps the link's next send from being put off behind those of other connections.
+        // This keeps the connection's next send from being put off behind those of other connections.
         self.has_datagram = true;
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));

@@ -1,7 +1,7 @@
 //! What a shard does when clients arrive faster than it can serve them. The tests take the place of the shard loop, so
 //! that they decide what one turn gets done.
 
-use super::links::Links;
+use super::connections::Connections;
 use super::port::OPENINGS_MAX;
 use super::stats::Count;
 use super::udp::Packet;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const PORT: usize = 0;
 
 /// Runs `test` on the first shard of a relay that is bound but not started. The socket stands for the clients.
-fn with_shard(test: impl FnOnce(&mut Links, &UdpSocket)) {
+fn with_shard(test: impl FnOnce(&mut Connections, &UdpSocket)) {
     let dir = tempfile::tempdir().unwrap();
     let store = Embedded::open(&dir.path().join("store")).unwrap();
     let options = RelayOptions::new(Arc::new(store), Arc::default(), Config::default());
@@ -34,7 +34,7 @@ fn with_shard(test: impl FnOnce(&mut Links, &UdpSocket)) {
 
     let quic: &mut Quic = bound.multiplexer(0, |_| unreachable!("the listener has added it"));
     test(
-        &mut quic.links,
+        &mut quic.connections,
         &UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(),
     );
 }
@@ -69,40 +69,43 @@ fn opening() -> Vec<u8> {
     datagram
 }
 
-fn count(links: &Links, count: Count) -> u64 {
-    links.ports[PORT].stats()[count].get()
+fn count(connections: &Connections, count: Count) -> u64 {
+    connections.ports[PORT].stats()[count].get()
 }
 
 #[test]
 fn a_packet_of_an_open_connection_overtakes_any_number_of_openings() {
-    with_shard(|links, clients| {
+    with_shard(|connections, clients| {
         let now = Instant::now();
         let opening = opening();
         for _ in 0..OPENINGS_MAX + 5 {
-            links.route_or_put_off(now, PORT, packet(clients, &opening));
+            connections.route_or_put_off(now, PORT, packet(clients, &opening));
         }
-        assert_eq!(count(links, Count::PacketsDropped), 5);
+        assert_eq!(count(connections, Count::PacketsDropped), 5);
 
         // A short header, whose connection id of zeros names the first shard.
         let mut of_open_connection = [0; 40];
         of_open_connection[0] = 0x40;
-        links.route_or_put_off(now, PORT, packet(clients, &of_open_connection));
-        assert_eq!(count(links, Count::PacketsReceived), 1);
+        connections.route_or_put_off(now, PORT, packet(clients, &of_open_connection));
+        assert_eq!(count(connections, Count::PacketsReceived), 1);
 
         // The shard must not sleep while openings wait, although its socket has nothing more.
-        links.ports[PORT].readable = false;
-        while links.ports[PORT].is_busy() {
-            links.accept(PORT);
+        connections.ports[PORT].readable = false;
+        while connections.ports[PORT].is_busy() {
+            connections.accept(PORT);
         }
-        assert_eq!(count(links, Count::PacketsReceived), 1 + OPENINGS_MAX as u64);
-        assert_eq!(count(links, Count::Handshakes), 1);
+        assert_eq!(
+            count(connections, Count::PacketsReceived),
+            1 + OPENINGS_MAX as u64
+        );
+        assert_eq!(count(connections, Count::Handshakes), 1);
     });
 }
 
 #[test]
 fn a_handshake_that_has_waited_for_half_of_its_time_is_refused_unstarted() {
-    with_shard(|links, clients| {
-        let port = &mut links.ports[PORT];
+    with_shard(|connections, clients| {
+        let port = &mut connections.ports[PORT];
         let tls = port.profile.certificates.current();
         let half = Duration::from_millis(port.profile.config.handshake_timeout_ms / 2);
         let arrived = Instant::now();
@@ -117,7 +120,7 @@ fn a_handshake_that_has_waited_for_half_of_its_time_is_refused_unstarted() {
 
         assert_eq!(port.failed_handshakes, [Cause::RelayOverloaded]);
         assert_eq!(port.profile.half_open.taken(), 1);
-        assert_eq!(count(links, Count::Handshakes), 1);
+        assert_eq!(count(connections, Count::Handshakes), 1);
 
         // The client is told, so that it need not wait for a timeout of its own.
         clients.set_read_timeout(Some(Duration::from_secs(60))).unwrap();

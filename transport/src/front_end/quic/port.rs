@@ -1,10 +1,10 @@
 //! One shard's endpoint of a listener. It matches packets to connections and admits new handshakes.
 
 use super::causes;
+use super::connection::QuicConnection;
+use super::connections::ConnectionKey;
 use super::endpoints::Endpoints;
 use super::ids::shard_of;
-use super::link::QuicLink;
-use super::links::LinkId;
 use super::listener::{Profile, QuicListener};
 use super::stats::{Count, Stats};
 use super::udp::{Packet, Udp};
@@ -48,8 +48,8 @@ const BATCH_BYTES: usize = 128 << 10;
 /// Where the packets of a connection handle go.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Route {
-    pub(super) link: LinkId,
-    /// The shard that serves the QUIC connection `link`.
+    pub(super) connection: ConnectionKey,
+    /// The shard that serves `connection`.
     pub(super) owner: u16,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Port {
     /// The contents of the sends in `batch`, back to back.
     batch_bytes: Vec<u8>,
     pub(super) endpoints: Endpoints,
-    /// The link and shard that each connection's packets go to, indexed by its `ConnectionHandle`.
+    /// The connection and shard that packets go to, indexed by their `ConnectionHandle`.
     pub(super) routes: PagedVec<Route>,
     /// The handshakes that wait for [`Self::accept`], oldest first.
     pub(super) waiting: VecDeque<WaitingHandshake>,
@@ -239,10 +239,10 @@ impl Port {
         }
     }
 
-    /// Routes the packets of `handle` to the link `id`, which lives on this shard.
-    pub(super) fn add_route(&mut self, handle: ConnectionHandle, id: LinkId) {
+    /// Routes the packets of `handle` to the connection `id`, which lives on this shard.
+    pub(super) fn add_route(&mut self, handle: ConnectionHandle, id: ConnectionKey) {
         let route = Route {
-            link: id,
+            connection: id,
             owner: self.shard as u16,
         };
         self.routes.set(handle.0, route);
@@ -336,7 +336,7 @@ impl Port {
         &mut self,
         now: Instant,
         tls: Arc<rustls::ServerConfig>,
-    ) -> Option<(ConnectionHandle, Box<QuicLink>)> {
+    ) -> Option<(ConnectionHandle, Box<QuicConnection>)> {
         let WaitingHandshake {
             incoming,
             half_open,
@@ -381,18 +381,18 @@ impl Port {
 
         match self.endpoints.accept(incoming, now, buffer, server) {
             Ok((handle, quic)) => {
-                let mut link = QuicLink::new(quic, config.clone(), serial, began);
+                let mut connection = QuicConnection::new(quic, config.clone(), serial, began);
                 if let Some(trace) = &trace {
                     // quinn's statistics leave out the connection's first datagram, so add its size for the trace.
-                    trace.received(first_datagram_bytes + link.quic.stats().udp_rx.bytes);
+                    trace.received(first_datagram_bytes + connection.quic.stats().udp_rx.bytes);
                 }
-                link.trace = trace;
+                connection.trace = trace;
                 // If the kernel steers packets by connection id, further ids should name the shard of the client's
-                // realm. The link's requests for ids are therefore withheld until it has authenticated.
-                link.withheld = self.udp.is_steered.then(Vec::new);
-                link.half_open = Some(half_open);
-                link.permit = Some(permit);
-                Some((handle, link))
+                // realm. The connection's requests for ids are therefore withheld until it has authenticated.
+                connection.withheld = self.udp.is_steered.then(Vec::new);
+                connection.half_open = Some(half_open);
+                connection.permit = Some(permit);
+                Some((handle, connection))
             }
             Err(error) => {
                 self.failed_handshakes

@@ -1,7 +1,7 @@
-//! A shard's QUIC connections as a [`Multiplexer`]: each link is a channel, whose byte stream is the control stream.
+//! A shard's QUIC connections as a [`Multiplexer`]: each is a channel, whose byte stream is the control stream.
 
-use super::link::{self, QuicLink};
-use super::links::{LinkId, Links, ShardMessage};
+use super::connection::{self, QuicConnection};
+use super::connections::{ConnectionKey, Connections, ShardMessage};
 use super::listener::Profile;
 use super::listing::Listing;
 use super::mapping::close_code;
@@ -78,11 +78,11 @@ impl Reading {
 
 /// All QUIC listeners on one shard.
 pub(crate) struct Quic {
-    pub(super) links: Links,
+    pub(super) connections: Connections,
     /// This multiplexer's index among those of the shard.
     index: u8,
-    /// The link whose input `next_event` is returning to the shard loop. It is polled until it has no more.
-    serving: Option<LinkId>,
+    /// The connection whose input `next_event` is returning to the shard loop. It is polled until it has no more.
+    serving: Option<ConnectionKey>,
     /// Messages from another shard that are not applied yet.
     messages: vec::IntoIter<ShardMessage>,
     reading: Option<Reading>,
@@ -97,7 +97,7 @@ pub(crate) struct Quic {
 impl Quic {
     pub(super) fn new(index: u8, shard: usize, shards: usize) -> Self {
         Self {
-            links: Links::new(shard, shards),
+            connections: Connections::new(shard, shards),
             index,
             serving: None,
             messages: Default::default(),
@@ -114,30 +114,35 @@ impl Quic {
         let quic: &Self = multiplexers
             .iter()
             .find_map(|existing| (&**existing as &dyn Any).downcast_ref())?;
-        let mut profiles: Vec<_> = quic.links.ports.iter().map(|port| port.profile.clone()).collect();
+        let mut profiles: Vec<_> = quic
+            .connections
+            .ports
+            .iter()
+            .map(|port| port.profile.clone())
+            .collect();
         // A listener whose host name resolves to several addresses has a `Port` for each, so remove the duplicates.
         profiles.dedup_by(|a, b| Arc::ptr_eq(a, b));
         Some((quic.index, profiles))
     }
 
-    fn stats(&self, id: LinkId) -> &Stats {
-        self.links.ports[usize::from(id.port)].stats()
+    fn stats(&self, id: ConnectionKey) -> &Stats {
+        self.connections.ports[usize::from(id.port)].stats()
     }
 
-    fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut QuicLink) -> R) -> Option<R> {
-        self.links.with(channel.into(), work)
+    fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut QuicConnection) -> R) -> Option<R> {
+        self.connections.with(channel.into(), work)
     }
 
     /// Sends the turn's packets, posts its messages to other shards, and reports the handshakes that have failed.
     fn send(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
         self.last_run = SharedChunk::default();
-        self.links.transmit(sender, |shard, messages| {
+        self.connections.transmit(sender, |shard, messages| {
             context
                 .shards
                 .post(shard, self.index, Box::new(Posted::Messages(messages)))
         });
 
-        for port in &mut self.links.ports {
+        for port in &mut self.connections.ports {
             while let Some(cause) = port.failed_handshakes.pop() {
                 context.metrics.causes.turned_away(ConnPhase::Tls, cause);
             }
@@ -148,47 +153,53 @@ impl Quic {
     /// then start the waiting handshakes. After the last port, one more step runs the timers. Returns `false` if no
     /// step was left.
     fn read(&mut self, now_ms: u64) -> bool {
-        let links = &mut self.links;
+        let connections = &mut self.connections;
         let Some(reading) = &mut self.reading else {
             return false;
         };
-        if reading.port == links.ports.len() {
+        if reading.port == connections.ports.len() {
             // All ports are read, so the packets to forward to other shards can be counted. They add to the load from
             // which the shard derives its batching delay.
-            self.work += FORWARDED_WEIGHT * links.forwarding() as u64;
-            links.expire(now_ms);
+            self.work += FORWARDED_WEIGHT * connections.forwarding() as u64;
+            connections.expire(now_ms);
             self.reading = None;
             return true;
         }
 
-        let has_packets = !links.ports[reading.port].received.is_empty();
+        let has_packets = !connections.ports[reading.port].received.is_empty();
         if has_packets && Instant::now() < reading.until {
             // Route only the packets that GRO joined into one receive, and then return so that their events are
             // reported. Datagrams and stream data thus reach the engine in the order in which they arrived.
-            while let Some(packet) = links.ports[reading.port].received.pop_front() {
+            while let Some(packet) = connections.ports[reading.port].received.pop_front() {
                 let more = packet.more;
-                links.route_or_put_off(reading.at, reading.port, packet);
+                connections.route_or_put_off(reading.at, reading.port, packet);
                 if !more {
                     break;
                 }
             }
-        } else if !has_packets && reading.packets < PACKETS_MAX && links.receive(reading.port) {
+        } else if !has_packets && reading.packets < PACKETS_MAX && connections.receive(reading.port) {
             // A receive may yield nothing, as with an oversized packet. Count it anyway, so that the reading ends.
-            reading.packets += links.ports[reading.port].received.len().max(1);
+            reading.packets += connections.ports[reading.port].received.len().max(1);
             reading.at = Instant::now();
         } else {
             // Any packets that are left stay queued for the next turn.
-            links.accept(reading.port);
+            connections.accept(reading.port);
             *reading = Reading::new(reading.port + 1);
         }
         true
     }
 
-    /// The next event of the links that may have input.
-    fn link_event(&mut self, context: &Context<'_>) -> Option<Event> {
+    /// The next event of the connections that may have input.
+    fn connection_event(&mut self, context: &Context<'_>) -> Option<Event> {
         loop {
-            let id = self.serving.take().or_else(|| self.links.ready.pop_front())?;
-            let event = match self.links.with_input(id, true, |link| (link.poll(), link.conn)) {
+            let id = self
+                .serving
+                .take()
+                .or_else(|| self.connections.ready.pop_front())?;
+            let event = match self
+                .connections
+                .with_input(id, true, |connection| (connection.poll(), connection.conn))
+            {
                 Some((Some(input), conn)) => {
                     self.serving = Some(id);
                     match conn {
@@ -206,58 +217,58 @@ impl Quic {
 
     /// Called when a connection has no more input to report. Returns `Failed` if it broke in a panic, `Alive` if a
     /// packet has arrived since the last `Alive`, and otherwise nothing.
-    fn last_event(&mut self, id: LinkId) -> Option<Event> {
-        let link = self.links.get(id)?;
-        if link.half_open.is_some() {
+    fn last_event(&mut self, id: ConnectionKey) -> Option<Event> {
+        let connection = self.connections.get(id)?;
+        if connection.half_open.is_some() {
             self.work += HANDSHAKE_WEIGHT;
         }
 
-        let conn = link.conn;
-        let has_received = mem::take(&mut link.has_received);
-        if link.broken {
-            self.links.forget(id);
+        let conn = connection.conn;
+        let has_received = mem::take(&mut connection.has_received);
+        if connection.broken {
+            self.connections.forget(id);
             return Some(Event::Input(conn?, Input::Failed));
         }
         has_received.then_some(Event::Input(conn?, Input::Alive))
     }
 
-    /// Converts a link's input to the `Input` that the shard loop takes, and counts datagrams and violations in the
+    /// Converts a connection's input to the `Input` that the shard loop takes, and counts datagrams and violations in the
     /// listener's statistics. `None` if the shard loop need not see it.
-    fn input(&mut self, id: LinkId, input: link::Input) -> Option<Input> {
+    fn input(&mut self, id: ConnectionKey, input: connection::Input) -> Option<Input> {
         Some(match input {
-            link::Input::Connected => return None,
-            link::Input::Data(data) => Input::Data(data),
-            link::Input::Datagram(message) => {
+            connection::Input::Connected => return None,
+            connection::Input::Data(data) => Input::Data(data),
+            connection::Input::Datagram(message) => {
                 self.stats(id)[Count::DatagramsReceived].add(1);
                 Input::Datagram(Item::Message(message.into()))
             }
-            link::Input::Malformed => {
+            connection::Input::Malformed => {
                 self.stats(id)[Count::DatagramsMalformed].add(1);
                 Input::Datagram(Item::Part(0))
             }
-            link::Input::Violation if self.links.get(id)?.has_close_reason => return None,
-            link::Input::Violation => {
+            connection::Input::Violation if self.connections.get(id)?.has_close_reason => return None,
+            connection::Input::Violation => {
                 self.stats(id)[Count::Violations].add(1);
                 Input::Violation
             }
-            link::Input::UnknownPath => Input::Refused(Cause::UnknownPath),
-            link::Input::Activity => Input::Activity,
-            link::Input::Writable => Input::Writable,
-            link::Input::Ended => Input::Ended,
-            link::Input::Lost => Input::Lost,
+            connection::Input::UnknownPath => Input::Refused(Cause::UnknownPath),
+            connection::Input::Activity => Input::Activity,
+            connection::Input::Writable => Input::Writable,
+            connection::Input::Ended => Input::Ended,
+            connection::Input::Lost => Input::Lost,
         })
     }
 
     /// Applies the connection limit to a connection whose TLS handshake is complete. Returns the event that offers it
     /// to the shard loop, or starts to close it and returns `None`.
-    fn admit(&mut self, id: LinkId, context: &Context<'_>) -> Option<Event> {
-        let profile = self.links.ports[usize::from(id.port)].profile.clone();
-        let shard = self.links.me;
-        let link = self.links.get(id)?;
+    fn admit(&mut self, id: ConnectionKey, context: &Context<'_>) -> Option<Event> {
+        let profile = self.connections.ports[usize::from(id.port)].profile.clone();
+        let shard = self.connections.me;
+        let connection = self.connections.get(id)?;
         let service = &profile.service;
-        profile.stats[shard].connected(link);
+        profile.stats[shard].connected(connection);
 
-        let (code, cause) = match service.limit.enter(&source::of_address(link.peer.ip())) {
+        let (code, cause) = match service.limit.enter(&source::of_address(connection.peer.ip())) {
             // A draining relay refuses the connection whatever the limit says. Any permit is released at once.
             _ if context.draining => {
                 context.metrics.refused_stopping.add(1);
@@ -271,45 +282,50 @@ impl Quic {
             }
             Ok(permit) => {
                 // The connection shares the port's UDP socket, so it does not count against the limit on open files.
-                let admitted =
-                    service
-                        .clone()
-                        .admitted(link.peer, permit.without_socket(), clock::mono_ms(link.began));
+                let admitted = service.clone().admitted(
+                    connection.peer,
+                    permit.without_socket(),
+                    clock::mono_ms(connection.began),
+                );
                 return Some(Event::Admitted(id.into(), admitted));
             }
         };
 
         context.metrics.causes.turned_away(ConnPhase::Handshake, cause);
-        link.code = code.code();
-        link.close(Instant::now());
+        connection.code = code.code();
+        connection.close(Instant::now());
         None
     }
 }
 
 impl Multiplexer for Quic {
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
-        self.links.ports.iter().map(|port| port.descriptor()).collect()
+        self.connections
+            .ports
+            .iter()
+            .map(|port| port.descriptor())
+            .collect()
     }
 
     fn readable(&mut self, index: usize) {
-        self.links.ports[index].readable = true;
+        self.connections.ports[index].readable = true;
     }
 
     fn received(&mut self, index: usize, burst: Burst) {
-        self.links.ports[index].take_burst(&burst);
+        self.connections.ports[index].take_burst(&burst);
     }
 
     fn posted(&mut self, message: Box<dyn Any + Send>) {
         match message.downcast::<Posted>().map(|posted| *posted) {
             Ok(Posted::Messages(messages)) => self.messages = messages.into_iter(),
-            Ok(Posted::Paths(reply)) => self.listings.push_back(Listing::new(&self.links, reply)),
+            Ok(Posted::Paths(reply)) => self.listings.push_back(Listing::new(&self.connections, reply)),
             Err(_) => debug_assert!(false, "a message for another multiplexer"),
         }
     }
 
     fn begin_turn(&mut self) {
         if let Some(listing) = self.listings.pop_front()
-            && let Some(unfinished) = listing.advance(&mut self.links)
+            && let Some(unfinished) = listing.advance(&mut self.connections)
         {
             self.listings.push_front(unfinished);
         }
@@ -317,12 +333,12 @@ impl Multiplexer for Quic {
     }
 
     fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
-        self.links.now_ms = context.now_ms;
+        self.connections.now_ms = context.now_ms;
         loop {
-            if let Some(event) = self.link_event(context) {
+            if let Some(event) = self.connection_event(context) {
                 return Some(event);
             } else if let Some(message) = self.messages.next() {
-                self.links.posted(message);
+                self.connections.posted(message);
             } else if !self.read(context.now_ms) {
                 return None;
             }
@@ -342,59 +358,63 @@ impl Multiplexer for Quic {
     }
 
     fn next_ms(&self) -> Option<u64> {
-        self.links.next_ms()
+        self.connections.next_ms()
     }
 
     fn has_pending_work(&self) -> bool {
-        self.links.has_pending_work() || !self.listings.is_empty()
+        self.connections.has_pending_work() || !self.listings.is_empty()
     }
 
     fn is_closing(&self) -> bool {
-        self.links.is_closing()
+        self.connections.is_closing()
     }
 
     fn shut_down(&mut self, context: &Context<'_>) {
-        self.links.close_all();
+        self.connections.close_all();
         self.transmit(context);
     }
 
     fn attach(&mut self, channel: ChannelId, conn: ConnId) {
-        if let Some(link) = self.links.get(channel.into()) {
-            link.conn = Some(conn);
+        if let Some(connection) = self.connections.get(channel.into()) {
+            connection.conn = Some(conn);
         }
     }
 
     fn opened(&mut self, channel: ChannelId, framer: &Framer) {
         if let Framer::Other(framed) = framer {
-            self.with(channel, |link| link.output.features = framed.framing.features());
+            self.with(channel, |connection| {
+                connection.output.features = framed.framing.features()
+            });
         }
     }
 
     fn authenticated(&mut self, channel: ChannelId) {
-        self.with(channel, |link| link.half_open = None);
-        self.links.settle(channel.into());
+        self.with(channel, |connection| connection.half_open = None);
+        self.connections.settle(channel.into());
     }
 
     fn set_paused(&mut self, channel: ChannelId, paused: bool) {
-        self.with(channel, |link| link.paused = paused);
+        self.with(channel, |connection| connection.paused = paused);
         if !paused {
-            self.links.ready.push_back(channel.into());
+            self.connections.ready.push_back(channel.into());
         }
     }
 
     fn keep_unsent_short(&mut self, channel: ChannelId, now_ms: u64) {
-        self.with(channel, |link| link.output.carry_media(&mut link.quic, now_ms));
+        self.with(channel, |connection| {
+            connection.output.carry_media(&mut connection.quic, now_ms)
+        });
     }
 
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>> {
-        let link = self.links.release(channel.into())?;
-        self.links.moved(channel.into(), &link, shard);
-        Some(link)
+        let connection = self.connections.release(channel.into())?;
+        self.connections.moved(channel.into(), &connection, shard);
+        Some(connection)
     }
 
     fn adopt(&mut self, channel: ChannelId, state: Box<dyn Any + Send>, conn: ConnId) {
-        if let Ok(link) = state.downcast() {
-            self.links.insert(channel.into(), link);
+        if let Ok(connection) = state.downcast() {
+            self.connections.insert(channel.into(), connection);
             self.attach(channel, conn);
         }
     }
@@ -410,15 +430,16 @@ impl Multiplexer for Quic {
         let Framer::Other(framed) = framer else {
             return None;
         };
-        self.with(channel, |link| {
+        self.with(channel, |connection| {
             let (bytes, media_shed) =
-                link.output
-                    .flush(&mut link.quic, outbox, framed, now_ms, is_memory_short);
-            (!link.quic.is_closed()).then(|| Flushed {
+                connection
+                    .output
+                    .flush(&mut connection.quic, outbox, framed, now_ms, is_memory_short);
+            (!connection.quic.is_closed()).then(|| Flushed {
                 bytes,
                 media_shed,
-                queued_on_streams: link.output.queued_cost,
-                has_backlog: link.output.has_backlog(),
+                queued_on_streams: connection.output.queued_cost,
+                has_backlog: connection.output.has_backlog(),
             })
         })?
     }
@@ -427,45 +448,47 @@ impl Multiplexer for Quic {
         self.with(
             channel,
             if report {
-                QuicLink::ping
+                QuicConnection::ping
             } else {
-                QuicLink::keep_alive
+                QuicConnection::keep_alive
             },
         );
     }
 
     fn closing(&mut self, channel: ChannelId, how: CloseHow, reason: CloseReason, code: Option<u16>) {
-        self.with(channel, |link| {
-            link.code = code.map_or(close_code(reason).code(), u32::from);
-            link.has_close_reason = true;
+        self.with(channel, |connection| {
+            connection.code = code.map_or(close_code(reason).code(), u32::from);
+            connection.has_close_reason = true;
             if how == CloseHow::Evict {
-                link.output.abort(&mut link.quic, link.code);
+                connection.output.abort(&mut connection.quic, connection.code);
             }
             if !matches!(reason, CloseReason::Client | CloseReason::Protocol) {
                 // Wait only briefly for the last data to be acknowledged: with these reasons the peer may be gone, or
                 // the relay may be shutting down.
-                link.grace = link
+                connection.grace = connection
                     .grace
-                    .min(Duration::from_millis(LINGER_MS) + 3 * link.quic.rtt());
+                    .min(Duration::from_millis(LINGER_MS) + 3 * connection.quic.rtt());
             }
         });
     }
 
     fn close(&mut self, channel: ChannelId, permit: Option<Permit>) {
-        self.with(channel, |link| {
-            link.close(Instant::now());
-            link.permit = if link.is_closing() { permit } else { None };
+        self.with(channel, |connection| {
+            connection.close(Instant::now());
+            connection.permit = if connection.is_closing() { permit } else { None };
         });
     }
 
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound) {
-        self.with(channel, |link| {
-            link.output.open(&mut link.quic, stream, name, first)
+        self.with(channel, |connection| {
+            connection.output.open(&mut connection.quic, stream, name, first)
         });
     }
 
     fn room_on(&mut self, channel: ChannelId, stream: StreamNumber) -> Option<Room> {
-        self.with(channel, |link| link.output.room(&mut link.quic, stream))?
+        self.with(channel, |connection| {
+            connection.output.room(&mut connection.quic, stream)
+        })?
     }
 
     fn send_on(
@@ -476,9 +499,15 @@ impl Multiplexer for Quic {
         out: Outbound,
         outbox: &mut Outbox,
     ) -> bool {
-        self.links.with(channel.into(), |link| {
-            link.output
-                .send(&mut link.quic, stream, lane, out, outbox, &mut self.last_run)
+        self.connections.with(channel.into(), |connection| {
+            connection.output.send(
+                &mut connection.quic,
+                stream,
+                lane,
+                out,
+                outbox,
+                &mut self.last_run,
+            )
         }) == Some(true)
     }
 
@@ -489,15 +518,17 @@ impl Multiplexer for Quic {
         first: Outbound,
         outbox: &mut Outbox,
     ) -> bool {
-        self.with(channel, |link| {
-            link.output.restart(&mut link.quic, stream, first, outbox)
+        self.with(channel, |connection| {
+            connection
+                .output
+                .restart(&mut connection.quic, stream, first, outbox)
         }) == Some(true)
     }
 
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
-        self.links.prefetch(channel.into());
-        let dropped = self.with(channel, |link| {
-            link.output.datagram(&mut link.quic, message, now_ms)
+        self.connections.prefetch(channel.into());
+        let dropped = self.with(channel, |connection| {
+            connection.output.datagram(&mut connection.quic, message, now_ms)
         })??;
         let stats = self.stats(channel.into());
         stats[Count::DatagramsSent].add(1);
@@ -509,8 +540,8 @@ impl Multiplexer for Quic {
     }
 
     fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
-        self.with(channel, |link| {
-            let queue = link.output.media_queue(&mut link.quic, now_ms)?;
+        self.with(channel, |connection| {
+            let queue = connection.output.media_queue(&mut connection.quic, now_ms)?;
             Some(queue.push_media(now_ms, Bytes::copy_from_slice(message)))
         })?
     }

@@ -1,5 +1,5 @@
-//! A real [`QuicLink`] and a quinn client on a simulated network, in virtual time. A script of bytes decides everything
-//! that happens, so seeded tests and the fuzzer run the same scenarios.
+//! A real [`QuicConnection`] and a quinn client on a simulated network, in virtual time. A script of bytes decides
+//! everything that happens, so seeded tests and the fuzzer run the same scenarios.
 
 #[cfg(test)]
 mod assumptions;
@@ -17,7 +17,7 @@ mod paths;
 pub use delivery::{Coverage, delivery};
 pub use hostile::hostile;
 
-use super::link::{Input, QuicLink};
+use super::connection::{Input, QuicConnection};
 use super::{Application, QuicListener, Tuning, port};
 use crate::config::TlsSource;
 use bytes::BytesMut;
@@ -92,7 +92,7 @@ impl<'a> Script<'a> {
 /// Both ends and the packets between them.
 struct Pair {
     now: Instant,
-    link: Box<QuicLink>,
+    connection: Box<QuicConnection>,
     client: Connection,
     /// The client's endpoint, then the server's.
     endpoints: [Endpoint; 2],
@@ -157,14 +157,14 @@ impl Pair {
             .accept(incoming, now, buffer, None)
             .expect("accepted");
 
-        let mut link = QuicLink::new(quic, Arc::new(listener), 0, now);
-        link.conn = Some(ConnId {
+        let mut connection = QuicConnection::new(quic, Arc::new(listener), 0, now);
+        connection.conn = Some(ConnId {
             slot: 0,
             generation: 0,
         });
         Self {
             now,
-            link,
+            connection,
             client,
             endpoints,
             packets: Vec::new(),
@@ -189,13 +189,13 @@ impl Pair {
 
     fn step_by(&mut self, step: Duration, script: &mut Script<'_>) {
         let buffer = &mut Vec::new();
-        self.link.advance(self.now);
-        self.link.quic.handle_timeout(self.now);
+        self.connection.advance(self.now);
+        self.connection.quic.handle_timeout(self.now);
         self.client.handle_timeout(self.now);
 
         for to in [CLIENT, SERVER] {
             while let Some(transmit) = match to {
-                CLIENT => self.link.transmit(self.now, 1, buffer),
+                CLIENT => self.connection.transmit(self.now, 1, buffer),
                 _ => self.client.poll_transmit(self.now, 1, buffer),
             } {
                 // One copy of the packet arrives after each of these numbers of steps.
@@ -215,7 +215,7 @@ impl Pair {
             }
         }
 
-        self.link.has_made_room();
+        self.connection.has_made_room();
         self.now += step;
         self.deliver();
     }
@@ -233,12 +233,12 @@ impl Pair {
                 Some(DatagramEvent::ConnectionEvent(_, event)) if to == CLIENT => {
                     self.client.handle_event(event)
                 }
-                Some(DatagramEvent::ConnectionEvent(_, event)) => self.link.handle(event),
+                Some(DatagramEvent::ConnectionEvent(_, event)) => self.connection.handle(event),
                 _ => panic!("a packet of no connection"),
             }
         }
 
-        self.inputs.extend(std::iter::from_fn(|| self.link.poll()));
+        self.inputs.extend(std::iter::from_fn(|| self.connection.poll()));
         while let Some(event) = self.client.poll() {
             if let Event::ConnectionLost { reason } = event {
                 self.closed = Some(reason);
@@ -246,16 +246,16 @@ impl Pair {
         }
     }
 
-    /// Closes the link, which must be gone within its deadlines. `each` runs after every step.
+    /// Closes the connection, which must be gone within its deadlines. `each` runs after every step.
     fn close(&mut self, mut each: impl FnMut(&mut Self)) {
-        let deadline = self.now + self.link.grace + Duration::from_secs(3);
-        self.link.close(self.now);
-        while !self.link.is_finished(self.now) {
-            assert!(self.now < deadline, "the link never ends");
+        let deadline = self.now + self.connection.grace + Duration::from_secs(3);
+        self.connection.close(self.now);
+        while !self.connection.is_finished(self.now) {
+            assert!(self.now < deadline, "the connection never ends");
             self.step(&mut Script(&[]));
             assert!(
-                self.link.timeout().is_some() || self.link.is_finished(self.now),
-                "no timer would end the link"
+                self.connection.timeout().is_some() || self.connection.is_finished(self.now),
+                "no timer would end the connection"
             );
             each(self);
         }

@@ -1,6 +1,6 @@
 //! What the QUIC front end counts, per listener (profile) and per connection. No report holds a peer's address.
 
-use super::link::QuicLink;
+use super::connection::QuicConnection;
 use super::listener::Profile;
 use crate::metrics::histogram::{Buckets, Histogram, Scale};
 use drover_engine::core::Counter;
@@ -120,35 +120,35 @@ impl Stats {
         SCALES[measure as usize].observe(&self.histograms[measure as usize], value);
     }
 
-    pub(super) fn connected(&self, link: &mut QuicLink) {
-        self.observe(Measure::Handshake, link.began.elapsed().as_micros() as u64);
-        if link.web.is_some() {
+    pub(super) fn connected(&self, connection: &mut QuicConnection) {
+        self.observe(Measure::Handshake, connection.began.elapsed().as_micros() as u64);
+        if connection.web.is_some() {
             self[Count::WebTransport].add(1);
         }
-        link.sampled.next = Some(link.began);
+        connection.sampled.next = Some(connection.began);
     }
 
-    /// Samples a link's path if that is due.
-    pub(super) fn sample(&self, link: &mut QuicLink, now: Instant) {
-        if link.sampled.next.is_some_and(|next| now >= next) {
-            link.sampled.next = Some(now + SAMPLE_INTERVAL);
-            self.observe(Measure::Rtt, link.quic.rtt().as_micros() as u64);
-            self.observe(Measure::Window, link.quic.congestion_state().window());
-            self.count_losses(link);
+    /// Samples a connection's path if that is due.
+    pub(super) fn sample(&self, connection: &mut QuicConnection, now: Instant) {
+        if connection.sampled.next.is_some_and(|next| now >= next) {
+            connection.sampled.next = Some(now + SAMPLE_INTERVAL);
+            self.observe(Measure::Rtt, connection.quic.rtt().as_micros() as u64);
+            self.observe(Measure::Window, connection.quic.congestion_state().window());
+            self.count_losses(connection);
         }
     }
 
     /// Takes the last sample of a QUIC connection that is ending. Counts the packets lost since the previous sample,
     /// and the datagrams that were received but never read.
-    pub(super) fn sample_last(&self, link: &mut QuicLink) {
-        self.count_losses(link);
-        let datagrams_received = link.quic.stats().frame_rx.datagram;
-        self[Count::DatagramsUnread].add(datagrams_received.saturating_sub(link.datagrams_read));
+    pub(super) fn sample_last(&self, connection: &mut QuicConnection) {
+        self.count_losses(connection);
+        let datagrams_received = connection.quic.stats().frame_rx.datagram;
+        self[Count::DatagramsUnread].add(datagrams_received.saturating_sub(connection.datagrams_read));
     }
 
-    fn count_losses(&self, link: &mut QuicLink) {
-        let path = link.quic.stats().path;
-        let last = &mut link.sampled;
+    fn count_losses(&self, connection: &mut QuicConnection) {
+        let path = connection.quic.stats().path;
+        let last = &mut connection.sampled;
         self[Count::PacketsLost].add(path.lost_packets - last.lost_packets);
         self[Count::CongestionEvents].add(path.congestion_events - last.congestion_events);
         last.lost_packets = path.lost_packets;
@@ -219,15 +219,15 @@ pub struct PathReport {
 }
 
 impl PathReport {
-    pub(super) fn of(link: &QuicLink, shard: usize) -> Self {
-        let path = link.quic.stats().path;
+    pub(super) fn of(connection: &QuicConnection, shard: usize) -> Self {
+        let path = connection.quic.stats().path;
         Self {
-            profile: link.config.name.clone(),
-            id: link.serial,
+            profile: connection.config.name.clone(),
+            id: connection.serial,
             shard,
-            webtransport: link.web.is_some(),
-            features: link.output.features.bits(),
-            age: link.began.elapsed(),
+            webtransport: connection.web.is_some(),
+            features: connection.output.features.bits(),
+            age: connection.began.elapsed(),
             rtt: path.rtt,
             congestion_window_bytes: path.cwnd,
             sent_packets: path.sent_packets,

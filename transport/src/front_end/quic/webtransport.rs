@@ -3,7 +3,7 @@
 //! The client's first bidirectional stream is the CONNECT request and lives as long as the session. Its next one is the
 //! control stream. Its unidirectional streams carry settings and QPACK state; without a dynamic table, neither matters.
 
-use super::link::read;
+use super::connection::read;
 use crate::front_end::http;
 use bytes::Bytes;
 use drover_wire::quic::{put_frame, put_varint, varint};
@@ -157,7 +157,7 @@ impl WebTransport {
             } else if let Some(request) = headers_frame(&self.buffer) {
                 // There is no session yet, since a frame begins with two varints, which the branch above would take.
                 self.session = self.respond(quic, stream, request).then_some(stream);
-                // Every refused request gets a 404, so the link reports each as `Input::UnknownPath`.
+                // Every refused request gets a 404, so the connection reports each as `Input::UnknownPath`.
                 self.has_refused_path |= self.session.is_none();
                 self.clear_pending();
             } else if ended || wanted == 0 {

@@ -2,8 +2,8 @@
 //!
 //! An outage leaves the congestion window full of lost packets, and only the acknowledgement of a later packet shows that
 //! they are lost. quinn-proto doubles the time between such packets, and sends nothing in between, not even its own
-//! acknowledgements. So while the peer is heard or a call's output waits, the link sends a *probe* at a fixed interval.
-//! That is one packet which the window does not hold back.
+//! acknowledgements. So while the peer is heard or a call's output waits, the connection sends a *probe* at a fixed
+//! interval. That is one packet which the window does not hold back.
 
 use super::hooks::without_window;
 use quinn_proto::{Connection, Transmit};

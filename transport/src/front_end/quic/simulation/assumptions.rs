@@ -35,9 +35,9 @@ fn quiet_pair() -> Pair {
 
 /// Has the relay write so many bytes to a new stream.
 fn write(pair: &mut Pair, bytes: usize) {
-    let stream = pair.link.quic.streams().open(Dir::Uni).unwrap();
+    let stream = pair.connection.quic.streams().open(Dir::Uni).unwrap();
     assert_eq!(
-        pair.link.quic.send_stream(stream).write(&vec![1; bytes]),
+        pair.connection.quic.send_stream(stream).write(&vec![1; bytes]),
         Ok(bytes)
     );
 }
@@ -53,7 +53,7 @@ enum Polled {
 
 /// Asks the relay's end for one packet, which is then lost.
 fn poll(pair: &mut Pair, window_max: u64) -> Polled {
-    let build = || pair.link.quic.poll_transmit(pair.now, 1, &mut Vec::new());
+    let build = || pair.connection.quic.poll_transmit(pair.now, 1, &mut Vec::new());
     let (transmit, seen) = observe(|| with_window_max(window_max, build));
     match transmit {
         None if seen.has_asked_window => Polled::Blocked,
@@ -76,7 +76,7 @@ fn route(client: &mut Connection, endpoint: &mut Endpoint, now: Instant) -> Conn
 /// Has the relay's end receive the client's next packet.
 fn receive(pair: &mut Pair) -> Observed {
     let event = route(&mut pair.client, &mut pair.endpoints[SERVER], pair.now);
-    let ((), seen) = observe(|| pair.link.quic.handle_event(event));
+    let ((), seen) = observe(|| pair.connection.quic.handle_event(event));
     seen
 }
 
@@ -89,7 +89,11 @@ fn the_window_is_consulted_only_while_data_waits() {
     assert_eq!(poll(pair, u64::MAX), Polled::SentWithinWindow);
     assert_eq!(poll(pair, u64::MAX), Polled::Idle);
 
-    pair.link.quic.datagrams().send("frame".into(), true).unwrap();
+    pair.connection
+        .quic
+        .datagrams()
+        .send("frame".into(), true)
+        .unwrap();
     assert_eq!(poll(pair, u64::MAX), Polled::SentWithinWindow);
     assert_eq!(poll(pair, u64::MAX), Polled::Idle);
 }
@@ -97,7 +101,7 @@ fn the_window_is_consulted_only_while_data_waits() {
 #[test]
 fn data_leaves_only_if_the_window_has_room_for_a_full_packet() {
     let pair = &mut quiet_pair();
-    let mtu = u64::from(pair.link.quic.current_mtu());
+    let mtu = u64::from(pair.connection.quic.current_mtu());
 
     write(pair, 10);
     assert_eq!(poll(pair, mtu - 100), Polled::Blocked);
@@ -111,7 +115,7 @@ fn two_loss_probes_leave_without_consulting_the_window() {
     assert_eq!(poll(pair, u64::MAX), Polled::SentWithinWindow);
 
     pair.now += Duration::from_millis(500);
-    pair.link.quic.handle_timeout(pair.now);
+    pair.connection.quic.handle_timeout(pair.now);
     assert_eq!(poll(pair, 0), Polled::SentIgnoringWindow);
     assert_eq!(poll(pair, 0), Polled::SentIgnoringWindow);
     assert_eq!(poll(pair, 0), Polled::Blocked);
@@ -121,7 +125,7 @@ fn two_loss_probes_leave_without_consulting_the_window() {
 fn the_controller_hears_of_new_acknowledgements_at_once() {
     let pair = &mut quiet_pair();
     let sent = pair.now;
-    pair.link.quic.ping();
+    pair.connection.quic.ping();
     pair.run_undisturbed(1);
 
     pair.now += 2 * ACK_DELAY_MAX;
@@ -149,7 +153,7 @@ fn an_acknowledgement_waits_for_the_announced_delay_and_not_for_the_window() {
         while poll(pair, 0) != Polled::SentIgnoringWindow {
             assert!(pair.now < received_at + ACK_DELAY_MAX);
             pair.now += Duration::from_millis(1);
-            pair.link.quic.handle_timeout(pair.now);
+            pair.connection.quic.handle_timeout(pair.now);
         }
         longest_wait = longest_wait.max(pair.now - received_at);
     }
@@ -172,16 +176,21 @@ fn without_a_window_nothing_is_paced() {
 fn a_client_changes_to_the_ids_of_a_stand_in_at_once() {
     let pair = &mut quiet_pair();
     let mut owner = Endpoint::new(Arc::default(), None, false, None);
-    let handle = stand_in(&mut owner, port::crypto(&pair.link.config, &TLS.0), pair.now).unwrap();
-    while let Some(request) = pair.link.quic.poll_endpoint_events() {
+    let handle = stand_in(
+        &mut owner,
+        port::crypto(&pair.connection.config, &TLS.0),
+        pair.now,
+    )
+    .unwrap();
+    while let Some(request) = pair.connection.quic.poll_endpoint_events() {
         if let Some(ids) = owner.handle_event(handle, request) {
-            pair.link.handle(ids);
+            pair.connection.handle(ids);
         }
     }
 
     // Frames of several other kinds share the packet with the new ids.
     write(pair, 2000);
-    let quic = &mut pair.link.quic;
+    let quic = &mut pair.connection.quic;
     quic.ping();
     quic.datagrams().send("frame".into(), true).unwrap();
     let stream = quic.streams().open(Dir::Uni).unwrap();
@@ -189,9 +198,10 @@ fn a_client_changes_to_the_ids_of_a_stand_in_at_once() {
     pair.run_undisturbed(1);
 
     pair.client.ping();
-    pair.link.handle(route(&mut pair.client, &mut owner, pair.now));
-    assert_eq!(pair.link.quic.stats().frame_rx.retire_connection_id, 1);
-    assert!(!pair.link.quic.is_closed());
+    pair.connection
+        .handle(route(&mut pair.client, &mut owner, pair.now));
+    assert_eq!(pair.connection.quic.stats().frame_rx.retire_connection_id, 1);
+    assert!(!pair.connection.quic.is_closed());
 }
 
 #[test]
@@ -217,8 +227,8 @@ fn a_chunk_is_dropped_when_it_is_acknowledged() {
     let pair = &mut quiet_pair();
     let fence = Fence::default();
     let chunk = fenced(vec![1; 10], vec![fence.clone()]);
-    let stream = pair.link.quic.streams().open(Dir::Uni).unwrap();
-    pair.link
+    let stream = pair.connection.quic.streams().open(Dir::Uni).unwrap();
+    pair.connection
         .quic
         .send_stream(stream)
         .write_chunks(&mut [chunk])
@@ -272,6 +282,6 @@ fn the_statistics_leave_out_the_first_datagram() {
     let first_bytes = pair.client.stats().udp_tx.bytes;
     pair.run_undisturbed(10);
 
-    let counted_bytes = pair.link.quic.stats().udp_rx.bytes;
+    let counted_bytes = pair.connection.quic.stats().udp_rx.bytes;
     assert_eq!(first_bytes + counted_bytes, pair.client.stats().udp_tx.bytes);
 }

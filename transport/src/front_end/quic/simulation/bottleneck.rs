@@ -1,7 +1,7 @@
 //! Calls and downloads through a bottleneck with a drop-tail queue. The path has 20 ms each way.
 
 use super::super::Congestion;
-use super::super::link::read;
+use super::super::connection::read;
 use super::*;
 use crate::front_end::framing::{Framed, Framer};
 use bytes::Bytes;
@@ -104,7 +104,7 @@ struct World {
 impl World {
     /// What the loop does in a turn, and the turns that follow it at once.
     fn send(&mut self, ms: u64) {
-        let (QuicLink { output, quic, .. }, setup) = (&mut *self.pair.link, &self.setup);
+        let (QuicConnection { output, quic, .. }, setup) = (&mut *self.pair.connection, &self.setup);
         let (now_ms, group) = (crate::clock::mono_ms(self.pair.now), StreamNumber(0));
         let mut is_dirty = self.pair.inputs.drain(..).any(|input| input == Input::Writable);
         if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)
@@ -129,12 +129,12 @@ impl World {
             (self.envelopes, is_dirty) = (self.envelopes + 1, true);
         }
         loop {
-            let QuicLink { output, quic, .. } = &mut *self.pair.link;
+            let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
             if is_dirty {
                 output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
             }
             self.transmit(ms);
-            is_dirty = self.pair.link.has_made_room();
+            is_dirty = self.pair.connection.has_made_room();
             if !is_dirty {
                 return;
             }
@@ -143,7 +143,7 @@ impl World {
 
     fn transmit(&mut self, ms: u64) {
         let (pair, setup, buffer) = (&mut self.pair, &self.setup, &mut Vec::new());
-        while let Some(transmit) = pair.link.transmit(pair.now, 1, buffer) {
+        while let Some(transmit) = pair.connection.transmit(pair.now, 1, buffer) {
             let (bytes, packet) = (transmit.size as u64 + HEADER_BYTES, BytesMut::from(&buffer[..]));
             buffer.clear();
             let leaves_at =
@@ -203,14 +203,14 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
     let control = loop {
         // The handshake's packets are delayed too, or the connection would take the path's delay for queueing.
         pair.step_by(DELAY, &mut Script(&[]));
-        if let Some(control) = pair.link.output.control.id {
+        if let Some(control) = pair.connection.output.control.id {
             break control;
         } else if !pair.client.is_handshaking() && pair.client.streams().send_streams() == 0 {
             let control = pair.client.streams().open(Dir::Bi).unwrap();
             pair.client.send_stream(control).write(&[1]).unwrap();
         }
     };
-    let QuicLink { output, quic, .. } = &mut *pair.link;
+    let QuicConnection { output, quic, .. } = &mut *pair.connection;
     output.features = setup.features;
     output.open(quic, StreamNumber(0), [0; 32], framed(&message(0, 20)));
     let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {
@@ -228,14 +228,14 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
         outcome: Outcome::default(),
     };
     for ms in 0..seconds * 1000 {
-        world.pair.link.quic.handle_timeout(world.pair.now);
+        world.pair.connection.quic.handle_timeout(world.pair.now);
         world.pair.client.handle_timeout(world.pair.now);
         world.send(ms);
         world.pair.now += MS;
         world.pair.deliver();
         world.receive(ms + 1);
     }
-    world.outcome.window = world.pair.link.quic.congestion_state().window();
+    world.outcome.window = world.pair.connection.quic.congestion_state().window();
     world.outcome
 }
 

@@ -6,7 +6,7 @@
 //! - an essential message that still waited in the queue at a restart arrives;
 //! - a graceful close delivers everything, then the close code.
 
-use super::super::link::read;
+use super::super::connection::read;
 use super::*;
 use crate::front_end::framing::{Framed, Framer};
 use drover_engine::Inbound;
@@ -77,13 +77,13 @@ fn message(kind: u8, group: usize, number: u32) -> Outbound {
 
 impl World<'_> {
     /// Sends a new message as the engine does: if the group's queue is full, its stream is restarted with a notice.
-    fn publish(&mut self, link: &mut QuicLink, at: usize, lane: Lane) {
+    fn publish(&mut self, connection: &mut QuicConnection, at: usize, lane: Lane) {
         let group = &mut self.groups[at];
         let stream = StreamNumber(at as u32);
-        link.output.room(&mut link.quic, stream);
+        connection.output.room(&mut connection.quic, stream);
 
-        if link.output.send(
-            &mut link.quic,
+        if connection.output.send(
+            &mut connection.quic,
             stream,
             lane,
             message(DATA, at, group.sent + 1),
@@ -94,8 +94,8 @@ impl World<'_> {
             if lane == Lane::Essential {
                 group.essentials.push(group.sent);
             }
-        } else if link.output.restart(
-            &mut link.quic,
+        } else if connection.output.restart(
+            &mut connection.quic,
             stream,
             message(NOTICE, at, group.sent),
             &mut self.outbox,
@@ -111,9 +111,10 @@ impl World<'_> {
         }
     }
 
-    fn write(&mut self, link: &mut QuicLink) {
-        link.output
-            .write(&mut link.quic, &mut self.outbox, &mut self.framed, false);
+    fn write(&mut self, connection: &mut QuicConnection) {
+        connection
+            .output
+            .write(&mut connection.quic, &mut self.outbox, &mut self.framed, false);
     }
 
     /// The client reads every stream that it does not stall.
@@ -209,16 +210,16 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
         streams,
         coverage,
     };
-    pair.link.output.features = Features::ALL;
+    pair.connection.output.features = Features::ALL;
     for at in 0..GROUPS {
-        pair.link.output.open(
-            &mut pair.link.quic,
+        pair.connection.output.open(
+            &mut pair.connection.quic,
             StreamNumber(at as u32),
             [at as u8; 32],
             message(NOTICE, at, 0),
         );
     }
-    world.write(&mut pair.link);
+    world.write(&mut pair.connection);
 
     while !script.0.is_empty() || !world.outbox.is_empty() {
         let action = script.below(12);
@@ -226,11 +227,11 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
         match action {
             1..=3 => {
                 for _ in 0..script.below(100) {
-                    world.publish(&mut pair.link, at, Lane::Live);
+                    world.publish(&mut pair.connection, at, Lane::Live);
                 }
             }
-            4 => world.publish(&mut pair.link, at, Lane::Essential),
-            5 => world.publish(&mut pair.link, at, Lane::Replay),
+            4 => world.publish(&mut pair.connection, at, Lane::Essential),
+            5 => world.publish(&mut pair.connection, at, Lane::Replay),
             6 => world.groups[at].stalled ^= true,
             7 => pair
                 .client
@@ -238,9 +239,9 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
             _ => {}
         }
 
-        // As in the loop, output is written only after a send, or when the link asks for it.
+        // As in the loop, output is written only after a send, or when the connection asks for it.
         if pair.inputs.drain(..).any(|input| input == Input::Writable) || (1..=5).contains(&action) {
-            world.write(&mut pair.link);
+            world.write(&mut pair.connection);
         }
         pair.step(script);
         world.read(&mut pair.client);
@@ -250,8 +251,8 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
     for group in &mut world.groups {
         group.stalled = false;
     }
-    pair.link.code = CODE;
-    pair.link.grace = Duration::from_secs(100);
+    pair.connection.code = CODE;
+    pair.connection.grace = Duration::from_secs(100);
     pair.close(|pair| world.read(&mut pair.client));
     assert!(
         matches!(&pair.closed, Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CODE.into()),
@@ -269,7 +270,7 @@ pub fn delivery(script: &[u8], coverage: &mut Coverage) {
 mod tests {
     use super::*;
 
-    /// Whether a link may wait for its turn after so many messages of about 130 bytes.
+    /// Whether a connection may wait for its turn after so many messages of about 130 bytes.
     fn may_wait(messages: u32, stream_window: u32, carries_media: bool) -> bool {
         let mut transport = TransportConfig::default();
         transport.stream_receive_window(stream_window.into());
@@ -277,13 +278,13 @@ mod tests {
         let Framer::Other(mut framed) = Framer::other((Application::weald().framing)()) else {
             unreachable!()
         };
-        let (QuicLink { output, quic, .. }, outbox) = (&mut *pair.link, &mut Outbox::default());
+        let (QuicConnection { output, quic, .. }, outbox) = (&mut *pair.connection, &mut Outbox::default());
         output.features = Features::ALL;
         if carries_media {
             output.carry_media(quic, 0);
             pair.step(&mut Script(&[]));
         }
-        let QuicLink { output, quic, .. } = &mut *pair.link;
+        let QuicConnection { output, quic, .. } = &mut *pair.connection;
         output.open(quic, StreamNumber(0), [0; 32], message(NOTICE, 0, 0));
         for number in 1..=messages {
             let (out, last) = (message(DATA, 0, number), &mut Default::default());

@@ -1,7 +1,7 @@
 //! A client that does anything with streams and datagrams, over QUIC or HTTP/3.
 //!
 //! What must hold: no panic; the relay reads exactly what was written to the control stream and only well-formed
-//! datagrams; a forbidden stream is reported; the link ends within its deadlines.
+//! datagrams; a forbidden stream is reported; the connection ends within its deadlines.
 
 use super::super::webtransport;
 use super::*;
@@ -22,7 +22,7 @@ pub fn hostile(script: &[u8]) {
         if is_web { webtransport::ALPN } else { quic::ALPN },
         TransportConfig::default(),
     );
-    pair.link.output.features = Features::ALL;
+    pair.connection.output.features = Features::ALL;
     let mut streams = [Dir::Bi, Dir::Bi, Dir::Uni, Dir::Uni, Dir::Uni]
         .map(|dir| (pair.client.streams().open(dir).expect("credit"), Vec::new()));
 
@@ -40,12 +40,12 @@ pub fn hostile(script: &[u8]) {
                     .recv_stream(StreamId::new(Side::Server, Dir::Uni, 0))
                     .stop(0_u32.into()),
             ),
-            6 => pair.link.paused ^= true,
+            6 => pair.connection.paused ^= true,
             _ => written.extend(&bytes[..pair.client.send_stream(*id).write(bytes).unwrap_or(0)]),
         }
         pair.step(&mut Script(&[]));
     }
-    pair.link.paused = false;
+    pair.connection.paused = false;
     pair.run_undisturbed(20);
 
     let mut framing = (Application::weald().framing)();

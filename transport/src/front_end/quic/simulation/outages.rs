@@ -1,7 +1,7 @@
-//! A path that goes down and comes back, and a client that changes its address. As in the shard loop, the link acts only
-//! on a packet, on output or on its own timer.
+//! A path that goes down and comes back, and a client that changes its address. As in the shard loop, the connection
+//! acts only on a packet, on output or on its own timer.
 
-use super::super::link::read;
+use super::super::connection::read;
 use super::super::tuning::Recovery;
 use super::super::webtransport;
 use super::bottleneck::{framed, message};
@@ -70,7 +70,7 @@ impl World {
         }
         // This is WebTransport's header for a stream of the first session. Over plain QUIC, any bytes will do.
         let control = open_stream(&mut pair.client, &[0x40, 0x41, 0]);
-        pair.link.output.features = features;
+        pair.connection.output.features = features;
 
         let Framer::Other(framed) = Framer::other((Application::weald().framing)()) else {
             unreachable!()
@@ -89,7 +89,7 @@ impl World {
             received: Vec::new(),
         };
         world.run(2 * SECOND);
-        assert_eq!(world.pair.link.output.control.id, Some(control));
+        assert_eq!(world.pair.connection.output.control.id, Some(control));
         world
     }
 
@@ -117,7 +117,7 @@ impl World {
     fn serve(&mut self) {
         let now = self.pair.now;
         let now_ms = crate::clock::mono_ms(now);
-        let QuicLink { output, quic, .. } = &mut *self.pair.link;
+        let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
         quic.handle_timeout(now);
         if let Some(stamp) = self.speech {
             let frame = framed(&message(u64::from_be_bytes(stamp), 200)).bytes;
@@ -129,14 +129,14 @@ impl World {
 
         let mut buffer = Vec::new();
         loop {
-            let QuicLink { output, quic, .. } = &mut *self.pair.link;
+            let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
             output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
-            self.pair.link.advance(now);
-            while let Some(transmit) = self.pair.link.transmit(now, 1, &mut buffer) {
+            self.pair.connection.advance(now);
+            while let Some(transmit) = self.pair.connection.transmit(now, 1, &mut buffer) {
                 self.relay_packets += 1;
                 self.carry(CLIENT, &transmit, mem::take(&mut buffer));
             }
-            if !self.pair.link.has_made_room() {
+            if !self.pair.connection.has_made_room() {
                 return;
             }
         }
@@ -144,8 +144,8 @@ impl World {
 
     fn step(&mut self) {
         let now = self.pair.now;
-        let is_due = self.pair.link.timeout().is_some_and(|at| at <= now);
-        if mem::take(&mut self.pair.link.has_received) || is_due || self.speech.is_some() {
+        let is_due = self.pair.connection.timeout().is_some_and(|at| at <= now);
+        if mem::take(&mut self.pair.connection.has_received) || is_due || self.speech.is_some() {
             self.serve();
         }
 
@@ -268,7 +268,7 @@ fn a_listener_that_has_gone_costs_a_few_packets_a_second() {
 fn a_download_resumes_once_its_client_is_heard_even_if_the_mtu_has_shrunk() {
     for (seconds, mtu) in [(7, usize::MAX), (9, usize::MAX), (7, 1200), (9, 1200)] {
         let mut world = World::new(quic::ALPN, Features::NONE, DELAY);
-        assert!(world.pair.link.quic.current_mtu() > 1200);
+        assert!(world.pair.connection.quic.current_mtu() > 1200);
 
         // The client must have nothing left to acknowledge, or its request would reset the library's timer.
         world.send_to_client(1);
@@ -296,7 +296,7 @@ fn one_lost_packet_after_a_change_of_address_costs_less_than_a_second() {
             println!("{address}, packet {lost} lost: {wait:?}");
             assert!(wait < SECOND);
             world.run(5 * SECOND);
-            assert_eq!(world.pair.link.quic.remote_address(), address);
+            assert_eq!(world.pair.connection.quic.remote_address(), address);
         }
     }
 }
@@ -311,8 +311,8 @@ fn three_lost_packets_after_a_change_of_address_cost_less_than_two_seconds() {
             println!("{address}, {what}: {wait:?}");
             assert!(wait < 2 * SECOND);
             world.run(5 * SECOND);
-            assert_eq!(world.pair.link.quic.remote_address(), address);
-            assert!(world.pair.link.quic.current_mtu() > 1200);
+            assert_eq!(world.pair.connection.quic.remote_address(), address);
+            assert!(world.pair.connection.quic.current_mtu() > 1200);
         };
 
         let patterns = (0..1_u32 << 6).filter(|losses| losses.count_ones() == 3);
@@ -372,7 +372,7 @@ fn a_challenge_is_repeated_with_doubling_waits_and_only_to_an_address_that_sends
 fn with_the_rfcs_recovery_probes_back_off_and_the_controller_is_left_alone() {
     let outage = |recovery| {
         let mut world = World::with_recovery(quic::ALPN, Features::NONE, DELAY, recovery);
-        let round_trip = world.pair.link.quic.rtt();
+        let round_trip = world.pair.connection.quic.rtt();
         world.pair.drops = Box::new(|_| true);
         world.send_to_client(200_000);
         world.run(2 * SECOND);
@@ -383,7 +383,7 @@ fn with_the_rfcs_recovery_probes_back_off_and_the_controller_is_left_alone() {
             world.run(SECOND / 5);
         }
         let with_data = world.sent_to_client.iter().filter(|(_, bytes)| *bytes > 1000);
-        (with_data.count(), world.pair.link.quic.rtt() == round_trip)
+        (with_data.count(), world.pair.connection.quic.rtt() == round_trip)
     };
 
     let (probes, has_kept_its_state) = outage(Recovery::Rfc9002);
@@ -401,5 +401,5 @@ fn a_client_can_move_to_a_much_longer_path() {
     let wait = world.ask() + world.ask();
     assert!(wait <= 6 * world.delay, "{wait:?}");
     world.run(5 * SECOND);
-    assert_eq!(world.pair.link.quic.remote_address(), NEW_ADDRESS);
+    assert_eq!(world.pair.connection.quic.remote_address(), NEW_ADDRESS);
 }

@@ -2,7 +2,7 @@
 //! its timer is due, as on a shard.
 
 use super::super::Congestion;
-use super::super::link::read;
+use super::super::connection::read;
 use super::*;
 use quinn_proto::congestion::{Controller, ControllerMetrics};
 use quinn_proto::{Dir, StreamId};
@@ -67,10 +67,14 @@ impl Download {
         (0..10).for_each(|_| pair.step(&mut Script(&[])));
         assert!(pair.inputs.contains(&Input::Connected));
 
-        let stream = pair.link.quic.streams().open(Dir::Uni).unwrap();
-        let written = pair.link.quic.send_stream(stream).write(&vec![0; 1_000_000]);
+        let stream = pair.connection.quic.streams().open(Dir::Uni).unwrap();
+        let written = pair
+            .connection
+            .quic
+            .send_stream(stream)
+            .write(&vec![0; 1_000_000]);
         assert_eq!(written, Ok(1_000_000));
-        pair.link.has_received = true;
+        pair.connection.has_received = true;
         Self {
             pair,
             stream,
@@ -83,10 +87,10 @@ impl Download {
         let buffer = &mut Vec::new();
         for _ in 0..ms {
             let mut bytes = 0;
-            let is_due = pair.link.timeout().is_some_and(|at| at <= pair.now);
-            if std::mem::take(&mut pair.link.has_received) || is_due {
-                pair.link.quic.handle_timeout(pair.now);
-                while let Some(transmit) = pair.link.transmit(pair.now, 40, buffer) {
+            let is_due = pair.connection.timeout().is_some_and(|at| at <= pair.now);
+            if std::mem::take(&mut pair.connection.has_received) || is_due {
+                pair.connection.quic.handle_timeout(pair.now);
+                while let Some(transmit) = pair.connection.transmit(pair.now, 40, buffer) {
                     bytes += transmit.size;
                     for packet in buffer.chunks(transmit.segment_size.unwrap_or(transmit.size)) {
                         pair.packets.push((pair.now + DELAY, 0, None, packet.into()));
@@ -145,8 +149,8 @@ fn the_lowest_rate_holds_back_neither_acknowledgements_nor_the_close() {
         assert!(download.pair.client.stats().frame_rx.acks > acks_before);
     }
 
-    download.pair.link.close_now(download.pair.now, 0);
-    download.pair.link.has_received = true;
+    download.pair.connection.close_now(download.pair.now, 0);
+    download.pair.connection.has_received = true;
     download.run_for_ms(6);
     assert!(download.pair.closed.is_some());
 }

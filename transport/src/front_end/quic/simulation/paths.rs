@@ -28,8 +28,8 @@ fn connects(pair: &mut Pair) -> bool {
 
 /// Whether a new stream of the relay reaches the client.
 fn delivers(pair: &mut Pair) -> bool {
-    let stream = pair.link.quic.streams().open(Dir::Uni).unwrap();
-    pair.link.quic.send_stream(stream).write(b"frame").unwrap();
+    let stream = pair.connection.quic.streams().open(Dir::Uni).unwrap();
+    pair.connection.quic.send_stream(stream).write(b"frame").unwrap();
     within(10, pair, |pair| pair.client.streams().accept(Dir::Uni).is_some())
 }
 
@@ -69,7 +69,7 @@ fn a_long_chain_survives_the_loss_of_any_packet() {
                 transmit.size >= 1200 && sent == lost
             });
             assert!(connects(&mut pair), "{chain_bytes} bytes, packet {lost} lost");
-            let window = pair.link.quic.congestion_state().window();
+            let window = pair.connection.quic.congestion_state().window();
             assert!(
                 window < 50_000,
                 "the window is still {window} after the handshake"
@@ -96,14 +96,14 @@ fn the_rfcs_recovery_has_none_of_the_other_departures() {
                 tuning,
             )
         };
-        let window = |pair: &Pair| pair.link.quic.congestion_state().window();
+        let window = |pair: &Pair| pair.connection.quic.congestion_state().window();
 
         let mut pair = start(Congestion::Cubic);
         pair.drops = Box::new(is_marked);
         let stops_marking = connects(&mut pair);
 
         let pair = start(Congestion::Cubic);
-        let mut controller = pair.link.quic.congestion_state().clone_box();
+        let mut controller = pair.connection.quic.congestion_state().clone_box();
         controller.on_congestion_event(pair.now, pair.now, false, 1200);
         let lifts_handshake_window = controller.window() > window(&pair);
 
@@ -112,9 +112,9 @@ fn the_rfcs_recovery_has_none_of_the_other_departures() {
         assert!(connects(&mut pair));
         within(1, &mut pair, |_| false);
         let bounds_bbr = window(&pair) <= Tuning::default().initial_window_bytes.into();
-        let probes_mtu_coarsely = pair.link.quic.stats().path.sent_plpmtud_probes <= 2;
+        let probes_mtu_coarsely = pair.connection.quic.stats().path.sent_plpmtud_probes <= 2;
 
-        let QuicLink { output, quic, .. } = &mut *pair.link;
+        let QuicConnection { output, quic, .. } = &mut *pair.connection;
         output.carry_media(quic, 0);
         let caps_slow_path = output.gate.as_ref().unwrap().caps_slow_path;
 

@@ -1,53 +1,53 @@
-//! The timers of a shard's links. Each link has one, and a sorted list shows which is due first.
+//! The timers of a shard's connections. Each connection has one, and a sorted list shows which is due first.
 //!
-//! In a call, nearly every packet puts a link's timer off. So the link stays listed under the earlier time, and is moved
-//! to its right place only when it has become the first in the list.
+//! In a call, nearly every packet puts a connection's timer off. So the connection stays listed under the earlier time,
+//! and is moved to its right place only when it has become the first in the list.
 
-use super::{LinkId, Links};
+use super::{ConnectionKey, Connections};
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 /// The most connection timers that are run in one turn.
 const TIMERS_MAX: usize = 256;
 
-/// One link's timer.
+/// One connection's timer.
 #[derive(Default)]
 pub(super) struct Timer {
     due_ms: Option<u64>,
-    /// The time under which the link is listed in [`Timers`], which is never later than `due_ms`.
+    /// The time under which the connection is listed in [`Timers`], which is never later than `due_ms`.
     listed_ms: Option<u64>,
 }
 
-/// The links that have a timer, ordered by [`Timer::listed_ms`].
+/// The connections that have a timer, ordered by [`Timer::listed_ms`].
 #[derive(Default)]
 pub(super) struct Timers {
-    listed: BTreeSet<(u64, LinkId)>,
+    listed: BTreeSet<(u64, ConnectionKey)>,
 }
 
 impl Timers {
-    /// Sets a link's timer, or stops it if `due_ms` is `None`.
-    pub(super) fn set(&mut self, id: LinkId, timer: &mut Timer, due_ms: Option<u64>) {
+    /// Sets a connection's timer, or stops it if `due_ms` is `None`.
+    pub(super) fn set(&mut self, id: ConnectionKey, timer: &mut Timer, due_ms: Option<u64>) {
         timer.due_ms = due_ms;
         if due_ms.unwrap_or(u64::MAX) < timer.listed_ms.unwrap_or(u64::MAX) {
             self.list(id, timer);
         }
     }
 
-    /// Makes a link's timer due at `latest_ms`, unless it is due earlier.
-    pub(super) fn bring_forward(&mut self, id: LinkId, timer: &mut Timer, latest_ms: u64) {
+    /// Makes a connection's timer due at `latest_ms`, unless it is due earlier.
+    pub(super) fn bring_forward(&mut self, id: ConnectionKey, timer: &mut Timer, latest_ms: u64) {
         let due_ms = timer.due_ms.unwrap_or(u64::MAX).min(latest_ms);
         self.set(id, timer, Some(due_ms));
     }
 
-    /// Takes a link off the list.
-    pub(super) fn remove(&mut self, id: LinkId, timer: &Timer) {
+    /// Takes a connection off the list.
+    pub(super) fn remove(&mut self, id: ConnectionKey, timer: &Timer) {
         if let Some(at_ms) = timer.listed_ms {
             self.listed.remove(&(at_ms, id));
         }
     }
 
-    /// Lists a link under the time at which its timer is due.
-    fn list(&mut self, id: LinkId, timer: &mut Timer) {
+    /// Lists a connection under the time at which its timer is due.
+    fn list(&mut self, id: ConnectionKey, timer: &mut Timer) {
         self.remove(id, timer);
         timer.listed_ms = timer.due_ms;
         if let Some(at_ms) = timer.due_ms {
@@ -56,7 +56,7 @@ impl Timers {
     }
 }
 
-impl Links {
+impl Connections {
     /// When there is something to do even if no packet arrives.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         self.timers.listed.first().map(|(at_ms, _)| *at_ms)
@@ -76,7 +76,7 @@ impl Links {
             if let Some(entry) = self.entries.get_mut(id) {
                 entry.timer = Timer::default();
             }
-            self.with(id, |link| link.quic.handle_timeout(Instant::now()));
+            self.with(id, |connection| connection.quic.handle_timeout(Instant::now()));
             self.ready.push_back(id);
         }
     }
@@ -90,7 +90,8 @@ impl Links {
         }
     }
 
-    /// Moves the first link in the list to its right place, if its timer has been put off. Returns whether it had been.
+    /// Moves the first connection in the list to its right place, if its timer has been put off. Returns whether it had
+    /// been.
     fn relist_first_timer(&mut self) -> bool {
         let Some(&(_, id)) = self.timers.listed.first() else {
             return false;

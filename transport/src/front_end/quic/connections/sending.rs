@@ -1,7 +1,7 @@
-//! The end of a shard's turn, in which its links send their packets. Links with urgent output go first, and the time for
-//! the others is limited.
+//! The end of a shard's turn, in which its connections send their packets. Connections with urgent output go first, and
+//! the time for the others is limited.
 
-use super::{LinkId, Links, ShardMessage, catch_panic};
+use super::{ConnectionKey, Connections, ShardMessage, catch_panic};
 use crate::clock;
 use crate::driver::PacketSender;
 use crate::front_end::quic::udp::LARGE_BYTES;
@@ -11,17 +11,19 @@ use std::time::{Duration, Instant};
 
 /// The most UDP sends, each of one or more packets, that one connection makes in one turn.
 const SENDS_MAX: usize = 8;
-/// The least time per turn that is spent on sending for the connections in `Links::queue`, whose output [may
+/// The least time per turn that is spent on sending for the connections in `Connections::queue`, whose output [may
 /// wait](crate::front_end::quic::output::Output::may_wait). The time is short so that a large fan-out is spread over many turns. That
 /// has two benefits. Acknowledgements arrive while their connection is still in the CPU cache. And a connection that is
 /// still waiting can send newly committed messages together with its earlier ones.
 const QUEUE_TIME_MIN: Duration = Duration::from_micros(100);
-/// The most time per turn that is spent on sending for the connections in `Links::queue`, whose output is not urgent.
+/// The most time per turn that is spent on sending for the connections in `Connections::queue`, whose output is not
+/// urgent.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
-/// Time per turn for sending, after which links with [little output](crate::front_end::quic::output::Output::is_small) are postponed.
+/// Time per turn for sending, after which connections with [little
+/// output](crate::front_end::quic::output::Output::is_small) are postponed.
 const SEND_TIME: Duration = Duration::from_micros(1500);
 
-impl Links {
+impl Connections {
     /// Ends the turn: sends packets, sets timers, and passes the messages for each other shard to `post`.
     pub(crate) fn transmit(
         &mut self,
@@ -49,11 +51,11 @@ impl Links {
         }
     }
 
-    /// Sends the packets of the links in `postponed`, and then of those in `dirty`, skipping any that has sent since it
-    /// was listed. A link whose output is not urgent is moved to `queue`, which `transmit_queued` serves right
-    /// afterwards.
+    /// Sends the packets of the connections in `postponed`, and then of those in `dirty`, skipping any that has sent
+    /// since it was listed. A connection whose output is not urgent is moved to `queue`, which `transmit_queued` serves
+    /// right afterwards.
     ///
-    /// Once [`SEND_TIME`] has passed, a link with little output is postponed to the next turn. One with much output
+    /// Once [`SEND_TIME`] has passed, a connection with little output is postponed to the next turn. One with much output
     /// still sends, because its queues could overflow if it waited.
     fn transmit_dirty(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
         let until = Instant::now() + SEND_TIME;
@@ -71,12 +73,12 @@ impl Links {
                 continue;
             };
 
-            if !entry.link.quic.is_closed() && entry.link.output.may_wait() {
+            if !entry.connection.quic.is_closed() && entry.connection.output.may_wait() {
                 entry.dirty = false;
                 if !mem::replace(&mut entry.is_queued, true) {
                     self.queue.push_back(id);
                 }
-            } else if entry.link.output.is_small() && Instant::now() >= until {
+            } else if entry.connection.output.is_small() && Instant::now() >= until {
                 self.postponed.push_back(id);
             } else {
                 self.transmit_or_fail(id, sender.as_deref_mut());
@@ -102,37 +104,40 @@ impl Links {
         }
     }
 
-    /// Lets one link send, and marks it as broken if the library panics.
-    fn transmit_or_fail(&mut self, id: LinkId, sender: Option<&mut (dyn PacketSender + '_)>) {
+    /// Lets one connection send, and marks it as broken if the library panics.
+    fn transmit_or_fail(&mut self, id: ConnectionKey, sender: Option<&mut (dyn PacketSender + '_)>) {
         if catch_panic(|| self.transmit_one(id, sender)).is_none() {
             self.send_buffer.clear();
             self.panicked(id);
         }
     }
 
-    /// Sends one link's packets. Then forgets the link if it has finished, and otherwise sets its timer.
-    fn transmit_one(&mut self, id: LinkId, mut sender: Option<&mut (dyn PacketSender + '_)>) {
-        while let Some(event) = self.with(id, |link| link.quic.poll_endpoint_events()).flatten() {
+    /// Sends one connection's packets. Then forgets the connection if it has finished, and otherwise sets its timer.
+    fn transmit_one(&mut self, id: ConnectionKey, mut sender: Option<&mut (dyn PacketSender + '_)>) {
+        while let Some(event) = self
+            .with(id, |connection| connection.quic.poll_endpoint_events())
+            .flatten()
+        {
             // Do not pass on the `drained` event, which would free the connection's handle for reuse. The handle is
-            // part of the `LinkId`, so it must stay taken until `forget` frees it.
+            // part of the `ConnectionKey`, so it must stay taken until `forget` frees it.
             if !event.is_drained() {
                 self.tell_endpoint(id, event);
             }
         }
 
-        // A link that has panicked is on the `ready` list, and is forgotten when that list is next polled.
-        let Some(entry) = self.entries.get_mut(id).filter(|entry| !entry.link.broken) else {
+        // A connection that has panicked is on the `ready` list, and is forgotten when that list is next polled.
+        let Some(entry) = self.entries.get_mut(id).filter(|entry| !entry.connection.broken) else {
             return;
         };
-        let link = &mut entry.link;
+        let connection = &mut entry.connection;
         let port = &mut self.ports[usize::from(id.port)];
         let now = Instant::now();
-        link.advance(now);
+        connection.advance(now);
 
         let mut sends = 0;
         let mut bytes = 0;
         while sends < SENDS_MAX
-            && let Some(transmit) = link.transmit(now, port.udp.segments_max(), &mut self.send_buffer)
+            && let Some(transmit) = connection.transmit(now, port.udp.segments_max(), &mut self.send_buffer)
         {
             sends += 1;
             bytes += transmit.size;
@@ -142,37 +147,39 @@ impl Links {
             }
         }
 
-        // Sending may have made room for streams that were held back. Poll the link, so that it reports them writable.
-        if link.has_made_room() {
+        // Sending may have made room for streams that were held back. Poll the connection, so that it reports them
+        // writable.
+        if connection.has_made_room() {
             self.ready.push_back(id);
         }
 
-        // A small send with a datagram suggests a call, in which the link need not send as soon as a packet arrives:
-        // its ACK can leave with the next datagram. But held-back output must leave as soon as the peer's ACK comes.
-        let output_awaits_ack = link.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
-        entry.is_in_call = mem::take(&mut link.output.has_datagram)
+        // A small send with a datagram suggests a call, in which the connection need not send as soon as a packet
+        // arrives: its ACK can leave with the next datagram. But held-back output must leave as soon as the peer's ACK
+        // comes.
+        let output_awaits_ack = connection.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
+        entry.is_in_call = mem::take(&mut connection.output.has_datagram)
             && (1..LARGE_BYTES).contains(&bytes)
             && !output_awaits_ack;
 
-        // The link has sent, so it no longer waits among those with output that is not urgent. `new_bytes` decides
+        // The connection has sent, so it no longer waits among those with output that is not urgent. `new_bytes` decides
         // whether its next output may wait there.
         entry.is_queued = false;
-        link.output.new_bytes = 0;
-        // A link that has reached `SENDS_MAX` may have more packets, and goes on in the next turn.
+        connection.output.new_bytes = 0;
+        // A connection that has reached `SENDS_MAX` may have more packets, and goes on in the next turn.
         entry.dirty = sends == SENDS_MAX;
         if entry.dirty {
             self.dirty.push_back(id);
         }
 
-        if link.is_finished(now) {
+        if connection.is_finished(now) {
             self.forget(id);
             return;
         }
-        port.stats().sample(link, now);
+        port.stats().sample(connection, now);
         // `mono_ms` rounds down, so add one to keep the timer from firing early.
-        let timeout_ms = link.timeout().map(|at| clock::mono_ms(at) + 1);
+        let timeout_ms = connection.timeout().map(|at| clock::mono_ms(at) + 1);
         // The frames that a pause holds back must leave after it, even if no further frame comes.
-        let gate = link.output.gate.as_ref();
+        let gate = connection.output.gate.as_ref();
         let pause_due_ms = gate.and_then(|gate| gate.limit.unconfirmed.pause_due_ms());
         let timer_ms = timeout_ms.into_iter().chain(pause_due_ms).min();
         self.timers.set(id, &mut entry.timer, timer_ms);
@@ -181,10 +188,10 @@ impl Links {
     /// Closes every connection at once, with the code that tells its peer to reconnect. Called when the shard exits.
     pub(crate) fn close_all(&mut self) {
         for id in self.ids() {
-            self.with(id, |link| {
-                link.close_now(Instant::now(), CloseCode::Draining.code())
+            self.with(id, |connection| {
+                connection.close_now(Instant::now(), CloseCode::Draining.code())
             });
-            // No turn follows, so the link must not be postponed.
+            // No turn follows, so the connection must not be postponed.
             self.transmit_or_fail(id, None);
         }
     }

@@ -1,12 +1,11 @@
-//! One client's QUIC connection (a *link*, not to be confused with the links between nodes), without I/O: what it has
-//! received, and how it closes.
+//! One client's QUIC connection, without I/O: what it has received, and how it closes.
 //!
-//! CONNECTION_CLOSE discards stream data in flight. So a link first finishes its streams, or resets them for an eviction,
-//! and sends the close code once the peer has acknowledged that.
+//! CONNECTION_CLOSE discards stream data in flight. So a connection first finishes its streams, or resets them for an
+//! eviction, and sends the close code once the peer has acknowledged that.
 
 use super::causes;
+use super::connections::ConnectionKey;
 use super::ecn::EcnFallback;
-use super::links::LinkId;
 use super::listener::QuicListener;
 use super::output::Output;
 use super::qlog::Trace;
@@ -43,7 +42,7 @@ const MALFORMED_MAX: u8 = 10;
 const UNREADABLE_BYTES_MAX: u64 = 256 << 10;
 const LINGER: Duration = Duration::from_millis(LINGER_MS);
 
-/// An event on a QUIC connection, which [`QuicLink::poll`] returns for the shard loop.
+/// An event on a QUIC connection, which [`QuicConnection::poll`] returns for the shard loop.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Input {
     /// The TLS handshake is complete.
@@ -54,7 +53,7 @@ pub(super) enum Input {
     Datagram(Bytes),
     /// A datagram without a well-formed message, which was dropped.
     Malformed,
-    /// The peer has answered the PING that [`QuicLink::ping`] sent.
+    /// The peer has answered the PING that [`QuicConnection::ping`] sent.
     Activity,
     /// Output that was blocked may fit now.
     Writable,
@@ -68,7 +67,7 @@ pub(super) enum Input {
     Lost,
 }
 
-/// A link's state, with its deadline.
+/// A connection's state, with its deadline.
 #[derive(Clone, Copy)]
 enum State {
     Handshake(Instant),
@@ -96,30 +95,30 @@ struct Due {
 }
 
 /// One QUIC connection.
-pub(crate) struct QuicLink {
+pub(crate) struct QuicConnection {
     pub(super) quic: Connection,
     pub(super) config: Arc<QuicListener>,
     pub(crate) output: Output,
     pub(super) web: Option<Box<WebTransport>>,
-    /// The connection's id in the shard loop, while the loop serves it. The link is not dropped as long as this is set.
+    /// The connection's id in the shard loop, while the loop serves it. As long as this is set, the connection stays.
     pub(crate) conn: Option<ConnId>,
-    /// Events for the endpoint that will issue this link's [connection ids](super::ids). They are held back until
-    /// authentication shows which shard the link will live on, since that shard's endpoint should issue the ids.
+    /// Events for the endpoint that will issue this connection's [ids](super::ids). They are held back until
+    /// authentication shows which shard the connection will live on, since that shard's endpoint should issue the ids.
     pub(super) withheld: Option<Vec<EndpointEvent>>,
-    /// The handle under which another shard's endpoint issues the QUIC connection ids after the link has moved there,
-    /// so that the kernel delivers its packets to that shard. `None` while the shard that accepted the link issues
-    /// them.
-    pub(super) stand_in: Option<LinkId>,
+    /// The handle under which another shard's endpoint issues the QUIC connection ids after the connection has moved
+    /// there, so that the kernel delivers its packets to that shard. `None` while the shard that accepted the
+    /// connection issues them.
+    pub(super) stand_in: Option<ConnectionKey>,
     /// The client's address at the time of the handshake, which validated it.
     pub(super) peer: SocketAddr,
-    /// The link's number in reports and qlog file names.
+    /// The connection's number in reports and qlog file names.
     pub(super) serial: u64,
     pub(super) began: Instant,
     pub(super) trace: Option<Trace>,
     /// Counts the connection against the limit on half-open connections, until the peer is authenticated.
     pub(crate) half_open: Option<HalfOpenPermit>,
-    /// Holds one of two permits. During the TLS handshake, it counts the link among the handshakes in progress. While
-    /// the link closes, it counts the link against the connection limit. In between it is `None`.
+    /// Holds one of two permits. During the TLS handshake, it counts the connection among the handshakes in progress.
+    /// While the connection closes, it counts against the connection limit. In between it is `None`.
     pub(super) permit: Option<Permit>,
     /// Set while the shard loop has paused the input. The control stream and datagrams are not read then.
     pub(crate) paused: bool,
@@ -127,13 +126,13 @@ pub(crate) struct QuicLink {
     pub(super) has_received: bool,
     /// Set after a panic in a call on this connection. Its QUIC state is not used again.
     pub(super) broken: bool,
-    /// The code that the link will close with. It is the listener's generic error code until a reason is known.
+    /// The code that the connection will close with. It is the listener's generic error code until a reason is known.
     pub(super) code: u32,
     /// Set once the shard loop has given the reason for closing. Later protocol violations by the peer are not
     /// reported.
     pub(super) has_close_reason: bool,
-    /// The cause to report if the link ends during its TLS handshake. `None` after the handshake, when reporting the
-    /// link's end is up to the shard loop.
+    /// The cause to report if the connection ends during its TLS handshake. `None` after the handshake, when reporting
+    /// the connection's end is up to the shard loop.
     pub(super) handshake_failure: Option<Cause>,
     /// The time that closing may take.
     pub(super) grace: Duration,
@@ -181,7 +180,7 @@ pub(super) fn read(
     false
 }
 
-impl QuicLink {
+impl QuicConnection {
     pub(super) fn new(quic: Connection, config: Arc<QuicListener>, serial: u64, began: Instant) -> Box<Self> {
         let is_for_calls = config.tuning.is_for_calls();
         if is_for_calls {
@@ -197,14 +196,14 @@ impl QuicLink {
             new_address: None,
             peer: quic.remote_address(),
             state: State::Handshake(began + Duration::from_millis(config.handshake_timeout_ms)),
-            // The link closes with the generic error code unless a more specific reason replaces it.
+            // The connection closes with the generic error code unless a more specific reason replaces it.
             code: config.error_code,
             output: Output::new(&config.tuning),
             quic,
             config,
             web: None,
             conn: None,
-            // These two serve to let another shard issue the link's connection ids, once it moves there.
+            // These two serve to let another shard issue the connection's ids, once it moves there.
             withheld: None,
             stand_in: None,
             serial,
@@ -228,7 +227,7 @@ impl QuicLink {
         })
     }
 
-    /// Begins to load the link's state into the CPU cache.
+    /// Begins to load the connection's state into the CPU cache.
     pub(super) fn prefetch(&self) {
         prefetch(self);
         if let Some(gate) = self.output.gate.as_deref() {
@@ -371,7 +370,7 @@ impl QuicLink {
             }
         }
 
-        // The remaining inputs are addressed by `ConnId`, so they wait until the shard loop has given the link one.
+        // The remaining inputs are addressed by `ConnId`, so they wait until the shard loop has given the connection one.
         self.conn?;
         if !self.paused
             && !self.due.violation
@@ -413,7 +412,7 @@ impl QuicLink {
         }
     }
 
-    /// Opens the link at the end of the TLS handshake, and starts HTTP/3 if the client has chosen it.
+    /// Opens the connection at the end of the TLS handshake, and starts HTTP/3 if the client has chosen it.
     fn connected(&mut self) -> Input {
         self.state = State::Open;
         self.permit = None;
@@ -572,7 +571,7 @@ impl QuicLink {
                 let awaits_session = now < until && self.code != self.config.error_code;
                 if had_session {
                     self.state = State::SessionClosed(now + LINGER);
-                    // As in `close_now`, a link that only lingers no longer counts against the connection limit.
+                    // As in `close_now`, a connection that only lingers no longer counts against the connection limit.
                     self.permit = None;
                 } else if !awaits_session {
                     self.close_now(now, self.code);

@@ -7,8 +7,8 @@
 mod sending;
 mod timers;
 
+use super::connection::QuicConnection;
 use super::ids::ENDPOINTS;
-use super::link::QuicLink;
 use super::openings::is_opening;
 use super::port::{Port, Route};
 use super::stats::Count;
@@ -40,21 +40,21 @@ const ANSWER_MS: u64 = 20;
 
 /// Identifies a QUIC connection on every shard: by its port, the shard that accepted it (`home`), and its handle in
 /// that shard's endpoint. A stand-in, which is a second handle for the connection in another shard's endpoint, has
-/// a `LinkId` of its own, with that other shard as `home`.
+/// a `ConnectionKey` of its own, with that other shard as `home`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct LinkId {
+pub(crate) struct ConnectionKey {
     pub(super) port: u16,
     home: u16,
     handle: u32,
 }
 
-impl From<LinkId> for ChannelId {
-    fn from(id: LinkId) -> Self {
+impl From<ConnectionKey> for ChannelId {
+    fn from(id: ConnectionKey) -> Self {
         Self([u32::from(id.port) << 16 | u32::from(id.home), id.handle])
     }
 }
 
-impl From<ChannelId> for LinkId {
+impl From<ChannelId> for ConnectionKey {
     fn from(ChannelId([place, handle]): ChannelId) -> Self {
         Self {
             port: (place >> 16) as u16,
@@ -71,13 +71,13 @@ pub(crate) enum ShardMessage {
     Packet(u16, Packet),
     /// An event for a connection, sent to the shard that the connection lives on. The flag says whether the QUIC ACK
     /// for the packet in the event may be delayed.
-    ForConnection(LinkId, ConnectionEvent, bool),
+    ForConnection(ConnectionKey, ConnectionEvent, bool),
     /// An event that a connection has produced for its quinn-proto endpoint. It is sent to the shard whose endpoint
     /// issues that connection's ids.
-    ForEndpoint(LinkId, EndpointEvent),
+    ForEndpoint(ConnectionKey, EndpointEvent),
     /// Tells the shard whose endpoint routes a connection's packets that the connection has moved to the shard with
     /// this index.
-    Moved(LinkId, u16),
+    Moved(ConnectionKey, u16),
 }
 
 impl ShardMessage {
@@ -89,13 +89,13 @@ impl ShardMessage {
     }
 }
 
-/// A link, and where it stands in the lists of [`Links`].
+/// A connection, and where it stands in the lists of [`Connections`].
 struct Entry {
-    link: Box<QuicLink>,
+    connection: Box<QuicConnection>,
     timer: Timer,
-    /// The link is in `Links::dirty` or `Links::postponed`.
+    /// The connection is in `Connections::dirty` or `Connections::postponed`.
     dirty: bool,
-    /// The link waits in `Links::queue`.
+    /// The connection waits in `Connections::queue`.
     is_queued: bool,
     /// Whether the connection seems to be in a voice or video call, because the relay's last output was small and held
     /// a datagram. The relay will soon send another, so its ACKs for the peer's small packets may wait to leave with
@@ -103,9 +103,9 @@ struct Entry {
     is_in_call: bool,
 }
 
-/// The entries of a shard's links, in one hash table for each [endpoint](super::endpoints). Like the endpoints' own
+/// The entries of a shard's connections, in one hash table for each [endpoint](super::endpoints). Like the endpoints' own
 /// tables, a single one would take too long to grow.
-struct Entries([HashMap<LinkId, Entry>; ENDPOINTS]);
+struct Entries([HashMap<ConnectionKey, Entry>; ENDPOINTS]);
 
 impl Default for Entries {
     fn default() -> Self {
@@ -114,36 +114,36 @@ impl Default for Entries {
 }
 
 impl Entries {
-    fn table_of(&mut self, id: LinkId) -> &mut HashMap<LinkId, Entry> {
+    fn table_of(&mut self, id: ConnectionKey) -> &mut HashMap<ConnectionKey, Entry> {
         &mut self.0[id.handle as usize % ENDPOINTS]
     }
 
-    fn get_mut(&mut self, id: LinkId) -> Option<&mut Entry> {
+    fn get_mut(&mut self, id: ConnectionKey) -> Option<&mut Entry> {
         self.table_of(id).get_mut(&id)
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&LinkId, &Entry)> {
+    fn iter(&self) -> impl Iterator<Item = (&ConnectionKey, &Entry)> {
         self.0.iter().flatten()
     }
 }
 
 /// The QUIC connections of a shard.
 #[derive(Default)]
-pub(crate) struct Links {
+pub(crate) struct Connections {
     /// The index of this shard.
     pub(super) me: usize,
     pub(super) ports: Vec<Port>,
     entries: Entries,
     timers: Timers,
-    /// The links that may have input.
-    pub(crate) ready: VecDeque<LinkId>,
-    /// The links that may have packets to send.
-    dirty: VecDeque<LinkId>,
-    /// The links that had packets to send when an earlier turn ran out of time. They send first in the next turn.
-    postponed: VecDeque<LinkId>,
-    /// The links whose output is not urgent, in the order in which they will send. If one sends earlier, its id stays
-    /// here and is skipped later.
-    queue: VecDeque<LinkId>,
+    /// The connections that may have input.
+    pub(crate) ready: VecDeque<ConnectionKey>,
+    /// The connections that may have packets to send.
+    dirty: VecDeque<ConnectionKey>,
+    /// The connections that had packets to send when an earlier turn ran out of time. They send first in the next turn.
+    postponed: VecDeque<ConnectionKey>,
+    /// The connections whose output is not urgent, in the order in which they will send. If one sends earlier, its id
+    /// stays here and is skipped later.
+    queue: VecDeque<ConnectionKey>,
     /// When the previous turn finished sending, if it left connections in `queue`.
     queue_left_at: Option<Instant>,
     /// For each shard, the messages that are posted to it at the end of the turn.
@@ -159,7 +159,7 @@ fn catch_panic<R>(call: impl FnOnce() -> R) -> Option<R> {
     drover_storage::internal::threads::catch(call).ok()
 }
 
-impl Links {
+impl Connections {
     pub(crate) fn new(me: usize, shards: usize) -> Self {
         let messages = (0..shards).map(|_| Vec::new()).collect();
         Self {
@@ -177,11 +177,17 @@ impl Links {
 
     /// Whether a peer has yet to receive its last messages or its close code.
     pub(crate) fn is_closing(&self) -> bool {
-        self.entries.iter().any(|(_, entry)| entry.link.is_closing())
+        self.entries
+            .iter()
+            .any(|(_, entry)| entry.connection.is_closing())
     }
 
-    /// Works on a link, which then sends at the end of the turn. A panic ends that link and nothing else.
-    pub(crate) fn with<R>(&mut self, id: LinkId, work: impl FnOnce(&mut QuicLink) -> R) -> Option<R> {
+    /// Works on a connection, which then sends at the end of the turn. A panic ends that connection and nothing else.
+    pub(crate) fn with<R>(
+        &mut self,
+        id: ConnectionKey,
+        work: impl FnOnce(&mut QuicConnection) -> R,
+    ) -> Option<R> {
         self.with_input(id, false, work)
     }
 
@@ -190,11 +196,14 @@ impl Links {
     /// [`ANSWER_MS`].
     pub(super) fn with_input<R>(
         &mut self,
-        id: LinkId,
+        id: ConnectionKey,
         may_wait: bool,
-        work: impl FnOnce(&mut QuicLink) -> R,
+        work: impl FnOnce(&mut QuicConnection) -> R,
     ) -> Option<R> {
-        let entry = self.entries.get_mut(id).filter(|entry| !entry.link.broken)?;
+        let entry = self
+            .entries
+            .get_mut(id)
+            .filter(|entry| !entry.connection.broken)?;
         if may_wait && entry.is_in_call && !entry.dirty {
             self.timers
                 .bring_forward(id, &mut entry.timer, self.now_ms + ANSWER_MS);
@@ -202,32 +211,33 @@ impl Links {
             self.dirty.push_back(id);
         }
 
-        let result = catch_panic(|| work(&mut entry.link));
+        let result = catch_panic(|| work(&mut entry.connection));
         if result.is_none() {
             self.panicked(id);
         }
         result
     }
 
-    /// Begins to load a link into the CPU cache, unless it has been worked on since it last sent. With hundreds of links
-    /// in calls, each has left the cache before its next packet.
-    pub(super) fn prefetch(&mut self, id: LinkId) {
+    /// Begins to load a connection into the CPU cache, unless it has been worked on since it last sent. With hundreds
+    /// of connections in calls, each has left the cache before its next packet.
+    pub(super) fn prefetch(&mut self, id: ConnectionKey) {
         if let Some(entry) = self.entries.get_mut(id).filter(|entry| !entry.dirty) {
-            entry.link.prefetch();
+            entry.connection.prefetch();
         }
     }
 
-    /// Returns a link for access to its fields. Unlike `with`, this does not schedule the link to send, and it also
-    /// returns a link that a panic has broken.
-    pub(super) fn get(&mut self, id: LinkId) -> Option<&mut QuicLink> {
-        self.entries.get_mut(id).map(|entry| &mut *entry.link)
+    /// Returns a connection for access to its fields. Unlike `with`, this does not schedule the connection to send, and
+    /// it also returns a connection that a panic has broken.
+    pub(super) fn get(&mut self, id: ConnectionKey) -> Option<&mut QuicConnection> {
+        self.entries.get_mut(id).map(|entry| &mut *entry.connection)
     }
 
-    /// Marks a link as broken after a panic, so that it is not used again. Its peer gets a stateless reset at its next packet.
+    /// Marks a connection as broken after a panic, so that it is not used again. Its peer gets a stateless reset at its
+    /// next packet.
     #[cold]
-    fn panicked(&mut self, id: LinkId) {
-        if let Some(link) = self.get(id) {
-            link.broken = true;
+    fn panicked(&mut self, id: ConnectionKey) {
+        if let Some(connection) = self.get(id) {
+            connection.broken = true;
         }
         self.ports[usize::from(id.port)].stats()[Count::Panics].add(1);
         self.ready.push_back(id);
@@ -242,12 +252,12 @@ impl Links {
         })
     }
 
-    pub(crate) fn insert(&mut self, id: LinkId, link: Box<QuicLink>) {
+    pub(crate) fn insert(&mut self, id: ConnectionKey, connection: Box<QuicConnection>) {
         self.ports[usize::from(id.port)].stats().connections.add(1);
         self.entries.table_of(id).insert(
             id,
             Entry {
-                link,
+                connection,
                 timer: Timer::default(),
                 dirty: false,
                 is_queued: false,
@@ -257,18 +267,19 @@ impl Links {
         self.ready.push_back(id);
     }
 
-    /// Takes a link off this shard.
-    pub(crate) fn release(&mut self, id: LinkId) -> Option<Box<QuicLink>> {
+    /// Takes a connection off this shard.
+    pub(crate) fn release(&mut self, id: ConnectionKey) -> Option<Box<QuicConnection>> {
         let entry = self.entries.table_of(id).remove(&id)?;
         self.ports[usize::from(id.port)].stats().connections.sub(1);
         self.timers.remove(id, &entry.timer);
-        Some(entry.link)
+        Some(entry.connection)
     }
 
     /// Reports that a connection has moved to `shard`, after [`Self::release`] has taken it off this one. The report
-    /// goes to both shards that may route `link`'s packets: the one that accepted it, and that of its stand-in, if any.
-    pub(crate) fn moved(&mut self, id: LinkId, link: &QuicLink, shard: usize) {
-        for id in link.stand_in.into_iter().chain([id]) {
+    /// goes to both shards that may route `connection`'s packets: the one that accepted it, and that of its stand-in,
+    /// if any.
+    pub(crate) fn moved(&mut self, id: ConnectionKey, connection: &QuicConnection, shard: usize) {
+        for id in connection.stand_in.into_iter().chain([id]) {
             self.send_to_shard(id.home.into(), ShardMessage::Moved(id, shard as u16));
         }
     }
@@ -276,10 +287,10 @@ impl Links {
     /// Makes this shard's endpoint issue a connection's ids from now on, so that the kernel delivers its packets here.
     /// Called once the connection is authenticated. Until then it has only its first id, from the accepting shard.
     ///
-    /// Does nothing if the kernel cannot steer by id, or if the link has had more than `WITHHELD_MAX` endpoint events.
-    /// The accepting shard then issues all ids.
-    pub(super) fn settle(&mut self, id: LinkId) {
-        let Some(events) = self.get(id).and_then(|link| link.withheld.take()) else {
+    /// Does nothing if the kernel cannot steer by id, or if the connection has had more than `WITHHELD_MAX` endpoint
+    /// events. The accepting shard then issues all ids.
+    pub(super) fn settle(&mut self, id: ConnectionKey) {
+        let Some(events) = self.get(id).and_then(|connection| connection.withheld.take()) else {
             return;
         };
 
@@ -289,7 +300,7 @@ impl Links {
         {
             self.ports[port].add_route(handle, id);
             let stand_in = self.id(port, handle);
-            self.with(id, |link| link.stand_in = Some(stand_in));
+            self.with(id, |connection| connection.stand_in = Some(stand_in));
         }
 
         for event in events {
@@ -297,31 +308,32 @@ impl Links {
         }
     }
 
-    /// Passes a link's event to the endpoint that issues its ids, or withholds it while that endpoint is not chosen yet.
-    fn tell_endpoint(&mut self, id: LinkId, event: EndpointEvent) {
-        let Some(link) = self.get(id) else { return };
-        if let Some(events) = &mut link.withheld
+    /// Passes a connection's event to the endpoint that issues its ids, or withholds it while that endpoint is not
+    /// chosen yet.
+    fn tell_endpoint(&mut self, id: ConnectionKey, event: EndpointEvent) {
+        let Some(connection) = self.get(id) else { return };
+        if let Some(events) = &mut connection.withheld
             && events.len() < WITHHELD_MAX
         {
             events.push(event);
             return;
         }
 
-        let to = link.stand_in.unwrap_or(id);
-        for event in link.withheld.take().into_iter().flatten().chain([event]) {
+        let to = connection.stand_in.unwrap_or(id);
+        for event in connection.withheld.take().into_iter().flatten().chain([event]) {
             self.send_to_shard(to.home.into(), ShardMessage::ForEndpoint(to, event));
         }
     }
 
-    /// Drops a link and its connection ids.
-    pub(super) fn forget(&mut self, id: LinkId) {
-        if let Some(mut link) = self.release(id) {
+    /// Drops a connection and its connection ids.
+    pub(super) fn forget(&mut self, id: ConnectionKey) {
+        if let Some(mut connection) = self.release(id) {
             self.ports[usize::from(id.port)]
                 .failed_handshakes
-                .extend(link.handshake_failure);
+                .extend(connection.handshake_failure);
             let stats = self.ports[usize::from(id.port)].stats();
-            let stand_in = link.stand_in;
-            catch_panic(move || stats.sample_last(&mut link));
+            let stand_in = connection.stand_in;
+            catch_panic(move || stats.sample_last(&mut connection));
 
             for id in stand_in.into_iter().chain([id]) {
                 self.send_to_shard(
@@ -332,8 +344,8 @@ impl Links {
         }
     }
 
-    fn id(&self, port: usize, handle: ConnectionHandle) -> LinkId {
-        LinkId {
+    fn id(&self, port: usize, handle: ConnectionHandle) -> ConnectionKey {
+        ConnectionKey {
             port: port as u16,
             home: self.me as u16,
             handle: handle.0 as u32,
@@ -365,7 +377,11 @@ impl Links {
         let (shard, message) = if home != self.me {
             (home, ShardMessage::Packet(port as u16, packet))
         } else if let Some((handle, event)) = self.with_port(port, |port| port.handle(now, packet)) {
-            let Some(&Route { link: id, owner }) = self.ports[port].routes.get(handle.0) else {
+            let Some(&Route {
+                connection: id,
+                owner,
+            }) = self.ports[port].routes.get(handle.0)
+            else {
                 return;
             };
             (owner.into(), ShardMessage::ForConnection(id, event, is_small))
@@ -410,7 +426,7 @@ impl Links {
             ShardMessage::Packet(_, packet) => self.route(Instant::now(), port, packet),
             ShardMessage::ForConnection(id, event, may_wait) => {
                 self.prefetch(id);
-                self.with_input(id, may_wait, |link| link.handle(event));
+                self.with_input(id, may_wait, |connection| connection.handle(event));
                 if self.ready.back() != Some(&id) {
                     self.ready.push_back(id);
                 }
@@ -418,7 +434,10 @@ impl Links {
             ShardMessage::ForEndpoint(id, event) => {
                 let handle = ConnectionHandle(id.handle as usize);
                 if let Some(event) = self.with_port(port, |port| port.endpoints.handle_event(handle, event)) {
-                    let Route { link: id, owner } = self.ports[port].routes[handle.0];
+                    let Route {
+                        connection: id,
+                        owner,
+                    } = self.ports[port].routes[handle.0];
                     self.send_to_shard(owner.into(), ShardMessage::ForConnection(id, event, false));
                 }
             }
@@ -449,16 +468,16 @@ impl Links {
                 .profile
                 .certificates
                 .for_new_connection(clock::mono_ms(now));
-            if let Some((handle, link)) = self.with_port(port, |port| port.accept(now, tls)) {
+            if let Some((handle, connection)) = self.with_port(port, |port| port.accept(now, tls)) {
                 let id = self.id(port, handle);
                 self.ports[port].add_route(handle, id);
-                self.insert(id, link);
+                self.insert(id, connection);
             }
         }
     }
 
-    /// The ids of all links.
-    pub(super) fn ids(&self) -> Vec<LinkId> {
+    /// The ids of all connections.
+    pub(super) fn ids(&self) -> Vec<ConnectionKey> {
         self.entries.iter().map(|(id, _)| *id).collect()
     }
 }
