@@ -3,8 +3,8 @@
 use crate::config::{BindError, RelayOptions, TlsSource, WakeSink};
 use crate::driver::choice::Io;
 use crate::front_end::bound::Bound;
-use crate::front_end::websocket::PublicListener;
 use crate::front_end::ws::Codec;
+use crate::front_end::ws_listener::PublicListener;
 use crate::pages::PublicPages;
 use crate::relay::Relay;
 use bytes::BytesMut;

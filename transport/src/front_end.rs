@@ -10,8 +10,8 @@
 //!
 //! | Implementation | Contents |
 //! | --- | --- |
-//! | [`websocket`], [`route`], [`http`], [`ws`] | WebSocket listeners; their paths; the HTTP request; the frames |
-//! | [`framed`], [`noise`] | listeners with another framing; TrueSeal's framing |
+//! | [`ws_listener`], [`route`], [`http`], [`ws`] | WebSocket listeners; their paths; the HTTP request; the frames |
+//! | [`framed_listener`], [`noise`] | listeners with another framing; TrueSeal's framing |
 //! | [`quic`] | QUIC and WebTransport, a multiplexer |
 //! | [`federation`] | the listeners of the federation hub |
 //! | [`link`] | the links between the nodes of a cluster, a multiplexer and a forwarder |
@@ -24,7 +24,7 @@ pub(crate) mod bound;
 pub(crate) mod bulk;
 pub mod federation;
 pub(crate) mod forwarder;
-pub(crate) mod framed;
+pub(crate) mod framed_listener;
 pub mod framing;
 pub mod http;
 pub(crate) mod inherited;
@@ -36,8 +36,8 @@ pub mod quic;
 pub(crate) mod route;
 pub(crate) mod sniff;
 pub(crate) mod tls;
-pub(crate) mod websocket;
 pub mod ws;
+pub(crate) mod ws_listener;
 
 /// Whether the peers of this protocol are other servers, which stream their messages and do not wait for each answer.
 pub(crate) fn is_between_servers(protocol: drover_engine::core::Protocol) -> bool {

@@ -5,13 +5,13 @@
 use super::accept::{Acceptor, Admission, Listener};
 use super::bulk::{BulkService, Pacer};
 use super::forwarder::{Forwarder, Peers};
-use super::framed::FramedService;
+use super::framed_listener::FramedService;
 use super::inherited::{InheritedSockets, Listening};
 use super::listen;
 use super::multiplexer::Multiplexer;
 use super::route::{Route, Site};
 use super::tls::Certificates;
-use super::websocket::PublicSite;
+use super::ws_listener::PublicSite;
 use crate::clock;
 use crate::config::{BindError, ConnectionPolicy, RelayOptions, TlsSource};
 use crate::driver::choice::{self, IoDriver};

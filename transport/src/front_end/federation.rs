@@ -4,7 +4,7 @@ use crate::config::TlsSource;
 use crate::front_end::framing::{Failure, Framing, Handshake, Item};
 use crate::front_end::quic::{Application, QuicListener};
 use crate::front_end::route::Route;
-use crate::front_end::websocket::WebSocketListener;
+use crate::front_end::ws_listener::WebSocketListener;
 use crate::pages::{Page, PublicPages};
 use bytes::{Buf, BytesMut};
 use drover_engine::federation::{Config, PROTOCOL};

@@ -7,7 +7,7 @@ use super::udp::Udp;
 use super::{QlogFilter, Tuning, reset_key, webtransport};
 use crate::config::{BindError, TlsSource};
 use crate::front_end::bound::{Bound, Transport};
-use crate::front_end::framed::FramedService;
+use crate::front_end::framed_listener::FramedService;
 use crate::front_end::framing::NewFraming;
 use crate::front_end::listen;
 use crate::front_end::tls::Certificates;
