@@ -17,10 +17,10 @@ pub(crate) mod quic;
 mod server;
 mod socket;
 
+use crate::connection::ByteStream;
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
 use crate::lane::Lane;
-use crate::link::ByteStream;
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::process::Process;
@@ -124,11 +124,11 @@ pub(crate) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
     ])
 }
 
-/// Puts the load of `raw-fanout` on another server, whose `links` are written and read like WebSockets. The first of them
-/// is the writer's, and each of its messages must reach all others.
+/// Puts the load of `raw-fanout` on another server, whose `connections` are written and read like WebSockets. The first
+/// of them is the writer's, and each of its messages must reach all others.
 pub(crate) fn fanout_over(
     args: &Options,
-    links: Vec<ByteStream>,
+    connections: Vec<ByteStream>,
     size_bytes: usize,
     server: &Process,
 ) -> Result<Vec<MeasuredRun>, Error> {
@@ -137,7 +137,7 @@ pub(crate) fn fanout_over(
     let plan = Plan {
         name: "",
         work: Work::Fanout { batched: true },
-        connections: links.len(),
+        connections: connections.len(),
         // A server's WebSocket frames have no masking key.
         message_bytes: request.len() - wsframe::MASK.len(),
         window: args.window.max(1),
@@ -145,8 +145,8 @@ pub(crate) fn fanout_over(
     };
 
     let mut client = Client::new(&plan, request)?;
-    for link in links {
-        client.add(link)?;
+    for connection in connections {
+        client.add(connection)?;
     }
     (0..args.runs)
         .map(|_| client.measure(server, Duration::from_secs_f64(args.seconds)))

@@ -157,7 +157,7 @@ async fn quic(
     let mut server = crate::baseline::quic::config().map_err(io::Error::other)?;
     server.transport_config(transport.clone());
 
-    let mut tls = rustls::ClientConfig::clone(&crate::link::unchecked_tls());
+    let mut tls = rustls::ClientConfig::clone(&crate::connection::unchecked_tls());
     tls.alpn_protocols = vec![drover_wire::quic::ALPN.to_vec()];
     let mut client = ClientConfig::new(Arc::new(
         QuicClientConfig::try_from(tls).map_err(io::Error::other)?,

@@ -19,7 +19,7 @@
 //! | `error` | errors, each with advice for the user |
 //! | `columns` | numbers from text files, as editors and spreadsheets save them |
 //! | `small_file` | keys and certificates, read with a limit |
-//! | `link` | one connection over TCP, TLS or QUIC |
+//! | `connection` | one connection over TCP, TLS or QUIC |
 //! | `wsframe` | WebSocket framing: writes masked frames and reads unmasked ones |
 //! | `peer` | one blocking connection: upgrade, CONNECT, AUTH, and requests |
 //! | `login` | logging many devices in on the event loop |
@@ -79,6 +79,7 @@ mod command;
 mod compare;
 mod compat;
 mod competitor;
+mod connection;
 mod cores;
 mod error;
 mod generator;
@@ -88,7 +89,6 @@ mod interruption;
 mod keys;
 mod keyspace;
 mod lane;
-mod link;
 mod login;
 mod machine;
 mod measure;

@@ -1,8 +1,8 @@
 //! Logs many devices in on the event loop, which meanwhile keeps serving the connections that are open.
 
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::link::Target;
 use crate::net::{Load, Net};
 use crate::peer::{auth_frame, connect_frame, decode};
 use crate::wsframe::{self, encoded};
@@ -100,8 +100,8 @@ impl<'a> Logins<'a> {
             prepared.push((number, net.prepare(number, describe(number).target)?));
             net.turn(Some(Duration::ZERO), load)?;
         }
-        for (number, link) in prepared {
-            let replaced = net.install(number, describe(number).target, link)?;
+        for (number, stream) in prepared {
+            let replaced = net.install(number, describe(number).target, stream)?;
             drop(replaced);
         }
 

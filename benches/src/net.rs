@@ -3,10 +3,10 @@
 //! Each turn reads every readable socket, passes the messages to the load without copying them, and then
 //! writes the load's output with one write per socket.
 
+use crate::connection::shared::{self, CLIENTS_PER_SOCKET, Seat};
+use crate::connection::udp::Udp;
+use crate::connection::{ByteStream, Target};
 use crate::error::{Doing, Error};
-use crate::link::shared::{self, CLIENTS_PER_SOCKET, Seat};
-use crate::link::udp::Udp;
-use crate::link::{ByteStream, Target};
 use crate::peer::{Peer, upgrade_request, upgraded};
 use crate::wsframe::{self, Inbound};
 use bytes::BytesMut;
@@ -70,7 +70,7 @@ struct Packet {
 
 /// One connection of the loop, with its buffers.
 struct Conn {
-    link: ByteStream,
+    stream: ByteStream,
     /// The start of an incomplete frame.
     carry: Vec<u8>,
     out: Vec<u8>,
@@ -141,42 +141,42 @@ impl Net {
 
     /// Adds a connection. Connections are numbered from 0.
     pub(crate) fn add(&mut self, peer: Peer) -> Result<usize, Error> {
-        let (mut link, carry) = peer.into_parts();
+        let (mut stream, carry) = peer.into_parts();
         let number = self.conns.len();
-        link.register(&self.poll, number)?;
-        self.conns.push(Conn::new(link, carry));
+        stream.register(&self.poll, number)?;
+        self.conns.push(Conn::new(stream, carry));
         self.flush(number)?;
         Ok(number)
     }
 
     /// Puts `peer` in the place of the connection with this number, and closes that.
     pub(crate) fn replace(&mut self, number: usize, peer: Peer) -> Result<(), Error> {
-        let (mut link, carry) = peer.into_parts();
-        link.register(&self.poll, number)?;
-        self.conns[number] = Conn::new(link, carry);
+        let (mut stream, carry) = peer.into_parts();
+        stream.register(&self.poll, number)?;
+        self.conns[number] = Conn::new(stream, carry);
         self.flush(number)
     }
 
     /// Moves a connection that was [added](Self::add) to the source address of `target`. Returns `false` if its
     /// transport cannot do that.
     pub(crate) fn migrate(&mut self, number: usize, target: &Target) -> Result<bool, Error> {
-        let link = &mut self.conns[number].link;
-        let ByteStream::Quic(quic) = link else {
+        let stream = &mut self.conns[number].stream;
+        let ByteStream::Quic(quic) = stream else {
             return Ok(false);
         };
 
         quic.migrate(target).doing("move to another address")?;
-        link.register(&self.poll, number)?;
+        stream.register(&self.poll, number)?;
         self.flush(number)?;
         Ok(true)
     }
 
     /// Makes a new connection, whose handshake begins with the first frame that is sent on it. Over QUIC it shares a socket.
-    /// `number` is the next free one, or that of a connection to replace. The replaced link is returned, and closes when
-    /// it is dropped.
+    /// `number` is the next free one, or that of a connection to replace. The replaced stream is returned, and closes
+    /// when it is dropped.
     pub(crate) fn open(&mut self, number: usize, target: &Target) -> Result<Option<ByteStream>, Error> {
-        let link = self.prepare(number, target)?;
-        self.install(number, target, link)
+        let stream = self.prepare(number, target)?;
+        self.install(number, target, stream)
     }
 
     /// The first half of [`Self::open`], which takes most of its time. A connection with this number is not disturbed.
@@ -184,16 +184,16 @@ impl Net {
         target.connect_sharing(|relay| self.seat(number, relay))
     }
 
-    /// The second half of [`Self::open`], for the `link` that [`Self::prepare`] has returned.
+    /// The second half of [`Self::open`], for the `stream` that [`Self::prepare`] has returned.
     pub(crate) fn install(
         &mut self,
         number: usize,
         target: &Target,
-        link: ByteStream,
+        stream: ByteStream,
     ) -> Result<Option<ByteStream>, Error> {
-        let mut conn = Conn::new(link, Vec::new());
-        if !matches!(conn.link, ByteStream::Quic(_)) {
-            conn.link.register(&self.poll, number)?;
+        let mut conn = Conn::new(stream, Vec::new());
+        if !matches!(conn.stream, ByteStream::Quic(_)) {
+            conn.stream.register(&self.poll, number)?;
             conn.out = upgrade_request(target).into_bytes();
             conn.held_until_upgrade = Some(Vec::new());
         }
@@ -202,7 +202,7 @@ impl Net {
             self.conns.push(conn);
             return Ok(None);
         }
-        Ok(Some(std::mem::replace(&mut self.conns[number], conn).link))
+        Ok(Some(std::mem::replace(&mut self.conns[number], conn).stream))
     }
 
     /// Returns the shared UDP socket that the QUIC connection with this number uses. The sockets are bound as they are
@@ -228,7 +228,7 @@ impl Net {
     pub(crate) fn keep_alives(&self) -> u64 {
         self.conns
             .iter()
-            .map(|conn| conn.pings + conn.link.keep_alives())
+            .map(|conn| conn.pings + conn.stream.keep_alives())
             .sum()
     }
 
@@ -328,9 +328,9 @@ impl Net {
             let is_current_entry = conn.deadline == Some(at);
             if is_current_entry {
                 conn.deadline = None;
-                // Reading a link also runs its due timers. If the link has postponed its timer since this entry was
+                // Reading a stream also runs its due timers. If the stream has postponed its timer since this entry was
                 // queued, a flush is enough, which queues the new time.
-                let is_readable = conn.link.deadline().is_some_and(|at| at <= Instant::now());
+                let is_readable = conn.stream.deadline().is_some_and(|at| at <= Instant::now());
                 self.ready.push(Ready { number, is_readable });
             }
         }
@@ -362,7 +362,7 @@ impl Net {
         load: &mut impl Load,
     ) -> Result<(), Error> {
         let conn = &mut self.conns[number];
-        let has_streams = match &mut conn.link {
+        let has_streams = match &mut conn.stream {
             ByteStream::Quic(quic) => quic.stall(group),
             _ => false,
         };
@@ -373,17 +373,17 @@ impl Net {
     fn serve(&mut self, number: usize, load: &mut impl Load) -> Result<(), Error> {
         let conn = &mut self.conns[number];
         if conn.is_stalled {
-            return conn.link.acknowledge();
+            return conn.stream.acknowledge();
         }
         self.messages += conn.receive(number, &mut self.buffer, load)?;
         self.nudge(number, load)
     }
 
-    /// Writes a connection's output, and schedules its link's timer if that is now due earlier.
+    /// Writes a connection's output, and schedules its stream's timer if that is now due earlier.
     fn flush(&mut self, number: usize) -> Result<(), Error> {
         let conn = &mut self.conns[number];
         conn.flush()?;
-        if let Some(at) = conn.link.deadline()
+        if let Some(at) = conn.stream.deadline()
             && conn.deadline.is_none_or(|known| at < known)
         {
             conn.deadline = Some(at);
@@ -427,7 +427,7 @@ fn read_shared(
             ecn,
             data,
         };
-        match conns.get(number).map(|conn| &conn.link) {
+        match conns.get(number).map(|conn| &conn.stream) {
             Some(ByteStream::Quic(quic)) if quic.is_handshaking() => handshake_packets.push_back(packet),
             _ => packet.deliver(now, conns, ready),
         }
@@ -439,7 +439,7 @@ impl Packet {
     /// Gives the packet to its connection, and lists that as ready to be read.
     fn deliver(self, now: Instant, conns: &mut [Conn], ready: &mut Vec<Ready>) {
         let number = self.number;
-        let Some(ByteStream::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.link) else {
+        let Some(ByteStream::Quic(quic)) = conns.get_mut(number).map(|conn| &mut conn.stream) else {
             return;
         };
         quic.deliver(now, self.from, self.ecn, self.data);
@@ -457,9 +457,9 @@ impl Packet {
 }
 
 impl Conn {
-    fn new(link: ByteStream, carry: Vec<u8>) -> Self {
+    fn new(stream: ByteStream, carry: Vec<u8>) -> Self {
         Self {
-            link,
+            stream,
             carry,
             out: Vec::new(),
             written: 0,
@@ -478,7 +478,7 @@ impl Conn {
         loop {
             let carried = self.carry.len();
             buffer[..carried].copy_from_slice(&self.carry);
-            let read = match self.link.read(&mut buffer[carried..carried + READ_BYTES]) {
+            let read = match self.stream.read(&mut buffer[carried..carried + READ_BYTES]) {
                 Ok(0) => return Err(Error::Unexpected("the relay ended a connection".into())),
                 Ok(read) => read,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(messages),
@@ -517,7 +517,7 @@ impl Conn {
 
             self.carry.clear();
             self.carry.extend_from_slice(&bytes[at..]);
-            if read < READ_BYTES && self.link.short_read_is_last() {
+            if read < READ_BYTES && self.stream.short_read_is_last() {
                 return Ok(messages);
             }
         }
@@ -525,7 +525,7 @@ impl Conn {
 
     fn flush(&mut self) -> Result<(), Error> {
         while self.written < self.out.len() {
-            match self.link.write(&self.out[self.written..]) {
+            match self.stream.write(&self.out[self.written..]) {
                 Ok(count) => self.written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
@@ -535,7 +535,7 @@ impl Conn {
 
         self.out.clear();
         self.written = 0;
-        match self.link.flush() {
+        match self.stream.flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error).doing("send"),
             _ => Ok(()),
         }

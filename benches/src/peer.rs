@@ -1,7 +1,7 @@
 //! One blocking connection: upgrade, CONNECT, AUTH, and requests with one answer.
 
+use crate::connection::{ByteStream, Target};
 use crate::error::{Doing, Error};
-use crate::link::{ByteStream, Target};
 use crate::wsframe::encoded;
 use crate::wsframe::{self, Inbound};
 use drover_client::internal::advice;
@@ -21,14 +21,14 @@ pub(crate) const OPENED_AT_ONCE: usize = 16;
 
 /// A blocking connection and its unread bytes.
 pub(crate) struct Peer {
-    link: ByteStream,
+    stream: ByteStream,
     inbound: Vec<u8>,
 }
 
 impl From<ByteStream> for Peer {
-    fn from(link: ByteStream) -> Self {
+    fn from(stream: ByteStream) -> Self {
         Self {
-            link,
+            stream,
             inbound: Vec::new(),
         }
     }
@@ -45,12 +45,12 @@ impl Peer {
     /// Connects and upgrades.
     pub(crate) fn open(target: &Target) -> Result<Self, Error> {
         let mut peer = Self::from(target.connect()?);
-        if let ByteStream::Quic(quic) = &mut peer.link {
+        if let ByteStream::Quic(quic) = &mut peer.stream {
             quic.await_hello().doing("connect")?;
             return Ok(peer);
         }
 
-        peer.link
+        peer.stream
             .write_all(upgrade_request(target).as_bytes())
             .doing("send the upgrade request")?;
         loop {
@@ -98,8 +98,8 @@ impl Peer {
     pub(crate) fn send(&mut self, frame: &[u8]) -> Result<(), Error> {
         let mut out = Vec::new();
         wsframe::put_message(frame, &mut out);
-        self.link.write_all(&out).doing("send")?;
-        self.link.flush().doing("send")
+        self.stream.write_all(&out).doing("send")?;
+        self.stream.flush().doing("send")
     }
 
     /// Waits for the next frame and returns what `pick` extracts from it. Fails if the frame is an ERROR, or if `pick`
@@ -129,7 +129,7 @@ impl Peer {
 
     /// Whether the relay has closed the connection. This makes the socket non-blocking for good.
     pub(crate) fn has_ended(&mut self) -> Result<bool, Error> {
-        self.link.set_nonblocking()?;
+        self.stream.set_nonblocking()?;
         loop {
             match wsframe::first(&self.inbound)? {
                 Some((Inbound::Close, _)) => return Ok(true),
@@ -141,7 +141,7 @@ impl Peer {
             }
 
             let mut buffer = [0; 512];
-            match self.link.read(&mut buffer) {
+            match self.stream.read(&mut buffer) {
                 Ok(0) => return Ok(true),
                 Ok(count) => self.inbound.extend_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
@@ -153,18 +153,18 @@ impl Peer {
 
     /// Returns the stream and the bytes that were read from it but not yet consumed.
     pub(crate) fn into_parts(self) -> (ByteStream, Vec<u8>) {
-        (self.link, self.inbound)
+        (self.stream, self.inbound)
     }
 
     /// Acknowledges the QUIC packets that have arrived. See [`ByteStream::acknowledge`].
     pub(crate) fn acknowledge(&mut self) -> Result<(), Error> {
-        self.link.acknowledge()
+        self.stream.acknowledge()
     }
 
     fn read_more(&mut self) -> Result<(), Error> {
         let held = self.inbound.len();
         self.inbound.resize(held + READ_BYTES, 0);
-        let read = self.link.read(&mut self.inbound[held..]);
+        let read = self.stream.read(&mut self.inbound[held..]);
         self.inbound
             .truncate(held + read.as_ref().map_or(0, |count| *count));
         match read.doing("receive")? {

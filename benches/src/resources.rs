@@ -1,7 +1,7 @@
 //! Checks before a measurement that the machine has the open files, ports and memory that its clients need.
 
+use crate::connection::shared::CLIENTS_PER_SOCKET;
 use crate::error::Error;
-use crate::link::shared::CLIENTS_PER_SOCKET;
 use crate::operator::limits::RELAY_RESERVED_FILES;
 use crate::options::{Options, Transport};
 use crate::process::parse_kib;

@@ -82,7 +82,7 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     let args = &args;
 
     args.check_outputs()?;
-    crate::link::check_key_log()?;
+    crate::connection::check_key_log()?;
     if args.is_operator()
         && let Some(operator) = Operator::of(args)
     {

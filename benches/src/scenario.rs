@@ -38,8 +38,8 @@ pub(crate) use crate::threads::joined;
 pub(crate) use media::emodel;
 pub(crate) use media::serve::run as serve_as_generator;
 
+use crate::connection::Target;
 use crate::error::Error;
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Row};
 use crate::net::{Load, Net};
 use crate::operator::Operator;

@@ -1,9 +1,9 @@
 //! Founding and joining a workspace, admitting devices, files of device keys.
 
 use crate::authority::{Authority, exchange};
+use crate::connection::Target;
 use crate::error::Error;
 use crate::keys::{hex, new_key, random};
-use crate::link::Target;
 use crate::options::{Members, Options};
 use crate::peer::{Peer, public_key};
 use crate::small_file;

@@ -2,9 +2,9 @@
 
 use super::socket::Socket;
 use super::{ACK_BYTES, FILLER, Plan, RAMP, READ_BYTES, STREAM_BATCH, TICK, Work};
+use crate::connection::ByteStream;
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, Pacer, latencies};
-use crate::link::ByteStream;
 use crate::measure::{MeasuredRun, Window, lateness};
 use crate::process::Process;
 use mio::{Events, Poll, Token};

@@ -5,8 +5,8 @@
 use super::quic;
 use super::socket::Socket;
 use crate::children;
+use crate::connection::Target;
 use crate::error::{Doing, Error};
-use crate::link::Target;
 use crate::options::tools::ForwarderArgs;
 use crate::options::tools::Stack;
 use crate::peer::Peer;

@@ -5,10 +5,10 @@
 //! feature bits), and one frame with the number of its call. The forwarder echoes both. After that each of the client's
 //! datagrams goes to the other connections of the call.
 
+use crate::connection::Target;
+use crate::connection::udp::Udp;
 use crate::error::{Doing, Error};
 use crate::keys::random;
-use crate::link::Target;
-use crate::link::udp::Udp;
 use crate::options::tools::Stack;
 use crate::peer::Peer;
 use quinn_proto::crypto::rustls::QuicServerConfig;

@@ -1,7 +1,7 @@
 //! A socket of a baseline, on either side.
 
+use crate::connection::ByteStream;
 use crate::error::{Doing, Error};
-use crate::link::ByteStream;
 use mio::Poll;
 use std::io::{self, Read, Write};
 

@@ -1,4 +1,4 @@
-//! Starts coturn. Its client is [`crate::link::turn`].
+//! Starts coturn. Its client is [`crate::connection::turn`].
 
 use super::server::{PORT, Server};
 use crate::error::Error;

@@ -1,4 +1,4 @@
-//! Starts NATS with a WebSocket listener, and measures its fan-out. Its client is [`crate::link::nats`].
+//! Starts NATS with a WebSocket listener, and measures its fan-out. Its client is [`crate::connection::nats`].
 //!
 //! This is core NATS, which stores nothing. It runs without authentication, compression, monitoring or tracing. Its limits
 //! keep their defaults, because they only cut off a client that falls megabytes behind.
@@ -6,9 +6,9 @@
 use super::server::{self, PORT, Server};
 use super::{SIZE_BYTES, SUBSCRIBERS};
 use crate::baseline;
+use crate::connection::nats::{Client, Role};
+use crate::connection::{ByteStream, Target};
 use crate::error::Error;
-use crate::link::nats::{Client, Role};
-use crate::link::{ByteStream, Target};
 use crate::measure::Row;
 use crate::options::Options;
 use crate::peer::Peer;
@@ -61,8 +61,8 @@ impl Nats {
         let mut peer = Peer::open(&self.target)?;
         peer.send(Client::greeting(&subject, role).as_bytes())?;
 
-        let (link, unread) = peer.into_parts();
-        Client::start(link, &unread, subject)
+        let (stream, unread) = peer.into_parts();
+        Client::start(stream, &unread, subject)
     }
 }
 
@@ -88,17 +88,17 @@ pub(super) fn fanout(args: &Options) -> Result<Vec<Row>, Error> {
         };
 
         let subject = 0;
-        let mut links = vec![nats.connect(subject, Role::Publisher)?];
+        let mut connections = vec![nats.connect(subject, Role::Publisher)?];
         for _ in 0..subscribers {
-            links.push(nats.connect(subject, Role::Subscriber)?);
+            connections.push(nats.connect(subject, Role::Subscriber)?);
         }
 
         let what = format!(
             "{}, {} connections, {size_bytes} B, {pace}",
             nats.what,
-            links.len()
+            connections.len()
         );
-        let runs = baseline::fanout_over(args, links, size_bytes, &nats.server.process()?)?;
+        let runs = baseline::fanout_over(args, connections, size_bytes, &nats.server.process()?)?;
         rows.push(Row::new(name, what, runs));
     }
     Ok(rows)

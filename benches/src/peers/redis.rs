@@ -2,9 +2,9 @@
 
 use super::server::{self, PORT, Server};
 use crate::baseline::Socket;
+use crate::connection::Target;
 use crate::error::{Doing, Error};
 use crate::inflight::{InFlight, Latencies, Pacer, latencies};
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Window, lateness};
 use crate::options::Options;
 use crate::process::Process;

@@ -58,9 +58,9 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
     if let Ok(pem) = std::fs::read(relay.data_dir().join("dev-cert.pem")) {
         options.tls = Some(drover_client::Tls::ca_pem(&pem).map_err(unexpected)?);
     }
-    let mut links = Vec::new();
+    let mut connections = Vec::new();
     for edge in &edges {
-        links.push(connect(edge, &hub, &url, &options).await.map_err(unexpected)?);
+        connections.push(connect(edge, &hub, &url, &options).await.map_err(unexpected)?);
     }
 
     let window = args.window.clamp(1, Limits::default().submit_window as usize);
@@ -74,7 +74,7 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
         let mut seconds = 0.0;
         while seconds <= args.seconds {
             let mut tasks = JoinSet::new();
-            for (i, link) in links.drain(..).enumerate() {
+            for (i, connection) in connections.drain(..).enumerate() {
                 let envelopes = sign(
                     &edges[i],
                     edges[(i + 1) % count].edge_id(),
@@ -82,7 +82,7 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
                     envelopes_per_edge,
                 );
                 bare_ns += verify(&edges[i], &envelopes)?;
-                tasks.spawn(async move { (i, exchange(link, envelopes, window).await) });
+                tasks.spawn(async move { (i, exchange(connection, envelopes, window).await) });
             }
 
             let measured = Window::open(Some(&server))?;
@@ -90,12 +90,12 @@ async fn measure(args: &Options) -> Result<Vec<Row>, Error> {
             let mut results = tokio::time::timeout(BURST_TIMEOUT, tasks.join_all())
                 .await
                 .map_err(unexpected)?;
-            // Restore the order of the edges, because the next burst expects `links[i]` to be the connection of
+            // Restore the order of the edges, because the next burst expects `connections[i]` to be the connection of
             // `edges[i]`.
             results.sort_by_key(|(edge, _)| *edge);
             for (_, result) in results {
-                let (link, latencies) = result?;
-                links.push(link);
+                let (connection, latencies) = result?;
+                connections.push(connection);
                 all += latencies;
             }
             seconds += measured.elapsed().as_secs_f64();
@@ -170,13 +170,13 @@ async fn connect(
 ) -> Result<Link, drover_client::Error> {
     let trust = Trust::default().with_hub(hub.edge_id(), hub.public_key(), url);
     let mut machine = Machine::new(edge.clone(), trust, options.clone(), State::default());
-    let mut link = Link::connect(url, options).await?;
+    let mut connection = Link::connect(url, options).await?;
     machine.dialed(random());
     while !machine.is_connected() {
-        machine.receive(&link.receive().await?);
-        link.send(machine.poll().frames).await?;
+        machine.receive(&connection.receive().await?);
+        connection.send(machine.poll().frames).await?;
     }
-    Ok(link)
+    Ok(connection)
 }
 
 /// Returns `count` envelopes from `origin` to `target_edge`, signed and padded to exactly `size` bytes.
@@ -224,7 +224,11 @@ fn verify(origin: &Identity, envelopes: &[String]) -> Result<u64, Error> {
 }
 
 /// Submits the envelopes and receives as many. The latency is that from submit to acknowledgement.
-async fn exchange(mut link: Link, envelopes: Vec<String>, window: usize) -> Result<(Link, Latencies), Error> {
+async fn exchange(
+    mut connection: Link,
+    envelopes: Vec<String>,
+    window: usize,
+) -> Result<(Link, Latencies), Error> {
     let started = Instant::now();
     let now_ns = || started.elapsed().as_nanos() as u64;
     let mut in_flight = InFlight::default();
@@ -245,14 +249,17 @@ async fn exchange(mut link: Link, envelopes: Vec<String>, window: usize) -> Resu
             in_flight.sent(1, now_ns());
         }
         if !frames.is_empty() {
-            link.send(std::mem::take(&mut frames)).await.map_err(unexpected)?;
+            connection
+                .send(std::mem::take(&mut frames))
+                .await
+                .map_err(unexpected)?;
         }
 
         if in_flight.count() + undelivered == 0 {
-            return Ok((link, latencies));
+            return Ok((connection, latencies));
         }
 
-        match Frame::parse(&link.receive().await.map_err(unexpected)?).map_err(unexpected)? {
+        match Frame::parse(&connection.receive().await.map_err(unexpected)?).map_err(unexpected)? {
             Frame::SubmitAck { duplicate: false, .. } => _ = in_flight.finished(1, now_ns(), &mut latencies),
             Frame::Deliver { epoch, seq, .. } if undelivered > 0 => {
                 undelivered -= 1;

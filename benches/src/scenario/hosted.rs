@@ -14,10 +14,10 @@ mod turns;
 
 use super::cluster::tenants::FOUNDERS;
 use super::{Bench, WARM_UP, media, row, stamped};
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
-use crate::link::Target;
 use crate::login::{Device, IN_TURN_MAX, Logins};
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};

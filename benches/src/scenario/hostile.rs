@@ -22,9 +22,9 @@ mod sink;
 
 use super::writer::Writer;
 use super::{Bench, DRAIN_TIMEOUT, row, turn_until};
+use crate::connection::Target;
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies};
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Attack;

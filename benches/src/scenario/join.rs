@@ -9,10 +9,10 @@
 use super::steady::{self, Carries, Steady};
 use super::{Bench, RAMP, row, turn_until};
 use crate::authority::Invite;
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
 use crate::keys::random;
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;

@@ -2,9 +2,9 @@
 //! TLS) handshake, the WebSocket upgrade, CONNECT, AUTH up to AUTH_ACK, and the close after it.
 
 use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row};
+use crate::connection::ByteStream;
 use crate::error::{Doing, Error};
 use crate::inflight::{Latencies, latencies, record};
-use crate::link::ByteStream;
 use crate::measure::{Row, Window};
 use crate::network;
 use crate::options::Options;
@@ -61,7 +61,7 @@ pub(super) struct Opener<'a> {
 
 /// One connection on its way to AUTH_ACK.
 struct Attempt {
-    link: ByteStream,
+    stream: ByteStream,
     started: Instant,
     inbound: Vec<u8>,
     out: Vec<u8>,
@@ -92,11 +92,11 @@ impl<'a> Opener<'a> {
     /// Begins to open the connection of this index.
     fn attempt(&self, index: usize) -> Result<Attempt, Error> {
         let started = Instant::now();
-        let mut link = self.bench.target.connect()?;
-        link.register(&self.poll, index)?;
+        let mut stream = self.bench.target.connect()?;
+        stream.register(&self.poll, index)?;
 
         // A QUIC connection needs no WebSocket upgrade, so it counts as upgraded from the start.
-        let upgraded = matches!(link, ByteStream::Quic(_));
+        let upgraded = matches!(stream, ByteStream::Quic(_));
         let mut out = Vec::new();
         if upgraded {
             wsframe::put_message(&connect_frame(&self.connect_groups), &mut out);
@@ -105,7 +105,7 @@ impl<'a> Opener<'a> {
         }
 
         let mut attempt = Attempt {
-            link,
+            stream,
             started,
             inbound: Vec::new(),
             out,
@@ -140,9 +140,13 @@ impl<'a> Opener<'a> {
             }
 
             let now = Instant::now();
-            // A QUIC link also needs a turn without a socket event, when a timer fires or frames wait to be read.
-            let due = (0..self.attempts.len())
-                .filter(|index| self.attempts[*index].link.deadline().is_some_and(|at| at <= now));
+            // A QUIC connection also needs a turn without a socket event, when a timer fires or frames wait to be read.
+            let due = (0..self.attempts.len()).filter(|index| {
+                self.attempts[*index]
+                    .stream
+                    .deadline()
+                    .is_some_and(|at| at <= now)
+            });
             let indexes: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();
 
             for index in indexes {
@@ -169,7 +173,7 @@ impl Attempt {
 
         let mut buffer = [0; READ_BYTES];
         loop {
-            match self.link.read(&mut buffer) {
+            match self.stream.read(&mut buffer) {
                 Ok(0) => return Err(Error::Unexpected("the relay ended a connection".into())),
                 Ok(count) => self.inbound.extend_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -204,13 +208,13 @@ impl Attempt {
 
     fn write(&mut self) -> Result<(), Error> {
         while !self.out.is_empty() {
-            match self.link.write(&self.out) {
+            match self.stream.write(&self.out) {
                 Ok(count) => drop(self.out.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error).doing("send"),
             }
         }
-        match self.link.flush() {
+        match self.stream.flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error).doing("send"),
             _ => Ok(()),
         }

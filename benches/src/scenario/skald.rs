@@ -2,9 +2,9 @@
 //! connections.
 
 use super::{DRAIN_TIMEOUT, TICK, fanout, ramp, row, turn_until};
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies, latencies, record};
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::{Load, Net};
 use crate::options::Options;

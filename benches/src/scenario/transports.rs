@@ -10,9 +10,9 @@
 //! The lowest latency of a run is the link's own delay, so `p99_above_min_ms` is what loss and queueing add.
 
 use super::{Bench, DRAIN_TIMEOUT, media, row, stamped, turn_until};
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::net::{Load, Net};
 use crate::options::{Options, Transport};

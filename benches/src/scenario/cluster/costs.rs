@@ -3,9 +3,9 @@
 
 use super::nodes::{Cluster, await_settled};
 use super::tenants;
+use crate::connection::Target;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
-use crate::link::Target;
 use crate::measure::merge;
 use crate::measure::{MeasuredRun, Row};
 use crate::options::Options;

@@ -3,9 +3,9 @@
 
 use super::nodes::{Cluster, SLOTS, await_settled, metrics};
 use super::{Part, tenants};
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::link::Target;
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::net::Net;
 use crate::options::Options;

@@ -2,9 +2,9 @@
 //! acknowledged.
 
 use super::nodes::TIMEOUT;
+use crate::connection::Target;
 use crate::error::Error;
 use crate::keys::{hex, random};
-use crate::link::Target;
 use crate::peer::Peer;
 use crate::scenario::ingest::SIZE_BYTES;
 use crate::scenario::stamped;

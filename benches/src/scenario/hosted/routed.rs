@@ -3,8 +3,8 @@
 //! as a load balancer that follows those lists would.
 
 use super::{Bench, FOUNDERS, Tenant, Traffic, WORKSPACES, create_tenant, in_parallel, measure, name, size};
+use crate::connection::Target;
 use crate::error::{Doing as _, Error};
-use crate::link::Target;
 use crate::measure::{Row, merge};
 use crate::options::{Options, Transport};
 use crate::process::Process;

@@ -4,9 +4,9 @@
 use super::turns::Turns;
 use super::{Arrivals, Pace, Tenant, Traffic, dump, measure, roster, with_limits_lifted};
 use crate::children::CleanUp;
+use crate::connection::Target;
 use crate::error::Error;
 use crate::inflight::latencies;
-use crate::link::Target;
 use crate::login::{IN_TURN_MAX, Logins};
 use crate::measure::{MeasuredRun, Row, Window, merge};
 use crate::options::Options;

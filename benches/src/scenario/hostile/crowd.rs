@@ -1,7 +1,7 @@
 //! The attackers' sockets. Each writes as fast as it can and reconnects when it is closed.
 
 use super::attack::{Opening, Scene};
-use crate::link::{ByteStream, Target};
+use crate::connection::{ByteStream, Target};
 use crate::peer::{Peer, upgrade_request, upgraded};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -8,10 +8,10 @@ use super::saturate::{NotPrepared, Venue, saturate};
 use super::with_settings;
 use crate::baseline::forward::Forwarder;
 use crate::baseline::quic;
+use crate::connection::ByteStream;
+use crate::connection::nats::Role;
 use crate::cores::Split;
 use crate::error::{Doing, Error};
-use crate::link::ByteStream;
-use crate::link::nats::Role;
 use crate::measure::{MeasuredRun, Row};
 use crate::options::tools::Stack;
 use crate::options::{Options, Side, Transport};
@@ -150,8 +150,8 @@ pub(crate) fn coturn_capacity(args: &Options) -> Result<Vec<Row>, Error> {
 fn join_coturn(server: &Server, plan: Plan) -> Result<Vec<Peer>, Error> {
     let mut peers = Vec::new();
     for _ in 0..plan.calls {
-        let call =
-            crate::link::turn::call(server.address, plan.participants).doing("set up a call on coturn")?;
+        let call = crate::connection::turn::call(server.address, plan.participants)
+            .doing("set up a call on coturn")?;
         peers.extend(call.into_iter().map(ByteStream::Turn).map(Peer::from));
     }
     Ok(peers)

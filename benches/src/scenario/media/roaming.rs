@@ -5,8 +5,8 @@
 //! spoken while it has no connection.
 
 use super::frames::join;
+use crate::connection::Target;
 use crate::error::{Doing, Error};
-use crate::link::Target;
 use crate::net::Net;
 use crate::network::shape::Shapes;
 use crate::network::shape::handover::Handover;

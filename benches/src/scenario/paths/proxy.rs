@@ -1,8 +1,8 @@
 //! A reverse proxy for one connection to the spawned relay. Like any such proxy, it reads what the relay writes long
 //! before the client has it.
 
+use crate::connection::Target;
 use crate::error::{Doing, Error};
-use crate::link::Target;
 use crate::network;
 use crate::scenario::Bench;
 use std::io::{self, Read as _, Write as _};

@@ -1,9 +1,9 @@
 //! A speaker behind the link is heard by a listener who is beside the relay. Both use the Rust client library.
 
 use super::{AUDIO, Course, Event, Path};
+use crate::connection::unchecked_tls;
 use crate::error::{Doing, Error};
 use crate::keys::random;
-use crate::link::unchecked_tls;
 use crate::measure::Row;
 use crate::network;
 use crate::options::{Options, Transport};

@@ -198,7 +198,7 @@ fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::unchecked_tls;
+    use crate::connection::unchecked_tls;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::version::{TLS12, TLS13};
     use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersion};

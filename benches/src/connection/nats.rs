@@ -24,11 +24,11 @@ pub(crate) enum Role {
 /// A connection to NATS that is read and written like a WebSocket, with one message for each NATS message. A write
 /// publishes the payload of a masked message as it is, so the subscribers read it with the mask still applied.
 pub(crate) struct Client {
-    pub(super) link: ByteStream,
+    pub(super) stream: ByteStream,
     subject: String,
     decoder: Decoder,
-    /// Whether the last read of `link` has left nothing to read there.
-    is_link_drained: bool,
+    /// Whether the last read of `stream` has left nothing to read there.
+    is_stream_drained: bool,
 }
 
 impl Client {
@@ -44,12 +44,12 @@ impl Client {
 
     /// Takes over a WebSocket on which the [greeting](Self::greeting) was sent, and waits until the server has handled
     /// that. `unread` is what has already been read behind the upgrade.
-    pub(crate) fn start(link: ByteStream, unread: &[u8], subject: String) -> Result<ByteStream, Error> {
+    pub(crate) fn start(stream: ByteStream, unread: &[u8], subject: String) -> Result<ByteStream, Error> {
         let mut client = Self {
-            link,
+            stream,
             subject,
             decoder: Decoder::default(),
-            is_link_drained: false,
+            is_stream_drained: false,
         };
 
         let doing = "connect to nats-server";
@@ -62,16 +62,16 @@ impl Client {
 
     /// Whether the last read has left nothing to read.
     pub(super) fn is_drained(&self) -> bool {
-        self.is_link_drained && self.decoder.delivered.is_empty()
+        self.is_stream_drained && self.decoder.delivered.is_empty()
     }
 
-    /// Reads the link once into `buffer`, decodes what has arrived, and answers the server's pings.
+    /// Reads the stream once into `buffer`, decodes what has arrived, and answers the server's pings.
     fn receive(&mut self, buffer: &mut [u8]) -> io::Result<()> {
-        let count = self.link.read(buffer)?;
+        let count = self.stream.read(buffer)?;
         if count == 0 {
             return Err(io::Error::other("nats-server ended a connection"));
         }
-        self.is_link_drained = count < buffer.len() && self.link.short_read_is_last();
+        self.is_stream_drained = count < buffer.len() && self.stream.short_read_is_last();
 
         self.decoder.feed(&buffer[..count])?;
         self.flush_unless_blocked()
@@ -122,10 +122,10 @@ impl Write for Client {
     fn flush(&mut self) -> io::Result<()> {
         let unsent = &mut self.decoder.unsent;
         while !unsent.is_empty() {
-            let sent = self.link.write(unsent)?;
+            let sent = self.stream.write(unsent)?;
             unsent.drain(..sent);
         }
-        self.link.flush()
+        self.stream.flush()
     }
 }
 

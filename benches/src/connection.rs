@@ -205,12 +205,12 @@ impl Target {
         &self.path
     }
 
-    /// Connects. The link is blocking; a TLS or QUIC handshake completes at its first use.
+    /// Connects. The connection is blocking; a TLS or QUIC handshake completes at its first use.
     pub(crate) fn connect(&self) -> Result<ByteStream, Error> {
         let address = self.address().doing("resolve the relay's address")?;
         if let Some(features) = self.transport.quic() {
-            let link = quic::Quic::connect(self, address, features, None).doing("connect")?;
-            return Ok(ByteStream::Quic(Box::new(link)));
+            let quic = quic::Quic::connect(self, address, features, None).doing("connect")?;
+            return Ok(ByteStream::Quic(Box::new(quic)));
         }
         self.secure(self.connect_tcp(address).doing("connect")?)
     }
@@ -236,12 +236,12 @@ impl Target {
             return self.connect();
         };
         let address = self.address().doing("resolve the relay's address")?;
-        let mut link = quic::Quic::connect(self, address, features, Some(seat(address)?)).doing("connect")?;
-        link.is_blocking = false;
-        Ok(ByteStream::Quic(Box::new(link)))
+        let mut quic = quic::Quic::connect(self, address, features, Some(seat(address)?)).doing("connect")?;
+        quic.is_blocking = false;
+        Ok(ByteStream::Quic(Box::new(quic)))
     }
 
-    /// A link over this TCP connection, with TLS if the relay has it.
+    /// The byte stream over this TCP connection, with TLS if the relay has it.
     pub(crate) fn secure(&self, stream: TcpStream) -> Result<ByteStream, Error> {
         stream.set_nodelay(true).doing("set TCP_NODELAY")?;
         stream
@@ -320,7 +320,7 @@ impl ByteStream {
         }
     }
 
-    /// When the link has to be read and flushed even if its socket is not ready.
+    /// When the connection has to be read and flushed even if its socket is not ready.
     pub(crate) fn deadline(&mut self) -> Option<Instant> {
         match self {
             ByteStream::Quic(quic) => quic.deadline(),
@@ -344,7 +344,7 @@ impl ByteStream {
         }
     }
 
-    /// Makes the link non-blocking and registers it with a poll.
+    /// Makes the connection non-blocking and registers it with a poll.
     pub(crate) fn register(&mut self, poll: &mio::Poll, token: usize) -> Result<(), Error> {
         self.set_nonblocking()?;
         let interest = match self {
@@ -366,7 +366,7 @@ impl ByteStream {
             ByteStream::Plain(stream) => stream.set_nonblocking(true),
             ByteStream::Tls(stream) => stream.socket.set_nonblocking(true),
             ByteStream::Turn(turn) => turn.socket.set_nonblocking(true),
-            ByteStream::Nats(nats) => return nats.link.set_nonblocking(),
+            ByteStream::Nats(nats) => return nats.stream.set_nonblocking(),
             ByteStream::Quic(quic) => {
                 quic.is_blocking = false;
                 Ok(())
@@ -382,7 +382,7 @@ impl AsRawFd for ByteStream {
             ByteStream::Plain(stream) => stream.as_raw_fd(),
             ByteStream::Tls(stream) => stream.socket.as_raw_fd(),
             ByteStream::Turn(turn) => turn.socket.as_raw_fd(),
-            ByteStream::Nats(nats) => nats.link.as_raw_fd(),
+            ByteStream::Nats(nats) => nats.stream.as_raw_fd(),
             ByteStream::Quic(quic) => quic.udp.socket.as_raw_fd(),
         }
     }
