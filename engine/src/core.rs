@@ -23,10 +23,10 @@
 //! | `disk_budget` | the room that a protocol's queues may take on the disk |
 //! | `refused` | what the operator is told about a refused request |
 //! | [`wake`], [`Counter`] | push notifications; a metric |
-//! | [`import`], `adding` | where imported records go; writing a tenant to a store that is in use |
+//! | [`import`], `blocking` | where imported records go; writing a tenant to a store that is in use |
 //! | `compat` | the store requests of release 0.1; adapters between the promised traits and those of `internal` |
 
-pub(crate) mod adding;
+pub(crate) mod blocking;
 pub mod budget;
 pub(crate) mod codec;
 mod commits;

@@ -12,7 +12,9 @@
 //! | `commit`, `load` | finishing or undoing a batch; rebuilding the state from the store |
 //! | `placement` | forwarding connections to the node that serves the hub, and stopping when it moves |
 //! | `edge`, `outbox`, `journal`, `records` | the state, in memory and stored |
+//! | `blocking` | the operator's work on the stored state, outside the shards |
 
+mod blocking;
 mod commit;
 mod config;
 mod control;
@@ -28,9 +30,10 @@ mod records;
 mod session;
 mod submit;
 
+pub use blocking::{mark_restored, routing_log};
 pub use config::Config;
 pub use metrics::{EdgeMetrics, Metrics};
-pub use records::{Route, Row, mark_restored, routing_log};
+pub use records::{Route, Row};
 
 use crate::core::budget::LogThrottle;
 use crate::core::disk_budget::{DiskBudget, WithDiskBudget};

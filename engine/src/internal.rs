@@ -9,9 +9,9 @@ pub use crate::core::refusal_log::{FIXED, RefusalLog};
 pub use crate::core::refused::{ConnPhase, RefusedRequest};
 pub use crate::core::store::internal::{IdOutput, IdTask};
 pub use crate::skald::records::namespace_of;
-pub use crate::weald::blob::operator::{ClaimedObject, ReferencesExt};
+pub use crate::weald::blob::blocking::{ClaimedObject, ReferencesExt};
 pub use crate::weald::ids::{workspace_id, workspace_name};
-pub use crate::weald::log::drops::{stored_barrier, workspace_of};
+pub use crate::weald::log::blocking::{stored_barrier, workspace_of};
 pub use crate::weald::realm::directory::internal::DirectoryExt;
 pub use crate::weald::realm::group::IndexCounts;
 pub use crate::weald::realm::meter::TotalsExt;
@@ -19,7 +19,7 @@ pub use crate::weald::realm::names::placeholder;
 pub use crate::weald::realm::terms::{ArchivedTerms, WorkspaceDefaults};
 pub use crate::weald::refusal::FRAME_NAMES;
 pub use crate::weald::router::mail::CompletionExt;
-pub use crate::weald::tenant::incarnations::Incarnations;
+pub use crate::weald::tenant::blocking::incarnations::Incarnations;
 pub use crate::weald::tenant::request::{Answered, Request};
 pub use crate::weald::tenant::rows::{Contents, RATE_WINDOW_MS, Row, Sums, Unlisted};
 pub use drover_media::CallTable;
@@ -27,16 +27,16 @@ pub use drover_media::internal::CallTableExt;
 
 /// Adding a tenant to a store that may be in use, with a module for each kind of tenant.
 pub mod adding {
-    pub use crate::core::adding::{Host, Problem, Target};
+    pub use crate::core::blocking::{Host, Problem, Target};
 
     pub mod workspace {
-        pub use crate::weald::tenant::adding::*;
+        pub use crate::weald::tenant::blocking::adding::*;
     }
     pub mod namespace {
-        pub use crate::skald::adding::*;
+        pub use crate::skald::blocking::*;
     }
     pub mod inbox {
-        pub use crate::trueseal::adding::*;
+        pub use crate::trueseal::blocking::*;
     }
 }
 

@@ -10,12 +10,12 @@
 //! | `receipt` | whether a connected phone has read its messages |
 //! | `pipe` | spliced connections |
 //! | `records`, `load`, `sweep` | the stored form, reading it, and freeing what has expired |
-//! | [`import`], `adding` | the stored form of what another relay held; adding a namespace to a store that is in use |
+//! | [`import`], `blocking` | the stored form of what another relay held; adding a namespace to a store that is in use |
 //! | `usage` | how much the queues store |
 //! | `remote` | what is sent to other nodes |
 //! | `config`, `context` | settings and counters; what a shard's namespaces share |
 
-pub(crate) mod adding;
+pub(crate) mod blocking;
 mod config;
 mod context;
 mod control;

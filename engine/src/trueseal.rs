@@ -15,11 +15,11 @@
 //! | `inbox`, `index` | an inbox in memory, and its live blobs |
 //! | `recover` | dropping an inbox whose memory cannot be trusted, or whose slot has gone |
 //! | [`import`] | the stored form of what another relay held |
-//! | [`transfer`], `adding` | the names and marks of inboxes; adding one to a store that is in use |
+//! | [`transfer`], `blocking` | the names and marks of inboxes; adding one to a store that is in use |
 //! | `config` | settings and counters |
 //! | `store_limit` | the limit on all inboxes together |
 
-pub(crate) mod adding;
+pub(crate) mod blocking;
 mod commit;
 mod config;
 mod deliver;

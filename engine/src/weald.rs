@@ -41,7 +41,7 @@ pub use compat::reapply_drops;
 pub use context::Reply;
 pub use context::env::Challenges;
 pub use ids::PROTOCOL;
-pub use log::reapply_drops::repeat_drops;
+pub use log::blocking::repeat_drops;
 pub use objects::{blob, collector};
 pub use realm::{bootstrap, code, directory, wake};
 pub use tenant::public::{MintOutcome, Operator};
@@ -81,7 +81,7 @@ use tenant::Tenants;
 /// Finds handoffs in a cluster's store, from any node. A handoff is a workspace's first invite, encrypted for the
 /// operator.
 pub mod handoffs {
-    pub use super::tenant::handoffs::*;
+    pub use super::tenant::blocking::handoffs::*;
 }
 
 /// Builds the stored form of a workspace that another relay held. The caller validates what it passes, and passes
@@ -93,14 +93,14 @@ pub mod import {
 /// Deletes a workspace from the store, in steps of bounded size. It blocks, so a relay runs it beside its shards.
 pub mod removal {
     pub use super::realm::names::{DELETING, is_placeholder};
-    pub use super::tenant::removal::*;
+    pub use super::tenant::blocking::removal::*;
 }
 
 /// Support for exporting one workspace, and for adding one to a running relay. Functions with a store as a parameter
 /// are blocking.
 pub mod transfer {
     pub use super::realm::records::{FIRST_SEQ, UNFINISHED};
-    pub use super::tenant::transfer::*;
+    pub use super::tenant::blocking::transfer::*;
 }
 
 /// Messages between shards, and to a shard from the operator's routes and background workers.

@@ -4,8 +4,8 @@
 //! has been delivered and deleted. A record's number in the journal is called its position.
 
 use bytes::Bytes;
-use drover_storage::stream::{Append, Kind, Part, Stream};
-use drover_storage::{Generation, RealmId, Store, StoreError, wait};
+use drover_storage::stream::{Append, Kind, Stream};
+use drover_storage::{RealmId, StoreError};
 use drover_wire::id::Hash;
 use minicbor::{Decode, Encode};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ pub(super) struct Record<'a> {
     pub(super) route: Option<Route>,
     #[b(1)]
     pub(super) change: Option<Change<'a>>,
-    /// Set by [`mark_restored`] after a backup was imported. Every outbox that earlier records describe gets a new
+    /// Set by [`mark_restored`](super::mark_restored) after a backup was imported. Every outbox that earlier records describe gets a new
     /// epoch when its edge next connects.
     #[n(2)]
     pub(super) restored: bool,
@@ -158,83 +158,4 @@ pub(super) fn append(stream: Stream, seq: u64, bytes: Bytes) -> Append {
         bytes,
         budget_bytes: 0,
     }
-}
-
-/// Records that a backup was imported, so that every outbox starts a new epoch and the edges' old cursors no longer
-/// count. Blocks; the hub must not be running. A store without a hub is left unchanged.
-///
-/// # Errors
-/// If the store cannot be read or written.
-pub fn mark_restored(store: &dyn Store) -> Result<(), StoreError> {
-    let Some(head) = wait(|done| store.head(JOURNAL, done))? else {
-        return Ok(());
-    };
-
-    let record = Record {
-        route: None,
-        change: None,
-        restored: true,
-    };
-    let mut part = Part::new(realm(), Generation::FIRST);
-    part.appends.push(append(
-        JOURNAL,
-        store.first_seq().max(head + 1),
-        encode(record, 0),
-    ));
-
-    wait(|done| {
-        store.append(
-            vec![part],
-            Box::new(|outcomes| done(outcomes.into_iter().collect())),
-        )
-    })
-}
-
-/// The next rows of the routing log after position `after`, oldest first; none at the end. Blocks, and is safe while the hub
-/// runs. Rows past their retention may be included.
-///
-/// # Errors
-/// If the store cannot be read.
-pub fn routing_log(store: &dyn Store, after: u64) -> Result<Vec<Row>, StoreError> {
-    let read = |stream, after: u64| {
-        wait(|done| {
-            store.read(
-                stream,
-                after.saturating_add(1),
-                READ_RECORDS_MAX,
-                READ_BYTES_MAX,
-                done,
-            )
-        })
-    };
-
-    // A route is written to the journal first, and a later compaction moves it to the routing log. The journal is
-    // therefore searched if the routing log has nothing after `after`.
-    let mut pages = read(ROUTING_LOG, after)?;
-    let mut rows = Vec::new();
-    let mut position = after;
-    while pages.is_empty() && rows.is_empty() {
-        let records = read(JOURNAL, position)?;
-        for record in &records {
-            position = record.seq;
-            if let Some(route) = decode::<Record>(&record.bytes)?.route {
-                rows.push((position, route));
-            }
-        }
-        // A compaction between the reads of the two streams may have moved rows to the routing log, so that both reads
-        // missed them.
-        pages = read(ROUTING_LOG, after)?;
-        if records.is_empty() {
-            break;
-        }
-    }
-
-    if !pages.is_empty() {
-        rows.clear();
-    }
-    for page in pages {
-        let page_rows: Vec<Row> = decode(&page.bytes)?;
-        rows.extend(page_rows.into_iter().filter(|(position, _)| *position > after));
-    }
-    Ok(rows)
 }

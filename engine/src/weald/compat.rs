@@ -2,9 +2,10 @@
 //! function that takes today's single `Store`.
 
 use crate::core::effects::Stores;
-use crate::weald::log::reapply_drops::repeat_drops;
+use crate::weald::log::blocking::repeat_drops;
+use crate::weald::realm::blocking::{read_log, read_report};
 use crate::weald::realm::directory::Directory;
-use crate::weald::realm::inspect::{RealmReport, TransparencyLog, read_log, read_report};
+use crate::weald::realm::inspect::{RealmReport, TransparencyLog};
 use drover_storage::control::ControlStore;
 use drover_storage::{RealmId, StoreError};
 

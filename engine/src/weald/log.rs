@@ -1,5 +1,6 @@
 //! The groups' logs: SEND and HANDSHAKE, commits, fan-out, replay, RECON, indexes and DROP.
 
+pub(crate) mod blocking;
 pub(crate) mod drops;
 pub(crate) mod duplicates;
 pub(crate) mod fanout;
@@ -7,7 +8,6 @@ pub(crate) mod history;
 pub(crate) mod indexes;
 pub(crate) mod ingest;
 pub(crate) mod parts;
-pub(crate) mod reapply_drops;
 pub(crate) mod reconcile;
 pub(crate) mod replay;
 

@@ -7,6 +7,7 @@
 //! registry of connections exist only in memory.
 
 pub(crate) mod allowance;
+pub(crate) mod blocking;
 pub mod bootstrap;
 mod causes;
 pub(crate) mod chain;

@@ -13,45 +13,41 @@
 //! | `meter` | saves the usage that was counted in memory |
 //! | `handover` | passes unsaved usage to a workspace's owner on another node |
 //! | `rows` | what a list shows and sorts by, without loading a workspace |
-//! | `removal`, `transfer`, `adding`, `incarnations`, `import`, `handoffs` | blocking work on the store, which runs beside the shards |
+//! | `deletion` | the first and the last commit of a workspace's deletion |
+//! | `import` | the stored form of a workspace that another relay held |
+//! | `blocking` | exporting, adding and removing a workspace, which waits for the store and runs beside the shards |
 
-pub(crate) mod adding;
+pub(crate) mod blocking;
 pub(crate) mod census;
+mod deletion;
 mod first_invite;
-pub(crate) mod handoffs;
 mod handover;
 pub(crate) mod import;
-pub(crate) mod incarnations;
 pub(crate) mod meter;
 pub(crate) mod operator;
 pub(crate) mod orders;
 pub(crate) mod public;
-pub(crate) mod removal;
 pub(crate) mod request;
 pub(crate) mod rows;
-pub(crate) mod transfer;
 
 pub use crate::weald::realm::meter::Totals;
 pub use crate::weald::realm::terms::{LIMIT_MAX, Limit, State};
+pub use blocking::allows_transfer;
 pub use public::Order;
 
 use crate::core::ConnId;
 use crate::weald::context::Part;
 use crate::weald::ids::{RealmIdx, Table};
-use crate::weald::objects::blob::operator::References;
-use crate::weald::realm::directory::Directory;
+use crate::weald::realm::Realm;
 use crate::weald::realm::figures::Rates;
-use crate::weald::realm::inspect::{RealmReport, read_realm};
+use crate::weald::realm::inspect::RealmReport;
 use crate::weald::realm::meter::Meter;
-use crate::weald::realm::names::group_key;
-use crate::weald::realm::terms::{Intent, Terms};
-use crate::weald::realm::{Realm, records};
+use crate::weald::realm::terms::Terms;
 use drover_media::Calls;
-use drover_storage::blob::ObjectName;
-use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
-use drover_wire::id::{GroupId, Hash, Token};
+use drover_storage::{Generation, RealmId};
+use drover_wire::id::{Hash, Token};
 use handover::Handovers;
-use meter::{Saves, totals_partition};
+use meter::Saves;
 use request::Request;
 
 /// What the operator sees of a workspace.
@@ -112,23 +108,6 @@ impl Tenant {
         }
     }
 
-    /// Reads a workspace from a store that this process does not serve. The result shows no connections, and the
-    /// totals that were last saved. Blocks.
-    ///
-    /// # Errors
-    /// When the store does not answer or the workspace's state can't be read.
-    pub fn read(store: &dyn Store, directory: &Directory, realm: &RealmId) -> Result<Self, StoreError> {
-        let mut loaded = read_realm(store, directory, realm)?;
-        if loaded.terms.state != State::Deleting {
-            census::take(store, &mut loaded)?;
-        }
-        let stored = wait(|done| store.get(totals_partition(realm), meter::TOTALS.to_vec(), done))?;
-        Ok(Self {
-            totals: Totals::stored(stored)?,
-            ..Self::of(&loaded, directory.group_count(realm), Generation::FIRST)
-        })
-    }
-
     /// The workspace's state.
     pub fn state(&self) -> State {
         self.terms.state
@@ -162,34 +141,6 @@ pub enum Refused {
     /// The store failed, or this node does not serve the workspace. A change may have been made all the same.
     #[error("its state can't be read or written")]
     Unavailable,
-}
-
-/// Whether a signed URL for the object `name` may still be used, according to the stored state of the object's
-/// workspace. A URL of a deleted workspace stays refused even if a new workspace takes the same name. A part of a
-/// multipart upload is always allowed, because its name does not identify a workspace; the request to complete the
-/// upload is refused instead. Blocks.
-///
-/// # Errors
-/// Those of the store.
-pub fn allows_transfer(store: &dyn Store, name: &ObjectName, is_upload: bool) -> Result<bool, StoreError> {
-    let Some(realm) = References(store).realm_of(name)? else {
-        return Ok(name.split().is_none());
-    };
-
-    // The signed URL may have been issued to a deleted workspace of the same name. The object's group then has another
-    // owner: the placeholder realm that took over that workspace's group ids.
-    let group = Vec::from_iter(name.split().map(|(_, group, _)| group_key(&GroupId(group))));
-    let owners = wait(|done| store.lookup(group, done))?;
-    if owners.iter().flatten().any(|owner| owner.realm != realm) {
-        return Ok(false);
-    }
-
-    let get = |key: &[u8]| wait(|done| store.get(Partition::main(realm.clone()), key.to_vec(), done));
-    let intent = if is_upload { Intent::Write } else { Intent::Read };
-    match get(records::TERMS)? {
-        Some(terms) => Ok(records::get::<Terms>(&terms)?.state.refusal(intent).is_none()),
-        None => Ok(!is_upload || get(records::SALT)?.is_some()),
-    }
 }
 
 /// What a shard keeps about its workspaces as tenants, whether or not they are in memory.

@@ -19,8 +19,7 @@ mod deletion;
 mod search;
 mod validation;
 
-pub(crate) use anchors::{anchor_key, anchors_of, anchors_partition, imported_checkpoint};
-pub use anchors::{stored_barrier, workspace_of};
+pub(crate) use anchors::{CHECKPOINT, anchor_key, anchors_of, anchors_partition, imported_checkpoint};
 
 use super::parts::Parts;
 use super::{Log, Pending};

@@ -13,8 +13,10 @@
 //! | `claim` | turns reservations into claims when a manifest lists them |
 //! | `collect` | the collector's media step |
 //! | `deletion` | deletes objects, safely beside a former owner |
-//! | `operator` | the restore marker, orphans |
+//! | `operator` | the restore marker |
+//! | `blocking` | the operator's work outside the shards, such as finding orphans |
 
+pub(crate) mod blocking;
 mod claim;
 mod collect;
 pub(crate) mod deletion;
@@ -25,7 +27,8 @@ pub(crate) mod task;
 
 pub use crate::weald::realm::ledger::{Usage, ledger_prefixes};
 pub use crate::weald::realm::object_store::{Blobs, Completion};
-pub use operator::{RESTORE_MARKER_PASSES, References, restore_marker_realm, set_restore_marker};
+pub use blocking::{References, set_restore_marker};
+pub use operator::{RESTORE_MARKER_PASSES, restore_marker_realm};
 
 use crate::weald::context::Context;
 use crate::weald::context::origin::Origin;

@@ -11,22 +11,22 @@
 //! workspace, which the owning node then detects. A workspace's groups, handoff, founders and frozen groups are exact
 //! on such a store only while the workspace is loaded.
 
-use super::bootstrap::{FIRST_WORKSPACE, realm_key};
+mod blocking;
+
+use super::bootstrap::FIRST_WORKSPACE;
 use super::disk::DiskRoom;
 use super::figures::Cached;
 use super::group::IndexCounts;
 use super::names::{is_placeholder, placeholder};
 use super::object_store::Blobs;
 use super::owners::Owners;
-use super::records;
 use super::records::Handoff;
-use super::retention::stored_frozen_groups;
 use super::terms::WorkspaceDefaults;
 use drover_media::CallTable;
 use drover_storage::cluster::{Slot, SlotSet};
-use drover_storage::control::{DirectoryEntry, DirectoryKind, Names};
+use drover_storage::control::{DirectoryEntry, DirectoryKind};
 use drover_storage::internal::ids::IdFiles;
-use drover_storage::{Done, Generation, Partition, RealmId, Store, StoreError};
+use drover_storage::{Generation, RealmId};
 use drover_wire::id::{EntryHash, GroupId, PublicKey, Salt, Token};
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ impl Maps {
 }
 
 /// Tells all shards which workspaces exist, and which of them owns a group or an invite token. The methods that take a
-/// [`Store`] can block on it, so a shard must not call them. All others are short and may be called from any shard.
+/// [`Store`](drover_storage::Store) can block on it, so a shard must not call them. All others are short and may be called from any shard.
 #[derive(Default)]
 pub struct Directory {
     maps: RwLock<Maps>,
@@ -109,39 +109,6 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Fills a directory from the store. Blocks: called once at start.
-    ///
-    /// # Errors
-    /// [`StoreError::Damaged`] if an entry can't be read.
-    pub fn load(store: &dyn Store) -> Result<Self, StoreError> {
-        Self::from_entries(|kind| store.directory(kind))
-    }
-
-    pub(crate) fn from_entries(
-        entries: impl Fn(DirectoryKind) -> Result<Vec<DirectoryEntry>, StoreError>,
-    ) -> Result<Self, StoreError> {
-        let mut maps = Maps::default();
-        for entry in entries(DirectoryKind::Group)? {
-            let group = GroupId::from_slice(&entry.key.name).ok_or(StoreError::Damaged)?;
-            maps.groups.insert(group, entry.realm);
-        }
-        for entry in entries(DirectoryKind::Token)? {
-            let token = Token::from_slice(&entry.key.name).ok_or(StoreError::Damaged)?;
-            maps.tokens.insert(token, entry.realm);
-        }
-        for entry in entries(DirectoryKind::Realm)? {
-            if &entry.value[..] == FIRST_WORKSPACE {
-                maps.first = Some(entry.realm.clone());
-            }
-            maps.realms.insert(entry.realm, None);
-        }
-
-        Ok(Self {
-            maps: RwLock::new(maps),
-            ..Self::default()
-        })
-    }
-
     /// An empty directory for a store that other processes write to. The shards fill it on demand, as a cache.
     pub fn shared() -> Self {
         Self {
@@ -153,30 +120,6 @@ impl Directory {
     /// Whether this directory was made by [`Self::shared`].
     pub fn is_shared(&self) -> bool {
         self.is_shared
-    }
-
-    /// Brings [`Self::realms`] and [`Self::first`] up to date with a shared store. Blocks.
-    ///
-    /// # Errors
-    /// When the store does not answer.
-    pub fn read_workspaces(&self, store: &dyn Store) -> Result<(), StoreError> {
-        let version = self.realms_version();
-        let entries = drover_storage::wait(|done| store.names(Names::Realms, done))?;
-        let listed: HashSet<&RealmId> = entries.iter().map(|entry| &entry.realm).collect();
-        let mut removed = self.realms();
-        removed.retain(|realm| !listed.contains(realm));
-
-        self.write(|m| {
-            // Remove workspaces only if the cached list has not changed during the read. Otherwise a workspace that the
-            // store did not list may have been created since.
-            if m.realms_version == version {
-                for realm in &removed {
-                    m.remove_realm(realm);
-                }
-            }
-        });
-        self.learn(&entries);
-        Ok(())
     }
 
     /// A number that rises whenever [`Self::realms`] changes, and whenever this node creates a workspace.
@@ -231,19 +174,6 @@ impl Directory {
                 *place = Some(cached);
             }
         });
-    }
-
-    /// Whether there is such a workspace. On a shared store it blocks.
-    ///
-    /// # Errors
-    /// When the store does not answer.
-    pub fn find_workspace(&self, store: &dyn Store, realm: &RealmId) -> Result<bool, StoreError> {
-        if !self.is_shared {
-            return Ok(self.has_realm(realm));
-        }
-        let found = drover_storage::wait(|done| store.lookup(vec![realm_key(realm)], done))?;
-        self.learn(found.iter().flatten());
-        Ok(found.iter().any(Option::is_some))
     }
 
     /// Replaces the realm's cached groups by `entries`, which were read from a shared store. Returns the cached groups
@@ -369,27 +299,6 @@ impl Directory {
         all
     }
 
-    /// Fills in [`Self::frozen_groups`] for each workspace whose list is not known yet. It reads only the retention
-    /// records, so no workspace is loaded. A list that cannot be read stays unknown. Blocks. Not for a store that other
-    /// nodes write to.
-    pub fn read_frozen_groups(&self, store: &dyn Store) {
-        let unknown = self.read(|m| {
-            let unknown = m.realms.keys().filter(|realm| !m.frozen.contains_key(*realm));
-            Vec::from_iter(unknown.cloned())
-        });
-
-        for realm in unknown {
-            if let Ok(groups) = stored_frozen_groups(store, &realm) {
-                // If a shard has loaded the workspace meanwhile, its list is newer and is kept.
-                self.write(|m| {
-                    if m.realms.contains_key(&realm) {
-                        m.frozen.entry(realm).or_insert(groups);
-                    }
-                });
-            }
-        }
-    }
-
     /// Records what [`Self::frozen_groups`] returns.
     pub(crate) fn set_frozen_groups(&self, realm: &RealmId, groups: Option<Vec<GroupId>>) {
         self.write(|m| match groups {
@@ -423,27 +332,6 @@ impl Directory {
     /// The open calls of the process.
     pub fn calls(&self) -> &Arc<CallTable> {
         &self.calls
-    }
-
-    /// Reads every sealed bootstrap invite, so that they can be served from memory. Blocks: called once at start.
-    ///
-    /// # Errors
-    /// When the store does not answer or a record can't be read.
-    pub fn load_handoffs(&self, store: &dyn Store) -> Result<(), StoreError> {
-        self.fill_handoffs(|realm, key, done| store.get(Partition::main(realm), key, done))
-    }
-
-    pub(crate) fn fill_handoffs(
-        &self,
-        get: impl Fn(RealmId, Vec<u8>, Done<Option<bytes::Bytes>>),
-    ) -> Result<(), StoreError> {
-        for realm in self.realms() {
-            let key = records::HANDOFF.to_vec();
-            if let Some(bytes) = drover_storage::wait(|done| get(realm.clone(), key, done))? {
-                self.set_handoff(&realm, Some(Arc::new(records::get(&bytes)?)));
-            }
-        }
-        Ok(())
     }
 
     /// Every workspace of this relay, ascending. On a shared store, those that this node has seen.

@@ -12,7 +12,7 @@ use crate::core::Cause;
 use crate::weald::limits::{CONFLICTING_CONTROLS_MAX, REFUSED_MANIFESTS_KEPT};
 use crate::weald::refusal::Refusal;
 use drover_storage::control::Write;
-use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash, PublicKey};
 use drover_wire::weald::error::{Code, Detail};
 use drover_wire::weald::retention::{Control, Manifest, ManifestFault, Policy};
@@ -300,33 +300,6 @@ impl Retention {
 /// The main partition has only each chain's current state.
 pub(crate) fn chains_partition(realm: &RealmId) -> Partition {
     Partition::new(realm.clone(), "retention")
-}
-
-/// Reads from the store which of a realm's groups a retention conflict has frozen, in ascending order. It blocks until
-/// the store has answered.
-pub(crate) fn stored_frozen_groups(store: &dyn Store, realm: &RealmId) -> Result<Vec<GroupId>, StoreError> {
-    /// The bytes read at once. Pages are small, because the last one runs on into other records, which are not wanted.
-    const PAGE_BYTES: usize = 4096;
-
-    let mut frozen = Vec::new();
-    let mut from = records::RETENTION.to_vec();
-    loop {
-        let mut page =
-            wait(|done| store.scan(Partition::main(realm.clone()), from.clone(), PAGE_BYTES, done))?;
-        // A store without paging returns the whole partition each time.
-        page.retain(|(key, _)| *key >= from && key.starts_with(records::RETENTION));
-        let Some((last, _)) = page.last() else {
-            return Ok(frozen);
-        };
-        from = records::key_after(last);
-
-        for (key, value) in page {
-            let group = GroupId::from_slice(&key[records::RETENTION.len()..]).ok_or(StoreError::Damaged)?;
-            if Retention::from_record(group, &value)?.frozen.is_some() {
-                frozen.push(group);
-            }
-        }
-    }
 }
 
 /// The storage key of the `Control` record that names a group's retention key for `epoch`.

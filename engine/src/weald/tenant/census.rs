@@ -1,14 +1,16 @@
 //! The *census*: reads all control records of a workspace, page by page, to fill its
 //! [footprint](crate::weald::realm::footprint), the table of their sizes.
 
-use super::transfer::{PARTS, TOTALS_PART};
 use crate::weald::log::drops::anchors_partition;
 use crate::weald::realm::Realm;
-use crate::weald::realm::footprint::{Census, Footprint};
+use crate::weald::realm::footprint::Footprint;
 use crate::weald::realm::loads::PAGE_BYTES;
 use crate::weald::realm::records::key_after;
-use drover_storage::{Partition, Records, Store, StoreError, wait};
+use drover_storage::internal::workspaces::TOTALS_PART;
+use drover_storage::{Partition, Records, StoreError};
 
+/// A workspace's partitions, besides the main one and those of its groups.
+pub(super) const PARTS: [&str; 5] = ["invites", "packages", "retention", "wraps", TOTALS_PART];
 /// The number of records that a page should hold. The shard's work depends on the number of records and not on their
 /// size, so the page size in bytes is adjusted to this.
 const PAGE_RECORDS: usize = 512;
@@ -41,7 +43,7 @@ impl Cursor {
         }
     }
 
-    /// The arguments of the next [`Store::scan`]; `None` at the end.
+    /// The arguments of the next [`scan`](drover_storage::Store::scan); `None` at the end.
     pub(crate) fn next_scan(&self) -> Option<(Partition, Vec<u8>, usize)> {
         Some((self.partitions.last()?.clone(), self.from.clone(), self.bytes_max))
     }
@@ -80,16 +82,4 @@ impl Cursor {
         }
         Ok(())
     }
-}
-
-/// Reads all of the realm's control records from the store, and notes their sizes in `realm.footprint`. Blocks, so it
-/// must not be called on a shard's thread.
-pub(crate) fn take(store: &dyn Store, realm: &mut Realm) -> Result<(), StoreError> {
-    let mut cursor = Cursor::new(realm);
-    while let Some((partition, from, bytes_max)) = cursor.next_scan() {
-        let page = wait(|done| store.scan(partition, from, bytes_max, done));
-        cursor.advance(page, &mut realm.footprint)?;
-    }
-    realm.footprint.census = Census::Complete;
-    Ok(())
 }

@@ -4,7 +4,7 @@
 use super::first_invite::ReplaceInvite;
 use super::operator::quota_record;
 use super::request::{Answered, Request};
-use super::{Change, Notice, Refused, Tenant, Tenants, removal};
+use super::{Change, Notice, Refused, Tenant, Tenants, deletion};
 use crate::core;
 use crate::core::{Answer, invariant};
 use crate::weald::context::operation::{Commit, Requester};
@@ -93,7 +93,7 @@ impl Tenants {
     /// one is made by the shard, so that it is ordered with the creation of a new workspace of the same name.
     fn free(&mut self, realm: &Realm, reply: Answered<Tenant>, cx: &mut Context<'_, Self>) {
         let last_seen = self.tenant(realm, cx);
-        let batch = removal::last_batch(&realm.id);
+        let batch = deletion::last_batch(&realm.id);
         let request = core::Request::Commit(Partition::main(realm.id.clone()), realm.generation, batch);
 
         let realm = realm.index;
@@ -131,7 +131,7 @@ impl Operation for ChangeTerms {
 
         let is_deleting = terms.state == State::Deleting;
         let mut batch = if is_deleting {
-            removal::mark(&realm.id)
+            deletion::mark(&realm.id)
         } else {
             ControlBatch::default()
         };

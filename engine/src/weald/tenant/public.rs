@@ -62,7 +62,7 @@ impl Operator {
 pub enum Order {
     /// Returns the workspace's state, limits and usage. If the state is [`State::Deleting`](super::State::Deleting),
     /// the shard has no write to the workspace in flight and begins none, so the workspace's
-    /// [`Removal`](crate::weald::tenant::removal::Removal) may run.
+    /// [`Removal`](crate::weald::removal::Removal) may run.
     Show,
     /// Changes the state or the limits. It is answered once the change is durable and in force.
     Change(Change),

@@ -2,18 +2,17 @@
 //! below which a DROP deletes, and one for each *anchor*, a checkpoint or snapshot that a DROP has named and that is
 //! never deleted.
 
-use crate::weald::realm::{names, records};
+use crate::weald::realm::records;
 use bytes::Bytes;
 use drover_storage::control::Write;
-use drover_storage::stream::{Kind, Stream};
-use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use drover_storage::{Partition, RealmId, StoreError};
 use drover_wire::id::{GroupId, Hash};
 use hashbrown::HashSet;
 use minicbor::{Decode, Encode};
 use std::fmt::Write as _;
 
 const ANCHOR: &[u8] = b"anchor/";
-const CHECKPOINT: &[u8] = b"checkpoint/";
+pub(crate) const CHECKPOINT: &[u8] = b"checkpoint/";
 
 /// The stored record of a checkpoint, the envelope below which a DROP deletes. It has the checkpoint's sequence number
 /// (`barrier`), and the totals of the DROPs that named it.
@@ -95,33 +94,4 @@ pub(crate) fn anchors_of(stored: &[(Vec<u8>, Bytes)]) -> Result<(HashSet<Hash>, 
         barrier = barrier.max(Some(records::get::<Checkpoint>(value)?.barrier));
     }
     Ok((anchors, barrier))
-}
-
-/// Looks up the workspace of the group that has this stream, and blocks meanwhile.
-///
-/// # Errors
-/// If the store cannot be read.
-pub fn workspace_of(store: &dyn Store, stream: Stream) -> Result<Option<RealmId>, StoreError> {
-    let keys = vec![names::group_key(&GroupId(stream.key))];
-    let entry = wait(|done| store.lookup(keys, done))?.pop().flatten();
-    Ok(entry.map(|entry| entry.realm))
-}
-
-/// Reads the highest barrier of the DROPs on a stream, or 0 if it has had none. It blocks.
-///
-/// # Errors
-/// If the store cannot be read.
-pub fn stored_barrier(store: &dyn Store, stream: Stream) -> Result<u64, StoreError> {
-    if stream.kind != Kind::ENVELOPES {
-        return Ok(0);
-    }
-    let Some(realm) = workspace_of(store, stream)? else {
-        return Ok(0);
-    };
-
-    // The checkpoints' keys sort after those of the anchors, which may be far more.
-    let partition = anchors_partition(&realm, &GroupId(stream.key));
-    let stored = wait(|done| store.scan(partition, CHECKPOINT.to_vec(), usize::MAX, done))?;
-    let (_, barrier) = anchors_of(&stored)?;
-    Ok(barrier.unwrap_or(0))
 }

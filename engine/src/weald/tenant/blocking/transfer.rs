@@ -1,7 +1,6 @@
 //! Support for exporting and importing one workspace: finds what it has in a store without listing the others, and
 //! updates the directory after it was written. The functions that take a store block.
 
-use super::removal;
 use crate::weald::ids::workspace_name;
 use crate::weald::log::drops::anchors_partition;
 use crate::weald::realm::bootstrap::realm_key;
@@ -9,6 +8,8 @@ use crate::weald::realm::directory::Directory;
 use crate::weald::realm::records;
 use crate::weald::realm::records::{UNFINISHED, WakeRow};
 use crate::weald::realm::terms::{State, Terms};
+use crate::weald::tenant::census::PARTS;
+use crate::weald::tenant::deletion;
 use drover_storage::archive::Selection;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names};
 use drover_storage::stream::{Kind, Stream};
@@ -21,8 +22,6 @@ pub const SALT: &[u8] = records::SALT;
 
 /// The name, within a workspace, of the partition that holds the totals of its usage.
 pub const TOTALS_PART: &str = "\ttotals";
-/// A workspace's partitions, besides the main one and those of its groups.
-pub(super) const PARTS: [&str; 5] = ["invites", "packages", "retention", "wraps", TOTALS_PART];
 const PAGE_BYTES: usize = 64 << 10;
 const LOOKUP_NAMES: usize = 64;
 
@@ -115,7 +114,7 @@ pub fn abandonment(realm: &RealmId) -> ControlBatch {
         state: State::Deleting,
         ..Terms::default()
     };
-    let mut batch = removal::mark(realm);
+    let mut batch = deletion::mark(realm);
     // The shard must load the workspace to finish its deletion, which needs a salt, and the import may not have written
     // one yet. Any value will do, since a workspace that is being deleted admits nobody.
     batch.writes = vec![terms.record(), records::put_raw(SALT.to_vec(), vec![0; 32])];

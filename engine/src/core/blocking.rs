@@ -1,5 +1,5 @@
-//! Adding a tenant to a store that may be in use: what the protocols' `adding` modules share. They block on the store, so a
-//! relay runs them beside its shards.
+//! Adding a tenant to a store that may be in use: what the protocols' `blocking` modules share for that. They wait for
+//! the store, so a relay runs them beside its shards.
 
 mod target;
 

@@ -1,12 +1,12 @@
-//! Applies earlier DROPs again after a store has been repaired, from their stored records (docs/protocol/retention.md).
-//! The commit that deleted an envelope may have been lost, and the envelope must stay deleted.
+//! What a repair of the store needs to know and do about DROPs (docs/protocol/retention.md). It waits for the store, so no
+//! shard may call it.
 
-use super::drops::{anchors_of, anchors_partition};
+use super::drops::{CHECKPOINT, anchors_of, anchors_partition};
 use crate::weald::limits::DELETES_PER_COMMIT;
-use crate::weald::realm::GENERATION;
+use crate::weald::realm::{GENERATION, names};
 use drover_storage::control::DirectoryKind;
 use drover_storage::stream::{Delete, Kind, Part, Stream};
-use drover_storage::{Store, StoreError, wait};
+use drover_storage::{RealmId, Store, StoreError, wait};
 use drover_wire::id::GroupId;
 
 /// Deletes every envelope below the checkpoint of an earlier DROP, except the checkpoints and snapshots that DROPs have
@@ -49,4 +49,33 @@ pub fn repeat_drops(store: &dyn Store) -> Result<u64, StoreError> {
         }
     }
     Ok(deleted)
+}
+
+/// Looks up the workspace of the group that has this stream, and blocks meanwhile.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn workspace_of(store: &dyn Store, stream: Stream) -> Result<Option<RealmId>, StoreError> {
+    let keys = vec![names::group_key(&GroupId(stream.key))];
+    let entry = wait(|done| store.lookup(keys, done))?.pop().flatten();
+    Ok(entry.map(|entry| entry.realm))
+}
+
+/// Reads the highest barrier of the DROPs on a stream, or 0 if it has had none. It blocks.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn stored_barrier(store: &dyn Store, stream: Stream) -> Result<u64, StoreError> {
+    if stream.kind != Kind::ENVELOPES {
+        return Ok(0);
+    }
+    let Some(realm) = workspace_of(store, stream)? else {
+        return Ok(0);
+    };
+
+    // Start at the checkpoints' prefix, to skip the many anchors before it.
+    let partition = anchors_partition(&realm, &GroupId(stream.key));
+    let stored = wait(|done| store.scan(partition, CHECKPOINT.to_vec(), usize::MAX, done))?;
+    let (_, barrier) = anchors_of(&stored)?;
+    Ok(barrier.unwrap_or(0))
 }

@@ -5,7 +5,8 @@
 //! *placeholder* realm so that nobody can claim them again, and clears its partitions with the names that their records
 //! hold. The last commit frees the workspace's name. Media objects are not in the store: the caller deletes them first.
 
-use super::meter::totals_partition;
+pub use crate::weald::tenant::deletion::last_batch;
+
 use crate::core::wake::WakeHandle;
 use crate::weald::control::bundles::invites_partition;
 use crate::weald::control::keys::packages_partition;
@@ -15,11 +16,13 @@ use crate::weald::limits::DELETES_PER_COMMIT;
 use crate::weald::log::drops::anchors_partition;
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::ledger::Ledger;
-use crate::weald::realm::names::{DELETING, placeholder};
+use crate::weald::realm::names::placeholder;
 use crate::weald::realm::records::WakeRow;
 use crate::weald::realm::retention::chains_partition;
 use crate::weald::realm::terms::{State, Terms};
 use crate::weald::realm::{GENERATION, records};
+use crate::weald::tenant::deletion::mark;
+use crate::weald::tenant::meter::totals_partition;
 use bytes::Bytes;
 use drover_storage::blob::UploadId;
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Names, Outcome, Write};
@@ -37,23 +40,6 @@ const RECORDS_PER_COMMIT: usize = 128;
 const NAMES_PER_COMMIT: usize = 32;
 /// Bytes of records read at once.
 const PAGE_BYTES: usize = 256 << 10;
-
-/// The commit that marks the workspace's directory entry as being deleted. The caller adds the write that sets the
-/// workspace's state to `Deleting`.
-pub(crate) fn mark(realm: &RealmId) -> ControlBatch {
-    ControlBatch {
-        directory: vec![(realm_key(realm), Some(Bytes::from_static(DELETING)))],
-        ..ControlBatch::default()
-    }
-}
-
-/// The commit, in the main partition, that frees the name of a workspace that has been [cleared](Removal::clear).
-pub fn last_batch(realm: &RealmId) -> ControlBatch {
-    ControlBatch {
-        directory: vec![(realm_key(realm), None)],
-        ..writes([records::SALT, records::TERMS].map(|key| records::remove(key.to_vec())))
-    }
-}
 
 fn writes(writes: impl IntoIterator<Item = Write>) -> ControlBatch {
     ControlBatch {

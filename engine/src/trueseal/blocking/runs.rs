@@ -5,7 +5,7 @@
 //! inboxes are added in the order of their keys, and the run has a realm of its own that notes the last inbox added.
 //! The note is in the store, because it must not outlive the inboxes if the store is replaced.
 
-use crate::core::adding::{Problem, Target, invalid};
+use crate::core::blocking::{Problem, Target, invalid};
 use bytes::Bytes;
 use drover_storage::archive::Item;
 use drover_storage::control::{ControlBatch, Write};

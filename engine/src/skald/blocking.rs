@@ -5,7 +5,7 @@
 //! The import fills such a namespace instead of refusing it.
 
 use super::records::{HEADER_KEY, purge_mark, queue_of};
-use crate::core::adding::{Frames, Heads, Problem, Target, invalid};
+use crate::core::blocking::{Frames, Heads, Problem, Target, invalid};
 use bytes::Bytes;
 use drover_storage::archive::Item;
 use drover_storage::control::{Check, ControlBatch, Write};

@@ -11,7 +11,7 @@ pub mod runs;
 
 use super::index::stream;
 use super::transfer::UNFINISHED;
-use crate::core::adding::{Frames, Heads, Problem, Target, invalid};
+use crate::core::blocking::{Frames, Heads, Problem, Target, invalid};
 use bytes::Bytes;
 use drover_storage::archive::Item;
 use drover_storage::internal::StoreExt as _;

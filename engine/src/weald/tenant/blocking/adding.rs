@@ -10,7 +10,7 @@
 //! used twice. An import *reclaims* such *retired* ids, and numbers new envelopes above the old ones.
 
 use super::transfer::{SALT, TOTALS_PART, abandonment, announce, partition_named, select, streams_of};
-use crate::core::adding::{COMMIT_ITEMS, Frames, Heads, Problem, Target, WRITE_BYTES, invalid};
+use crate::core::blocking::{COMMIT_ITEMS, Frames, Heads, Problem, Target, WRITE_BYTES, invalid};
 use crate::weald::ids::workspace_name;
 use crate::weald::realm::bootstrap::{FIRST_WORKSPACE, realm_key};
 use crate::weald::realm::directory::Directory;
