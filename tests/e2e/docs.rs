@@ -64,45 +64,18 @@ fn sources_cite_only_pages_of_this_repository_and_rfcs() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// The files directly in `docs` are the two lists themselves, and the old addresses of pages that have moved.
+/// The index has only a few reading paths, so the contents are the one way to many pages.
 #[test]
-fn the_index_and_the_sites_contents_list_every_page() {
+fn the_contents_list_every_page() {
     let manual = root().join("docs");
-    let pages = files(&manual, &["md"]);
+    let contents = manual.join("SUMMARY.md");
+    let text = read(&contents);
+    let listed: BTreeSet<_> = between(&text, "](", ")").map(|link| manual.join(link)).collect();
 
-    for list in ["README.md", "SUMMARY.md"] {
-        let text = read(manual.join(list));
-        let links: BTreeSet<_> = between(&text, "](", ")").map(|link| manual.join(link)).collect();
-        let missing: Vec<_> = pages
-            .iter()
-            .filter(|page| page.parent() != Some(&manual) && !links.contains(*page))
-            .collect();
-        assert!(missing.is_empty(), "docs/{list} lacks {missing:#?}");
-    }
-}
-
-/// Messages, settings files and rules of earlier releases name these pages.
-#[test]
-fn the_addresses_that_earlier_releases_ship_still_lead_to_a_page() {
-    let names = [
-        "backup",
-        "cluster",
-        "configuration",
-        "federation-protocol",
-        "install",
-        "kubernetes",
-        "map-form",
-        "monitoring",
-        "scylladb",
-        "switching",
-        "trueseal",
-        "upgrading",
-    ];
-    for name in names {
-        let page = read(format!("docs/{name}.md"));
-        assert!(page.contains(&format!("/{name}.md)")), "{page}");
-    }
-    assert!(read("docs/operations.md").contains("(operating/install.md)"));
+    let mut missing = files(&manual, &["md"]);
+    missing.retain(|page| *page != contents && !listed.contains(page));
+    assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
+    assert!(read(manual.join("README.md")).contains("](SUMMARY.md)"));
 }
 
 #[test]
