@@ -1,4 +1,4 @@
-//! The store on ScyllaDB or Apache Cassandra. docs/internals/scylladb.md describes the tables and the guarantees.
+//! The store on ScyllaDB or Apache Cassandra.
 //!
 //! In a relay, the store has a *host*: the node's shards and links, behind the trait `drover_storage::cluster::Host`,
 //! which are told what slots they may serve. A store opened with `Scylla::open` has none. It owns the whole keyspace,

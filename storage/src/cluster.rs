@@ -1,5 +1,5 @@
 //! The vocabulary of a cluster: slots, members, the map of who owns which slot, and one node's view of it
-//! (docs/internals/cluster.md). A store that several nodes share keeps the map; the shards follow it through [`Host`].
+//! (docs/concepts/failover.md). A store that several nodes share keeps the map; the shards follow it through [`Host`].
 
 use crate::{Generation, RealmId};
 use std::fmt;

@@ -1,9 +1,14 @@
-//! The *id files*: a cache on the local disk that finds a record's number from its id, for any store
-//! (docs/internals/duplicates.md).
+//! The *id files*: a cache on the local disk that finds a record's number from its id, for any store.
 //!
 //! A long stream has a folder of *runs*, which are immutable tables of id prefixes and numbers. A [`Summary`] lists
 //! them. The caller keeps it and passes it with each [`Job`], so nothing is kept here for a stream. The files are not
 //! durable, and may be deleted at any time: every read is checked, and the caller rebuilds them from the store.
+//!
+//! The files must list every stored record up to their end. They may list deleted records too, because the store confirms
+//! each match, and so they survive a DROP by any node.
+//!
+//! They are not kept in a key-value store, because one tree for all streams would take a general insert for each SEND, and
+//! erasing a tenant would rewrite the others' data. A cache of evenly spread keys needs no journal and no tombstones.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -6,7 +6,12 @@
 //! log-wide numbers (`lsn`), records have sequence numbers within their stream (`seq`), and a realm's *usage* is the
 //! bytes that count against its storage quota for the log.
 //!
-//! docs/internals/segment-log.md explains how the parts work together. Each of these imports only those above it:
+//! A sealed segment never changes. A deletion is an entry in a later commit, and the records that it deletes stay in their
+//! segments as *dead* bytes. The *compactor* copies the live records of some segments into new ones. One commit of the
+//! manifest switches to those, and the old files go when their last reader has finished. A read finds its segments in the
+//! *catalog*, which is in memory.
+//!
+//! Each of these modules imports only those above it:
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -5,6 +5,9 @@
 //! of a lease after it sent a successful beat, and has *lapsed* after that. Whoever sees a row unchanged for its whole
 //! lease *fences* it, which is final, and only then gives that node's slots to others. Otherwise only its owner moves a slot.
 //!
+//! A node stops beating if one of its shards hangs, and fences another only while its own beats succeed. A fenced process
+//! drops everything, and joins under a new id.
+//!
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `options` | a node's settings, and which must agree |

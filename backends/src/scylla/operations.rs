@@ -1,4 +1,7 @@
-//! The store's operations, and the rules that make an owner's writes safe (docs/internals/scylladb.md).
+//! The store's operations, and the rules that make an owner's writes safe.
+//!
+//! Only the node that serves a realm writes its rows, and it confirms that it still does before it answers. A new owner
+//! first stamps each control partition and seals each stream's open bucket, so that no late write has an effect.
 //!
 //! | Module | Type | Job |
 //! | --- | --- | --- |

@@ -1,5 +1,5 @@
-//! What long histories cost a DROP, a takeover and a RECON: entries read, memory for indexes, and the order of answers
-//! (docs/internals/duplicates.md). The usual run scales the pages and the budget down with the histories.
+//! What long histories cost a DROP, a takeover and a RECON: entries read, memory for indexes, and the order of answers.
+//! The usual run scales the pages and the budget down with the histories.
 
 use crate::world::*;
 use bytes::Bytes;

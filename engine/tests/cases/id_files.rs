@@ -1,4 +1,4 @@
-//! Duplicates among the records whose ids have left memory (docs/internals/duplicates.md).
+//! Duplicates among the records whose ids have left memory.
 
 use crate::world::*;
 use drover_engine::core::{Answer, Request};

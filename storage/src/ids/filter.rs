@@ -1,4 +1,6 @@
 //! A Bloom filter whose bits for one id lie in one cache line.
+//!
+//! No library's filter is used, because this one is built in the order of the id files, and a shard prefetches that line.
 
 use super::{fingerprint, place};
 use std::fmt;

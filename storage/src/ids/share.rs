@@ -1,4 +1,6 @@
-//! Keeps the id files to a share of their disk, by erasing those of whole streams (docs/internals/duplicates.md).
+//! Keeps the id files to a share of their disk, by erasing those of whole streams.
+//!
+//! The streams of other nodes go first, and then this node's own. Among each, those written longest ago go first.
 
 use super::jobs::Files;
 use super::{Disk as _, Folder};

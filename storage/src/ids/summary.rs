@@ -1,4 +1,7 @@
 //! What a stream's id files cover, and the few reads that tell whether the store has anything that they lack.
+//!
+//! The reads are samples, and would miss a history that differs only in its middle. So whoever puts a store back by other
+//! means than Drover's commands should delete the folder `ids`.
 
 use super::run::Run;
 use super::{Entry, prefix};

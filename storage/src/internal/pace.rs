@@ -2,6 +2,9 @@
 //!
 //! Beside clients, the work runs in small steps, and each is followed by a pause in proportion to its length. So the work
 //! takes a quarter of a core or a disk however fast that is, and a client's commit waits for one step at most.
+//!
+//! The work does not pause if it is urgent, as a compaction is on a disk that is short of space. A command in another
+//! process asks the relay whether it has clients. Uploads are not background work, since a client waits for each.
 
 use std::cell::Cell;
 use std::fs::File;

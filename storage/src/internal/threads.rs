@@ -3,6 +3,16 @@
 //! A [`Thread`] has a name and a priority, and says whether the relay needs it. Once the program has called [`watch`],
 //! the death of a needed thread is reported to it, and [`death`] makes every probe fail. Without that call, as in a
 //! command or in another program, a thread's panic only ends that thread.
+//!
+//! A relay has these threads, and sizes their pools in the module `pools`:
+//! - `drover-shard-N` serves connections and realms, and never waits for a disk. `drover-offload-N` hashes invite codes.
+//! - In the embedded store's log, `drover-log` writes, `drover-maintain` seals, `drover-compact` compacts and `drover-read` reads.
+//! - In its control store, `drover-commit` writes, `drover-lookup` reads and `drover-erase` erases. fjall has workers of its own.
+//! - `drover-cql` sends requests to a database, and `drover-link` runs the links to other nodes.
+//! - `drover-id-read`, `drover-id-write` and `drover-id-erase` keep the id files.
+//! - `drover-objects` and `drover-transfer` serve media objects, and `drover-ringer` posts wakes.
+//! - `drover-http` serves the operator's routes and the periodic tasks, and `drover-export` reads the store for an export.
+//! - `drover-logging` writes the log's lines, `drover-purge` returns freed memory, and `disk-room` measures the disk.
 
 use super::priority;
 use std::any::Any;

@@ -1,4 +1,4 @@
-//! The interface of the front end that reaches other nodes of a cluster (docs/internals/cluster.md).
+//! The interface of the front end that reaches other nodes of a cluster (docs/concepts/failover.md).
 //!
 //! A client may connect to a node that does not own its realm. On that *accepting* node, a [`Forwarder`] takes the
 //! place of the protocol: it passes the connection's events to the owning node, and applies the effects that come back.

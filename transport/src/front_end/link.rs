@@ -1,9 +1,12 @@
-//! The links between the nodes of a cluster (docs/internals/cluster.md): QUIC connections on which both ends prove a key derived from
+//! The links between the nodes of a cluster: QUIC connections on which both ends prove a key derived from
 //! the cluster's secret. Every node dials every member, and uses that connection for what it forwards and asks.
 //!
 //! QUIC runs on dedicated *link threads*, not on the shards, and each link thread dials every member. It carries
 //! its shards' forwarded connections and their calls (requests to another node that get one reply). A shard exchanges at
 //! most one batch per turn with each link thread.
+//!
+//! The node that accepts a client keeps the socket and its encryption. The realm's owner makes every decision, and nothing
+//! is forwarded twice.
 //!
 //! | Module | Thread | Contents |
 //! | --- | --- | --- |

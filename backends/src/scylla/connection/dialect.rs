@@ -1,4 +1,12 @@
 //! Everything that differs between ScyllaDB and Cassandra.
+//!
+//! Besides, the store relies on these behaviours of both databases:
+//! - A batch in one partition is atomic, has one timestamp, and is exempt from the thresholds on a batch's size.
+//! - A condition on a static column guards a whole batch, and a comparison with null matches a missing row.
+//! - Only the column `[applied]` of a conditional write's result is portable. ScyllaDB adds rows and old values.
+//! - A range deletion covers writes with older timestamps for as long as its tombstone lives.
+//! - A quorum read repairs what it returns before it answers.
+//! - `IN` takes up to 100 values, which is ScyllaDB's default limit.
 
 use scylla::response::{PagingState, PagingStateResponse};
 use scylla::value::Row;

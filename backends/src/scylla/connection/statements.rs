@@ -2,6 +2,17 @@
 //!
 //! `records`, `usage` and `names` take only plain writes, the other tables only conditional ones: the databases do not order
 //! the two kinds against each other.
+//!
+//! | Table | Partition | Content |
+//! | --- | --- | --- |
+//! | `records` | stream, bucket | a row for each message, and index rows |
+//! | `streams` | stream | its buckets, its head and its owner |
+//! | `control` | realm, part | control records |
+//! | `directory` | name | the owner of a workspace's name, a group, a token, a tag or a handle |
+//! | `names` | list, or realm | the lists of workspaces and of their groups, and each workspace's usage and totals |
+//! | `usage` | realm | which realms hold bytes |
+//! | `nodes` | node | its lease, whether it is fenced, and salted hashes of the settings that must agree |
+//! | `meta` | two rows | the schema version, the members, and the owner of each slot |
 
 use crate::scylla::options::Options;
 use scylla::serialize::SerializationError;

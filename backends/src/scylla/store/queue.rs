@@ -2,6 +2,9 @@
 //!
 //! Each database thread has its own pools, and runs all requests of its realms. Those are the realms of one shard if
 //! there are as many threads as shards, so two shards then share no lock here.
+//!
+//! A request to partitions that do not answer keeps its place in a pool until it times out, and cannot be cancelled. A pool
+//! that only took turns would then stall every tenant, so the pools of reads and writes are elastic (`Bounds::Elastic`).
 
 use crate::permits::{Permits, Tenant};
 use crate::scylla::connection::in_flight::{Account, tenant_of};

@@ -144,6 +144,11 @@ pub(crate) async fn peek(cql: &Cql, name: Name) -> Result<Layout> {
 /// may have reached too few replicas. All their columns are read on purpose, so that the database's read repair copies
 /// the whole rows. So is `confirmed` itself: a deletion stores it with its tombstones, and a repair that copied only the
 /// tombstones would hide the deleted positions from every later read.
+///
+/// One gap remains, judging by ScyllaDB's source. Two empty answers have the same digest, so a read that finds no rows
+/// repairs nothing, not even `confirmed`. That matters only after three faults at once: one replica has missed a stream's
+/// newest records, their deletion has reached only another, and the owner fails. The new owner can then use their numbers
+/// again. Writing `confirmed` before each deletion would close the gap, but add a write to most acknowledgements of a queue.
 pub(crate) async fn tail(cql: &Cql, name: Name, bucket: i64) -> Result<i32> {
     let confirmed = confirmed(cql, name, bucket).await?;
 

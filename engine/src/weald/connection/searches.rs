@@ -1,4 +1,4 @@
-//! A connection's progress in searching the id files for the originals of its frames (docs/internals/duplicates.md).
+//! A connection's progress in searching the id files for the originals of its frames.
 
 use crate::core::Ticket;
 use crate::weald::ids::GroupIdx;

@@ -1,4 +1,4 @@
-//! Finds the original of a SEND or a HANDSHAKE in a stream's whole history (docs/internals/duplicates.md).
+//! Finds the original of a SEND or a HANDSHAKE in a stream's whole history.
 //!
 //! The index in memory usually knows the answer. If not, the frame is parked, the id files are searched, and the store
 //! confirms what they have found. Meanwhile the connection is read ahead, so that one search covers all its SENDs of

@@ -1,4 +1,4 @@
-//! Follows the node's placement (docs/internals/cluster.md): stops the realms whose slot has gone, and serves nothing while the node
+//! Follows the node's placement (docs/concepts/failover.md): stops the realms whose slot has gone, and serves nothing while the node
 //! has lapsed. None of this runs on the embedded store.
 //!
 //! The *placement* says which slots this node owns, and under which generation. To *stop* a realm is to drop it from

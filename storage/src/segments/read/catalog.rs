@@ -3,6 +3,9 @@
 //! With it, a read opens only the segments that hold the records it asks for. It exists only in memory. A start fills it
 //! from the rows of the index files, and each sealing and compaction updates the streams that it has touched. Its size
 //! follows the number of those rows, which [sorting](crate::segments::layout::trie) keeps low.
+//!
+//! It takes about 110 bytes for each stream, and 50 for each segment in which a stream lies. It is not kept in the control
+//! store, because a map in memory costs no read, needs no disk space, and cannot be stale after a rollback.
 
 use super::view::Sealed;
 use crate::segments::layout::index::{Row, Table};

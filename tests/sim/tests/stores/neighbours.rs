@@ -1,5 +1,5 @@
 //! A workspace whose partitions do not answer holds only its share of each pool of the real CQL store, and one that is
-//! alone gets the whole (docs/internals/scylladb.md). The clock is paused, so the times are exact.
+//! alone gets the whole. The clock is paused, so the times are exact.
 
 use crate::relay::{HANGS, Relay, Workspace, ask, timed};
 use drover_storage::contract::{append_part, realm, sample};

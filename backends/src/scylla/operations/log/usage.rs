@@ -6,6 +6,8 @@
 //!
 //! Before [`PLAIN_COUNTS`] there are no checkpoints, and the table `usage` is written after each batch. Since then that table
 //! only lists the realms, and counts for those without a checkpoint.
+//!
+//! A deletion saves the usage in a second write. A failure or a takeover between the two leaves the count off by that batch.
 
 use super::streams::{Streams, View};
 use super::write::write_part;

@@ -1,4 +1,4 @@
-//! Finds the envelopes that a DROP names, without reading the group's history (docs/internals/duplicates.md).
+//! Finds the envelopes that a DROP names, without reading the group's history.
 //!
 //! The index and the id files give *candidates*, which are the numbers that a named envelope may have. The store then
 //! confirms them. No page of the index is needed.

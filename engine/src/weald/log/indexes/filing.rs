@@ -1,4 +1,4 @@
-//! Decides when a stream's ids move from memory to the id files (docs/internals/duplicates.md).
+//! Decides when a stream's ids move from memory to the id files.
 
 use super::page_items;
 use crate::core::index::Index;

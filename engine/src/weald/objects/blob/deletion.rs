@@ -1,10 +1,12 @@
-//! Deletes objects so that no deletion can remove one that was claimed since (docs/internals/cluster.md).
+//! Deletes objects so that no deletion can remove one that was claimed since.
 //!
 //! Within one process, a task's lock ensures that. But in a cluster, an object store cannot reject the requests of a
 //! workspace's former owner, and its deletion may arrive late. So on a shared store a [`Mark`] is committed first, and
 //! a marked object can be neither uploaded nor claimed. The task that made a mark removes it once it knows that the
 //! object is gone. Any other task that finds the mark cannot know whether the first task's deletion is still on its
 //! way. It therefore deletes the object itself, and keeps the mark for another [`REFUSAL_MS`].
+//!
+//! This is the only rule of a cluster in which the safety of data depends on time.
 
 use super::task::BUSY;
 use super::task::{Notice, Running, Step, StepResult, UNAVAILABLE};
