@@ -20,7 +20,6 @@ max_connections = 2000
 
 Set each value in `relay.toml` or in the environment, which overrides the file. The file is read from the working directory, or from
 `--config PATH`. Each start logs which file it read, or why it found none. Most relays need only [a dozen settings](../start/public-server.md#settings-for-a-small-team).
-A file of settings, keys or certificates may have up to 16 MiB.
 
 The prefix `WEALD_RELAY_` comes from Weald's original relay, whose settings keep their names so that its hosts can switch. Most settings that Drover adds begin with `DROVER_`.
 
@@ -32,7 +31,7 @@ setting have different values, the file is refused. In the environment, the firs
 
 `drover --check-config` checks the settings and the certificate, and prints each value and its source, without secrets.
 It checks what `drover serve` would start: for a hub or TrueSeal that runs alone, set its switch to `on` for the check.
-Run it as the relay's user, or under systemd as `sudo drover-admin --check-config`. What may differ for the service, such as a port's permission, is only a warning.
+Run it as the relay's user, or under systemd as `sudo drover-admin --check-config`. A problem that the service may not have, such as a privileged port, gets only a warning.
 An unknown name or a bad value exits with 78 and a line that names the setting. Settings of a feature that is off get a warning.
 
 - Words may be in any letter case. A switch with `on` and `off` also takes `true`, `false`, `1` and `0`. `warning` means `warn`.
@@ -44,14 +43,12 @@ An unknown name or a bad value exits with 78 and a line that names the setting. 
 - A relative path starts at the working directory, not at `relay.toml`. If a key or data folder is missing there but exists beside
   `relay.toml`, in the data folder, or beside a data folder named `drover-data`, Drover refuses to create a second one.
   Write full paths if you run commands from other folders.
-- The data folder [records how the relay was last started](backup.md#whose-settings-an-archive-holds). A start uses only its own settings, and warns of those
-  that it has dropped. It is refused only if it has neither a settings file nor `WEALD_RELAY_HOSTNAME` in its variables, and the last start's file has the
-  hostname, TLS, the required encryption, a store or a protocol. It then exits 78. To do without that file, delete it, or start once with `--config /dev/null`.
+- The relay warns of settings that its last start had and this start lacks. If it cannot find the settings file that it used last time,
+  it may refuse to start, with exit code 78. To do without that file, delete it, or start once with `--config /dev/null`.
 - Key files may belong to root with mode 0440, as a Kubernetes Secret with `fsGroup` and `defaultMode: 0440` does.
 - Surrounding quotes, blanks and carriage returns are removed, and so is a trailing `#` or `;` comment. After an unquoted path
   or token a comment is ambiguous, and is refused. So is a comment in place of a value.
 - `~` and `$HOME` are not expanded, and are refused in paths.
-- If data already exists under a path that includes such quotes or a comment, that path stays in use, with a warning.
 ";
 
 /// The headings under which the reference page groups the settings of the table `[relay]`. The settings of every other

@@ -34,7 +34,7 @@ const BIND_OR_OFF: Kind = Kind::Checked("`host:port`, `:port` or `off`", |text| 
 
 settings! {
     Federation "DROVER_FEDERATION": Kind::Flag, Some("off"), Plain, "Runs the hub in `drover serve`.";
-    FederationKeyFile "DROVER_FEDERATION_KEY_FILE": Kind::Path, None, Plain, "The own id and private key, with mode 0600, or 0440 if root owns it. Required.";
+    FederationKeyFile "DROVER_FEDERATION_KEY_FILE": Kind::Path, None, Plain, "The id and private key of this hub or edge, with mode 0600, or 0440 if root owns it. Required.";
     FederationTrustFile "DROVER_FEDERATION_TRUST_FILE": Kind::Path, None, Plain,
         "The peers and their public keys. Required. Reloaded when it changes and on SIGHUP.";
     FederationListen "DROVER_FEDERATION_LISTEN": Kind::HostPort, Some(":7790"), Plain,

@@ -43,13 +43,13 @@ const WEIGHT: Kind = Kind::Number {
 
 settings! {
     NodeSecret "DROVER_NODE_SECRET": SECRETS, None, SetNotPrinted,
-        "Admits the relay to its keyspace's cluster. Of a list, the first is used and all are accepted. Unset: the relay serves alone.";
+        "Admits the relay to its keyspace's cluster. Given a list, the node uses the first secret and accepts all. Unset: the relay serves alone.";
     NodeListen "DROVER_NODE_LISTEN": Kind::HostPort, Some(":7800"), Plain, "The UDP address for other nodes.";
     NodeAdvertise "DROVER_NODE_ADVERTISE": DIALLED, None, Plain,
-        "What other nodes dial. Unset: the listen address or, if that is a wildcard, the local address towards the database with its port.";
+        "The address that other nodes dial. Unset: the listen address, with a wildcard replaced by the local address that reaches the database.";
     NodeLease "DROVER_NODE_LEASE": Kind::Duration, Some("8s"), Plain,
         "How long this node may be silent before others take over. From 2s to 60s.";
-    NodeWeight "DROVER_NODE_WEIGHT": WEIGHT, Some("1"), Plain, "Its share of the slots. With 0 it only forwards.";
+    NodeWeight "DROVER_NODE_WEIGHT": WEIGHT, Some("1"), Plain, "This node's share of the slots. With 0 it only forwards.";
 }
 
 fn split(text: &str) -> impl Iterator<Item = &str> {

@@ -82,9 +82,9 @@ settings! {
         "The congestion controller. A program that embeds Drover can [add its own](../lab/quic-experiments.md#your-own-congestion-controller).";
     QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
     QuicMinWindow "DROVER_QUIC_MIN_WINDOW": between(0, 65_536), Some("9600"), Plain,
-        "The smallest congestion window in bytes, capped at the initial one. Keeps calls from queueing under random loss, and sinks when packets queue on the path for more than 25 ms. 0: the controller's own minimum.";
+        "The smallest congestion window in bytes, capped at the initial one. It keeps calls from queueing under random loss, and shrinks when the path is congested. 0: the controller's own minimum.";
     QuicPacketThreshold "DROVER_QUIC_PACKET_THRESHOLD": between(3, 1_000_000), Some("100"), Plain,
-        "A packet counts as lost once one that was sent so many packets later is acknowledged. RFC 9002 recommends 3, which [takes reordering for loss](quic.md#loss-and-congestion).";
+        "A packet counts as lost when a packet sent this many packets later is acknowledged. RFC 9002 recommends 3, which [takes reordering for loss](quic.md#loss-and-congestion).";
     QuicTimeThreshold "DROVER_QUIC_TIME_THRESHOLD": between(1000, 4000), Some("1250"), Plain,
         "A packet also counts as lost once a later one is acknowledged and it is this old, in thousandths of the round-trip time. RFC 9002 recommends 1125.";
     QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
@@ -92,7 +92,7 @@ settings! {
     QuicMtuMax "DROVER_QUIC_MTU_MAX": between(1200, Tuning::MTU_LIMIT as u64), Some("1452"), Plain,
         "The largest packet, in bytes of UDP payload. The default fits Ethernet. [Larger packets](../lab/quic-experiments.md#under-load) cost less CPU, but need jumbo frames and a client that accepts them.";
     QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("6"), Plain,
-        "Asks clients that support it to acknowledge every so many packets. 0 leaves it to the client. With the default, a caller's acknowledgements travel with its own frames. Keep it below the packets of the minimum window.";
+        "Asks clients that support it to send one acknowledgement for this many packets. 0 leaves it to the client. With the default, a caller's acknowledgements travel with its own frames. Keep it below the number of packets in the minimum window.";
     QuicDatagramSendBuffer "DROVER_QUIC_DATAGRAM_SEND_BUFFER": BYTES, Some("65536"), Plain,
         "Bytes of outgoing datagrams per connection. The oldest are dropped, and none waits for more than 200 ms.";
     QuicDatagramReceiveBuffer "DROVER_QUIC_DATAGRAM_RECEIVE_BUFFER": BYTES, Some("65536"), Plain,

@@ -44,7 +44,7 @@ settings! {
     MaxLogGb "WEALD_RELAY_MAX_LOG_GB": GIGABYTES, Some("unlimited"), Plain,
         "Quota for envelopes and handshakes per workspace, in GB (10^9 bytes). At the quota, writes are refused and nothing is deleted.";
     RetentionDays "WEALD_RELAY_RETENTION_DAYS": CEILING, Some("unlimited"), Plain,
-        "Warning only: envelopes older than this are counted and logged. Deletes nothing.";
+        "Envelopes older than this are counted in a warning. Nothing is deleted.";
     AccessSet "WEALD_RELAY_ACCESS_SET": Kind::Word(&["enforce", "off"]), Some("enforce"), Plain,
         "`off` lets any well-formed device key authenticate, without a workspace: for diagnosis only.";
     MinEnc "WEALD_RELAY_MIN_ENC": Kind::Word(&["none", "mls"]), Some("none"), Plain,
@@ -56,9 +56,9 @@ settings! {
     Calls "WEALD_RELAY_CALLS": Kind::Flag, Some("on"), Plain,
         "Whether calls are relayed. If you set this to `on`, also set `WEALD_RELAY_MAX_CONCURRENT_CALLS`.";
     MaxConcurrentCalls "WEALD_RELAY_MAX_CONCURRENT_CALLS": AT_LEAST_1, Some("8"), Plain,
-        "Maximum number of simultaneous calls. One connection may be in a quarter of them (at least one). One of several workspaces may have seven eighths.";
+        "Maximum number of simultaneous calls. One connection may be in a quarter of them (at least one). If there are several workspaces, each may have seven eighths.";
     MaxConnections "WEALD_RELAY_MAX_CONNECTIONS": CEILING, Some("256"), Plain,
-        "Maximum number of client connections. Further clients get HTTP 503 with `Retry-After: 5`. Unauthenticated connections from one source may use a quarter, and one of several workspaces seven eighths.";
+        "Maximum number of client connections. Further clients get HTTP 503 with `Retry-After: 5`. Unauthenticated connections from one source may use a quarter. If there are several workspaces, each may use seven eighths.";
     HandshakeTimeoutMs "WEALD_RELAY_HANDSHAKE_TIMEOUT_MS": AT_LEAST_1, Some("10000"), Plain,
         "Time a client has to authenticate after the WebSocket upgrade. Activity does not extend it.";
     IdleTimeoutMs "WEALD_RELAY_IDLE_TIMEOUT_MS": AT_LEAST_1, Some("300000"), Plain,
@@ -70,7 +70,7 @@ settings! {
     SmtpUrl "WEALD_RELAY_SMTP_URL": Kind::Text, None, Set,
         "Accepted and unused: the relay sends no mail.";
     WriteMode "WEALD_RELAY_WRITE_MODE": Kind::Word(&["full", "read_only"]), Some("full"), Plain,
-        "`read_only` refuses every durable write with `denied/service_read_only`, and readiness reports 503. Reads still work.";
+        "`read_only` refuses Weald's writes with `denied/service_read_only`, except push registrations and fetches of key packages. Reads still work, and readiness reports 503.";
     ReleaseCheck "WEALD_RELAY_RELEASE_CHECK": Kind::Flag, Some("on"), Plain,
         "The relay never checks for releases. The readiness report shows `unknown` for `on` and `disabled` for `off`.";
     MetricsGroupLabels "WEALD_RELAY_METRICS_GROUP_LABELS": Kind::Flag, Some("off"), Plain,
@@ -78,7 +78,7 @@ settings! {
     BootstrapHandoffPubkey "WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY": Kind::Key32, None, Set,
         "An X25519 public key. Invites to new workspaces are encrypted to it instead of printed. Fetch them from the public listener with the operator token: `/handoff/ID` for the first workspace, `/handoff/ID/FINGERPRINT` for any. ID is the key's SHA-256 in base64url.";
     OperatorToken "WEALD_RELAY_OPERATOR_TOKEN": Kind::Text, None, Set,
-        "Bearer token for the operator routes and the full `/readyz` report. Without it, only the [routes](monitoring.md#routes) that also accept `operator.key` work. Of a comma-separated list, [all are accepted](monitoring.md#rotating-a-token).";
+        "Bearer token for the operator routes and the full `/readyz` report. Without it, only the [routes](monitoring.md#routes) that also accept `operator.key` work. It may be a list, to [rotate the token](monitoring.md#rotating-a-token).";
     Profile "WEALD_RELAY_PROFILE": Kind::Word(&["self_host", "hosted"]), Some("self_host"), Plain,
         "`hosted` requires an enforced access set, `mls` as minimum encryption, https for push, and no SMTP, group labels or `DROVER_LAB`.";
     Push "WEALD_RELAY_PUSH": Kind::Flag, Some("off"), Plain,
@@ -92,7 +92,7 @@ settings! {
     PushCoalesceMs "WEALD_RELAY_PUSH_COALESCE_MS": FROM_0, Some("2000"), Plain,
         "Wakes for one device within this time are merged; 0 turns merging off. Wakes for calls are sent at once.";
     PushQueue "WEALD_RELAY_PUSH_QUEUE": AT_LEAST_1, None, Plain,
-        "Maximum number of queued wakes. When it is full, the workspace that has most loses its oldest wake that is not for a call. Unset: room for one wake for each registered device.";
+        "Maximum number of queued wakes. When it is full, the workspace with the most wakes loses its oldest, but keeps those for calls. Unset: room for one wake for each registered device.";
     JanitorIntervalMs "WEALD_RELAY_JANITOR_INTERVAL_MS": AT_LEAST_1, Some("900000"), Plain,
         "Time between garbage collection passes, plus up to 10% jitter.";
     GcMinObjectAgeSeconds "WEALD_RELAY_GC_MIN_OBJECT_AGE_SECONDS": FROM_0, Some("172800"), Plain,
@@ -100,11 +100,11 @@ settings! {
     MediaUnclaimedGraceSeconds "WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS": FROM_0, Some("86400"), Plain,
         "How long an uploaded blob is kept if nobody claims it.";
     TrustedProxyHops "WEALD_RELAY_TRUSTED_PROXY_HOPS": FROM_0, Some("0"), Plain,
-        "Number of proxies in front that append to `X-Forwarded-For`. Too low: all clients count as one source. Too high: every client gets HTTP 400, and the log warns once.";
+        "Number of proxies in front that append to `X-Forwarded-For`. If it is too low, all clients count as one source. If it is too high, every client gets HTTP 400.";
     LiveFramesPerMinute "WEALD_RELAY_LIVE_FRAMES_PER_MINUTE": Kind::Number { min: 1, max: u32::MAX as u64, off: Off::Never }, Some("60"), Plain,
         "LIVE frames per connection in a 60-second window that starts with the first frame. Use 900 for clients that stream pointer positions.";
     GroupIngressBytesPerMinute "WEALD_RELAY_GROUP_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("8388608"), Plain,
-        "Ciphertext bytes one principal may send to one group per clock minute.";
+        "Ciphertext bytes one device may send to one group per clock minute.";
     WorkspaceIngressBytesPerMinute "WEALD_RELAY_WORKSPACE_INGRESS_BYTES_PER_MINUTE": BUDGET, Some("67108864"), Plain,
         "Bytes of envelopes, handshakes and control records that one workspace may send per clock minute.";
     WorkspaceConnections "DROVER_WORKSPACE_CONNECTIONS": CEILING, Some("unlimited"), Plain,
@@ -114,13 +114,13 @@ settings! {
     WorkspaceControlBytes "DROVER_WORKSPACE_CONTROL_BYTES": Kind::Number { min: 1_000_000, max: U64, off: Off::Unlimited }, Some("1000000000"), Plain,
         "Quota for the [control records](hosting.md#control-records) of a workspace whose log has no quota. Otherwise they may take as much as the log.";
     GroupBacklogBytes "WEALD_RELAY_GROUP_BACKLOG_BYTES": BUDGET, Some("33554432"), Plain,
-        "Bytes a device may send to a group before any other subscriber receives them. Each minute forgives a tenth of it. Raise it for large history uploads while nobody else is online.";
+        "Bytes a device may send to a group before any other subscriber receives them. The count falls by a tenth of this limit each minute. Raise it for large history uploads while nobody else is online.";
     MapDialect "WEALD_RELAY_MAP_DIALECT": Kind::Flag, Some("on"), Plain,
         "Whether frames in map form are accepted as well as the array form.";
     AllowEmptyCt "WEALD_RELAY_ALLOW_EMPTY_CT": Kind::Flag, Some("off"), Plain,
         "Whether an envelope with empty ciphertext is accepted.";
     BareRefresh "DROVER_BARE_REFRESH": Kind::Flag, Some("off"), Plain,
-        "For programs built with an earlier release of Drover's client library: any member may refresh an invite's bundle, and the answer is a bare `[4]`, which other Weald clients reject. See [invites](../protocol/invites.md).";
+        "Lets any member refresh an invite's bundle, and answers with a bare `[4]`. Only old releases of Drover's client library need this, and other Weald clients reject it. See [invites](../protocol/invites.md).";
     Lab "DROVER_LAB": Kind::Flag, Some("off"), Plain,
         "For [experiments](../lab/benchmarking.md) only: lifts the caps on a call's participants and on the rate of MEDIA, so that any member can overload the relay. The log warns of it.";
     ReadToken "DROVER_READ_TOKEN": Kind::Text, None, Set,
@@ -136,7 +136,7 @@ settings! {
     TlsKeyFile "DROVER_TLS_KEY_FILE": Kind::Path, None, Plain,
         "Private key in PEM, for `WEALD_RELAY_TLS=file`. Some clients pin the key: keep it when the certificate is renewed.";
     TurnUsMax "DROVER_TURN_US_MAX": Kind::Number { min: 0, max: 100_000, off: Off::Never }, Some("500"), Plain,
-        "How long a busy shard may wait to batch work, in microseconds; about twice that if it is busy with QUIC or with calls. An idle shard never waits.";
+        "How long a busy shard may wait to batch work, in microseconds. With QUIC or calls, it may wait twice as long. An idle shard never waits.";
     Io "DROVER_IO": Kind::Word(Io::WORDS), Some("auto"), Plain,
         "The I/O driver. `auto` uses `uring` if io_uring works and `epoll` otherwise. Naming a driver that does not work is an error. See [io_uring](../lab/io_uring.md).";
     CopyBelow "DROVER_COPY_BELOW": Kind::Number { min: 0, max: 65_536, off: Off::Never }, Some("2048"), Plain,
@@ -144,7 +144,7 @@ settings! {
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
         "Number of shard threads. Unset: one per core.";
     IndexBytes "DROVER_INDEX_BYTES": Kind::Number { min: 1, max: 1 << 40, off: Off::Never }, Some("268435456"), Plain,
-        "Memory for the indexes and cached handshakes of groups, per shard. Unless you set it, all shards together also keep to half of the [memory](../operating/running.md#memory). Beyond that, duplicates are looked for on disk, and unused indexes are evicted. Raise it if `drover_index_loads_total` or `drover_index_file_searches_total` rises with most messages.";
+        "Memory for the indexes and cached handshakes of groups, per shard. By default, all shards together use at most half of the [memory](limits.md). Raise it if `drover_index_loads_total` or `drover_index_file_searches_total` rises with most messages.";
     EraseInterval "DROVER_ERASE_INTERVAL": Kind::Duration, Some("24h"), Plain,
         "How often the embedded store [erases deleted data](../concepts/security.md#deleted-data) from its files. A pass rewrites the control store and each segment that holds a deleted record.";
     DirectIoMibPerS "DROVER_DIRECT_IO_MIB_PER_S": Kind::Number { min: 1, max: 1 << 20, off: Off::Unlimited }, Some("32"), Plain,

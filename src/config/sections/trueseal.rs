@@ -5,7 +5,7 @@ use drover_wire::trueseal::{ENVELOPE_BYTES_MAX, TTL_MS_MAX};
 use std::time::Duration;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "See [TrueSeal](../operating/trueseal.md). In a row with four names, the last two are earlier spellings, which work in relay.toml too.",
+    intro: "See [TrueSeal](../operating/trueseal.md). In a row with four names, the last two are aliases, which work in relay.toml too.",
     switch: Some(Key::TrueSeal),
     implied_by: Some(Key::TrueSealKeypairPath),
     alias_prefix: Some("TRUESEAL_RELAY_"),
@@ -65,7 +65,7 @@ settings! {
         Kind::Fraction, Some("20"), Plain, "Pushes per recipient and second, such as `0.5`.";
     TrueSealPushBurst "DROVER_TRUESEAL_PUSH_RATE_BURST" | "TRUESEAL_RELAY_PUSH_RATE_BURST"
         | "DROVER_TRUESEAL_PUSH_BURST" | "TRUESEAL_RELAY_PUSH_BURST":
-        AT_LEAST_1, Some("500"), Plain, "Pushes that an idle recipient takes at once.";
+        AT_LEAST_1, Some("500"), Plain, "The largest burst of pushes to one recipient.";
     TrueSealMaxReceiveSessions "DROVER_TRUESEAL_MAX_RECEIVE_SESSIONS_PER_DEVICE" | "TRUESEAL_RELAY_MAX_RECEIVE_SESSIONS_PER_DEVICE"
         | "DROVER_TRUESEAL_MAX_RECEIVE_SESSIONS" | "TRUESEAL_RELAY_MAX_RECEIVE_SESSIONS":
         AT_LEAST_1, Some("4"), Plain, "Receive sessions per device key.";
