@@ -70,7 +70,7 @@ settings! {
     SmtpUrl "WEALD_RELAY_SMTP_URL": Kind::Text, None, Set,
         "Accepted and unused: the relay sends no mail.";
     WriteMode "WEALD_RELAY_WRITE_MODE": Kind::Word(&["full", "read_only"]), Some("full"), Plain,
-        "`read_only` refuses Weald's writes with `denied/service_read_only`, except push registrations and fetches of key packages. Reads still work, and readiness reports 503.";
+        "`read_only` refuses [most of Weald's writes](hosting.md#read-only-mode) with `denied/service_read_only`, and readiness reports 503. Reads still work, and the other protocols keep writing.";
     ReleaseCheck "WEALD_RELAY_RELEASE_CHECK": Kind::Flag, Some("on"), Plain,
         "The relay never checks for releases. The readiness report shows `unknown` for `on` and `disabled` for `off`.";
     MetricsGroupLabels "WEALD_RELAY_METRICS_GROUP_LABELS": Kind::Flag, Some("off"), Plain,
@@ -78,7 +78,7 @@ settings! {
     BootstrapHandoffPubkey "WEALD_RELAY_BOOTSTRAP_HANDOFF_PUBKEY": Kind::Key32, None, Set,
         "An X25519 public key. Invites to new workspaces are encrypted to it instead of printed. Fetch them from the public listener with the operator token: `/handoff/ID` for the first workspace, `/handoff/ID/FINGERPRINT` for any. ID is the key's SHA-256 in base64url.";
     OperatorToken "WEALD_RELAY_OPERATOR_TOKEN": Kind::Text, None, Set,
-        "Bearer token for the operator routes and the full `/readyz` report. Without it, only the [routes](monitoring.md#routes) that also accept `operator.key` work. It may be a list, to [rotate the token](monitoring.md#rotating-a-token).";
+        "Bearer token for the operator routes and the full `/readyz` report. Without it, only the [routes](monitoring.md#routes) that also accept `operator.key` work. To rotate the token, list the old and the new one.";
     Profile "WEALD_RELAY_PROFILE": Kind::Word(&["self_host", "hosted"]), Some("self_host"), Plain,
         "`hosted` requires an enforced access set, `mls` as minimum encryption, https for push, and no SMTP, group labels or `DROVER_LAB`.";
     Push "WEALD_RELAY_PUSH": Kind::Flag, Some("off"), Plain,
