@@ -28,7 +28,7 @@ x-relay: &relay
     setup:
       condition: service_completed_successfully
   # Handing over, closing the clients and leaving can take longer than the default of 10 s.
-  stop_grace_period: 20s
+  stop_grace_period: 30s
   restart: unless-stopped
 services:
   scylla:

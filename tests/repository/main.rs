@@ -7,6 +7,7 @@ mod features;
 mod interface;
 mod layers;
 mod paths;
+mod shutdown;
 mod skips;
 mod threads;
 mod waits;

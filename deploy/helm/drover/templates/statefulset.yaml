@@ -27,8 +27,8 @@ spec:
       # A Service named drover would add variables such as DROVER_PORT, and the relay refuses unknown settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # After SIGTERM, handing over, draining and leaving take up to 20 s.
-      terminationGracePeriodSeconds: {{ add .Values.drainDelaySeconds 25 }}
+      # After SIGTERM, handing over, draining and leaving can take almost 30 s with TrueSeal.
+      terminationGracePeriodSeconds: {{ add .Values.drainDelaySeconds 30 }}
       securityContext:
         {{- include "drover.podSecurityContext" . | nindent 8 }}
       {{- with include "drover.serviceAccount" . }}
