@@ -4,7 +4,7 @@
 //! every refusal therefore names a [`Cause`], which the operator sees in the log, the metrics and the console.
 //!
 //! An entry's comment says what has happened, and its second text says what to do, in one sentence each. The tables of
-//! docs/operating/troubleshooting.md are generated from both. A name is a metric's label, so it stays once it is released. It has no
+//! docs/reference/causes.md are generated from both. A name is a metric's label, so it stays once it is released. It has no
 //! digit if it is long, because the log's scrubber would take it for a key.
 
 macro_rules! causes {
@@ -26,7 +26,7 @@ macro_rules! causes {
     };
 }
 
-/// A category of causes. Each has its own table on the troubleshooting page.
+/// A category of causes. Each has its own table in docs/reference/causes.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     /// Failures between accepting a connection and the end of its WebSocket upgrade or other handshake.
@@ -75,7 +75,7 @@ impl Cause {
         Self::ALL.iter().copied().find(|cause| cause.name() == name)
     }
 
-    /// The table of the troubleshooting page that lists this cause.
+    /// The table of docs/reference/causes.md that lists this cause.
     pub fn topic(self) -> Topic {
         ENTRIES[self as usize].topic
     }

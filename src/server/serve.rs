@@ -1,4 +1,4 @@
-//! Startup and shutdown (docs/operating/running.md). The store opens before any port is bound, and the first invite's
+//! Startup and shutdown (docs/operating/install.md). The store opens before any port is bound, and the first invite's
 //! one-time code is printed only when serving is about to begin. On a signal, readiness fails first, then other nodes
 //! take over this node's slots, then the shards drain.
 //!

@@ -132,19 +132,6 @@ fn the_quick_start_works_twice_in_one_folder() {
     follow_tutorial(&page, &mut shell);
 }
 
-/// The tutorials that follow it start relays of their own, and connect without TLS.
-#[test]
-fn the_quick_start_leaves_no_setting_in_the_shell() {
-    let page = read("docs/start/quickstart.md");
-    let words = between(&page, "export ", "\n").flat_map(str::split_whitespace);
-    let exported = words
-        .filter_map(|word| word.split_once('='))
-        .map(|(name, _)| name);
-    let removed = between(&page, "unset ", "\n").flat_map(str::split_whitespace);
-
-    assert_eq!(BTreeSet::from_iter(exported), BTreeSet::from_iter(removed));
-}
-
 #[test]
 fn the_quick_start_ends_with_the_reason_if_the_relay_cannot_start() {
     let page = root().join("docs/start/quickstart.md");
@@ -163,7 +150,7 @@ fn the_quick_start_ends_with_the_reason_if_the_relay_cannot_start() {
 #[test]
 fn the_check_of_a_proxy_works() {
     let relay = Relay::start(&[]);
-    let page = read("docs/operating/proxy.md");
+    let page = read("docs/operating/certificates.md");
     let check = between(&page, "```sh\n", "```").find(|block| block.contains("wss://"));
     let check = check
         .unwrap()

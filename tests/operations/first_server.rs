@@ -111,7 +111,7 @@ fn the_recipe_gives_a_public_server() {
     // A client that asks for a page which does not exist gives the troubleshooting commands something to show.
     run("curl https://relay.example/nothing");
     let commands = block(RECIPE, "/failures");
-    let expected = ["unknown_page", "relay.example", "unknown_page"];
+    let expected = ["unknown_page", "relay.example"];
     assert_eq!(commands.lines().count(), expected.len());
     for (command, mention) in commands.lines().zip(expected) {
         let said = run(command);

@@ -265,6 +265,6 @@ fn an_upgrade_of_the_first_package_opens_ipv6_only_on_request() {
         listens_on_ipv6: false,
     });
     machine.sh("dpkg -i /dist/new/*.deb");
-    machine.sh(&block("reference/upgrading-from-0.1.md", "00-ipv4-only.conf"));
+    machine.sh(&block("reference/old-upgrades.md", "00-ipv4-only.conf"));
     assert!(machine.succeeds(IPV4) && machine.succeeds(IPV6));
 }

@@ -1,4 +1,4 @@
-//! The list of causes, the code that reports them and the troubleshooting page agree.
+//! The list of causes, the code that reports them and the page of causes agree.
 
 use crate::paths::paths;
 use crate::{ROOT, sources};
@@ -6,7 +6,7 @@ use drover_engine::internal::Cause;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-const PAGE: &str = "docs/operating/troubleshooting.md";
+const PAGE: &str = "docs/reference/causes.md";
 /// In the page, this and a topic's name precede the topic's table.
 const MARK: &str = "<!-- causes: ";
 
@@ -72,7 +72,9 @@ fn the_page_of_causes_lists_every_cause() {
 #[test]
 fn advice_names_only_settings_and_metrics_that_exist() {
     let known = read("docs/reference/configuration.md") + &read("docs/reference/monitoring.md");
-    let advice = read(PAGE) + &read("client/src/advice.rs");
+    let advice = [PAGE, "docs/operating/troubleshooting.md", "client/src/advice.rs"]
+        .map(read)
+        .concat();
 
     let words = advice.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let prefixes = ["WEALD_RELAY_", "DROVER_", "weald_relay_", "drover_"];

@@ -186,7 +186,7 @@ fn new_tables_have_the_options_that_the_manual_gives_to_old_ones() {
     // The manual has one `ALTER TABLE` statement for ScyllaDB and one for Cassandra. Each database accepts only its
     // own.
     assert!(keyspace.execute("CREATE TABLE $.old (id int PRIMARY KEY)"));
-    let manual = include_str!("../../../docs/operating/scylladb.md");
+    let manual = include_str!("../../../docs/reference/old-upgrades.md");
     let mut accepted = 0;
     for rest in manual.split("ALTER TABLE drover.records").skip(1) {
         let (options, _) = rest.split_once(';').unwrap();

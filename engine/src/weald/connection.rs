@@ -387,7 +387,7 @@ pub(crate) struct AdmissionProgress {
     /// Whether the groups named in CONNECT that had no owner have been claimed for the chosen realm.
     pub(crate) claimed: bool,
     /// Whether the node that holds the socket is nearly out of connections, and the chosen realm already holds more
-    /// than its share of them (docs/reference/shares.md).
+    /// than its share of them (docs/reference/limits.md).
     pub(crate) is_over_share: bool,
 }
 

@@ -1,5 +1,5 @@
 //! On a database, a workspace's commit waits for, and fails with, only its own writes, and its reads wait for no
-//! other workspace's (docs/reference/shares.md).
+//! other workspace's (docs/reference/limits.md).
 
 use crate::world::*;
 use drover_engine::Config;

@@ -1,4 +1,4 @@
-//! When something that workspaces share runs short, the one that holds most of it waits or loses first (docs/reference/shares.md).
+//! When something that workspaces share runs short, the one that holds most of it waits or loses first (docs/reference/limits.md).
 
 use crate::world::*;
 use drover_engine::Config;

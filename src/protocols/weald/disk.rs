@@ -1,5 +1,5 @@
 //! Tells the shards how much room is left on the disks that workspaces share. When a disk is nearly full, they refuse
-//! the workspaces that store most first (docs/reference/shares.md). The store is told of those refusals in return.
+//! the workspaces that store most first (docs/reference/limits.md). The store is told of those refusals in return.
 
 use crate::failure::Failure;
 use crate::protocols::disks;

@@ -1,4 +1,4 @@
-//! The two ways in which tenants share a resource (docs/reference/shares.md). Requests that can wait go through the
+//! The two ways in which tenants share a resource (docs/reference/limits.md). Requests that can wait go through the
 //! fair queue [`Shares`]. Requests that must be granted or refused at once ask [`may_take_more`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

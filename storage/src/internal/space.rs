@@ -1,4 +1,4 @@
-//! The gauge of disk space (docs/reference/running.md). Whatever writes to the embedded store's disk or to the blob folder
+//! The gauge of disk space (docs/reference/limits.md). Whatever writes to the embedded store's disk or to the blob folder
 //! asks here how much it may take, so the order in which writes are refused stands in one place.
 
 use crate::folder::Space;

@@ -74,16 +74,31 @@ pub fn path_with(program: impl AsRef<Path>) -> String {
     format!("{}:{}", folder.display(), std::env::var("PATH").unwrap())
 }
 
+/// The script for one `sh` block of a tutorial. A reader leaves `drover serve` running in a terminal of its own, so the
+/// script leaves it in the background until its own end, and goes on once the relay answers.
+fn script_of(block: &str) -> String {
+    let Some(settings) = block.strip_suffix("drover serve\n") else {
+        return block.to_owned();
+    };
+
+    format!(
+        "{settings}drover serve >/dev/null &
+        trap 'kill $! 2>/dev/null || :; wait' EXIT
+        until drover healthcheck 2>/dev/null; do kill -0 $!; sleep 0.1; done\n"
+    )
+}
+
 /// A shell that runs a page's `sh` blocks as written, but on free ports. `home` is also its working folder.
 pub fn tutorial_shell(page: &Path, program: impl AsRef<Path>, home: &Path) -> Command {
     let public = free_address();
     let script = between(&read(page), "```sh\n", "```")
+        .map(script_of)
         .collect::<String>()
         .replace("8443", public.rsplit(':').next().unwrap());
 
     let mut shell = isolated("sh");
     shell
-        .args(["-ec", &format!("trap 'kill $! 2>/dev/null || :' EXIT\n{script}")])
+        .args(["-ec", &script])
         .current_dir(home)
         .env("HOME", home)
         .env("PATH", path_with(program))

@@ -5,7 +5,7 @@
 //!
 //! A permit is taken before the connection's workspace is known, and is never revoked in favour of another client. When
 //! the connection logs in, its permit is counted for its workspace. The login is refused if few permits are left and the
-//! workspace holds many, so that the last ones remain for other workspaces (docs/reference/shares.md).
+//! workspace holds many, so that the last ones remain for other workspaces (docs/reference/limits.md).
 
 use drover_storage::RealmId;
 use drover_storage::internal::shares::may_take_more;

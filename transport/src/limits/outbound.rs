@@ -12,7 +12,7 @@
 //! | above half | a connection that holds more than an equal share of what is free gets nothing new, and a page is that share |
 //!
 //! The last row spares the connections of a workspace that holds little in all. Otherwise a neighbour's thousands of
-//! slow connections would make every share tiny (docs/reference/shares.md).
+//! slow connections would make every share tiny (docs/reference/limits.md).
 
 use drover_storage::RealmId;
 use std::collections::HashMap;

@@ -1,5 +1,5 @@
 //! Checks what a client stores against its workspace's limits (docs/reference/hosting.md), and against its share of a
-//! disk that is nearly full (docs/reference/shares.md). Every commit of control records for a client is checked here,
+//! disk that is nearly full (docs/reference/limits.md). Every commit of control records for a client is checked here,
 //! and so are the bytes per minute of HANDSHAKEs.
 
 use super::env::Env;
