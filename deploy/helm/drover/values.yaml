@@ -9,6 +9,8 @@ image:
   pullSecrets: []
 
 # Further settings of docs/reference/configuration.md, by their full names. They replace those that the chart derives.
+# For IPv6, give each listener the address [::], as in WEALD_RELAY_LISTEN: "[::]:8443" and
+# WEALD_RELAY_OBSERVABILITY_LISTEN: "[::]:9090".
 settings: {}
 # A Secret whose keys are settings too, such as WEALD_RELAY_OPERATOR_TOKEN and the AWS_* variables.
 # For a cluster it must have DROVER_NODE_SECRET.
@@ -107,4 +109,5 @@ serviceAccount:
 
 # Fields of the pod's security context, such as {runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}. These three are 65532
 # unless you set them. Set one to "" to leave it to the platform, as OpenShift requires.
+# Choose them at the install, because existing files keep their owner.
 podSecurityContext: {}
