@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::sync::Arc;
 
 pub(crate) const SECTION: Section = Section {
-    intro: "These apply when `WEALD_RELAY_DATABASE_URL` starts with `scylla://`. See [scylladb.md](../operating/scylladb.md).",
+    intro: "These apply when `WEALD_RELAY_DATABASE_URL` starts with `scylla://`. See [ScyllaDB](../operating/scylladb.md).",
     check_files: |config| cluster(config).map(drop),
     ..Section::new("ScyllaDB and Cassandra", "scylla", KEYS)
 };
