@@ -66,7 +66,7 @@ pub(super) struct Series {
     pub(super) label: String,
     pub(super) tone: Tone,
     pub(super) points: Vec<(f64, f64)>,
-    /// The points of failed or invalid measurements. They are marked with a cross, and are not joined to the line.
+    /// The points of failed or invalid measurements. They are marked with a cross in place of a dot.
     pub(super) failed: Vec<(f64, f64)>,
     /// Error bars: an x, and the minimum and maximum over the runs there.
     pub(super) spreads: Vec<(f64, (f64, f64))>,
@@ -85,6 +85,13 @@ impl Series {
             spreads: Vec::new(),
             x_spreads: Vec::new(),
         }
+    }
+
+    /// The points and the failed ones together, from left to right.
+    fn all_points(&self) -> Vec<(f64, f64)> {
+        let mut all = [self.points.as_slice(), &self.failed].concat();
+        all.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+        all
     }
 }
 
@@ -337,7 +344,16 @@ pub(super) fn lines(
                 .filter(|other| other.tone.colour() == colour)
                 .count();
             let pen = (colour, DASHES[alike % DASHES.len()]);
-            draw_series(xml, one, pen, x, y);
+
+            // A sweep's line also passes through its invalid points, which often lie where the curve bends. The
+            // failed steps of a search stay apart, since they repeat and interleave with the steps that held.
+            let path = match bound {
+                Some(_) => one.points.clone(),
+                None => one.all_points(),
+            };
+            let path = Vec::from_iter(path.into_iter().map(|(at, value)| (x(at), y(value))));
+            stroke(xml, &path, pen, 1.8);
+            draw_marks(xml, one, colour, x, y);
 
             // The line's entry in the legend stands below the plot.
             stroke(xml, &[(1.0, below + 12.0), (27.0, below + 12.0)], pen, 2.5);
@@ -355,18 +371,10 @@ pub(super) fn lines(
     });
 }
 
-/// Draws a line with its error bars, dots and crosses. `x` and `y` convert values to pixels.
-fn draw_series(
-    xml: &mut Xml,
-    series: &Series,
-    pen: (&str, &str),
-    x: impl Fn(f64) -> f64,
-    y: impl Fn(f64) -> f64,
-) {
-    let (colour, _) = pen;
+/// Draws the error bars, dots and crosses of a line. `x` and `y` convert values to pixels.
+fn draw_marks(xml: &mut Xml, series: &Series, colour: &str, x: impl Fn(f64) -> f64, y: impl Fn(f64) -> f64) {
     let pixel = |&(value_x, value_y): &(f64, f64)| (x(value_x), y(value_y));
     let points: Vec<_> = series.points.iter().map(pixel).collect();
-    stroke(xml, &points, pen, 1.8);
 
     for (at, (low, high)) in &series.spreads {
         error_bar(xml, [(x(*at), y(*low)), (x(*at), y(*high))], colour);
@@ -558,6 +566,35 @@ mod tests {
         let across = format!("points=\"{},{y} {},{y}\"", xs[1], xs[3], y = ys[2]);
         assert!(text.contains(&across), "a horizontal error bar spans its range");
         assert!(text.contains("p99<") && text.contains("max<"), "{text}");
+    }
+
+    /// The x coordinates along the line of a series that has valid points at 1 and 3, and failed ones at 4 and 2.
+    fn path_with_failed_points(bound: Option<f64>) -> Vec<f64> {
+        let series = Series {
+            failed: vec![(4.0, 9.0), (2.0, 5.0)],
+            ..Series::new("a".into(), Tone::Result(0), vec![(1.0, 1.0), (3.0, 2.0)])
+        };
+        let mut xml = Xml::default();
+        lines(&mut xml, ["x", "y"], [Axis::Linear; 2], &[series], bound);
+
+        let text = xml.finish();
+        assert_eq!(values(&text, "circle", "cx").len(), 2, "failed points get no dot");
+        let line = text.lines().find(|line| line.contains("stroke-width=\"1.8\""));
+        let points = line.expect("a line").split('"').nth(1).expect("its points");
+        let xs = points.split(' ').filter_map(|point| point.split_once(','));
+        xs.map(|(x, _)| x.parse().expect("a number")).collect()
+    }
+
+    #[test]
+    fn a_sweeps_line_passes_through_its_invalid_points_in_order() {
+        let xs = path_with_failed_points(None);
+        assert_eq!(xs.len(), 4);
+        assert!(xs.is_sorted(), "{xs:?}");
+    }
+
+    #[test]
+    fn a_searchs_line_leaves_out_its_failed_steps() {
+        assert_eq!(path_with_failed_points(Some(3.0)).len(), 2);
     }
 
     #[test]
