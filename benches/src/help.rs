@@ -1,10 +1,13 @@
 //! Turns the [table of usages](crate::options::usage) into each scenario's help, and into the warnings about flags that a
 //! scenario ignores.
 
+mod notes;
+
 use crate::command::BenchCommand;
 use crate::options::part::Part;
 use crate::options::usage::Usage;
 use crate::options::{Attack, Options, heading};
+use crate::report::text::wrap;
 use crate::scenario::table::{SCENARIOS, Scenario};
 use clap::builder::PossibleValue;
 use clap::{Arg, Args as _, Command, ValueEnum};
@@ -98,6 +101,10 @@ fn of_scenario(scenario: &Scenario) -> String {
         "{about}\n\nUsage: drover bench {name} [OPTIONS]\n\nExample:\n  drover bench {}\n",
         usage.example
     );
+
+    for note in notes::of(name) {
+        let _ = writeln!(out, "\n{}", wrap(note, WIDTH).join("\n"));
+    }
 
     let flags = flags();
     for heading in heading::ALL {
@@ -219,6 +226,13 @@ mod tests {
         );
         assert_eq!(help_for("compare --help"), None);
         assert_eq!(help_for("help compare"), None);
+    }
+
+    #[test]
+    fn a_scenarios_help_has_only_its_own_rules() {
+        let has_rules_of_search = |line| help_for(line).expect(line).contains("bisects");
+        assert!(has_rules_of_search("capacity --help"));
+        assert!(!has_rules_of_search("ingest --help"));
     }
 
     #[test]
