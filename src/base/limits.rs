@@ -76,7 +76,7 @@ pub(crate) fn raise_open_files(config: &Config, alone: Option<Key>) -> Result<()
 
 /// Disables transparent huge pages. The allocator requests them, and the first access to one stalls the whole shard while
 /// 2 MiB are found and zeroed: about 0.3 ms, and up to 5 ms on a virtual machine. When many lists grow at once, this
-/// dominates the p99 latency of SEND (docs/lab/performance.md).
+/// dominates the p99 latency of SEND.
 pub(crate) fn avoid_huge_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "memory may come in huge pages");

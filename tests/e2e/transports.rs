@@ -221,7 +221,7 @@ fn media_in_datagrams_is_compared_with_both_quic_forwarders() {
 }
 
 /// The shipped script measures calls and a stalled group over every transport at 2 % loss and 40 ms delay. Only lower
-/// bounds are asserted, which a busy machine cannot break; docs/reference/quic.md has the ratios.
+/// bounds are asserted, which a busy machine cannot break; docs/lab/quic-experiments.md has the ratios.
 #[test]
 #[ignore = "needs the emulated link"]
 fn transports_are_compared_through_a_lossy_link() {
