@@ -7,7 +7,6 @@ use crate::command::BenchCommand;
 use crate::options::part::Part;
 use crate::options::usage::Usage;
 use crate::options::{Attack, Options, heading};
-use crate::report::text::wrap;
 use crate::scenario::table::{SCENARIOS, Scenario};
 use clap::builder::PossibleValue;
 use clap::{Arg, Args as _, Command, ValueEnum};
@@ -103,7 +102,8 @@ fn of_scenario(scenario: &Scenario) -> String {
     );
 
     for note in notes::of(name) {
-        let _ = writeln!(out, "\n{}", wrap(note, WIDTH).join("\n"));
+        out.push('\n');
+        fill(&mut out, String::new(), 0, note);
     }
 
     let flags = flags();
@@ -178,14 +178,17 @@ fn entry(out: &mut String, term: &str, description: &str) {
         let _ = writeln!(out, "{}", line.trim_end());
         line.clear();
     }
-    line = format!("{line:0$}", INDENT - 1);
+    fill(out, format!("{line:INDENT$}"), INDENT, description);
+}
 
-    for word in description.split_whitespace() {
-        if line.len() + 1 + word.len() > WIDTH {
-            let _ = writeln!(out, "{line}");
-            line = " ".repeat(INDENT - 1);
+/// Adds `line`, continued with the words of `text`. Further lines begin with `indent` spaces.
+fn fill(out: &mut String, mut line: String, indent: usize, text: &str) {
+    for word in text.split_whitespace() {
+        if line.len() + word.len() > WIDTH {
+            let _ = writeln!(out, "{}", line.trim_end());
+            line = " ".repeat(indent);
         }
-        let _ = write!(line, " {word}");
+        let _ = write!(line, "{word} ");
     }
     let _ = writeln!(out, "{}", line.trim_end());
 }

@@ -364,7 +364,7 @@ pub(crate) fn fit(text: &str) -> String {
 }
 
 /// Wraps the text into lines of at most this many characters.
-pub(crate) fn wrap(mut text: &str, width: usize) -> Vec<&str> {
+pub(super) fn wrap(mut text: &str, width: usize) -> Vec<&str> {
     let mut lines = Vec::new();
     while !text.is_empty() {
         let (line, rest) = split(text, width);
