@@ -87,9 +87,14 @@ impl Pressure {
             return -1.0;
         }
         let since_reading = awake();
-        let awake = if had_reading { since_reading } else { work.total };
         self.has_reading = true;
 
+        // The thread was awake during its turns, even if its CPU clock has left out softirqs or a hypervisor's steal time.
+        let awake = if had_reading {
+            since_reading.max(work.total)
+        } else {
+            work.total
+        };
         let awake_share = awake.div_duration_f64(window).min(1.0);
         let awake_excess = if awake_share > AWAKE_MAX {
             (awake_share - AWAKE_MAX) / (1.0 - AWAKE_MAX)
@@ -115,6 +120,8 @@ mod tests {
         speed: f64,
         /// The share of the time in which the thread may run. For the rest, it waits for the core.
         quota: f64,
+        /// The share of the thread's time awake that the kernel's clocks report.
+        counted: f64,
         now: Instant,
         awake: Duration,
         pressure: Pressure,
@@ -126,6 +133,7 @@ mod tests {
             Self {
                 speed,
                 quota: 1.0,
+                counted: 1.0,
                 now,
                 awake: Duration::ZERO,
                 pressure: Pressure::new(now),
@@ -148,7 +156,7 @@ mod tests {
                 };
 
                 self.now += step;
-                self.awake += step.mul_f64(ran / self.quota);
+                self.awake += step.mul_f64(self.counted * ran / self.quota);
                 self.pressure
                     .note_turn(self.now, work, || mem::take(&mut self.awake));
                 lowest = lowest.min(self.pressure.fraction());
@@ -176,6 +184,15 @@ mod tests {
                 assert_eq!(core.run(200.0 * speed * quota, 0.0, 5_000), 1.0..=1.0);
             }
         }
+    }
+
+    #[test]
+    fn an_overload_gets_the_waits_although_the_cpu_clock_leaves_out_softirqs() {
+        let mut core = Core::new(1.0);
+        core.counted = 0.75;
+        assert_eq!(core.run(65.0, 0.0, 1_000), NO_WAIT);
+        core.run(200.0, 0.0, 100);
+        assert_eq!(core.run(200.0, 0.0, 5_000), 1.0..=1.0);
     }
 
     #[test]
