@@ -37,7 +37,7 @@ use crate::server::{node, operator_key, preflight, private, services, snapshot, 
 use drover_engine::Directory;
 use drover_engine::internal::DirectoryExt as _;
 use drover_storage::internal::pools::Pools;
-use drover_storage::internal::threads;
+use drover_storage::internal::{resources, threads};
 use drover_storage::{Health, Store, StoreError};
 use drover_transport::{Bound, Io, PublicListener, PublicPages, Relay, RelayOptions};
 use first_invite::{first_workspace, invite_once_possible};
@@ -67,6 +67,8 @@ const RELEASE_CHECK: Duration = Duration::from_millis(2);
 const BUSY_CHECK: Duration = Duration::from_millis(10);
 /// The interval of the liveness check of the threads and the store.
 const WATCH: Duration = Duration::from_millis(500);
+/// How often the process's CPU quota is read.
+const QUOTA_CHECK: Duration = Duration::from_secs(1);
 /// The upper bound of a timeout: longer than any process runs, and short enough to be added to an `Instant`.
 const FOREVER_MS: u64 = 1 << 48;
 
@@ -127,6 +129,7 @@ fn start_and_serve(mut config: Config, alone: Option<Key>, out: &mut dyn Write) 
             // This future prints the first invite as soon as it can be created, and never completes.
             never = invite_once_possible(&running, out), if alone.is_none() => never,
             never = purge::for_ever(), if !has_purge_thread => never,
+            never = follow_cpu_quota() => never,
             error = server.failure() => {
                 last_resort::begin(&error);
                 // Stop in order, so that clients are told to reconnect. The supervisor restarts us after the exit.
@@ -445,6 +448,14 @@ impl Server {
         };
         // Nothing that was acknowledged is lost if the store is not closed in time.
         let _ = tokio::time::timeout(close_within, closed).await;
+    }
+}
+
+/// Keeps the CPU quota up to date, against which the shards measure their load. It never completes.
+async fn follow_cpu_quota<T>() -> T {
+    loop {
+        resources::refresh_cpu_quota();
+        tokio::time::sleep(QUOTA_CHECK).await;
     }
 }
 

@@ -54,25 +54,17 @@ fn cpu_time(clock: ClockId) -> Duration {
 /// counts as awake at least for the share of the quota that the process uses.
 #[derive(Default)]
 pub(crate) struct AwakeClock {
-    /// The process's CPU quota, in cores.
-    quota: Option<f64>,
     /// The kernel's counts at the last reading.
     ran: Duration,
     waited: Duration,
-    process_ran: Duration,
+    /// `None` if there was no quota at that reading.
+    process_ran: Option<Duration>,
 }
 
 impl AwakeClock {
-    pub(crate) fn new(quota: Option<f64>) -> Self {
-        Self {
-            quota,
-            ..Self::default()
-        }
-    }
-
-    /// The time awake since the last call. While the kernel's count of the waits cannot be read, as at the limit on open
-    /// files, it leaves those out.
-    pub(crate) fn lap(&mut self) -> Duration {
+    /// The time awake since the last call, for a process whose quota is now `quota_cores`. While the kernel's count of
+    /// the waits cannot be read, as at the limit on open files, it leaves those out.
+    pub(crate) fn lap(&mut self, quota_cores: Option<f64>) -> Duration {
         let before = self.ran + self.waited;
         self.ran = thread_cpu();
         let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
@@ -81,11 +73,13 @@ impl AwakeClock {
         }
         let awake = (self.ran + self.waited).saturating_sub(before);
 
-        let Some(cores) = self.quota else {
+        let Some(cores) = quota_cores else {
+            self.process_ran = None;
             return awake;
         };
-        let before = std::mem::replace(&mut self.process_ran, cpu_time(ClockId::ProcessCPUTime));
-        awake.max(self.process_ran.saturating_sub(before).div_f64(cores))
+        let process_ran = cpu_time(ClockId::ProcessCPUTime);
+        let before = self.process_ran.replace(process_ran).unwrap_or(process_ran);
+        awake.max(process_ran.saturating_sub(before).div_f64(cores))
     }
 }
 
@@ -211,12 +205,22 @@ mod tests {
     #[test]
     fn under_a_quota_work_counts_by_its_share_of_that() {
         let length = Duration::from_millis(2);
+        let mut awake = AwakeClock::default();
         for (quota, at_least) in [(None, length), (Some(64.0), length), (Some(0.01), 99 * length)] {
-            let mut awake = AwakeClock::new(quota);
-            awake.lap();
+            awake.lap(quota);
             work(length);
-            assert!(awake.lap() >= at_least, "{quota:?}");
+            assert!(awake.lap(quota) >= at_least, "{quota:?}");
         }
+    }
+
+    #[test]
+    fn work_from_before_a_quota_does_not_count_against_it() {
+        let tiny_quota = Some(1e-6);
+        let mut awake = AwakeClock::default();
+        awake.lap(tiny_quota);
+        work(Duration::from_millis(2));
+        awake.lap(None);
+        assert!(awake.lap(tiny_quota) < Duration::from_secs(1000));
     }
 
     #[test]

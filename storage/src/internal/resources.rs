@@ -5,6 +5,7 @@ use std::fs;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// What the process is given. A resource that is unlimited or unknown is `usize::MAX`.
 #[derive(Clone, Copy, Debug)]
@@ -38,10 +39,26 @@ impl Resources {
     }
 }
 
+/// The bits of the latest reading of the CPU quota, which is an `f64`. It is 0 if there is no quota.
+static CPU_QUOTA: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(read_cpu_quota_bits()));
+
 /// The cores' worth of CPU time to which the process's container or service is limited. `None` without such a limit.
+/// Only the first call reads the kernel's files. Later ones return the latest reading of [`refresh_cpu_quota`].
 pub fn cpu_quota() -> Option<f64> {
-    static CORES: LazyLock<Option<f64>> = LazyLock::new(|| lowest_cpu_quota(Path::new("/")));
-    *CORES
+    let cores = f64::from_bits(CPU_QUOTA.load(Relaxed));
+    (cores > 0.0).then_some(cores)
+}
+
+/// Reads the CPU quota again, since a running container can be resized.
+pub fn refresh_cpu_quota() {
+    // At the limit on open files nothing can be read, which must not look as if the quota had been lifted.
+    if fs::File::open("/proc/self/cgroup").is_ok() {
+        CPU_QUOTA.store(read_cpu_quota_bits(), Relaxed);
+    }
+}
+
+fn read_cpu_quota_bits() -> u64 {
+    lowest_cpu_quota(Path::new("/")).unwrap_or(0.0).to_bits()
 }
 
 /// [`cpu_quota`], by the kernel's files in `root`.

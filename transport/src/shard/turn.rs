@@ -132,7 +132,7 @@ impl<D: Driver> Turn<D> {
             multiplexer_batching: Batching::new(2 * turn_max),
             media_turn_max: turn_max * 9 / 4,
             pressure: Pressure::new(Instant::now()),
-            awake: AwakeClock::new(cpu_quota()),
+            awake: AwakeClock::default(),
             media_writes: Duration::ZERO,
             spare: SpareDescriptor::new(),
             accept_suspended_until_ms: 0,
@@ -205,7 +205,8 @@ impl<D: Driver> Turn<D> {
             total: ended - began,
             media_writes: mem::take(&mut self.media_writes),
         };
-        self.pressure.note_turn(ended, work, || self.awake.lap());
+        self.pressure
+            .note_turn(ended, work, || self.awake.lap(cpu_quota()));
         let fraction = self.pressure.fraction().max(self.io.shared.policy.pressure_min);
         self.io.hold.set_pressure(fraction);
 
