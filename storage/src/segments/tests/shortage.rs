@@ -48,6 +48,32 @@ fn deleted_records_are_freed_without_any_request_once_other_files_make_the_disk_
 }
 
 #[test]
+fn on_a_short_disk_the_remnants_of_segments_are_not_merged_with_a_large_one() {
+    const DAYS: u64 = 60;
+    let mut host = Host::new(16 * SEGMENT_BYTES, 16 * RESERVE_BYTES, 2, RECORD_BYTES);
+    host.leave_free(32 * RESERVE_BYTES);
+
+    // Like queues, these streams belong to no workspace. The first keeps its records, and the second passes its own on.
+    host.sim.state().owners.clear();
+    host.write_day(0, 120).expect("writes");
+    let before_bytes = host.sim.state().bytes_written;
+    for _ in 0..DAYS {
+        host.write_day(1, 35).expect("writes");
+        host.keep_days(1, 0);
+        host.settle();
+    }
+
+    let sent_bytes = DAYS * 35 * RECORD_BYTES as u64;
+    let written_bytes = host.sim.state().bytes_written - before_bytes;
+    assert!(
+        written_bytes < 3 * sent_bytes / 2,
+        "{written_bytes} for {sent_bytes}"
+    );
+    assert!(sealed_numbers(&host).len() < 8, "the remnants are still merged");
+    host.check("after the merges");
+}
+
+#[test]
 fn on_a_tight_disk_a_backup_is_left_alone_and_newer_segments_are_freed() {
     let mut host = mixed();
     let held = sealed_numbers(&host);

@@ -58,10 +58,14 @@ pub(super) fn to_free(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped>
         (is_mostly_dead(segment) || is_to_merge) && !is_spared()
     };
 
+    let is_short = core.gauge().is_short();
     let mut only_small = Vec::new();
     for mut segments in by_node(core, steps, &is_candidate)?.into_values() {
         segments.sort_by_cached_key(|segment| (!is_mostly_dead(segment), segment.live_bytes()));
         let mut inputs = fitting(segments, room);
+        if is_short {
+            leave_out_costly_merges(&mut inputs, room_for(core, Purpose::Records));
+        }
         if inputs.len() < SMALL_COUNT {
             inputs.retain(|segment| is_mostly_dead(segment));
         }
@@ -74,12 +78,27 @@ pub(super) fn to_free(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped>
         }
     }
 
-    if core.gauge().is_short()
-        && let Some(segment) = deadest(core, room)
-    {
+    if is_short && let Some(segment) = deadest(core, room) {
         return Ok(vec![segment]);
     }
     Ok(only_small)
+}
+
+/// Removes the largest of the small segments, which come last in `inputs`, until a merge is cheap enough for a disk that
+/// is short of space.
+///
+/// There the log ends its segments early, and each leaves a tiny one behind. Merging those with a large segment would
+/// copy it again and again, so no segment may be larger than the other inputs together. And a merge frees hardly any
+/// space, so it must fit into `room` bytes, and not take the space that the clients' writes need.
+fn leave_out_costly_merges(inputs: &mut Inputs, room: u64) {
+    while let Some(largest) = inputs.last() {
+        let all_bytes = live_bytes(inputs);
+        let is_cheap = 2 * largest.live_bytes() <= all_bytes && all_bytes <= room;
+        if is_cheap || is_mostly_dead(largest) {
+            return;
+        }
+        inputs.pop();
+    }
 }
 
 /// The segment that frees most for each byte copied, among those whose live records fit into `room` bytes. `None` if all
