@@ -77,17 +77,22 @@ tests:
       - { series: 'drover_store_free_inodes{instance="small"}', values: '1000x40' }
       - { series: 'drover_store_inodes{instance="many files"}', values: '1e6x40' }
       - { series: 'drover_store_free_inodes{instance="many files"}', values: '1e6x10 4e4x30' }
+      - { series: 'weald_relay_store_free_bytes{instance="queues"}', values: '3.4e9x40' }
+      - { series: 'drover_causes_total{instance="queues",cause="disk_share_taken"}', values: '0x10 1+1x30' }
+      - { series: 'drover_causes_total{instance="small",cause="target_outbox_full"}', values: '0+9x40' }
     alert_rule_test:
       - { alertname: DroverDiskAlmostFull, eval_time: 9m }
       - alertname: DroverDiskAlmostFull
         eval_time: 30m
         exp_alerts:
           - exp_labels: { instance: "a", severity: "critical" }
-            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
+            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). Skald and the hub stop queueing first. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
           - exp_labels: { instance: "many files", severity: "critical" }
-            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
+            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). Skald and the hub stop queueing first. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
+          - exp_labels: { instance: "queues", severity: "critical" }
+            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). Skald and the hub stop queueing first. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
           - exp_labels: { instance: "large", severity: "critical" }
-            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
+            exp_annotations: { summary: "The disk is almost full, or almost out of inodes (df -i). Skald and the hub stop queueing first. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB." }
 
   - interval: 1m
     input_series:

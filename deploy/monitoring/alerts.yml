@@ -38,15 +38,17 @@ groups:
           summary: "One sync in 100 takes over 100 ms."
 
       # Refusals begin at 1 GiB. The time to act is what it takes to write 1 GiB more, or a tenth of a large store.
+      # Skald's queues and the hub's outboxes can reach their share of the disk while over 3 GiB are still free.
       - alert: DroverDiskAlmostFull
         expr: >
           weald_relay_store_free_bytes < 2 * 1024 ^ 3
           or weald_relay_store_free_bytes < 1024 ^ 3 + weald_relay_store_size_bytes / 10
           or drover_store_free_inodes < drover_store_inodes / 20
+          or sum without (cause) (increase(drover_causes_total{cause="disk_share_taken"}[15m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The disk is almost full, or almost out of inodes (df -i). The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB."
+          summary: "The disk is almost full, or almost out of inodes (df -i). Skald and the hub stop queueing first. The largest workspaces can no longer write below 1 GiB of free space, and none can below 256 MiB."
 
       - alert: DroverDiskFilling
         expr: predict_linear(weald_relay_store_free_bytes[6h], 24 * 3600) < 1024 ^ 3

@@ -400,7 +400,7 @@ causes! {
         LiveRate = "live_rate", "Raise `WEALD_RELAY_LIVE_FRAMES_PER_MINUTE`; clients that stream pointers need about 900.";
         /// Clients write faster than the store can commit.
         StoreOverloaded = "store_overloaded", "Look at `drover_commit_seconds`, and give the store a faster disk.";
-        /// The disk is nearly full, and the relay keeps the rest for those who store less than this workspace, or than Skald.
+        /// The disk is nearly full, and the relay keeps the rest for those who store less than this workspace, Skald or the hub.
         DiskShareTaken = "disk_share_taken", "Free some space on the disk of the store or of the blob folder.";
         /// The store failed or did not answer, for example because the disk is full.
         StoreUnavailable = "store_unavailable", "Read the warnings in the log and the details of `/readyz`.";
@@ -592,9 +592,9 @@ causes! {
         EventOriginMismatch = "event_origin_mismatch", "Set `origin_edge` to the edge's own id.";
         /// The target is no edge that may receive, or is the sender or the hub.
         EventTargetUnknown = "event_target_unknown", "Check `target_edge`, and the target's entry in the trust file.";
-        /// The target's outbox is full, or the target is absent and the disk nearly full.
+        /// The target's outbox is full.
         TargetOutboxFull = "target_outbox_full",
-            "Bring the target online, free some space, or raise `DROVER_FEDERATION_OUTBOX_MAX_COUNT` or `DROVER_FEDERATION_OUTBOX_MAX_BYTES`.";
+            "Bring the target online, or raise `DROVER_FEDERATION_OUTBOX_MAX_COUNT` or `DROVER_FEDERATION_OUTBOX_MAX_BYTES`.";
         /// The hub cannot store the envelope now, or has not accepted the one that it must follow.
         EventNotTaken = "event_not_taken", "Let the edge retry in order; if it goes on, read the warnings in the log.";
         /// The hub has refused more than 100 of the edge's envelopes for good within a minute.

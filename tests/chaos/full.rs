@@ -5,12 +5,12 @@ use crate::keeper::Keeper;
 use crate::ledger::{Fate, Ledger, OPEN_BUDGETS};
 use drover_test_support::faults::{Faults, until};
 use drover_test_support::http;
+use drover_test_support::mount::Mounted;
 use drover_test_support::relay::{Banner, Relay};
 use drover_test_support::runs::usual_or_long;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use std::process::Command;
 use std::time::Duration;
-use tempfile::TempDir;
 
 fn is_ready(relay: &Relay) -> bool {
     relay.private("/readyz").starts_with("HTTP/1.1 200")
@@ -142,46 +142,6 @@ async fn the_limit_on_file_sizes_is_no_signal_and_heals() {
     let fate = send_until_refused(&mut ledger, &relay, 100_000).await;
     assert_eq!(fate, Fate::Backpressure);
     lasts_and_heals(&mut relay, &mut ledger, |_| limit(None)).await;
-}
-
-/// A file system that is mounted for one test.
-pub(crate) struct Mounted {
-    pub(crate) place: TempDir,
-}
-
-impl Mounted {
-    pub(crate) fn tmpfs(size: &str) -> Self {
-        let place = tempfile::tempdir().unwrap();
-        let mount = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
-            .arg(place.path())
-            .output()
-            .unwrap();
-        assert!(
-            mount.status.success(),
-            "this user may not mount a tmpfs: {mount:?}"
-        );
-        Self { place }
-    }
-
-    pub(crate) fn resize(&self, size: &str) {
-        let options = format!("remount,size={size}");
-        let mount = Command::new("mount")
-            .args(["-o", &options])
-            .arg(self.place.path())
-            .status();
-        assert!(mount.unwrap().success());
-    }
-
-    pub(crate) fn database(&self) -> String {
-        format!("file://{}/store", self.place.path().display())
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(self.place.path()).status();
-    }
 }
 
 #[cfg(feature = "bench")]

@@ -1,9 +1,9 @@
 //! What an ordinary machine brings about: commands that run as root, a disk without inodes, and snapshots of volumes.
 
-use crate::full::Mounted;
 use crate::ledger::Ledger;
 use drover_import::sample::Sample;
 use drover_test_support::faults::until;
+use drover_test_support::mount::Mounted;
 use drover_test_support::relay::Relay;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, lchown, symlink};

@@ -1,7 +1,7 @@
 //! Root's commands on the operator's files, beside a relay of another user: every command, in every kind of place.
 
-use crate::full::Mounted;
 use crate::machine::{AS_USER, USER, not_owned_by, relay_of_user};
+use drover_test_support::mount::Mounted;
 use drover_test_support::relay::Relay;
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,10 +1,10 @@
 //! Skald on a full disk. The protocol has no error for a failed write, so the sender must see a close.
 
-use crate::full::Mounted;
 use crate::ledger::{Fate, Ledger};
 use drover_client::Error::Closed;
 use drover_client::skald::{self, Agent, Device, Error, Event, Keys, Message};
 use drover_test_support::faults::Faults;
+use drover_test_support::mount::Mounted;
 use drover_test_support::relay::Relay;
 use drover_test_support::wait::{eventually, soon, until};
 
@@ -79,6 +79,7 @@ async fn queues_leave_room_for_workspaces_and_for_recipients_who_are_online() {
     };
     while !is_refused(&phone).await {}
     assert!(relay.metric("drover_skald_queued_bytes") > 20 << 20);
+    assert!(relay.metric("drover_causes_total{cause=\"disk_share_taken\"}") > 0);
 
     for _ in 0..30 {
         assert!(!is_refused(&own).await);

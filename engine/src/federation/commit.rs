@@ -5,7 +5,7 @@ use super::edge::EdgeId;
 use super::journal::Batch;
 use super::records::Change;
 use super::session::Reply;
-use super::submit::refusal;
+use super::submit::submit_error;
 use super::{Hub, Phase, Purpose};
 use crate::core::internal::Effects;
 use crate::core::{Cause, Now, Request, invariant};
@@ -183,7 +183,7 @@ impl Hub {
             let mut fatal = unknown;
             session.replies.fail_after(last_durable, |reply| match reply {
                 Reply::Ack { id, event_id, .. } => {
-                    refusal(id, Some(&event_id.to_string()), code, retry_after_ms)
+                    submit_error(id, Some(&event_id.to_string()), code.into(), retry_after_ms)
                 }
                 Reply::Welcome(_) => {
                     // The handshake cannot complete without its welcome, whatever the batch's fate.

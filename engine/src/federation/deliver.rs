@@ -5,7 +5,7 @@ use super::edge::EdgeId;
 use super::outbox::Source;
 use super::records::{self, Change, JOURNAL, READ_BYTES_MAX, Record};
 use super::session::{Reply, State};
-use super::submit::cause_of;
+use super::submit::Refusal;
 use super::{Hub, Purpose};
 use crate::core::internal::Effects;
 use crate::core::outbox::{self, Outbound, Room};
@@ -99,8 +99,8 @@ impl Hub {
         for _ in 0..replies_sent {
             match session.replies.pop() {
                 Some(Reply::Welcome(_)) => session.welcomed = true,
-                Some(Reply::Refused(_, code)) => {
-                    fx.refused(conn, RefusedRequest::with_code(cause_of(code), code.as_str()))
+                Some(Reply::Refused(_, Refusal { code, cause })) => {
+                    fx.refused(conn, RefusedRequest::with_code(cause, code.as_str()))
                 }
                 _ => {}
             }

@@ -1,6 +1,7 @@
 //! One connection: the handshake, frame dispatch, keep-alive and closing.
 
 use super::edge::{EdgeId, Edges};
+use super::submit::Refusal;
 use super::{Hub, Phase};
 use crate::core::budget::Window;
 use crate::core::internal::Effects;
@@ -37,7 +38,7 @@ pub(super) enum Reply {
     /// The `welcome` frame. Deliveries start once it has been sent.
     Welcome(String),
     /// An error that leaves the connection open. The refusal is reported to the operator when this reply is sent.
-    Refused(String, Code),
+    Refused(String, Refusal),
     Other(String),
 }
 
@@ -198,7 +199,7 @@ impl Hub {
             Frame::Bye { .. } => self.close(now, conn, close::NORMAL, Cause::ClientLeft),
             _ => {
                 let error = Frame::error(Code::UnknownFrame).to_string();
-                self.reply_after(conn, NO_BATCH, Reply::Refused(error, Code::UnknownFrame));
+                self.reply_after(conn, NO_BATCH, Reply::Refused(error, Code::UnknownFrame.into()));
             }
         }
     }

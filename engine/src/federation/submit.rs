@@ -28,7 +28,30 @@ struct Acceptance {
     duplicate: bool,
 }
 
-pub(super) fn refusal(id: &str, event_id: Option<&str>, code: Code, retry_after_ms: Option<u64>) -> Reply {
+/// Why a frame is refused on a connection that stays open.
+#[derive(Clone, Copy)]
+pub(super) struct Refusal {
+    /// What the edge is told.
+    pub(super) code: Code,
+    /// What the operator is told.
+    pub(super) cause: Cause,
+}
+
+impl From<Code> for Refusal {
+    fn from(code: Code) -> Self {
+        let cause = usual_cause(code);
+        Self { code, cause }
+    }
+}
+
+/// The reply that refuses the submit `id`.
+pub(super) fn submit_error(
+    id: &str,
+    event_id: Option<&str>,
+    refusal: Refusal,
+    retry_after_ms: Option<u64>,
+) -> Reply {
+    let code = refusal.code;
     let frame = Frame::SubmitErr {
         id: id.into(),
         event_id: event_id.map(Into::into),
@@ -36,11 +59,11 @@ pub(super) fn refusal(id: &str, event_id: Option<&str>, code: Code, retry_after_
         retryable: code.is_retryable(),
         retry_after_ms,
     };
-    Reply::Refused(frame.to_string(), code)
+    Reply::Refused(frame.to_string(), refusal)
 }
 
-/// The cause of a refusal that leaves the connection open. In this protocol the error code determines it.
-pub(super) fn cause_of(code: Code) -> Cause {
+/// The cause that an error code has, unless its refusal names another.
+fn usual_cause(code: Code) -> Cause {
     match code {
         Code::RateLimited => Cause::SubmitRate,
         Code::TooLarge => Cause::EventTooLarge,
@@ -82,7 +105,7 @@ impl Hub {
             // An edge with too many excess bytes is no longer read. Even a short submit costs CPU to refuse, hence the
             // minimum.
             self.edges[origin].excess_bytes += text.len().max(EXCESS_BYTES_MIN);
-            Err(Code::RateLimited)
+            Err(Code::RateLimited.into())
         };
 
         let edge = &self.edges[origin];
@@ -103,16 +126,16 @@ impl Hub {
                     },
                 );
             }
-            Err(code) => {
+            Err(refusal) => {
                 edge.metrics.refused.add(1);
                 let event_id = json::peek(text, "event_id").filter(|id| id.len() <= ECHO_BYTES_MAX);
                 self.reply_after(
                     conn,
                     NO_BATCH,
-                    refusal(&id, event_id.as_deref(), code, retry_after_ms),
+                    submit_error(&id, event_id.as_deref(), refusal, retry_after_ms),
                 );
 
-                if !code.is_retryable()
+                if !refusal.code.is_retryable()
                     && let Some(session) = self.sessions.get_mut(conn)
                     && !session.refusals.charge(now.wall_ms, REFUSALS_PER_MINUTE_MAX)
                 {
@@ -130,10 +153,10 @@ impl Hub {
         origin: EdgeId,
         after: Option<Uuid>,
         text: &str,
-    ) -> Result<Acceptance, Code> {
+    ) -> Result<Acceptance, Refusal> {
         // While this node's cluster lease is overdue, another node may have taken over the hub.
         if self.placement.is_lapsed() {
-            return Err(Code::Unavailable);
+            return Err(Code::Unavailable.into());
         }
         if text.len() as u64 > self.config.limits.max_envelope_bytes {
             self.refusals.refused(
@@ -141,13 +164,13 @@ impl Hub {
                 "envelope_bytes",
                 "DROVER_FEDERATION_MAX_ENVELOPE_BYTES",
             );
-            return Err(Code::TooLarge);
+            return Err(Code::TooLarge.into());
         }
 
         let envelope = Envelope::parse(text)?;
         let edge = &self.edges[origin];
         if *envelope.origin_edge != *edge.name {
-            return Err(Code::OriginMismatch);
+            return Err(Code::OriginMismatch.into());
         }
         let key = self.trust.origin_key(&edge.name, now.wall_ms)?;
         if self.config.verify_signatures {
@@ -167,7 +190,7 @@ impl Hub {
         // A missing predecessor and the back-off after a failed commit only ask for a retry, so an error of the target,
         // which may be permanent, takes precedence.
         if !in_order || self.backing_off {
-            return Err(Code::Unavailable);
+            return Err(Code::Unavailable.into());
         }
 
         // Edges are trusted, so a connected one is expected to empty its outbox.
@@ -176,7 +199,10 @@ impl Hub {
             && !self.journal.commits.open.disk.add(budget, text.len())
         {
             self.refusals.refused(now.mono_ms, "hub_disk_share", FIXED);
-            return Err(Code::OutboxFull);
+            return Err(Refusal {
+                code: Code::OutboxFull,
+                cause: Cause::DiskShareTaken,
+            });
         }
 
         let edge = &mut self.edges[origin];

@@ -4,6 +4,7 @@ use crate::federation::*;
 use drover_client::federation::{Link, Options};
 use drover_test_support::environment::isolated;
 use drover_test_support::http;
+use drover_test_support::mount::Mounted;
 use drover_test_support::relay::{Process, Relay, free_address, program};
 use drover_test_support::runs::run_length;
 use drover_test_support::wait::{TIMEOUT, Wait, soon, until};
@@ -505,4 +506,21 @@ fn the_demo_routes_three_envelopes() {
         shown.contains("it kept 1") && shown.matches("logged_at").count() == 3,
         "{shown}"
     );
+}
+
+/// The alert `DroverDiskAlmostFull` watches this cause.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount"]
+async fn a_refusal_for_the_hubs_share_of_the_disk_is_counted_under_that_cause() {
+    let disk = Mounted::tmpfs("260m");
+    let hub = Hub::start_with(false, &[("WEALD_RELAY_DATABASE_URL", &disk.database())]);
+    let (mut alpha, _) = hub.join("ws", ALPHA).await;
+
+    let submit = submit_frame(message(ALPHA, BETA));
+    assert_eq!(ask(&mut alpha, submit).await["code"], "OUTBOX_FULL");
+    until(|| {
+        hub.relay
+            .metric("drover_causes_total{cause=\"disk_share_taken\"}")
+            == 1
+    });
 }

@@ -9,6 +9,7 @@
 //! | [`handshakes`] | a race of HANDSHAKEs |
 //! | [`manual`] | the manual's links and tutorials |
 //! | [`memory`] | peak memory against a bound |
+//! | [`mount`] | a small disk |
 #![allow(missing_docs, clippy::unwrap_used)]
 
 pub mod environment;
@@ -16,6 +17,7 @@ pub mod faults;
 pub mod handshakes;
 pub mod manual;
 pub mod memory;
+pub mod mount;
 pub mod relay;
 
 pub use drover_test_features::{folders, http, runs, wait};
