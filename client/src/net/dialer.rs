@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use crate::error::{Error, ErrorExt as _};
 use crate::limits::{CONNECT_TIMEOUT, QUIC_HEAD_START};
 use crate::net::backoff::Backoff;
-use crate::net::stalls::Stalls;
+use crate::net::stalls::{Stalls, WEBSOCKET_HEAD_START};
 use crate::net::transport::{self, Dialed, Endpoint};
 use crate::net::{quic, upgrade};
 
@@ -27,9 +27,6 @@ const QUIC_GRACE: Duration = Duration::from_secs(2);
 /// How long a relay may take to restart. `Dialer::retry` keeps trying for this long while the server reports that it is
 /// unavailable.
 const RESTART: Duration = Duration::from_secs(10);
-
-/// How long WebSocket is tried alone after repeated stalls of QUIC. The network may block it.
-const WEBSOCKET_HEAD_START: Duration = Duration::from_secs(4);
 
 /// What carries a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +48,7 @@ pub enum Transport {
 /// within five minutes, WebSocket gets the head start for the next five, or until [`Dialer::network_changed`].
 /// A stall counts only if the next connection opens at once, so an outage or a crash of the relay does not. And before
 /// WebSocket replaces QUIC on the same network for any other reason, QUIC is tried once more for about half a second.
+/// Behind a proxy that is slow to open, it takes one more stall until WebSocket is preferred.
 #[derive(Clone, Debug)]
 pub struct Dialer {
     endpoint: Endpoint,
@@ -245,7 +243,7 @@ impl Dialer {
         let Ok(Ok(quic)) = timeout(patience.min(QUIC_GRACE), attempt).await else {
             return dialed;
         };
-        self.memory().stalls.excuse();
+        self.memory().stalls.excuse(Instant::now());
         quic
     }
 

@@ -2,6 +2,8 @@
 //!
 //! Both make a QUIC connection stall. Behind such a firewall the next connection opens at once, and the stall then
 //! counts as a *cut*. In an outage it opens late, and the stall says nothing against QUIC.
+//!
+//! WebSocket through a slow proxy opens late too. So after a cut, a late WebSocket is taken for an outage only once.
 
 use std::time::{Duration, Instant};
 
@@ -10,6 +12,9 @@ const CUT_MEMORY: Duration = Duration::from_secs(300);
 
 /// How much longer than usual a dial may take on a working network. A lost first packet delays it by a second.
 const DIAL_SLACK: Duration = Duration::from_millis(500);
+
+/// How long WebSocket is tried alone after repeated stalls of QUIC. The network may block it.
+pub(super) const WEBSOCKET_HEAD_START: Duration = Duration::from_secs(4);
 
 /// What a dialer has seen of QUIC on the present network.
 #[derive(Debug, Default)]
@@ -34,6 +39,8 @@ struct Cut {
     at: Instant,
     /// Whether the connection was opened after another cut.
     is_repeated: bool,
+    /// Whether a later stall was taken for an outage, although WebSocket had opened within its head start.
+    has_doubted_websocket: bool,
 }
 
 impl Stalls {
@@ -45,8 +52,13 @@ impl Stalls {
         }
     }
 
-    /// Notes that the latest stall was an outage.
-    pub(super) fn excuse(&mut self) {
+    /// Notes that the latest stall is taken for an outage, because QUIC has connected on its second try.
+    pub(super) fn excuse(&mut self, now: Instant) {
+        if self.has_dialed_for_less_than(WEBSOCKET_HEAD_START + self.prompt_dial(), now)
+            && let Some(cut) = &mut self.cut
+        {
+            cut.has_doubted_websocket = true;
+        }
         self.stall = Stall::None;
     }
 
@@ -61,7 +73,11 @@ impl Stalls {
     pub(super) fn connected(&mut self, quic_dial: Option<Duration>, now: Instant) {
         if self.may_be_cut(now) {
             let is_repeated = self.recent_cut(now).is_some();
-            self.cut = Some(Cut { at: now, is_repeated });
+            self.cut = Some(Cut {
+                at: now,
+                is_repeated,
+                has_doubted_websocket: false,
+            });
         }
         self.stall = Stall::None;
         self.quickest_dial = self.quickest_dial.into_iter().chain(quic_dial).min();
@@ -85,8 +101,17 @@ impl Stalls {
         2 * self.quickest_dial.unwrap_or_default() + DIAL_SLACK
     }
 
+    /// Whether the latest stall counts as a cut if a dial succeeds now.
     fn may_be_cut(&self, now: Instant) -> bool {
-        matches!(self.stall, Stall::DialingSince(since) if now < since + self.prompt_dial())
+        let mut dial_max = self.prompt_dial();
+        if self.recent_cut(now).is_some_and(|cut| cut.has_doubted_websocket) {
+            dial_max = dial_max.max(WEBSOCKET_HEAD_START);
+        }
+        self.has_dialed_for_less_than(dial_max, now)
+    }
+
+    fn has_dialed_for_less_than(&self, limit: Duration, now: Instant) -> bool {
+        matches!(self.stall, Stall::DialingSince(since) if now < since + limit)
     }
 
     fn recent_cut(&self, now: Instant) -> Option<Cut> {
@@ -123,5 +148,45 @@ mod tests {
         assert!(!prefers_websocket_after(&[50]));
         assert!(!prefers_websocket_after(&[50, 1050]));
         assert!(!prefers_websocket_after(&[3000; 5]));
+    }
+
+    /// After each stall, WebSocket opens in so many milliseconds, or QUIC at once for `None`. As in the dialer, QUIC
+    /// replaces a WebSocket that is not preferred. Returns the number of the first stall that ends on WebSocket.
+    fn first_stall_on_websocket(websocket_dials_ms: &[Option<u64>]) -> Option<usize> {
+        let quic_dial = Duration::from_millis(50);
+        let mut now = Instant::now();
+        let mut stalls = Stalls::default();
+        stalls.connected(Some(quic_dial), now);
+
+        for (number, websocket_dial_ms) in (1..).zip(websocket_dials_ms) {
+            let opened_at = now + Duration::from_millis(1);
+            now += Duration::from_secs(40);
+            stalls.stalled(opened_at, now);
+            stalls.dialing(now);
+
+            if let Some(ms) = websocket_dial_ms {
+                now += Duration::from_millis(*ms);
+                if stalls.prefers_websocket(now) {
+                    return Some(number);
+                }
+                stalls.excuse(now + quic_dial);
+            }
+            now += quic_dial;
+            stalls.connected(Some(quic_dial), now);
+        }
+        None
+    }
+
+    #[test]
+    fn a_slow_proxy_is_taken_for_an_outage_only_once() {
+        assert_eq!(first_stall_on_websocket(&[None, Some(80)]), Some(2));
+        assert_eq!(first_stall_on_websocket(&[None, Some(1500), Some(1500)]), Some(3));
+
+        // Short outages without a cut, and long ones after a cut.
+        assert_eq!(first_stall_on_websocket(&[Some(1500); 5]), None);
+        assert_eq!(
+            first_stall_on_websocket(&[None, Some(9000), Some(1500), Some(9000)]),
+            None
+        );
     }
 }

@@ -83,6 +83,17 @@ test("a repeated stall of WebTransport leads to WebSocket, for as long as that c
   await sendsOver("webtransport", "after a change of network");
 });
 
+test("repeated stalls lead to WebSocket even through a proxy that is slow to open", SLOW, async (t) => {
+  const { link, cut, sendsOver } = await start(t);
+  link.openingMs = 2000;
+  for (const text of ["after one stall", "on the second chance"]) {
+    cut();
+    await sendsOver("webtransport", text);
+  }
+  cut();
+  await sendsOver("websocket", "after a third stall");
+});
+
 test("outages that stop TCP too do not lead to WebSocket, even if they end during its turn", SLOW, async (t) => {
   const { link, udp, sendsOver } = await start(t);
   link.server.on("connection", () => (udp.isDown = false));

@@ -2,7 +2,8 @@
 //
 // Some firewalls let only the start of each UDP flow pass, so that WebTransport always opens and always stalls. One
 // stall does not show that, since a sleep, an outage or a change of network causes one too. And a stall counts only if
-// the next connection opens at once, because otherwise the whole network was gone.
+// the next connection opens at once, because otherwise the whole network was gone. A slow proxy also opens late,
+// so WebTransport is given the benefit of that doubt only once in a row.
 
 import { Connection } from "./connection.js";
 import type { ConnectOptions } from "./transport.js";
@@ -27,6 +28,8 @@ export class Fallback {
   private trialEndsAt = 0;
   /** The latest WebSocket connection that was opened because of a repeated stall. */
   private substitute: Connection | undefined;
+  /** The latest WebTransport connection that was taken in place of a substitute, because that had opened late. */
+  private secondChance: Connection | undefined;
   /** When the first attempt began to replace the current connection, since that last heard the relay. */
   private dialingSince = -Infinity;
   /** Whether the latest connection has opened so late that the network must have been gone. */
@@ -34,7 +37,8 @@ export class Fallback {
 
   /** Notes that the device goes on with this connection. */
   use(connection: Connection): void {
-    this.trialEndsAt = this.current?.hasWebTransportStalled && !this.wasOutage ? performance.now() + TRIAL_MS : 0;
+    const followsStall = this.current?.hasWebTransportStalled && !this.wasOutage;
+    this.trialEndsAt = followsStall || connection === this.secondChance ? performance.now() + TRIAL_MS : 0;
     this.current = connection;
   }
 
@@ -50,10 +54,14 @@ export class Fallback {
     this.wasOutage = performance.now() - this.dialingSince > promptMs;
     if (!this.wasOutage || connection.transport === "webtransport") return connection;
 
+    const isSubstitute = connection === this.substitute;
+    if (isSubstitute && current === this.secondChance) return connection;
+
     // WebSocket may have opened only because it had its turn when the outage ended, so WebTransport gets another.
     try {
       const preferred = await Connection.open(relay, { ...options, transport: "webtransport" }, promptMs);
       connection.close();
+      if (isSubstitute) this.secondChance = preferred;
       return preferred;
     } catch {
       return connection;
