@@ -19,6 +19,10 @@ const LOST_CONTROL_COMMITS: &str = "the lost control commits were the newest cha
     key packages, claims of objects, limits and pairings; they held no messages\n\
     repeat what was done just before the failure, above all any removal of a device and any revocation of an invite\n";
 
+/// What a repair tells the operator if the old store was damaged.
+const GAPS_STAY: &str = "Drover's clients put lost envelopes back only at the end of a group's log: a gap below intact \
+    envelopes looks like a DROP to them, and they leave it\n";
+
 /// Verifies the store, and prints the location of any damage.
 ///
 /// # Errors
@@ -104,7 +108,7 @@ pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(),
         String::new()
     } else {
         format!(
-            "damaged or missing in the old store:\n{}a stretch that is unreadable or missing counts as one commit below, and may have held many\n",
+            "damaged or missing in the old store:\n{}a stretch that is unreadable or missing counts as one commit below, and may have held many\n{GAPS_STAY}",
             listed(&saved.damage)
         )
     };

@@ -207,6 +207,7 @@ async fn what_was_deleted_does_not_come_back_with_a_repair() {
     let repaired = repaired.path().join("store");
     let said = relay.command(&["repair", repaired.to_str().unwrap()]);
     assert!(said.contains("saved 2 records"), "{said}");
+    assert!(said.contains("a gap below intact envelopes"), "{said}");
     fs::remove_dir_all(&store).unwrap();
     copy(&repaired, &store);
     relay.restart();

@@ -23,8 +23,8 @@ pub(crate) struct Reconciliation {
     pub(crate) reconciler: Reconciler,
     /// The highest number held at the start. A later envelope may be missing from an answer just because it is newer.
     top: u64,
-    /// The client's items that the relay lacks.
-    missing: HashSet<Item>,
+    /// The client's items that the rounds so far have shown the relay to lack.
+    set_aside: HashSet<Item>,
     /// Whether the round of [`number_check`] has been sent.
     has_checked_numbers: bool,
 }
@@ -37,43 +37,52 @@ impl Reconciliation {
         let reconciliation = Self {
             reconciler,
             top: items.last().map_or(0, item_seq),
-            missing: HashSet::new(),
+            set_aside: HashSet::new(),
             has_checked_numbers: false,
         };
         (reconciliation, payload)
     }
 
     /// Processes the relay's answer. `items` must include the envelopes that the relay has pushed before it.
-    pub(crate) fn answered(&mut self, mut items: Vec<Item>, ranges: Vec<Range>) -> Next {
-        let mut missing: Vec<Item> = items.extract_if(.., |item| self.missing.contains(item)).collect();
-        let mut next = self.reconciler.answered(&items, ranges);
+    pub(crate) fn answered(&mut self, items: Vec<Item>, ranges: Vec<Range>) -> Next {
+        // The rounds go on as if the client did not have the envelopes that the relay lacks.
+        let (mut missing, mut held): (Vec<Item>, Vec<Item>) =
+            items.into_iter().partition(|item| self.set_aside.contains(item));
+        let mut next = self.reconciler.answered(&held, ranges);
 
+        // If this answer has shown further such envelopes, they are set aside too, instead of being offered.
         if let Next::Offer(hashes) = next {
             let hashes: HashSet<Hash> = hashes.into_iter().collect();
             let is_missing = |item: &mut Item| item_seq(item) <= self.top && hashes.contains(&item_id(item));
-            for item in items.extract_if(.., is_missing) {
-                self.missing.insert(item);
-                missing.push(item);
-            }
-            next = self.reconciler.offered(&items);
+            missing.extend(held.extract_if(.., is_missing));
+            self.set_aside.extend(&missing);
+            next = self.reconciler.offered(&held);
         }
+
         if next != Next::Done {
             return next;
         }
-
         missing.sort_unstable();
-        let lost = lost(&missing, &items);
-        let dropped = &missing[..missing.len() - lost.len()];
+        self.judge(&missing, &held)
+    }
+
+    /// Decides what to put back, once both sides agree on the `held` items. The relay lacks the `missing` ones, each of
+    /// which it has either dropped or lost. Both lists ascend.
+    fn judge(&mut self, missing: &[Item], held: &[Item]) -> Next {
+        let (dropped, lost) = missing.split_at(count_dropped(missing, held));
+
+        // A DROP is inferred from the numbers of held envelopes, which a restore may have changed. So the relay must
+        // confirm those numbers first.
         if !dropped.is_empty() && !self.has_checked_numbers {
             self.has_checked_numbers = true;
-            let ranges = number_check(dropped, self.reconciler.above_floor(&items));
+            let ranges = number_check(dropped, self.reconciler.above_floor(held));
             return Next::Round(self.reconciler.ask(ranges));
         }
 
-        match lost {
-            [] => Next::Done,
-            lost => Next::Offer(lost.iter().map(item_id).collect()),
+        if lost.is_empty() {
+            return Next::Done;
         }
+        Next::Offer(lost.iter().map(item_id).collect())
     }
 }
 
@@ -136,8 +145,12 @@ fn describe(mut items: &[Item], ends: impl IntoIterator<Item = u64>, rest: Mode)
     ranges
 }
 
-/// Those of the `missing` items that a relay which has `held` has lost. Both lists ascend.
-fn lost<'a>(missing: &'a [Item], held: &[Item]) -> &'a [Item] {
+/// How many of the `missing` items, from the first on, a DROP has deleted from a relay that has the `held` ones. The
+/// relay has lost the others. Both lists ascend.
+///
+/// A gap that `drover repair` has left below intact envelopes counts as a DROP too. No answer of the relay tells the two
+/// apart for sure, and putting deleted envelopes back would be the worse mistake.
+fn count_dropped(missing: &[Item], held: &[Item]) -> usize {
     let mut dropped = 0;
     for (at, seq) in missing.iter().map(item_seq).enumerate() {
         let following = held.get(held.partition_point(|item| item_seq(item) < seq));
@@ -149,7 +162,7 @@ fn lost<'a>(missing: &'a [Item], held: &[Item]) -> &'a [Item] {
             _ => {}
         }
     }
-    &missing[dropped..]
+    dropped
 }
 
 #[cfg(test)]
@@ -164,8 +177,9 @@ mod tests {
 
     #[test]
     fn a_restore_is_told_from_a_drop() {
-        let check = |story: &str, missing: &[u64], held: &[u64], expected: &[u64]| {
-            assert_eq!(lost(&items(missing), &items(held)), items(expected), "{story}");
+        let check = |story: &str, missing: &[u64], held: &[u64], lost: &[u64]| {
+            let dropped = count_dropped(&items(missing), &items(held));
+            assert_eq!(&missing[dropped..], lost, "{story}");
         };
         check("a DROP with an anchor", &[1, 3], &[2, 4], &[]);
         check("a DROP in a long absence", &[1, 2], &[50_000_000], &[]);
