@@ -40,6 +40,7 @@ use shape::Shapes;
 use std::env;
 use std::io::Write;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::SetOnce;
@@ -87,9 +88,10 @@ struct Emulated {
     shapes: Shapes,
     /// The QUIC windows of the uplink and of the downlink.
     windows: [Windows; 2],
-    /// The point of the bandwidth traces (`--link trace=FILE`) at which the current run begins, as a fraction of their
-    /// length.
-    trace_share: Mutex<f64>,
+    /// The moment of the bandwidth traces (`--link trace=FILE`) at which the current run begins.
+    trace_moment_ms: Mutex<u64>,
+    /// The index of the current run, if the scenario has called [`begin_run`].
+    run: Mutex<Option<usize>>,
     sample_interval: Duration,
     /// When the first measurement on this link began. Competing flows with a start time count from it.
     measured_from: Arc<SetOnce<Instant>>,
@@ -113,7 +115,8 @@ impl Emulated {
         let sockets = |end: &Namespace| end.within(|| Ok(Mutex::new(TcpSockets::open().ok())));
         Ok(Self {
             tcp_sockets: [sockets(&client)?, sockets(&relay)?],
-            trace_share: Mutex::new(trace_share(args)),
+            trace_moment_ms: Mutex::new(trace_moment_ms(args, &shapes)),
+            run: Mutex::default(),
             sample_interval: Duration::from_secs_f64(args.seconds / SAMPLES).max(SAMPLE_INTERVAL_MIN),
             windows: Windows::of(args),
             measured_from: Arc::default(),
@@ -128,7 +131,7 @@ impl Emulated {
 
     /// Takes a sample at each `interval`, for at most `length`.
     fn record(self: Arc<Self>, interval: Duration, length: Duration) -> Recorder {
-        let recording = Recording::new(&self.shapes, self.windows, *lock(&self.trace_share));
+        let recording = Recording::new(&self.shapes, self.windows, *lock(&self.trace_moment_ms));
         let counted = self.clone();
         let receivers = self.clone();
         Recorder::start(
@@ -161,21 +164,47 @@ impl Emulated {
     }
 }
 
-/// The point of a bandwidth trace at which a run begins, as a fraction of the trace's length. The runs are evenly
-/// spaced, and `--seed` shifts them all.
-fn trace_share(args: &Options) -> f64 {
+/// The moment of the bandwidth traces at which a run begins. The runs are evenly spaced over the longer trace, and
+/// `--seed` shifts them all. As in Mahimahi, both directions share one clock, and the shorter trace repeats.
+fn trace_moment_ms(args: &Options, shapes: &Shapes) -> u64 {
+    let length_ms = shapes.up.trace_length_ms().max(shapes.down.trace_length_ms());
+
     // The seed is multiplied by the golden ratio modulo 1, so that consecutive seeds give shifts that lie far apart.
     // The default seed, 1, gives no shift.
     let shift = args.seed.wrapping_sub(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) as f64 / u64::MAX as f64;
-    (shift + args.round.index as f64 / args.round.count.max(1) as f64).fract()
+    let share = (shift + args.round.index as f64 / args.round.count.max(1) as f64).fract();
+    (length_ms.unwrap_or(0) as f64 * share) as u64
 }
 
 /// Chooses the point of the emulated link's bandwidth traces at which the run `args.round` begins. It takes effect when
 /// the run's warm-up or measurement starts.
 pub(crate) fn begin_run(args: &Options) {
     if let Some(link) = current() {
-        *lock(&link.trace_share) = trace_share(args);
+        *lock(&link.trace_moment_ms) = trace_moment_ms(args, &link.shapes);
+        *lock(&link.run) = Some(args.round.index);
+        link.carrier.forget_dead_stretches();
     }
+}
+
+/// The index of the run that [`begin_run`] has last announced on the emulated link.
+pub(crate) fn current_run() -> Option<usize> {
+    *lock(&current()?.run)
+}
+
+/// Describes the dead stretch of a bandwidth trace that has held up the current run's packets, if one has.
+pub(crate) fn dead_stretch() -> Option<String> {
+    let stretches = current()?.carrier.dead_stretches();
+    ["uplink", "downlink"]
+        .into_iter()
+        .zip(stretches)
+        .find_map(|(direction, stretch_ms)| {
+            let Range { start, end } = stretch_ms?;
+            Some(format!(
+                "the {direction}'s trace has no capacity from {:.1} to {:.1} s",
+                start as f64 / 1e3,
+                end as f64 / 1e3
+            ))
+        })
 }
 
 /// Registers a new QUIC client with the emulated link, and returns the cell in which the client publishes its
@@ -260,7 +289,7 @@ pub(crate) fn join(args: &Options, client: &str, relay: &str, out: &mut dyn Writ
 /// run's starting point.
 pub(crate) fn ramp_begins() {
     if let Some(link) = current() {
-        link.carrier.restart(*lock(&link.trace_share));
+        link.carrier.restart(*lock(&link.trace_moment_ms));
         link.carrier.enter(Phase::Ramp);
     }
 }
@@ -282,7 +311,7 @@ pub(crate) fn record_ramp() -> Option<Recorder> {
 pub(crate) fn window_opens(restarts: bool, length: Duration, ramp: Option<Recording>) -> Option<Recorder> {
     let link = current()?;
     if restarts {
-        link.carrier.restart(*lock(&link.trace_share));
+        link.carrier.restart(*lock(&link.trace_moment_ms));
     }
     link.carrier.enter(Phase::Measurement);
     // Only the start of the first measurement is kept, so later calls fail harmlessly.

@@ -3,6 +3,8 @@
 //! A variant is one combination of build, setting, driver and transport. A round measures each variant once, on a fresh
 //! relay, and then the baselines. Drift of the machine therefore widens the spread instead of looking like a result.
 
+mod dead_runs;
+
 use crate::command::BenchCommand;
 use crate::error::Error;
 use crate::measure::{Row, merge};
@@ -16,7 +18,9 @@ use crate::scenario::table::{Measure, Scenario};
 use crate::settings::Settings;
 use crate::spawn::DRIVER;
 use crate::{baseline, compare, competitor, interruption, network, qlog, resources, sweep};
+use dead_runs::DeadRuns;
 use std::io::Write;
+use std::ops::Range;
 
 /// Runs the command: measures, prints the tables to `out` and writes the report files, or compares two files.
 ///
@@ -166,7 +170,8 @@ fn forecast(args: &Options) -> Result<String, Error> {
     Ok(sweep::forecast(args, count, windows))
 }
 
-/// Measures one scenario. A variant that fails is left out of later rounds, and the others continue.
+/// Measures one scenario. A variant that fails is left out of later rounds, and the others continue. [`dead_runs`] do not
+/// count as such a failure.
 fn rounds(
     args: &Options,
     scenario: Scenario,
@@ -202,22 +207,19 @@ fn rounds(
     let mut baselines = has_baselines.then(|| Variant {
         args: args.clone(),
         settings: Settings::new(),
+        dead_runs: Vec::new(),
     });
     let mut rows = Vec::new();
 
     // Measures one variant in one round, reports its failures, and returns whether it had none.
-    let mut attempt = |variant: &Variant, measure: Measure, round: usize| {
+    let mut attempt = |variant: &mut Variant, measure: Measure, round: usize| {
         // After an interruption nothing more is measured. If there is no error yet, the attempt goes ahead and fails at
         // once, so that the command ends with one.
         if interruption::check().is_err() && !errors.is_empty() {
             return false;
         }
-        let round = Round {
-            index: round,
-            count: args.runs,
-        };
 
-        let ended = variant.measure(measure, round, runs, &mut rows).err();
+        let ended = variant.measure_all(measure, round..round + runs, &mut rows).err();
         let ended = ended.map(|error| interruption::check().err().unwrap_or(error));
         // A scenario that fails after it has measured something returns its rows, and leaves the error here.
         let mut failures = std::mem::take(&mut *args.shared.failures());
@@ -225,6 +227,10 @@ fn rounds(
         failures.dedup_by_key(|error| error.to_string());
         let has_succeeded = failures.is_empty();
 
+        let is_variant_over = !has_succeeded || round + 1 == rounds;
+        if is_variant_over {
+            failures.extend(dead_runs::error(&variant.dead_runs, args.runs));
+        }
         for error in failures {
             // A relay that cannot start with this I/O driver on this machine counts as skipped, not as failed.
             match (variant.settings.get("driver"), about_driver(&error)) {
@@ -239,8 +245,8 @@ fn rounds(
     };
 
     for round in 0..rounds {
-        variants.retain(|variant| attempt(variant, scenario.run, round));
-        if let Some(variant) = &baselines
+        variants.retain_mut(|variant| attempt(variant, scenario.run, round));
+        if let Some(variant) = &mut baselines
             && (variants.is_empty() || !attempt(variant, scenario.baselines, round))
         {
             baselines = None;
@@ -256,6 +262,7 @@ struct Variant {
     /// The variant's build, `--vary` combination, driver and transport. Each is present only if the command line or the
     /// scenario chooses it. They are added to the settings of the variant's rows.
     settings: Settings,
+    dead_runs: Vec<DeadRuns>,
 }
 
 impl Variant {
@@ -264,12 +271,38 @@ impl Variant {
         Vec::from_iter(self.settings.values().map(ToString::to_string)).join(" ")
     }
 
-    /// Measures `runs` runs of this variant, and adds them to `rows`. The emulated link's seed depends on `round`, so
+    /// Measures the runs with these indexes, and adds them to `rows`. After a dead stretch of the link's trace, the
+    /// remaining ones get a new link and a new relay.
+    fn measure_all(
+        &mut self,
+        measure: Measure,
+        mut runs: Range<usize>,
+        rows: &mut Vec<Row>,
+    ) -> Result<(), Error> {
+        while !runs.is_empty()
+            && let Some(dead) = self.measure(measure, runs.clone(), rows)?
+        {
+            runs.start = dead.indexes.end;
+            self.dead_runs.push(dead);
+        }
+        Ok(())
+    }
+
+    /// Measures these runs on one link, until a dead stretch ends one. The link's seed depends on the first index, so
     /// all variants of one round get the same seed.
-    fn measure(&self, measure: Measure, round: Round, runs: usize, rows: &mut Vec<Row>) -> Result<(), Error> {
+    fn measure(
+        &self,
+        measure: Measure,
+        runs: Range<usize>,
+        rows: &mut Vec<Row>,
+    ) -> Result<Option<DeadRuns>, Error> {
         interruption::check()?;
+        let round = Round {
+            index: runs.start,
+            count: self.args.runs,
+        };
         let args = Options {
-            runs,
+            runs: runs.len(),
             round,
             ..self.args.clone()
         };
@@ -282,9 +315,11 @@ impl Variant {
             .map(|dir| (dir, qlog::list(dir)));
         let measured = interruption::unless_stuck(move || {
             network::through(&args, || {
-                let mut rows = competitor::beside(&args, || measure(&args))?;
+                let mut measured = competitor::beside(&args, || measure(&args));
+                let dead = dead_runs::take_out(&args, &mut measured);
+                let mut rows = measured?;
                 note_delay_shares(&mut rows);
-                Ok(rows)
+                Ok((rows, dead))
             })
         });
 
@@ -298,12 +333,12 @@ impl Variant {
             self.args.shared.failures().extend(renamed.err());
         }
 
-        let mut measured = measured?;
+        let (mut measured, dead) = measured?;
         for row in measured.iter_mut().filter(|row| !row.is_baseline()) {
             row.settings.extend(self.settings.clone());
         }
         merge(rows, measured);
-        Ok(())
+        Ok(dead)
     }
 }
 
@@ -332,6 +367,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
     let mut variants = vec![Variant {
         args: args.clone(),
         settings: Settings::new(),
+        dead_runs: Vec::new(),
     }];
     // Adds a setting, `axis`, in which the variants differ. Each existing variant is replaced by one copy for each of
     // the setting's values, which `labels` names. `apply` changes a copy's options, given the index of its value.

@@ -189,15 +189,23 @@ fn runs_take_different_stretches_of_a_trace_and_different_talk_spurts() {
         String::from_iter(times.map(|ms| format!("{ms}\n"))),
     )
     .unwrap();
+    std::fs::write(
+        files.path("shorter"),
+        String::from_iter((1..=1500).map(|ms| format!("{ms}\n"))),
+    )
+    .unwrap();
     let load =
         "--traffic voice --calls 4 --participants 2 --frames 20 --transports ws --seconds 0.3 --runs 2";
     let report = report(&format!(
-        "media --spawn {load} --link down.trace={}",
-        files.shown("trace")
+        "media --spawn {load} --link down.trace={},up.trace={}",
+        files.shown("trace"),
+        files.shown("shorter")
     ));
     let runs = &rows(&report, "media")[0]["runs"];
     let of = |name: &str| [0, 1].map(|run| runs[run][name].as_f64().unwrap());
     assert_eq!(of("down_trace_from_s"), [0.0, 2.0]);
+    // At that moment, the shorter trace has begun again.
+    assert_eq!(of("up_trace_from_s"), [0.0, 0.5]);
     let [fast, slow] = of("down_capacity_kbit_per_s");
     assert!(fast > 2.0 * slow, "{fast} {slow}");
     let [first, second] = of("expected");
@@ -207,6 +215,37 @@ fn runs_take_different_stretches_of_a_trace_and_different_talk_spurts() {
             .as_str()
             .unwrap()
             .contains("2.0 to 2.3 s")
+    );
+}
+
+#[test]
+#[ignore = "needs the emulated link"]
+fn a_run_in_a_dead_stretch_of_a_trace_is_counted_and_the_later_ones_take_place() {
+    let files = Files::new();
+    // The three runs begin at 0, 200 and 400 s.
+    let times = (2..=190_000).step_by(2).chain((390_000..=600_000).step_by(2));
+    std::fs::write(
+        files.path("trace"),
+        String::from_iter(times.map(|ms| format!("{ms}\n"))),
+    )
+    .unwrap();
+
+    let load = "--transports ws --seconds 0.2 --runs 3";
+    let (trace, json) = (files.shown("trace"), files.shown("a.json"));
+    bench(
+        &format!("{CALL} {load} --link up.trace={trace} --json {json}"),
+        69,
+    );
+
+    let report = read(&files.path("a.json"));
+    let runs = rows(&report, "media")[0]["runs"].as_array().unwrap();
+    let starts = Vec::from_iter(runs.iter().map(|run| run["up_trace_from_s"].as_f64().unwrap()));
+    assert_eq!(starts, [0.0, 400.0]);
+    let expected =
+        "1 of 3 runs could not connect, because the uplink's trace has no capacity from 190.0 to 390.0 s";
+    assert!(
+        report["answer"].as_str().unwrap().contains(expected),
+        "{report:#}"
     );
 }
 

@@ -10,6 +10,7 @@ use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -105,11 +106,11 @@ impl Carrier {
         })
     }
 
-    /// Restarts the cycle of outages in both directions, and makes each bandwidth trace continue from the position
-    /// `share`, a fraction of the trace's length. See [`Model::restart`].
-    pub(super) fn restart(&self, share: f64) {
+    /// Restarts the cycle of outages in both directions, and makes each bandwidth trace continue from the same
+    /// moment. See [`Model::restart`].
+    pub(super) fn restart(&self, moment_ms: u64) {
         for model in self.shared.models().iter_mut() {
-            model.restart(self.shared.now_ns(), share);
+            model.restart(self.shared.now_ns(), moment_ms);
         }
         self.shared.records_lateness.store(true, Relaxed);
     }
@@ -139,6 +140,21 @@ impl Carrier {
         models
             .each_mut()
             .map(|model| model.take_counts(self.shared.now_ns()))
+    }
+
+    /// Returns the [dead stretch](Model::dead_stretch) of each direction.
+    pub(super) fn dead_stretches(&self) -> [Option<Range<u64>>; 2] {
+        let models = self.shared.models();
+        models
+            .each_ref()
+            .map(|model| model.dead_stretch(self.shared.now_ns()))
+    }
+
+    /// Calls [`Model::forget_dead_stretch`] for both directions.
+    pub(super) fn forget_dead_stretches(&self) {
+        for model in self.shared.models().iter_mut() {
+            model.forget_dead_stretch(self.shared.now_ns());
+        }
     }
 
     /// Chooses the impairments that apply. A link begins in [`Phase::Setup`].

@@ -19,6 +19,8 @@ use std::ops::Range;
 /// time of one opportunity on each line.
 const OPPORTUNITY_BYTES: u64 = 1500;
 const MS: u64 = 1_000_000;
+/// A trace counts as dead once a packet has waited this long for an opportunity. That is the bench's shortest timeout.
+const DEAD_NS: u64 = 5_000 * MS;
 
 /// The ports that the competing flows use at the client's end: first for the flows towards the relay, then for those
 /// from it. They lie below the ephemeral range, so the kernel never gives them to another connection.
@@ -64,6 +66,14 @@ struct Queued {
     leaves_ns: u64,
     /// Whether CoDel drops the packet when it reaches the head of the queue. Until then it takes up room.
     is_dropped: bool,
+}
+
+/// A long gap between two opportunities of a bandwidth trace, which a packet has run into.
+struct DeadStretch {
+    /// The gap's place in the trace.
+    trace_ms: Range<u64>,
+    /// The link's time during which the packet waits at the head of the queue.
+    wait_ns: Range<u64>,
 }
 
 /// What one direction did during an interval. Except for `competing_bytes`, competing flows are left out.
@@ -162,6 +172,8 @@ pub(super) struct Model {
     /// moves the bandwidth trace to a run's starting point, so the trace no longer describes those packets. Until this
     /// time, the link's capacity is therefore counted from the packets that leave.
     inherited_until_ns: u64,
+    /// The latest one.
+    dead_stretch: Option<DeadStretch>,
 }
 
 /// The random numbers and the loss state of one connection.
@@ -190,16 +202,17 @@ impl Model {
             counts: Counts::default(),
             counted_ns: 0,
             inherited_until_ns: 0,
+            dead_stretch: None,
         }
     }
 
-    /// Begins the cycle of outages again, and moves the bandwidth trace to the fraction `share` of its length. Queued
+    /// Begins the cycle of outages again, and moves the bandwidth trace to where it is after `moment_ms`. Queued
     /// packets keep their departure times, and the link counts as fully used until they have left.
-    pub(super) fn restart(&mut self, now_ns: u64, share: f64) {
+    pub(super) fn restart(&mut self, now_ns: u64, moment_ms: u64) {
         self.origin_ns = now_ns;
         self.opportunity = 0;
         self.used_bytes = 0;
-        self.trace_from_ms = self.shape.trace_ms(share).unwrap_or(0);
+        self.trace_from_ms = self.shape.trace_ms(moment_ms).unwrap_or(0);
         self.inherited_until_ns = self.queue.back().map_or(0, |last| last.leaves_ns);
     }
 
@@ -227,6 +240,17 @@ impl Model {
             }
         };
         std::mem::take(&mut self.counts)
+    }
+
+    /// The place in the bandwidth trace, in ms, of the latest gap for which a packet has waited at least [`DEAD_NS`].
+    pub(super) fn dead_stretch(&self, now_ns: u64) -> Option<Range<u64>> {
+        let stretch = self.dead_stretch.as_ref()?;
+        (now_ns >= stretch.wait_ns.start + DEAD_NS).then(|| stretch.trace_ms.clone())
+    }
+
+    /// Forgets the dead stretch if it is over, so that it is not blamed for a later run's failure.
+    pub(super) fn forget_dead_stretch(&mut self, now_ns: u64) {
+        self.dead_stretch.take_if(|stretch| stretch.wait_ns.end <= now_ns);
     }
 
     /// Converts the link's time `at_ns` to a position in the bandwidth trace, rounded up to whole ms.
@@ -410,7 +434,17 @@ impl Model {
             self.opportunity += 1;
             self.used_bytes -= OPPORTUNITY_BYTES;
         }
-        self.origin_ns + (time_of(times, self.opportunity) - self.trace_from_ms) * MS
+        let leaves_ns = self.origin_ns + (time_of(times, self.opportunity) - self.trace_from_ms) * MS;
+
+        if leaves_ns >= head_ns + DEAD_NS {
+            let entry = (self.opportunity % times.len() as u64) as usize;
+            let previous_ms = times[..entry].last().copied().unwrap_or(0);
+            self.dead_stretch = Some(DeadStretch {
+                trace_ms: previous_ms..times[entry],
+                wait_ns: head_ns..leaves_ns,
+            });
+        }
+        leaves_ns
     }
 }
 
@@ -546,7 +580,7 @@ mod tests {
         let lost = losses(model("outage=30,period=100", 1), 300);
         assert!((0..300).all(|at| lost[at] == (at % 100 >= 70)));
         let mut restarted = model("outage=30,period=100", 1);
-        restarted.restart(80 * MS, 0.0);
+        restarted.restart(80 * MS, 0);
         assert!(restarted.arrival(149 * MS, 0, 1).is_some() && restarted.arrival(150 * MS, 0, 1).is_none());
     }
 
@@ -567,6 +601,21 @@ mod tests {
     }
 
     #[test]
+    fn a_gap_of_a_trace_is_dead_once_a_packet_has_waited_long_for_it() {
+        let shape = with_trace("1\n4000\n60000\n", "queue=64").expect("a trace").up;
+        let mut model = Model::new(shape, Rng::with_seed(1));
+        model.arrival(2 * MS, 0, 100);
+        assert_eq!(model.dead_stretch(9_000 * MS), None);
+
+        model.arrival(10_000 * MS, 0, 100);
+        assert_eq!(model.dead_stretch(11_000 * MS), None);
+        model.forget_dead_stretch(20_000 * MS);
+        assert_eq!(model.dead_stretch(20_000 * MS), Some(4000..60_000));
+        model.forget_dead_stretch(60_000 * MS);
+        assert_eq!(model.dead_stretch(60_000 * MS), None);
+    }
+
+    #[test]
     fn a_trace_repeats_shares_an_opportunity_by_bytes_and_saves_none_up() {
         let shape = with_trace("2\n2\n5\n10\n", "queue=64").expect("a trace").up;
         let mut model = Model::new(shape, Rng::with_seed(1));
@@ -580,9 +629,9 @@ mod tests {
             [105, 105, 110, 110, 112]
         );
         assert_eq!(send(&mut model, 200, &[1500, 1500]), [200, 202]);
-        model.restart(1003 * MS, 0.0);
+        model.restart(1003 * MS, 0);
         assert_eq!(send(&mut model, 1003, &[1500; 3]), [1005, 1005, 1008]);
-        model.restart(2000 * MS, 0.4);
+        model.restart(2000 * MS, 14);
         model.take_counts(2000 * MS);
         assert_eq!(send(&mut model, 2000, &[1500; 3]), [2001, 2006, 2008]);
         let counts = model.take_counts(2008 * MS);

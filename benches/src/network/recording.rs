@@ -262,7 +262,7 @@ pub(crate) struct Recording {
 
 impl Recording {
     /// An empty recording of a run that begins at the point `trace_share` of the traces, from 0 to 1.
-    pub(super) fn new(shapes: &Shapes, windows: [Windows; 2], trace_share: f64) -> Self {
+    pub(super) fn new(shapes: &Shapes, windows: [Windows; 2], trace_moment_ms: u64) -> Self {
         let mut parts = [&shapes.up, &shapes.down].map(Parts::of);
         if let Some(handover) = &shapes.handover {
             // A run with a handover reports a capacity only if the paths before and after it both have a bottleneck.
@@ -274,7 +274,7 @@ impl Recording {
         Self {
             parts,
             windows,
-            trace_from_ms: shapes.map(|shape| shape.trace_ms(trace_share)),
+            trace_from_ms: shapes.map(|shape| shape.trace_ms(trace_moment_ms)),
             seconds: 0.0,
             ways: Default::default(),
             samples: Vec::new(),
@@ -477,7 +477,7 @@ mod tests {
         };
         let idle = sender(1, 50, 999);
         let mut known = Known::all(vec![idle]);
-        let mut recording = Recording::new(&parse("delay=1").expect("a link"), Default::default(), 0.0);
+        let mut recording = Recording::new(&parse("delay=1").expect("a link"), Default::default(), 0);
 
         // In the last interval, the sender waits for a timeout.
         for (sent, window_kib, seconds) in [(900, 90, 1.0), (980, 8, 1.0), (980, 1, 2.0)] {

@@ -400,10 +400,14 @@ impl Shape {
         self.has_codel && self.has_ecn
     }
 
-    /// The position in the bandwidth trace, in ms, at the fraction `share` of its length. `None` if this direction has
-    /// no trace.
-    pub(super) fn trace_ms(&self, share: f64) -> Option<u64> {
-        Some((*self.trace.as_ref()?.last()? as f64 * share) as u64)
+    /// The length of the bandwidth trace. `None` if this direction has no trace.
+    pub(super) fn trace_length_ms(&self) -> Option<u64> {
+        self.trace.as_ref()?.last().copied()
+    }
+
+    /// The position in the bandwidth trace after it has been replayed for `moment_ms`, beginning again at each end.
+    pub(super) fn trace_ms(&self, moment_ms: u64) -> Option<u64> {
+        Some(moment_ms % self.trace_length_ms()?)
     }
 
     /// The fraction of packets that must be sent in the bad state of the Gilbert-Elliott model for the mean loss to be

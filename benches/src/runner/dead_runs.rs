@@ -1,0 +1,69 @@
+//! Runs that a bandwidth trace has made fail.
+//!
+//! A recorded cellular trace can have no capacity for minutes, which no connection survives. That is no fault of the
+//! variant, so its other runs go on. The report counts the missing runs, because its medians look better without them.
+
+use crate::error::Error;
+use crate::measure::Row;
+use crate::options::Options;
+use crate::{interruption, network};
+use std::io;
+use std::ops::Range;
+
+/// The runs of a variant that have failed in one dead stretch of a trace.
+#[derive(Clone)]
+pub(super) struct DeadRuns {
+    /// The indexes of the runs.
+    pub(super) indexes: Range<usize>,
+    /// The dead stretch, in words.
+    stretch: String,
+}
+
+/// Finds out whether a measurement has failed because of a dead stretch. If so, it removes the errors, and the runs that
+/// were cut short. Call it while the emulated link still exists.
+pub(super) fn take_out(args: &Options, measured: &mut Result<Vec<Row>, Error>) -> Option<DeadRuns> {
+    let stretch = network::dead_stretch()?;
+
+    // A run may survive the stretch. And a refusal, a relay that does not start or a signal is not the trace's doing.
+    let mut failures = args.shared.failures();
+    let errors = Vec::from_iter(failures.iter().chain(measured.as_ref().err()));
+    let is_of_connection = |error: &&Error| matches!(error, Error::System { .. } | Error::Unexpected(_));
+    if errors.is_empty() || !errors.iter().all(is_of_connection) || interruption::check().is_err() {
+        return None;
+    }
+    tell!("a run could not connect, because {stretch}");
+
+    failures.clear();
+    match measured {
+        Ok(rows) => rows.retain_mut(|row| {
+            row.runs.retain(|run| run.cut_short.is_none());
+            !row.runs.is_empty()
+        }),
+        Err(_) => *measured = Ok(Vec::new()),
+    }
+
+    // Unless the scenario has told the link which run it was in, all its runs replay this same stretch.
+    let indexes = match network::current_run() {
+        Some(index) => index..index + 1,
+        None => args.round.index..args.round.index + args.runs,
+    };
+    Some(DeadRuns { indexes, stretch })
+}
+
+/// The error that reports a variant's `dead` runs, out of `runs` in all. `None` if it has had none.
+pub(super) fn error(dead: &[DeadRuns], runs: usize) -> Option<Error> {
+    if dead.is_empty() {
+        return None;
+    }
+
+    let missing: usize = dead.iter().map(|dead| dead.indexes.len()).sum();
+    let mut stretches = Vec::from_iter(dead.iter().map(|dead| dead.stretch.as_str()));
+    stretches.dedup();
+    Some(Error::System {
+        doing: "missing from the medians",
+        source: io::Error::other(format!(
+            "{missing} of {runs} runs could not connect, because {}",
+            stretches.join(", and ")
+        )),
+    })
+}
