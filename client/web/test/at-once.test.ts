@@ -84,6 +84,7 @@ test("transfers that share the network have as much time as they would one after
   proxy.toClient = (frame) => [blobOf(frame)[0] === Form.UPLOAD ? { ...frame, fields: [answer] } : frame];
 
   t.mock.timers.enable({ apis: ["setInterval"] });
+  world.atEnd(() => t.mock.timers.reset());
   const tenMinutesMs = 10 * 60 * 1000;
   const sent = Promise.all(numbers(4).map((number) => sendNote(alice, number)));
   await until("all are under way", () => responses.length === 4);
@@ -95,7 +96,6 @@ test("transfers that share the network have as much time as they would one after
   await until("it is under way", () => responses.length === 1);
   t.mock.timers.tick(tenMinutesMs);
   await assert.rejects(alone, { code: "unreachable" });
-  t.mock.timers.reset();
 });
 
 test("invites, joins, conversations and changes of the members can be made at once", SLOW, async (t) => {

@@ -7,7 +7,8 @@ import { RESERVED_KINDS, type Content } from "../format/content.js";
 import type { Data, Entry, Message, Post } from "../format/entries.js";
 import { SIGNAL_BYTES_MAX } from "../live/app-signals.js";
 import type { Channel } from "../log/channel.js";
-import type { Events, Runtime } from "./runtime.js";
+import type { Events } from "./listeners.js";
+import type { Runtime } from "./runtime.js";
 
 const KIND_LENGTH_MAX = 64;
 const PAGE_ENTRIES = 100;
@@ -52,11 +53,12 @@ export class Conversation {
     }));
   }
 
-  /** Adds a listener, and returns the function that removes it. */
+  /**
+   * Adds a listener, and returns the function that removes it. As with an `EventTarget`, a listener gets the events
+   * after the current one, and none once it is removed. Each call runs in a microtask of its own, and is not awaited.
+   */
   on<Name extends keyof Events>(name: Name, listener: Events[Name]): () => void {
-    const listeners: Set<Events[Name]> = this.runtime.listenersOf(this.channel)[name];
-    listeners.add(listener);
-    return () => listeners.delete(listener);
+    return this.runtime.listenersOf(this.channel)[name].add(listener as () => unknown);
   }
 
   /** Returns the last `limit` entries, or those before an entry, oldest first. All devices have them in this order. */
@@ -71,7 +73,7 @@ export class Conversation {
       if (own?.at !== before?.at) throw new RoomError("invalid", "This entry is not from this conversation.");
       return history.page(own?.id, Math.floor(limit));
     });
-    return this.runtime.progress.during("its store", reading);
+    return this.runtime.progress.duringRead(reading);
   }
 
   /** Saves a message and sends it. Resolves when the relay has stored it, however long this device is offline. */
@@ -87,7 +89,10 @@ export class Conversation {
     return (await this.post({ type: "data", kind: wellFormed(kind), data: copy })) as Data;
   }
 
-  /** Encrypts and uploads a file of at most 50 MiB, and then sends it like a message. */
+  /**
+   * Encrypts and uploads a file of at most 50 MiB, and then sends it like a message. Files that are sent at once arrive
+   * in the order in which their uploads end.
+   */
   async sendFile(file: File): Promise<Message> {
     const { runtime } = this;
     const isFile =

@@ -20,10 +20,16 @@ export class Progress {
   private readonly slowCalls = new Set<RoomError>();
   /** For each call that is under way, the function that makes it fail. */
   private readonly rejecters = new Set<(reason: RoomError) => void>();
+  /** Whether the application has had a `change` since the present slow calls began, and so may be showing one. */
+  private isSlownessShown = false;
+  /** Whether anything but the slow calls has changed since the application was last told that those had ended. */
+  private hasChanged = true;
 
+  /** `onSlowness` is called when a slow call has changed `problem`. */
   constructor(
     private readonly device: Device,
     private readonly session: Session,
+    private readonly onSlowness: () => void,
   ) {}
 
   get status(): Status {
@@ -63,13 +69,12 @@ export class Progress {
   }
 
   /** Waits for `work`. If that takes long, the room's problem says that it is waiting for `what`. */
-  async during<T>(what: string, work: Promise<T>): Promise<T> {
+  async during<T>(what: string, work: Promise<T>, isWorthAChange = () => true): Promise<T> {
     let problem: RoomError | undefined;
     const timer = setTimeout(() => {
       problem = waiting(`This device is waiting for ${what}.`);
       this.slowCalls.add(problem);
-      // The application is told only when the first call becomes slow, and when the last slow one ends.
-      if (this.slowCalls.size === 1) this.device.turns.notify();
+      if (isWorthAChange()) this.showSlowness();
     }, WAIT_MS_QUIET);
 
     let reject: (reason: RoomError) => void = () => undefined;
@@ -82,18 +87,47 @@ export class Progress {
     } finally {
       this.rejecters.delete(reject);
       clearTimeout(timer);
-      if (problem && this.slowCalls.delete(problem) && this.slowCalls.size === 0) this.device.turns.notify();
+      if (problem && this.slowCalls.delete(problem) && this.slowCalls.size === 0) this.endSlowness();
     }
+  }
+
+  /**
+   * Waits for a read of the history. Listeners read on `change`, so if every slow read caused one, the room would never
+   * come to rest. A slow read is always the room's problem, but causes a `change` only if something else has changed.
+   */
+  duringRead<T>(reading: Promise<T>): Promise<T> {
+    return this.during("its store", reading, () => this.hasChanged);
   }
 
   /** Runs and saves a change of the device, and reports a slow store as the room's problem. */
   change<T>(work: () => T | Promise<T>): Promise<T> {
-    return this.during("its store", this.device.turns.change(work));
+    return this.during("its store", this.device.turns.changeIfNeeded(work));
+  }
+
+  /** Notes that the application gets a `change` for another reason than a slow call. */
+  noteChange(): void {
+    this.hasChanged = true;
+    this.isSlownessShown = this.slowCalls.size > 0;
   }
 
   /** Makes all calls that are under way fail, whatever they are waiting for. */
   abandon(reason: RoomError): void {
     for (const reject of this.rejecters) reject(reason);
+  }
+
+  /** Tells the application that a call is slow, unless it knows of another one. */
+  private showSlowness(): void {
+    if (this.isSlownessShown) return;
+    this.isSlownessShown = true;
+    this.onSlowness();
+  }
+
+  /** Tells the application that the last slow call has ended, if it may have seen one. */
+  private endSlowness(): void {
+    if (!this.isSlownessShown) return;
+    this.isSlownessShown = false;
+    this.hasChanged = false;
+    this.onSlowness();
   }
 
   /** What keeps a connected device from writing. */

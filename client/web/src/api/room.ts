@@ -15,6 +15,7 @@ import { NAME_LENGTH_MAX } from "../mls/leaf.js";
 import { Connection } from "../relay/connection.js";
 import { formatCode, parseCode } from "../relay/records.js";
 import type { ConnectOptions, Transport } from "../relay/transport.js";
+import { failedStoresReleased } from "../store/lease.js";
 import type { Store } from "../store/store.js";
 import { closed } from "../store/turns.js";
 import { Conversation, type Member } from "./conversation.js";
@@ -88,10 +89,7 @@ export class Room extends Conversation {
   private closing: Promise<void> | undefined;
   private isHandling = false;
 
-  private constructor(
-    runtime: Runtime,
-    private readonly store: Store,
-  ) {
+  private constructor(runtime: Runtime) {
     super(runtime, runtime.device.room);
     this.self = runtime.device;
     this.session = runtime.session;
@@ -144,6 +142,7 @@ export class Room extends Conversation {
     const { store } = options;
     const fileOrigins = options.fileOrigins?.map(originOf);
     const diagnostics = new Diagnostics(options.onDiagnostic);
+    await failedStoresReleased();
     const saved = await Device.load(store, diagnostics);
     try {
       const device = await choose(saved, diagnostics);
@@ -152,7 +151,7 @@ export class Room extends Conversation {
       if (device.state.enrolment.seat)
         await Connection.during(device.state.relay, options, (connection) => takeSeat(device, connection));
       if (options.keepHistory !== false) await device.room.history.keepAll();
-      return new Room(new Runtime(device, options, fileOrigins), store);
+      return new Room(new Runtime(device, options, fileOrigins));
     } catch (error) {
       // The relay has turned this new device away, so it must not occupy the store.
       if (error instanceof RoomError && ["wrong-code", "invite-used"].includes(error.code)) await store.clear();
@@ -221,9 +220,9 @@ export class Room extends Conversation {
     return formatCode(hex(this.self.room.group?.authenticator.slice(0, 12) ?? new Uint8Array()));
   }
 
-  /** Waits until this device is a member, connected and up to date. */
+  /** Waits until this device is a member, connected and up to date, and its listeners have had what it missed. */
   async ready(): Promise<void> {
-    const isReady = () => this.status === "online" && this.session.hasReadConversations;
+    const isReady = () => this.status === "online" && this.session.hasReadConversations && !this.self.hasUnreported;
     await this.progress.until("the room's latest messages", isReady);
   }
 
@@ -438,7 +437,7 @@ export class Room extends Conversation {
 
     await turns.release();
     clearTimeout(abandonTimer);
-    await this.store.close();
+    await this.runtime.lease.release();
   }
 
   /** Whether the relay has stored all of this device's notes, which are control payloads such as a shared invite. */

@@ -26,8 +26,10 @@ export class Device implements Context {
   readonly membership: Membership;
   readonly room: RoomChannel;
   readonly conversations: Conversations;
-  /** Called with each entry of a history, once it is saved. */
-  onEntry: (channel: Channel, entry: Entry) => void = () => undefined;
+  /** Called with each entry of a history, once it is saved. It resolves when the listeners have been called. */
+  onEntry: (channel: Channel, entry: Entry) => Promise<void> = () => Promise.resolve();
+  /** Whether new entries are being saved, and have not all been reported yet. */
+  hasUnreported = false;
 
   private constructor(
     readonly state: State,
@@ -74,11 +76,17 @@ export class Device implements Context {
 
   /**
    * Saves the state, and only then reports the new entries, so that the application sees none that a crash could lose.
+   * Returns whether there was anything to save.
    */
-  private async save(): Promise<void> {
+  private async save(): Promise<boolean> {
     const added = this.channels.flatMap((channel) => channel.history.takeAdded().map((entry) => ({ channel, entry })));
+    this.hasUnreported = added.length > 0;
     this.room.prepareSave();
-    await this.storage.save(this.state);
-    for (const { channel, entry } of added) this.onEntry(channel, entry);
+    const hasSaved = await this.storage.save(this.state);
+
+    // The entries are reported one by one, because a listener may add or remove listeners for the next.
+    for (const { channel, entry } of added) await this.onEntry(channel, entry);
+    this.hasUnreported = false;
+    return hasSaved;
   }
 }

@@ -67,7 +67,7 @@ export class Files {
 
     const key = random(32);
     const cipher = await Cipher.fromKey(key);
-    const ciphertext = await cipher.encrypt(NONCE, new Uint8Array(await file.arrayBuffer()));
+    const ciphertext = await cipher.encrypt(NONCE, await contentsOf(file));
     const address = hash(ciphertext);
 
     const { form, fields } = await askBlob(connection, Request.PUT, [EMPTY, venue.group, address, ciphertext.length]);
@@ -209,6 +209,15 @@ export class Files {
       throw new RoomError("protocol", message);
     }
     return url;
+  }
+}
+
+/** Reads a file. That fails if it has been changed or deleted on the disk since it was chosen. */
+async function contentsOf(file: File): Promise<Bytes> {
+  try {
+    return new Uint8Array(await file.arrayBuffer());
+  } catch (cause) {
+    throw new RoomError("invalid", "This file cannot be read. If it has changed, choose it again.", { cause });
   }
 }
 

@@ -346,9 +346,16 @@ export class Session {
     }
   }
 
+  /**
+   * Compares the clocks, and tells the application only if that concerns its warning. The time comes in the middle of a
+   * login, where a slow listener would make the device miss the relay's deadline.
+   */
   private noteRelayTime(relayTime: number): void {
-    this.device.clock.compare(relayTime);
-    this.device.turns.notify();
+    const { clock, turns } = this.device;
+    const wasWrong = clock.isWrong;
+    clock.compare(relayTime);
+    if (clock.isWrong || wasWrong) turns.notify();
+    else turns.recheck();
   }
 
   /**

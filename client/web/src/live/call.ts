@@ -129,7 +129,8 @@ export class Calls {
       if (!(cause instanceof RoomError) || cause.code !== "refused") throw cause;
       const message =
         "The relay refused the call. It may have its five devices already, or the relay may carry no more calls.";
-      throw new RoomError("refused", message, { cause, retryable: cause.retryable, relayCode: cause.relayCode ?? "" });
+      const { retryable, retryAfterMs, relayCode = "" } = cause;
+      throw new RoomError("refused", message, { cause, retryable, retryAfterMs, relayCode });
     }
 
     this.room.context.turns.notify();

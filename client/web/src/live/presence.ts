@@ -72,13 +72,15 @@ export class Presence {
     const [kind, , claim, , , seconds] = signal.fields;
     if (kind !== PRESENCE) return;
 
+    const wasPresent = this.isPresent(signal.member);
     if (claim === Claim.AWAY) {
       this.presentUntil.delete(signal.member);
     } else {
-      this.owesGreeting ||= !this.isPresent(signal.member);
+      this.owesGreeting ||= !wasPresent;
       this.presentUntil.set(signal.member, performance.now() + 1000 * Math.min(asUint(seconds), CLAIM_S_MAX));
     }
-    this.room.context.turns.notify();
+    // A repeated heartbeat changes nothing that the application can see.
+    if (this.isPresent(signal.member) !== wasPresent) this.room.context.turns.notify();
   }
 
   /** Tells the other members that this device is active or away. */

@@ -98,13 +98,13 @@ export class Storage {
     }
   }
 
-  /** Saves the state and the new records in one step, if anything has changed. Calls must not overlap. */
-  async save(state: object): Promise<void> {
+  /** Saves the state and the new records in one step, and returns whether anything had changed. Calls must not overlap. */
+  async save(state: object): Promise<boolean> {
     const records = [...this.unsaved];
     const isFirst = this.savedState === undefined;
     const { patches, copy } = compare(this.savedState, state);
     this.savedState = copy;
-    if (patches.length === 0 && records.length === 0) return;
+    if (patches.length === 0 && records.length === 0) return false;
 
     const isLong = this.patchesLength > Math.max(2 * this.snapshotLength, PATCHES_LENGTH_MIN);
     await this.guard(async () => {
@@ -118,6 +118,7 @@ export class Storage {
 
     this.savedRecords += records.length;
     this.unsaved.splice(0, records.length);
+    return true;
   }
 
   /** Replaces the snapshot and its patches with a new snapshot, so that deleted keys leave the store. */

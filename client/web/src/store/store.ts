@@ -6,6 +6,6 @@ export interface Store {
   save(state: string, records: string[]): Promise<void>;
   /** Deletes the contents of the open store. */
   clear(): Promise<void>;
-  /** Releases the lock. */
+  /** Releases the lock. A room calls this when it is closed, or as soon as another method has failed. */
   close(): Promise<void>;
 }

@@ -26,7 +26,7 @@ export class Turns {
 
   constructor(
     private readonly storage: Storage,
-    private readonly save: () => Promise<void>,
+    private readonly save: () => Promise<boolean>,
     private readonly diagnose: Diagnose,
   ) {
     storage.onFailure = (failure) => this.stop(failure);
@@ -34,16 +34,15 @@ export class Turns {
 
   /** Runs `work` alone and saves what it has changed. If `work` throws, it must leave the state consistent. */
   change<T>(work: () => T | Promise<T>): Promise<T> {
-    return this.enqueue(async () => {
-      if (this.failure) throw this.failure;
-      const value = await work();
-      await this.save();
+    return this.enqueueChange(work, () => this.notify());
+  }
 
-      this.changedAt = performance.now();
-      this.planCompaction();
-      this.notify();
-      return value;
-    });
+  /**
+   * Like `change`, but calls `onChange` only if there was something to save. The API's calls use this, so that a listener
+   * that asks for what is so already is not called again and again.
+   */
+  changeIfNeeded<T>(work: () => T | Promise<T>): Promise<T> {
+    return this.enqueueChange(work, (hasSaved) => (hasSaved ? this.notify() : this.recheck()));
   }
 
   /**
@@ -106,6 +105,20 @@ export class Turns {
   stop(failure: RoomError): void {
     this.failure ??= failure;
     this.notify();
+  }
+
+  /** Queues a turn that runs `work`, saves, and tells `announce` whether anything was written. */
+  private enqueueChange<T>(work: () => T | Promise<T>, announce: (hasSaved: boolean) => void): Promise<T> {
+    return this.enqueue(async () => {
+      if (this.failure) throw this.failure;
+      const value = await work();
+      const hasSaved = await this.save();
+
+      this.changedAt = performance.now();
+      this.planCompaction();
+      announce(hasSaved);
+      return value;
+    });
   }
 
   /** Runs `work` after all that was queued before it has ended. */

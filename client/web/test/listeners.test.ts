@@ -1,0 +1,180 @@
+// Listeners behave as those of an `EventTarget`, and none keeps an idle room busy.
+
+import assert from "node:assert/strict";
+import { test, type TestContext } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { Room, type Message, type Store } from "../src/index.js";
+import { Tag } from "../src/relay/frames.js";
+import { deviceOf, SLOW, until, World } from "./support.js";
+
+const BACKLOG = Array.from({ length: 6 }, (_, number) => String(number));
+
+/** Starts a world in which Bob is closed, and has missed `BACKLOG`. */
+async function withBacklog(t: TestContext): Promise<World> {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  await (await world.add(alice, "Bob")).close();
+  await Promise.all(BACKLOG.map((text) => alice.send(text)));
+  return world;
+}
+
+/** Waits until a room has done all that it has begun, and has told its listeners. */
+async function settle(room: Room): Promise<void> {
+  await deviceOf(room).turns.settled();
+  await setImmediate();
+}
+
+test("listeners that are added or removed during a backlog are called as by an EventTarget", SLOW, async (t) => {
+  const world = await withBacklog(t);
+  const bob = await world.reopen("Bob");
+  const calls: string[] = [];
+  const recorder = (name: string) => (message: Message) => calls.push(`${name} ${message.text}`);
+  const readded = recorder("readded");
+  const twice = recorder("twice");
+
+  const removeFirst = bob.on("message", (message) => {
+    recorder("first")(message);
+    if (message.text === "1") removeVictim();
+    if (message.text === "2") {
+      removeReadded();
+      bob.on("message", readded);
+    }
+    if (message.text === "3") {
+      removeFirst();
+      bob.on("message", recorder("successor"));
+      bob.on("message", twice);
+    }
+  });
+  const removeVictim = bob.on("message", recorder("victim"));
+  const removeReadded = bob.on("message", readded);
+  bob.on("message", twice);
+  bob.on("message", twice);
+
+  const expected = [
+    ["first 0", "victim 0", "readded 0", "twice 0"],
+    ["first 1", "readded 1", "twice 1"],
+    ["first 2", "twice 2"],
+    ["first 3", "twice 3", "readded 3"],
+    ["twice 4", "readded 4", "successor 4"],
+    ["twice 5", "readded 5", "successor 5"],
+  ];
+  await bob.ready();
+  assert.deepEqual(calls, expected.flat());
+});
+
+test("a listener that throws affects no other call, and a backlog comes before its change", SLOW, async (t) => {
+  const world = await withBacklog(t);
+  const thrown: unknown[] = [];
+  process.setUncaughtExceptionCaptureCallback((error) => thrown.push(error));
+  t.after(() => process.setUncaughtExceptionCaptureCallback(null));
+
+  const bob = await world.reopen("Bob");
+  const got: Message[] = [];
+  const counts = new Set<number>();
+  bob.on("message", () => assert.fail("a listener's fault"));
+  bob.on("message", (message) => got.push(message));
+  bob.on("change", () => counts.add(got.length));
+  await until("all have arrived", () => got.length === BACKLOG.length);
+
+  await bob.send("still works");
+  assert.equal(thrown.length, BACKLOG.length);
+  assert.ok([...counts].every((count) => count === 0 || count === BACKLOG.length));
+});
+
+test("a room is ready only when its listeners have had the backlog, however long saving it takes", SLOW, async (t) => {
+  const world = await withBacklog(t);
+  const real = world.store("Bob");
+  const save: Store["save"] = async (state, records) => {
+    // A tick comes during each save.
+    await setImmediate();
+    deviceOf(bob).turns.recheck();
+    await real.save(state, records);
+  };
+  const bob: Room = await Room.open({ store: { ...real, save } });
+  world.atEnd(() => bob.close());
+
+  const got: string[] = [];
+  bob.on("message", ({ text }) => got.push(text));
+  await bob.ready();
+  assert.deepEqual(got, BACKLOG);
+});
+
+test("no listener is called during a login, where a slow one would miss the relay's deadline", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  await (await world.found("Alice")).close();
+
+  let changes = 0;
+  const changesAtLogin: number[] = [];
+  proxy.toRelay = (frame) => {
+    if (frame.tag === Tag.AUTH) changesAtLogin.push(changes);
+    return [frame];
+  };
+  const alice = await world.reopen("Alice", proxy.url);
+  alice.on("change", () => changes++);
+  await alice.ready();
+  assert.deepEqual(changesAtLogin, [0]);
+});
+
+test("a room comes to rest although each change makes a listener read a slow page", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  await alice.refreshKeys();
+  await alice.send("hello");
+
+  // A read of this history lasts until the room reports it as slow.
+  const { history } = deviceOf(alice).room;
+  const page = history.page.bind(history);
+  t.mock.method(history, "page", async (...bounds: Parameters<typeof page>) => {
+    await until("the read is slow", () => alice.problem?.code === "waiting");
+    return page(...bounds);
+  });
+
+  const seen: (string | undefined)[] = [];
+  let reads = 0;
+  const read = async () => {
+    reads++;
+    await alice.page();
+    reads--;
+  };
+  await settle(alice);
+  const stop = alice.on("change", () => seen.push(alice.problem?.code) < 6 && read());
+  await read();
+  await until("no read is left", () => reads === 0);
+  stop();
+  assert.deepEqual(seen, ["waiting", undefined]);
+});
+
+test("a call that changes nothing, and a member that stays online, cause no change", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  const bob = await world.add(alice, "Bob", { host: true });
+  await alice.startConversation([bob.device]);
+
+  // Bob's first regular heartbeat comes when all that the two had to do is long over.
+  let heardAt = performance.now();
+  let changes = 0;
+  const heartbeat = new Promise<void>((resolve) => {
+    proxy.toClient = (frame) => {
+      if (frame.tag !== Tag.LIVE) return [frame];
+      if (performance.now() - heardAt > 10_000) resolve();
+      heardAt = performance.now();
+      return [frame];
+    };
+  });
+  await heartbeat;
+  alice.on("change", () => changes++);
+
+  // Signals keep their order, so this one shows that Alice has dealt with the heartbeat.
+  await new Promise((resolve) => {
+    alice.on("signal", resolve);
+    bob.signal("marker");
+  });
+  assert.equal(changes, 0, "after a heartbeat");
+
+  await alice.startConversation([bob.device]);
+  await alice.makeHost(bob.device);
+  await settle(alice);
+  assert.equal(changes, 0, "after calls");
+});
