@@ -87,6 +87,11 @@ pub(super) fn applied(result: QueryResult) -> Option<bool> {
     )
 }
 
+/// Whether the database has refused a request because the role lacks a permission.
+pub(super) fn is_unauthorized(error: &ExecutionError) -> bool {
+    matches!(database_error(error), Some((DbError::Unauthorized, _)))
+}
+
 /// The error code and the message, if the database itself has answered with an error.
 fn database_error(error: &ExecutionError) -> Option<(&DbError, &str)> {
     match error {
@@ -152,6 +157,58 @@ pub(super) fn decode<R: for<'a> DeserializeRow<'a, 'a>>(result: QueryResult) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use scylla::errors::WriteType;
+    use scylla::statement::Consistency;
+
+    /// The codes and messages are those of ScyllaDB 2026.1.4.
+    #[test]
+    fn scylladbs_errors_are_told_apart() {
+        let consistency = Consistency::LocalQuorum;
+        let no_quorum = DbError::Unavailable {
+            consistency,
+            required: 2,
+            alive: 1,
+        };
+        // Without a quorum, a conditional write is answered with a timeout.
+        let conditional_timeout = DbError::WriteTimeout {
+            consistency,
+            received: 1,
+            required: 2,
+            write_type: WriteType::Cas,
+        };
+
+        for (code, message, fault) in [
+            (
+                no_quorum,
+                "Cannot achieve consistency level for cl LOCAL_QUORUM. Requires 2, alive 1",
+                Fault::NoQuorum,
+            ),
+            (
+                conditional_timeout,
+                "Operation timed out for av3.t - received only 1 responses from 2 CL=LOCAL_QUORUM.",
+                Fault::Timeout,
+            ),
+            (
+                DbError::Unauthorized,
+                "User reader has no SELECT permission on <table system.config> or any of its parents",
+                Fault::Rejected,
+            ),
+            (
+                DbError::Invalid,
+                "Keyspace system_views does not exist",
+                Fault::Rejected,
+            ),
+            (
+                DbError::ConfigError,
+                r#"Invalid compaction strategy options {"provide_overlapping_tombstones": "cell"} for chosen strategy type"#,
+                Fault::Rejected,
+            ),
+        ] {
+            let error = ExecutionError::LastAttemptError(RequestAttemptError::DbError(code, message.into()));
+            assert_eq!(Fault::of(&error), fault, "{message}");
+            assert_eq!(is_unauthorized(&error), message.contains("permission"));
+        }
+    }
 
     #[test]
     fn a_cause_quotes_no_key() {

@@ -77,8 +77,9 @@ impl<'a> Schema<'a> {
         })
     }
 
-    /// Creates what `mode` allows, and checks that the keyspace can be used. Returns its version.
-    pub(crate) async fn ensure(&self, mode: Mode) -> Result<i32, ConnectError> {
+    /// Creates what `mode` allows, and checks that the keyspace can be used. Returns its version. `is_relay` says
+    /// whether a relay is starting, which normally finds a store.
+    pub(crate) async fn ensure(&self, mode: Mode, is_relay: bool) -> Result<i32, ConnectError> {
         let keyspace = &self.options.keyspace;
         let refuse = |what: String| Err(ConnectError::Unusable(format!("keyspace {keyspace} {what}")));
 
@@ -112,7 +113,8 @@ impl<'a> Schema<'a> {
             }
             _ => {}
         }
-        if is_new && mode == Mode::Write {
+        // An import, in contrast, is expected to fill a new keyspace.
+        if is_new && is_relay {
             tracing::warn!(%keyspace,
                 "no store found: created a new, empty one. If this relay has run before, stop it and check WEALD_RELAY_DATABASE_URL");
         }
@@ -176,18 +178,23 @@ impl<'a> Schema<'a> {
     async fn add_missing(&self) -> Result<(), ConnectError> {
         for item in missing(&self.columns().await?)? {
             let added = match item.new_table {
-                Some(table) => self.create_table(table, &item.statement).await,
+                Some(_) => self.create_table(&item.statement).await,
                 None => self.execute(&item.statement).await,
             };
             if added.is_err() && missing(&self.columns().await?)?.contains(&item) {
                 return added;
+            }
+
+            // A statement that has timed out may have created the table too, so this does not depend on `added`.
+            if let Some(table) = item.new_table {
+                self.check_erasing_options(table).await;
             }
         }
         Ok(())
     }
 
     /// Creates a missing table with the first of [`dialect::TABLE_OPTIONS`] that the server accepts.
-    async fn create_table(&self, table: &str, statement: &str) -> Result<(), ConnectError> {
+    async fn create_table(&self, statement: &str) -> Result<(), ConnectError> {
         let mut created = Ok(());
         for options in dialect::TABLE_OPTIONS {
             created = self.execute(&format!("{statement}{options}")).await;
@@ -195,22 +202,31 @@ impl<'a> Schema<'a> {
                 break;
             }
         }
-        created?;
+        created
+    }
 
-        // Once another relay has created the table, the statement succeeds with any options. Only the table itself
-        // shows which ones it has.
+    /// Warns unless a new table is found to have the options that erase deleted data. Once another relay has created
+    /// the table, `CREATE TABLE` succeeds with any options, so only the table itself shows which ones it has.
+    async fn check_erasing_options(&self, table: &str) {
         let keyspace = &self.options.keyspace;
         let query = format!(
             "SELECT compaction FROM system_schema.tables WHERE keyspace_name = '{keyspace}' AND table_name = '{table}'"
         );
-        let found = self.select::<(Option<BTreeMap<String, String>>,)>(&query).await?;
+        let found = match self.select::<(Option<BTreeMap<String, String>>,)>(&query).await {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::warn!(%error,
+                    "the compaction options of table {table} could not be checked. Without them, deleted data can stay in its files: see docs/operating/scylladb.md");
+                return;
+            }
+        };
+
         let mut compactions = found.iter().filter_map(|(compaction,)| compaction.as_ref());
         if !compactions.any(|options| options.contains_key(dialect::ERASING_OPTION)) {
             tracing::warn!(
                 "the database has refused the compaction options of table {table}, so deleted data can stay in its files: see docs/operating/scylladb.md"
             );
         }
-        Ok(())
     }
 
     /// Whether every table and column is there.

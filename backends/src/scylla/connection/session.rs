@@ -65,9 +65,9 @@ impl Cql {
             None => {
                 let session = connect::session(&options).await?;
                 options.keyspace = Schema::new(&session, &options).resolve_keyspace_name().await?;
-                let version = Schema::new(&session, &options).ensure(mode).await?;
+                let version = Schema::new(&session, &options).ensure(mode, has_host).await?;
                 if mode != Mode::Read {
-                    commit_log::warn_if_periodic(&session).await;
+                    commit_log::check(&session, &options).await;
                 }
                 let connection = Connection::new(session, &options, version < VERSION).await?;
                 (Box::new(SystemClocks), Some(connection), version)

@@ -64,7 +64,7 @@ async fn vacate(cql: &Cql) -> Result<StoredMap, ConnectError> {
 pub(crate) async fn raise_floors(cql: &Cql, witness: Option<Seen>) -> Result<(), ConnectError> {
     // When an operator asks for this, `witness` is `None`, so the witness file is read here. It only adds lower bounds
     // to those from the stored values and the clock, so it may be missing.
-    let known = witness::read_witness(cql).unwrap_or_default();
+    let known = witness::read_witness(cql).ok().flatten().unwrap_or_default();
     loop {
         // `vacate` fails if a member is running. That is not an error if another process has already raised the floors,
         // so the result is examined only after the check for that below.
@@ -118,7 +118,11 @@ pub(crate) async fn check_witness(cql: &Cql) -> Result<(), ConnectError> {
         return Err(ConnectError::Unusable(WENT_BACK.into()));
     }
 
-    let (Some(seen), Some(path)) = (witness::read_witness(cql), &cql.options.witness) else {
+    let seen = witness::read_witness(cql).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the keyspace's .seen file in DROVER_DATA_DIR, so this start may not notice a restored database");
+        None
+    });
+    let (Some(seen), Some(path)) = (seen, &cql.options.witness) else {
         return Ok(());
     };
     let refusal = || {

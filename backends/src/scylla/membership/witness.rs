@@ -5,8 +5,8 @@ use crate::scylla::connection::history::{Seen, WENT_BACK};
 use crate::scylla::connection::{Cql, Query, RETRY_EVERY};
 use crate::scylla::error::{ConnectError, Result};
 use crate::scylla::tables::origin::{self, Import};
-use std::fs;
 use std::time::Duration;
+use std::{fs, io};
 use tokio::time::{sleep, timeout};
 
 /// How often the witness file is brought up to date. It records the highest map version and beat number that this node
@@ -17,9 +17,18 @@ const WITNESS_EVERY: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the witness file, in which an earlier process with this data folder recorded the highest values that it had
-/// seen in the database. `None` if there is no valid file.
-pub(super) fn read_witness(cql: &Cql) -> Option<Seen> {
-    Seen::decode(&fs::read_to_string(cql.options.witness.as_ref()?).ok()?)
+/// seen in the database. Returns `None` if there is no such file, and fails if it is unreadable or damaged.
+pub(super) fn read_witness(cql: &Cql) -> io::Result<Option<Seen>> {
+    let Some(path) = &cql.options.witness else {
+        return Ok(None);
+    };
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+
+    let seen = Seen::decode(&text).ok_or_else(|| io::Error::other("it is damaged"))?;
+    Ok(Some(seen))
 }
 
 /// Regularly saves the first sequence number, the map version and the beat number that this process has seen to the
