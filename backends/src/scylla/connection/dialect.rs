@@ -11,8 +11,8 @@
 use scylla::response::{PagingState, PagingStateResponse};
 use scylla::value::Row;
 
-/// The most statements in one unconditional batch.
-pub(crate) const BATCH_ROWS: usize = 512;
+/// The most records or deleted ranges in one unconditional batch. With 512, ScyllaDB logs an oversized allocation.
+pub(crate) const BATCH_ROWS: usize = 400;
 /// The most payload bytes in one unconditional batch. The databases' limits on a batch's size differ, but both exempt a
 /// batch within one partition of one table, which only has to fit half a commit log segment.
 const BATCH_BYTES: usize = 1 << 20;
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(applied(names(4), &[row(false, 4)]), Some(false), "Cassandra");
         for flag in [true, false] {
             assert_eq!(
-                applied(names(4), &[row(flag, 4), row(flag, 4)]),
+                applied(names(4), &[row(flag, 4), row(flag, 4), row(flag, 4)]),
                 Some(flag),
                 "ScyllaDB"
             );
@@ -188,6 +188,23 @@ mod tests {
     fn a_refusal_because_of_tablets_gets_the_statement_that_helps() {
         let advice = tablets_advice("LWT is not yet supported with tablets", "relay").expect("valid");
         assert!(advice.contains("CREATE KEYSPACE relay") && advice.ends_with(WITHOUT_TABLETS));
-        assert_eq!(tablets_advice("Too few racks for tablets", "relay"), None);
+
+        let enforced = "Cannot disable tablets for keyspace since tablets are enforced using the \
+                        `tablets_mode_for_new_keyspaces: enforced` config option.";
+        assert_eq!(tablets_advice(enforced, "relay"), None);
+    }
+
+    /// The messages are those of ScyllaDB 2026.1.4, and all have the same error code.
+    #[test]
+    fn an_unknown_table_is_told_from_other_invalid_queries() {
+        for (message, is_unknown) in [
+            ("unconfigured table meta", true),
+            ("Keyspace nokeyspace does not exist", true),
+            ("Can't find a keyspace nokeyspace", true),
+            ("Unrecognized name nocolumn", false),
+            ("Role  doesn't exist.", false),
+        ] {
+            assert_eq!(is_about_unknown_table(message), is_unknown, "{message}");
+        }
     }
 }
