@@ -139,6 +139,7 @@ Exit codes:
 pub fn main(args: &[OsString]) -> ExitCode {
     crate::os::purge::start_thread();
     crate::os::syscall_filter::probe();
+    logging::show_store_warnings();
     let environment = std::env::vars_os().collect();
 
     let ended = run(args, &environment, &mut std::io::stdout());

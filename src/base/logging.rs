@@ -1,7 +1,10 @@
 //! Log lines: JSON or text on stdout (stderr if stdout carries data), through a scrubber that redacts anything
 //! resembling a secret. [`Safe`] exempts a field. Logging never blocks: lines go through a bounded queue, and are
 //! dropped and counted when it is full.
+//!
+//! Only a process that serves installs that log. Any other command shows just its store's warnings and errors.
 
+mod command;
 mod journal;
 mod queue;
 mod scrub;
@@ -23,7 +26,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Registry, reload};
+use tracing_subscriber::{Layer, Registry, reload};
 
 pub(crate) use drover_transport::internal::Safe;
 
@@ -50,6 +53,12 @@ static CONFIGURED: OnceLock<Vec<String>> = OnceLock::new();
 /// Set if the log goes to standard error instead of standard output.
 static ON_STDERR: OnceLock<()> = OnceLock::new();
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+/// Replaces the process's [`Destination`]. A process can set its subscriber only once, but begins as a command and may
+/// then turn out to serve.
+static DESTINATION: OnceLock<reload::Handle<Destination, Registry>> = OnceLock::new();
+
+/// What selects and writes the process's log events.
+type Destination = Box<dyn Layer<Registry> + Send + Sync>;
 
 fn stdout() -> io::Result<&'static Queue> {
     STDOUT
@@ -139,6 +148,13 @@ pub(crate) fn set_level(config: &Config) {
     }
 }
 
+/// Prints the store's warnings and errors on standard error, until [`install`] replaces that with the whole log.
+pub(crate) fn show_store_warnings() {
+    if DESTINATION.get().is_none() {
+        send_events_to(command::destination());
+    }
+}
+
 /// As [`install`], for a command whose standard output carries data.
 pub(crate) fn install_on_stderr(config: &Config) -> Result<(), Failure> {
     let _ = ON_STDERR.set(());
@@ -152,7 +168,10 @@ pub(crate) fn install_on_stderr(config: &Config) -> Result<(), Failure> {
 pub(crate) fn install(config: &Config) -> Result<(), Failure> {
     stdout().map_err(|error| Failure::unavailable(error.to_string()))?;
 
-    let _ = CONFIGURED.set(config.public_names());
+    // A program that runs several relays keeps the log of the first.
+    if CONFIGURED.set(config.public_names()).is_err() {
+        return Ok(());
+    }
     let is_journal = match ON_STDERR.get() {
         Some(()) => journal::is_at(io::stderr()),
         None => journal::is_at(io::stdout()),
@@ -163,17 +182,33 @@ pub(crate) fn install(config: &Config) -> Result<(), Failure> {
         output: || Console,
         is_journal,
     };
-    let _ = subscriber(level(config), is_json, writer).try_init();
+    send_events_to(whole_log(level(config), is_json, writer));
+    Ok(())
+}
 
+/// Sets or replaces the destination of all events. A program that embeds Drover keeps its own subscriber, if it has one.
+fn send_events_to(destination: Destination) {
+    if let Some(handle) = DESTINATION.get() {
+        let _ = handle.reload(destination);
+        return;
+    }
+
+    let (layer, handle) = reload::Layer::new(destination);
+    let _ = DESTINATION.set(handle);
+    let _ = tracing_subscriber::registry().with(layer).try_init();
     if log::set_logger(&StoreErrors).is_ok() {
         log::set_max_level(log::LevelFilter::Error);
     }
-    Ok(())
 }
 
 /// Forwards to our log the errors that fjall and `lsm_tree`, the embedded store's libraries, report through the `log`
 /// crate. These errors are the only record of why the store's background work failed.
 struct StoreErrors;
+
+impl StoreErrors {
+    /// The target of the forwarded events.
+    const TARGET: &str = module_path!();
+}
 
 impl log::Log for StoreErrors {
     fn enabled(&self, about: &log::Metadata<'_>) -> bool {
@@ -186,7 +221,7 @@ impl log::Log for StoreErrors {
     fn log(&self, record: &log::Record<'_>) {
         if self.enabled(record.metadata()) {
             // fjall's errors contain no user data.
-            tracing::error!(error = %record.args(), "the store's library failed");
+            tracing::error!(target: StoreErrors::TARGET, error = %record.args(), "the store's library failed");
         }
     }
 
@@ -206,22 +241,23 @@ fn filter(level: LevelFilter) -> Targets {
         .with_target("scylla", LevelFilter::OFF)
 }
 
-fn subscriber<W>(level: LevelFilter, json: bool, writer: W) -> Box<dyn tracing::Subscriber + Send + Sync>
+/// The log of a process that serves.
+fn whole_log<W>(level: LevelFilter, json: bool, writer: W) -> Destination
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
     let (filter, handle) = reload::Layer::new(filter(level));
     let _ = FILTER.set(handle);
 
-    let registry = tracing_subscriber::registry().with(filter);
+    // The filter comes last, because `and_then` takes the highest enabled level from its argument alone.
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(false)
         .with_writer(writer);
     if json {
         let lines = lines.json().with_current_span(false).with_span_list(false);
-        Box::new(registry.with(lines))
+        lines.and_then(filter).boxed()
     } else {
-        Box::new(registry.with(lines))
+        lines.and_then(filter).boxed()
     }
 }
 
@@ -319,7 +355,8 @@ mod tests {
             output: move || copy.clone(),
             is_journal: false,
         };
-        tracing::subscriber::with_default(subscriber(level, json, writer), body);
+        let subscriber = tracing_subscriber::registry().with(whole_log(level, json, writer));
+        tracing::subscriber::with_default(subscriber, body);
         let bytes = sink.0.lock().expect("no test panics while writing").clone();
         String::from_utf8(bytes).expect("log lines are UTF-8")
     }

@@ -1,4 +1,5 @@
-//! A command that cannot write its output fails, unless the reader closed the pipe.
+//! A command that cannot write its output fails, unless the reader closed the pipe. Its standard error shows its store's
+//! warnings.
 
 use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Relay, banner, program};
@@ -78,4 +79,32 @@ fn a_demonstration_that_nobody_can_see_ends() {
     };
     assert_ends(&to_full(demo()), 74, "No space left");
     assert_ends(&to_nobody(demo()), 0, "");
+}
+
+#[test]
+fn a_command_shows_its_store_s_warnings_and_prints_the_same_result() {
+    let mut relay = Relay::start_embedded(&[]);
+    relay.stop();
+    let commands = [&["migrate"][..], &["workspace", "list"], &["federation", "log"]];
+    let run = |arguments| relay.prepare(arguments).output().unwrap();
+    let healthy_outputs = commands.map(run);
+
+    // Emptying this file is how an operator waives a check, and the store warns of that.
+    let empty_synced = || File::create(relay.data.path().join("store/control/SYNCED")).unwrap();
+    for (arguments, healthy) in commands.into_iter().zip(healthy_outputs) {
+        assert_ends(&healthy, 0, "");
+
+        empty_synced();
+        let warned = run(arguments);
+        assert_eq!(
+            String::from_utf8_lossy(&warned.stderr),
+            "drover: warning: SYNCED is empty: this start does not check for lost commits\n"
+        );
+        assert_eq!((warned.status, warned.stdout), (healthy.status, healthy.stdout));
+    }
+
+    // A relay still has the warning in its log, on standard output.
+    empty_synced();
+    relay.restart();
+    assert!(relay.has_said("SYNCED is empty"));
 }
