@@ -276,6 +276,7 @@ fn a_slow_database_fills_a_bounded_queue() {
 fn a_realm_whose_writes_hang_keeps_no_other_from_writing() {
     // The writes that hang must outlast the test, or they would make room by timing out.
     let (_keyspace, proxy, store) = proxied_with(|options| options.timeout = Duration::from_secs(600));
+    let _cut = proxy.cut_on_drop();
     proxy.fail(HANGS, Fault::Stall);
 
     // These are more streams than there may be requests in flight, and then more appends than the queue takes.
@@ -287,7 +288,6 @@ fn a_realm_whose_writes_hang_keeps_no_other_from_writing() {
 
     assert_eq!(outcomes(&store, vec![one(2, 1, 1)]), [Ok(())]);
     assert_eq!(proxy.stalled(), 512);
-    proxy.cut();
 }
 
 #[test]

@@ -163,6 +163,18 @@ impl Proxy {
             .for_each(|client| drop(client.shutdown(Shutdown::Both)));
     }
 
+    /// Cuts every connection when the result is dropped. Dropping a store waits for its stalled requests to time out, so
+    /// a test with a long timeout declares this after the store, and then ends at once even if it fails.
+    pub(crate) fn cut_on_drop(&self) -> impl Drop {
+        struct Cut(Proxy);
+        impl Drop for Cut {
+            fn drop(&mut self) {
+                self.0.cut();
+            }
+        }
+        Cut(self.clone())
+    }
+
     /// Drops every packet, as a failed network does. The open connections never recover.
     pub(crate) fn silence(&self) {
         let return_nothing = [SockFilter::new(0x06, 0, 0, 0)];
@@ -232,6 +244,11 @@ impl Proxy {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         self.state().clients.push(client.try_clone()?);
+        // A cut since this connection was accepted has missed it.
+        if self.state().is_down {
+            return client.shutdown(Shutdown::Both);
+        }
+
         let answers = Arc::new(Mutex::new(client.try_clone()?));
         let (mut from, to) = (server.try_clone()?, answers.clone());
         thread::spawn(move || -> io::Result<()> {
