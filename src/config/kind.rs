@@ -376,14 +376,14 @@ fn parse_database(text: &str) -> Result<Database, String> {
             Some((hosts, keyspace)) if hosts.split(',').all(is_scylla_host) && is_keyspace(keyspace) => {
                 Ok(Database::Scylla(hosts.into(), keyspace.into()))
             }
-            _ => Err("must name hosts and a keyspace: scylla://host[:port][,host…]/keyspace".to_owned()),
+            _ => Err("must name hosts and a keyspace: scylla://host[:port][,host[:port]…]/keyspace".to_owned()),
         },
         Some(("postgres" | "postgresql", _)) => {
             Err("names a PostgreSQL database, which this relay does not run on. Move its data with drover import, and name \
              the embedded store as file:///absolute/path, or unset this for the store in DROVER_DATA_DIR"
                 .to_owned())
         }
-        _ => Err("must be file:///absolute/path or scylla://host[:port][,host…]/keyspace".to_owned()),
+        _ => Err("must be file:///absolute/path or scylla://host[:port][,host[:port]…]/keyspace".to_owned()),
     }
 }
 

@@ -28,7 +28,7 @@ persistence:
 cluster:
   enabled: false
   replicas: 3
-  # scylla://host[,host…]/keyspace
+  # scylla://host[:port][,host[:port]…]/keyspace
   databaseUrl: ""
 
 tls:

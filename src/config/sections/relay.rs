@@ -26,7 +26,7 @@ settings! {
     Hostname "WEALD_RELAY_HOSTNAME": Kind::Host, Some("localhost"), Plain,
         "The relay's public name, used in invite links (`https://HOSTNAME/join/TOKEN`). The first workspace is named after it. Changing it later changes links, and each name [keeps its ACME key](../operating/certificates.md#keys).";
     DatabaseUrl "WEALD_RELAY_DATABASE_URL": Kind::Database, None, SetNotPrinted,
-        "Where envelopes and control records are kept: `file:///abs/path` for the embedded store, `scylla://host[:port][,host…]/keyspace` for ScyllaDB or Cassandra. Unset: the embedded store in `DROVER_DATA_DIR/store`. `postgres://` is refused: `drover import` takes its backup or dump.";
+        "Where envelopes and control records are kept: `file:///abs/path` for the embedded store, `scylla://host[:port][,host[:port]…]/keyspace` for ScyllaDB or Cassandra. Unset: the embedded store in `DROVER_DATA_DIR/store`. `postgres://` is refused: `drover import` takes its backup or dump.";
     DbPoolSize "WEALD_RELAY_DB_POOL_SIZE": Kind::Number { min: 1, max: u32::MAX as u64, off: Off::Never }, Some("8"), Plain,
         "Limits nothing. It is reported as `db_pool.size` in the readiness document and as a metric.";
     StorageUrl "WEALD_RELAY_STORAGE_URL": Kind::Storage, None, Plain,
