@@ -1,6 +1,7 @@
 //! Rules about the source tree itself.
 #![allow(clippy::unwrap_used)]
 
+mod blocking;
 mod causes;
 mod earlier_names;
 mod features;
