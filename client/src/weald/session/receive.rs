@@ -180,7 +180,7 @@ impl Session {
         match settled {
             Settled::Hit(due, refused) => {
                 for (due, refusal) in refused {
-                    self.refuse(due, refusal, now)?;
+                    self.request_refused(due, refusal, now)?;
                 }
                 Ok(Some(due))
             }
@@ -255,7 +255,7 @@ impl Session {
         }
 
         match self.ledger.refuse(&refusal) {
-            Refused::Request(due) => self.refuse(due, refusal, now),
+            Refused::Request(due) => self.request_refused(due, refusal, now),
             // The ERROR is attributed to a LIVE frame (a beat), so LIVE frames pause for at least a second.
             Refused::Beat { fence } => {
                 let until = match refusal.code {
@@ -287,14 +287,14 @@ impl Session {
     }
 
     /// Handles the refusal of one request.
-    fn refuse(&mut self, due: Due, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+    fn request_refused(&mut self, due: Due, refusal: Refusal, now: Instant) -> Result<(), Leave> {
         match due {
-            Due::Write(id) => self.refuse_write(id, refusal, now),
-            Due::Sub(id) => self.refuse_sub(id, refusal, now),
-            Due::Recon(id) => self.refuse_group(id, refusal, Operation::Recon, now),
+            Due::Write(id) => self.write_refused(id, refusal, now),
+            Due::Sub(id) => self.sub_refused(id, refusal, now),
+            Due::Recon(id) => self.group_refused(id, refusal, Operation::Recon, now),
             // The WAKE query that marks the end of a SUB's replay is never refused itself. An ERROR before its answer
             // means that the relay's store failed during the replay, so it counts against the SUB.
-            Due::Barrier(id) => self.refuse_group(id, refusal, Operation::Sub, now),
+            Due::Barrier(id) => self.group_refused(id, refusal, Operation::Sub, now),
             Due::Request { done, .. } => {
                 let _ = done.send(Err(Error::Refused(refusal)));
                 Ok(())
@@ -303,7 +303,8 @@ impl Session {
         }
     }
 
-    fn refuse_write(&mut self, id: u64, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+    /// Handles the relay's refusal of a write: schedules another attempt, or fails the write.
+    fn write_refused(&mut self, id: u64, refusal: Refusal, now: Instant) -> Result<(), Leave> {
         let Some(group) = self.outbox.get(id).map(|write| write.group) else {
             return Ok(());
         };
@@ -323,12 +324,18 @@ impl Session {
         Ok(())
     }
 
-    fn refuse_sub(&mut self, id: GroupId, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+    /// Handles the relay's refusal of a SUB. Two causes are peculiar to SUB, and the client can remove both.
+    fn sub_refused(&mut self, id: GroupId, refusal: Refusal, now: Instant) -> Result<(), Leave> {
+        // The wire has no unsubscribe, so a subscription that the app has dropped counts against the limit on groups
+        // until the connection ends.
         let is_wanted = |id| self.groups.get(id).is_some_and(Group::is_wanted);
-        if refusal.names_group_limit() && !self.subscribed.iter().all(is_wanted) {
+        let has_dropped_groups = !self.subscribed.iter().all(is_wanted);
+        if refusal.names_group_limit() && has_dropped_groups {
             return Err(Leave::FreeGroups);
         }
 
+        // A SUB that resumes the handshake messages has a third field, which is Drover's extension. A relay without it
+        // cannot decode the frame and answers `NoncanonicalCbor`, so the client asks again with a plain SUB.
         if refusal.code == Code::NoncanonicalCbor
             && let Some(group) = self.groups.get_mut(&id)
             && group.may_resume
@@ -336,10 +343,12 @@ impl Session {
             group.stop_resuming();
             return Ok(());
         }
-        self.refuse_group(id, refusal, Operation::Sub, now)
+
+        self.group_refused(id, refusal, Operation::Sub, now)
     }
 
-    fn refuse_group(
+    /// Handles the relay's refusal of a SUB or a RECON: schedules another attempt, or gives the group up.
+    fn group_refused(
         &mut self,
         id: GroupId,
         refusal: Refusal,
