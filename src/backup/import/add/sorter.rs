@@ -6,7 +6,7 @@ use crate::server::transfer::Tenant;
 use drover_engine::internal::adding::inbox::FLOOR_REALM;
 use drover_engine::internal::{ArchivedTerms, workspace_name};
 use drover_engine::weald::removal::DELETING;
-use drover_engine::weald::transfer::{SALT, UNFINISHED, partition_named};
+use drover_engine::weald::transfer::{SALT, UNFINISHED, partition_named, streams_of};
 use drover_engine::{skald, trueseal};
 use drover_storage::RealmId;
 use drover_storage::archive::Item;
@@ -45,6 +45,45 @@ struct TenantExtents {
     exists: bool,
     /// Whether the tenant was being added or deleted when the archive was written.
     is_partial: bool,
+}
+
+impl TenantExtents {
+    /// Notes where a control record lies, and what it says about the tenant.
+    fn note_record(&mut self, partition: &str, key: &[u8], value: &[u8], extent: Extent) {
+        append(&mut self.records, extent);
+
+        if workspace_name(partition).is_some() {
+            // This record marks a workspace that was still being imported.
+            self.is_partial |= key == UNFINISHED;
+            // The salt is in the main partition, which is the one with an empty `part`.
+            if key == SALT && partition_named(partition).is_some_and(|it| it.part.is_empty()) {
+                self.salt = Some(extent);
+            }
+        } else {
+            // The tenant is a Skald namespace. Its header shows that it exists, and other records name its queues.
+            self.exists |= key == skald::HEADER_KEY;
+            if let Some(key) = skald::queue_of(key, value) {
+                self.streams.push(Stream {
+                    kind: Kind::QUEUE,
+                    key,
+                });
+            }
+        }
+    }
+
+    /// Notes where a directory entry lies, and what it says about the tenant.
+    fn note_name(&mut self, kind: DirectoryKind, name: &[u8], value: &[u8], extent: Extent) {
+        append(&mut self.names, extent);
+
+        if kind == DirectoryKind::Realm {
+            self.exists = true;
+            self.is_partial |= value == DELETING;
+        } else if kind == DirectoryKind::Group
+            && let Ok(group) = name.try_into()
+        {
+            self.streams.extend(streams_of(group));
+        }
+    }
 }
 
 /// The items of one tenant.
@@ -139,7 +178,8 @@ impl<'a> Sorter<'a> {
                 offset: self.bytes,
                 bytes: encoded.len() as u32,
             };
-            if self.sort(item, extent) {
+            let is_needed = self.note(item, extent);
+            if is_needed {
                 self.bytes += encoded.len() as u64;
                 self.file.write_all(encoded)?;
             }
@@ -147,78 +187,45 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    /// The entry of the workspace or namespace that owns `partition`, created if necessary. `None` if the owner is
-    /// another kind of realm, or is not selected for the import. Also notes whether the partition is the federation
-    /// hub's.
-    fn found(&mut self, partition: &str) -> Option<&mut TenantExtents> {
-        self.has_hub |= partition.starts_with(drover_storage::cluster::HUB_REALM);
-        let realm = partition_named(partition).map_or_else(|| RealmId(partition.into()), |it| it.realm);
-        let is_wanted = matches!(Tenant::of(&realm), Some(Tenant::Workspace | Tenant::Namespace))
-            && (self.wanted.is_empty() || self.wanted.contains(&realm));
-        is_wanted.then(|| self.realms.entry(realm).or_default())
-    }
-
-    /// Records that `item` will be at `extent` in the scratch file. Returns `false` if the item need not be written
-    /// there.
-    fn sort(&mut self, item: Item<'_>, extent: Extent) -> bool {
+    /// Takes note of an item that would lie at `extent` in the scratch file. Returns whether it has to be written there.
+    fn note(&mut self, item: Item<'_>, extent: Extent) -> bool {
         match item {
-            Item::FirstSeq(seq) => self.first_seq = seq,
-            // `inbox_floor` becomes the highest blob id (an inbox's `seq`), above which the relay assigns new ones. The
-            // floor stream's head is at least the highest id of any removed inbox. Existing inboxes are counted below.
+            Item::FirstSeq(seq) => {
+                self.first_seq = seq;
+                false
+            }
+            // The head of the floor stream is at least the highest blob id of any inbox that has been removed.
             Item::Head(stream, seq) if Some(stream) == Kind::INBOX.floor() => {
-                self.inbox_floor = self.inbox_floor.max(Some(seq));
+                self.raise_inbox_floor(seq);
+                false
             }
             // This record marks an inbox that was still being imported when the archive was written.
             Item::Record { stream, seq, id, .. }
                 if stream.kind == Kind::INBOX && (seq, id) == trueseal::transfer::UNFINISHED =>
             {
                 self.unfinished_inboxes.insert(stream);
+                false
             }
+            // A stream's owner may come later in the archive, so every stream is kept.
             Item::Record { stream, seq, .. } | Item::Head(stream, seq) => {
-                if stream.kind == Kind::INBOX {
-                    self.inbox_floor = self.inbox_floor.max(Some(seq));
-                }
-                match self.streams.last_mut() {
-                    Some(last) if last.stream == stream && last.extent.can_absorb(extent) => {
-                        last.extent.bytes += extent.bytes;
-                    }
-                    _ => self.streams.push(StreamExtent { stream, extent }),
-                }
-                return true;
+                self.note_stream_item(stream, seq, extent);
+                true
             }
             Item::Control {
                 partition,
                 key,
                 value,
             } => {
-                let Some(found) = self.found(partition) else {
+                let Some(tenant) = self.tenant_of(partition) else {
                     return false;
                 };
+                tenant.note_record(partition, key, value, extent);
 
-                if workspace_name(partition).is_some() {
-                    // This record marks a workspace that was still being imported.
-                    found.is_partial |= key == UNFINISHED;
-                    // The salt, by which a resumed import recognises the workspace, is in the main partition. That is
-                    // the one with an empty `part`.
-                    if key == SALT && partition_named(partition).is_some_and(|it| it.part.is_empty()) {
-                        found.salt = Some(extent);
-                    }
-                } else {
-                    // `Self::found` accepts only workspaces and Skald namespaces, so this is a namespace.
-                    found.exists |= key == skald::HEADER_KEY;
-                    let queue = skald::queue_of(key, value).map(|key| Stream {
-                        kind: Kind::QUEUE,
-                        key,
-                    });
-                    found.streams.extend(queue);
-                }
-
-                append(&mut found.records, extent);
                 // Only the main partition has the realm's own name.
                 if let Some(terms) = self.terms.get_mut(&RealmId(partition.into())) {
                     terms.note(key, value);
                 }
-                return true;
+                true
             }
             Item::Name {
                 kind,
@@ -226,27 +233,43 @@ impl<'a> Sorter<'a> {
                 owner,
                 value,
             } => {
-                let Some(found) = self.found(owner) else {
+                let Some(tenant) = self.tenant_of(owner) else {
                     return false;
                 };
-
-                match (kind, name.try_into()) {
-                    (DirectoryKind::Realm, _) => {
-                        found.exists = true;
-                        found.is_partial |= value == DELETING;
-                    }
-                    (DirectoryKind::Group, Ok(group)) => found
-                        .streams
-                        .extend(drover_engine::weald::transfer::streams_of(group)),
-                    _ => {}
-                }
-
-                append(&mut found.names, extent);
-                return true;
+                tenant.note_name(kind, name, value, extent);
+                true
             }
-            _ => {}
+            _ => false,
         }
-        false
+    }
+
+    fn raise_inbox_floor(&mut self, blob_id: u64) {
+        self.inbox_floor = self.inbox_floor.max(Some(blob_id));
+    }
+
+    /// Notes where a record or the head of a stream lies.
+    fn note_stream_item(&mut self, stream: Stream, seq: u64, extent: Extent) {
+        if stream.kind == Kind::INBOX {
+            self.raise_inbox_floor(seq);
+        }
+
+        match self.streams.last_mut() {
+            Some(last) if last.stream == stream && last.extent.can_absorb(extent) => {
+                last.extent.bytes += extent.bytes;
+            }
+            _ => self.streams.push(StreamExtent { stream, extent }),
+        }
+    }
+
+    /// The entry of the workspace or namespace that owns `partition`, created if necessary. `None` if the owner is
+    /// another kind of realm, or is not selected for the import. Also notes whether the partition is the federation
+    /// hub's.
+    fn tenant_of(&mut self, partition: &str) -> Option<&mut TenantExtents> {
+        self.has_hub |= partition.starts_with(drover_storage::cluster::HUB_REALM);
+        let realm = partition_named(partition).map_or_else(|| RealmId(partition.into()), |it| it.realm);
+        let is_wanted = matches!(Tenant::of(&realm), Some(Tenant::Workspace | Tenant::Namespace))
+            && (self.wanted.is_empty() || self.wanted.contains(&realm));
+        is_wanted.then(|| self.realms.entry(realm).or_default())
     }
 
     /// Ends the sorting and flushes the scratch file. It must be called before the tenants are listed or their extents
