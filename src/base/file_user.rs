@@ -116,7 +116,7 @@ pub(crate) fn for_operator(path: &Path, intent: Intent) -> Scope {
     let scope = Scope::enter(true);
     if let Some(adopted) = ADOPTED.get()
         && let Some(existing) = nearest_existing(path)
-        && (existing.starts_with(&adopted.data_dir) || denies_root(path, existing, intent))
+        && (existing.starts_with(&adopted.data_dir) || denies_root(path, &existing, intent))
     {
         set_root(false);
     }
@@ -124,23 +124,35 @@ pub(crate) fn for_operator(path: &Path, intent: Intent) -> Scope {
 }
 
 /// Whether a share that takes root for another user denies it the work on `path`, of which `existing` can be seen.
-fn denies_root(path: &Path, existing: PathBuf, intent: Intent) -> bool {
-    let denies = |place: &PathBuf, right| rustix::fs::access(place, right) == Err(Errno::ACCESS);
+fn denies_root(path: &Path, existing: &Path, intent: Intent) -> bool {
+    let denies = |place: &Path, right| rustix::fs::access(place, right) == Err(Errno::ACCESS);
 
     // Each chain of archives has a numbered folder, which is private even if the folder around it is not.
-    let entries = path.read_dir().into_iter().flatten().flatten();
-    let numbered = entries.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
-    let mut places = Vec::from_iter(numbered.map(|entry| entry.path()).filter(|path| path.is_dir()));
-    places.push(existing.clone());
-    if places.iter().any(|place| denies(place, Access::READ_OK)) {
+    let chains = numbered_folders(path);
+    if denies(existing, Access::READ_OK) || chains.iter().any(|chain| denies(chain, Access::READ_OK)) {
         return true;
     }
+    if intent == Intent::Read {
+        return false;
+    }
 
-    // A file is either written in place, or replaced by a new one in its folder.
+    // One place that root may write is enough. A file is either written in place, or replaced by a new one in its folder.
+    let mut places = chains;
+    places.push(existing.to_owned());
     if existing.is_file() {
         places.push(existing.with_file_name("."));
     }
-    intent == Intent::Write && places.iter().all(|place| denies(place, Access::WRITE_OK))
+    places.iter().all(|place| denies(place, Access::WRITE_OK))
+}
+
+/// The folders in `path` whose names are numbers. There are none if `path` cannot be listed.
+fn numbered_folders(path: &Path) -> Vec<PathBuf> {
+    let entries = path.read_dir().into_iter().flatten().flatten();
+    let numbered = entries.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
+    numbered
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+        .collect()
 }
 
 /// Makes the thread the relay's user, for work in the data folder that may happen within [`for_operator`].

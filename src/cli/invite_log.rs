@@ -32,6 +32,7 @@ fn pieces_with_invites(log: &mut dyn Read) -> io::Result<Vec<u8>> {
             kept.extend_from_slice(&piece[already_kept_bytes..]);
         }
 
+        // The end of this piece begins the next. If it has just been kept, it must not be kept twice.
         piece.drain(..piece.len().saturating_sub(OVERLAP_BYTES));
         already_kept_bytes = if has_invite { piece.len() } else { 0 };
     }

@@ -50,7 +50,8 @@ pub(super) fn budget(
         let budget = watched.upgrade()?;
         budget.measure(|| {
             let gauge = Gauge::of(&folder);
-            // The free space shrinks as the overdraft grows, so that takes a third of what was left.
+            // The overdraft may be half as large as the free space. It uses that space up, so it stops at a third of what
+            // was free when it began.
             budget.allow_overdraft(gauge.room(Purpose::Passing) / 2);
             // If the free space is unknown, messages are refused only when the store's write fails.
             if gauge.is_known() {

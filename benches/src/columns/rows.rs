@@ -21,14 +21,21 @@ fn first_row_bytes(text: &str) -> Option<usize> {
     let mut lines = text.split_inclusive('\n');
     let first = lines.next()?;
 
-    if has_odd_quotes(first) && opens_field(first) && !is_comment(first) {
-        let mut bytes = first.len();
-        let last = lines.find(|line| {
-            bytes += line.len();
-            has_odd_quotes(line)
-        });
-        if last.is_some_and(closes_field) {
-            return Some(bytes);
+    let leaves_field_open = has_odd_quotes(first) && opens_field(first) && !is_comment(first);
+    if !leaves_field_open {
+        return Some(first.len());
+    }
+
+    // The next line with an unpaired quote either closes the field, or shows that the first quote was a stray one.
+    let mut joined_bytes = first.len();
+    for line in lines {
+        joined_bytes += line.len();
+        if has_odd_quotes(line) {
+            return Some(if closes_field(line) {
+                joined_bytes
+            } else {
+                first.len()
+            });
         }
     }
     Some(first.len())

@@ -180,17 +180,19 @@ impl EventQueue {
             }
             None => Err(inner.end.clone()?),
         };
-        let rewind_to = inner.rewind_to.take_if(|_| taken.is_err());
+
+        // The rewind waits for the end, since each handshake message before that would undo it.
+        let has_ended = taken.is_err();
+        let rewind_to = if has_ended { inner.rewind_to.take() } else { None };
         let holdings = inner.holdings.clone();
         inner.release_store();
         drop(inner);
 
-        let recorded = holdings.map_or(Ok(()), |holdings| match (&taken, rewind_to) {
-            (Ok(Event::Envelope(envelope)), _) => holdings.mark_read(envelope),
-            (Ok(Event::Handshake { seq, .. }), _) => holdings.set_handshakes(group, seq + 1),
-            (_, Some(first)) => holdings.set_handshakes(group, first),
-            _ => Ok(()),
-        });
+        // The store is called without the lock, since it may be slow.
+        let recorded = match holdings {
+            Some(holdings) => record_taken(&holdings, group, &taken, rewind_to),
+            None => Ok(()),
+        };
         self.drained.notify_one();
 
         if let Err(error) = recorded {
@@ -203,6 +205,23 @@ impl EventQueue {
             return Some(Err(why));
         }
         Some(taken)
+    }
+}
+
+/// Records in the store what the reader has taken, so that the next subscription goes on after it, or at `rewind_to`.
+fn record_taken(
+    holdings: &Holdings,
+    group: GroupId,
+    taken: &Result<Event, Error>,
+    rewind_to: Option<u64>,
+) -> Result<(), Error> {
+    if let Some(first) = rewind_to {
+        return holdings.set_handshakes(group, first);
+    }
+    match taken {
+        Ok(Event::Envelope(envelope)) => holdings.mark_read(envelope),
+        Ok(Event::Handshake { seq, .. }) => holdings.set_handshakes(group, seq + 1),
+        _ => Ok(()),
     }
 }
 

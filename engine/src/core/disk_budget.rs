@@ -64,7 +64,8 @@ impl DiskBudget {
     }
 
     /// Admits a message beyond the budget, because it is expected to leave the disk at once. Recipients can fail to
-    /// read, so this has a limit too, of which each must leave the others as much as its `unread_bytes`.
+    /// read, so the overdraft has a limit too. A recipient's `unread_bytes` lower that limit for it, so that one who never
+    /// reads takes half of it at most.
     pub(crate) fn overdraw(&self, bytes: usize, unread_bytes: usize) -> bool {
         let max = self
             .overdraft_max

@@ -247,6 +247,7 @@ async fn log_delayed_targets(edge: &Edge) {
     let mut logged = BTreeSet::new();
     let mut logged_since = Instant::now();
     loop {
+        // A refusal is news once in each interval, so those that last are logged again.
         let is_news = |status: &Status| {
             if logged_since.elapsed() >= DELAY_LOG_INTERVAL {
                 logged.clear();

@@ -104,9 +104,12 @@ impl Gauge {
                 min_free_bytes.unwrap_or(reserve.saturating_add(pushes_margin))
             }
             Purpose::Queues { held_bytes } => {
-                // Each byte that they take adds to what they hold, so the two meet half way.
-                let half = self.room(Purpose::Records).midpoint(held_bytes);
-                reserve.saturating_add(half.min(pushes_margin / 2 * 3).max(QUEUES_MARGIN_BYTES_MIN))
+                // Each byte that the queues take moves from the free space to what they hold. So they hold as much as they
+                // leave when the free space has fallen to the mean of the two.
+                let break_even = self.room(Purpose::Records).midpoint(held_bytes);
+                let margin_max = pushes_margin / 2 * 3;
+                let margin = break_even.min(margin_max).max(QUEUES_MARGIN_BYTES_MIN);
+                reserve.saturating_add(margin)
             }
             Purpose::Passing => reserve.saturating_add(QUEUES_MARGIN_BYTES_MIN),
             // A disk this small is taken to hold nothing but objects, so it keeps no room for the store.

@@ -20,43 +20,13 @@ impl Connection {
         group: GroupId,
         store: &dyn Store,
     ) -> Result<Reconciled, Error> {
-        // The envelopes of a cancelled round are stored too. Otherwise each new attempt would add them to the inbox.
-        if self.awaited == Some(Awaited::Recon(group)) {
-            self.socket.flush().await?;
-            match self
-                .await_recon_answer(group, store, &mut Reconciler::default())
-                .await
-            {
-                Ok(_) | Err(Error::Refused(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
+        self.finish_cancelled_round(group, store).await?;
 
         let lowest_seq = 0;
         let (mut reconciliation, mut payload) = Reconciliation::open(lowest_seq, &store.items(group));
         let lost = loop {
-            let round = encode(&Frame::Recon {
-                group,
-                payload: &payload,
-            });
-            self.send_request(round, Awaited::Recon(group)).await?;
-
             let reconciler = &mut reconciliation.reconciler;
-            let answer = match self.await_recon_answer(group, store, reconciler).await {
-                Err(Error::Refused(refusal))
-                    if refusal.code == Code::RateLimited && refusal.retry_after_s > 0 =>
-                {
-                    // The socket is read meanwhile, so that pings are answered and live envelopes are stored.
-                    let until =
-                        tokio::time::Instant::now() + Duration::from_secs(refusal.retry_after_s.into());
-                    while let Ok(incoming) = tokio::time::timeout_at(until, self.next()).await {
-                        self.store_or_keep(incoming?, group, store, reconciler)?;
-                    }
-                    continue;
-                }
-                answer => answer?,
-            };
-
+            let answer = self.run_round(group, &payload, store, reconciler).await?;
             let ranges = drover_wire::weald::recon::decode(&answer)
                 .map_err(|_| Error::Protocol("undecodable RECON"))?;
             match reconciliation.answered(store.items(group), ranges) {
@@ -67,6 +37,7 @@ impl Connection {
             }
         };
 
+        // Put back what the relay has lost.
         let mut summary = reconciliation.reconciler.summary();
         for hash in lost {
             if let Some(envelope) = store.envelope(group, &hash) {
@@ -76,6 +47,50 @@ impl Connection {
             }
         }
         Ok(summary)
+    }
+
+    /// Waits for the end of a round whose caller was cancelled, and stores its envelopes. Otherwise each new attempt would
+    /// add them to the inbox.
+    async fn finish_cancelled_round(&mut self, group: GroupId, store: &dyn Store) -> Result<(), Error> {
+        if self.awaited != Some(Awaited::Recon(group)) {
+            return Ok(());
+        }
+
+        self.socket.flush().await?;
+        let mut reconciler = Reconciler::default();
+        match self.await_recon_answer(group, store, &mut reconciler).await {
+            Ok(_) | Err(Error::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sends one round and returns the payload of its answer. A round that meets a rate limit is sent again, after the
+    /// wait that the relay asks for.
+    async fn run_round(
+        &mut self,
+        group: GroupId,
+        payload: &[u8],
+        store: &dyn Store,
+        reconciler: &mut Reconciler,
+    ) -> Result<Bytes, Error> {
+        loop {
+            let round = encode(&Frame::Recon { group, payload });
+            self.send_request(round, Awaited::Recon(group)).await?;
+            let wait_s = match self.await_recon_answer(group, store, reconciler).await {
+                Err(Error::Refused(refusal))
+                    if refusal.code == Code::RateLimited && refusal.retry_after_s > 0 =>
+                {
+                    refusal.retry_after_s
+                }
+                answer => return answer,
+            };
+
+            // The socket is read meanwhile, so that pings are answered and live envelopes are stored.
+            let until = tokio::time::Instant::now() + Duration::from_secs(wait_s.into());
+            while let Ok(incoming) = tokio::time::timeout_at(until, self.next()).await {
+                self.store_or_keep(incoming?, group, store, reconciler)?;
+            }
+        }
     }
 
     /// Waits for the payload of the relay's next RECON frame about `group`, and stores the group's envelopes that the relay

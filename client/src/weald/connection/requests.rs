@@ -34,11 +34,11 @@ impl Connection {
     pub(super) async fn send_request(&mut self, frame: Bytes, awaited: Awaited) -> Result<(), Error> {
         if self.awaited.is_some() {
             self.socket.flush().await?;
-            // A refusal of the earlier request is its answer, and is discarded too.
-            if let Err(error) = self.await_answer().await
-                && self.awaited.is_some()
-            {
-                return Err(error);
+            let earlier = self.await_answer().await;
+            // An error that has settled the earlier request, such as its refusal, is discarded like an answer.
+            let is_settled = self.awaited.is_none();
+            if !is_settled {
+                earlier?;
             }
         }
 
@@ -47,6 +47,7 @@ impl Connection {
         Ok(self.socket.flush().await?)
     }
 
+    /// Reads until [`Self::settle_request`] has seen the answer, and returns that.
     async fn await_answer(&mut self) -> Result<Incoming, Error> {
         loop {
             let incoming = self.answer().await?;

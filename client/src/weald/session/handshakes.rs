@@ -83,11 +83,17 @@ impl HandshakeOrder {
         if !self.reads_whole_log {
             return Comparison::Doubtful;
         }
+        if let Some(first) = self.first_changed {
+            return Comparison::DiffersFrom(first);
+        }
 
-        match self.first_changed {
-            Some(first) => Comparison::DiffersFrom(first),
-            None if self.digests.contains_key(&self.relay_count) => Comparison::Agrees,
-            None => Comparison::DiffersFrom(self.relay_count),
+        // The relay only lacks the latest messages. If the digest of the first missing one is known, the client will
+        // notice should another message get its number.
+        let can_notice_a_change = self.digests.contains_key(&self.relay_count);
+        if can_notice_a_change {
+            Comparison::Agrees
+        } else {
+            Comparison::DiffersFrom(self.relay_count)
         }
     }
 
