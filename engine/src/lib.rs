@@ -2,7 +2,11 @@
 //! Drover's rules on I/O of your own, as `drover-transport` and the simulator do, or to add a protocol with [`Rules`].
 //!
 //! There is no socket, clock or thread here. The host gives a [`Shard`] each message together with the time, and the shard
-//! says what is to be done through [`Effects`] (docs/internals/architecture.md). In the example, a client greets a shard:
+//! says what is to be done through [`Effects`] (docs/internals/architecture.md). A shard does no I/O and never waits for
+//! the store. The functions that do wait, for the operator's commands and for imports, take the store as an argument and
+//! lie in modules named `blocking`. Call them outside the shards.
+//!
+//! In the example, a client greets a shard:
 //!
 //! ```
 //! # use drover_engine::core::effects::CodeCheck;

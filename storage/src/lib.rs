@@ -1,5 +1,6 @@
 //! This crate keeps a relay's messages and records. It defines the trait [`Store`], which every store implements, and
 //! contains the default one, which lives in a folder. Use it to read a relay's data, or to write a store of your own.
+//! The store on ScyllaDB or Cassandra is in the crate `drover-backends`, in `backends/src/scylla`.
 //!
 //! A store answers through a callback, so that a shard never waits for the disk. Other callers can block with [`wait`].
 //! The example writes a record on the condition that it is new, and finds it again after a restart:

@@ -403,8 +403,8 @@ impl Session {
             return;
         }
 
-        // This error refuses a CALL or MEDIA, which the model checks at the relay. The answer to the WAKE query after
-        // the burst is still due.
+        // A burst of call frames ends with a WAKE query. This error refuses one of those frames, so keep waiting for the
+        // query's answer. The model checks the refusal at the relay.
         if let Some(Due::Said) = self.due.front() {
             return;
         }
