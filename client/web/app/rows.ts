@@ -13,6 +13,12 @@ const DATE_AND_TIME = new Intl.DateTimeFormat([], { dateStyle: "medium", timeSty
 /** An author's message shares the heading of the one before it, if it was written within this time of that. */
 const SHARED_HEADING_MS = 5 * 60 * 1000;
 
+/**
+ * A message is marked as unsent only after this time. Most are sent sooner, and the mark would make their rows jump and
+ * mislead a screen reader, which announces a new text but not its removal.
+ */
+const UNSENT_MARK_DELAY_MS = 500;
+
 /** Where a row stands, and what its buttons do. */
 export interface Surroundings {
   room: Room;
@@ -91,7 +97,7 @@ function timeOf({ at }: Entry): HTMLElement {
 /** Shows what may have changed since the row was created. */
 export function updateRow(row: HTMLElement, entry: Entry): void {
   if (entry.type === "message" || entry.type === "data") {
-    row.classList.toggle("pending", entry.pending);
+    if (row.classList.contains("message")) setPending(row, entry.pending);
     return;
   }
 
@@ -100,6 +106,20 @@ export function updateRow(row: HTMLElement, entry: Entry): void {
   row.className = ["joined", "removed", "left", "promoted", "readmitted"].includes(entry.type) ? "notice" : "warning";
   row.hidden = entry.type === "gap" && entry.missing === 0;
   row.replaceChildren(create("bdi", "", entry.name), text);
+}
+
+/** Shows whether a message still waits for the relay, in its colour and in words. */
+function setPending(row: HTMLElement, isPending: boolean): void {
+  if (row.classList.contains("pending") === isPending) return;
+  row.classList.toggle("pending", isPending);
+  if (!isPending) {
+    row.querySelector(".unsent")?.remove();
+    return;
+  }
+
+  setTimeout(() => {
+    if (row.classList.contains("pending")) row.append(create("p", "unsent quiet small", "Not sent yet"));
+  }, UNSENT_MARK_DELAY_MS);
 }
 
 /** A quotation is taken from the history, so that nobody can put words into another's mouth. */

@@ -43,6 +43,23 @@ test("a button's name for assistive technology contains the words that it shows"
   assert.deepEqual(differing, []);
 });
 
+test("a message that waits for the relay says so in words, until it is sent", SLOW, async (t) => {
+  const { world, ben } = await start(t);
+  const log = ben.page.getByRole("log");
+  const marks = log.getByText("Not sent yet");
+  await world.relay.kill();
+
+  // The second message shares the first one's heading, and still needs a mark of its own.
+  await ben.say("first");
+  await ben.say("second");
+  await marks.nth(1).waitFor();
+  assert.match(await log.ariaSnapshot(), /first.*Not sent yet.*second.*Not sent yet/s);
+
+  await world.relay.run();
+  await ben.shows(".message:not(.pending)", "second");
+  assert.equal(await marks.count(), 0);
+});
+
 /** Runs in the page, and lists the texts whose contrast is below the 4.5 that WCAG's level AA asks for. */
 const FAINT_TEXTS = `{
   const canvas = new OffscreenCanvas(1, 1).getContext("2d");
@@ -83,6 +100,6 @@ test("text has enough contrast in both colour schemes, online and offline", SLOW
   await ben.shows("#problem", "cannot be reached");
   await page.getByRole("button", { name: "Reply", exact: true }).click();
   await ben.say("At https://relay.example");
-  await ben.shows(".pending", "At");
+  await ben.shows(".pending", /At.*Not sent yet/);
   await check();
 });
