@@ -150,6 +150,7 @@ web_tests() (
   install_web_packages
   build_tests
   export RELAY_PROGRAM=$built/drover CHAT_PROGRAM=$built/examples/chat JUDGE_PROGRAM=$built/examples/mls_judge
+  export FIRST_CLIENT_PROGRAM=$built/examples/first_client
   cd client/web
   npx tsx --test --test-reporter=spec "$@"
 )

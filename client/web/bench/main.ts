@@ -1,4 +1,4 @@
-// Measures what the library costs, on real relays, and prints the manual's table. Arguments choose some of the parts.
+// Measures what the library costs, on real relays, and prints a table. Arguments choose some of the parts.
 
 import { spawn } from "node:child_process";
 import { stat } from "node:fs/promises";

@@ -1,4 +1,4 @@
-// The library's imports run one way: between its folders in the order of the manual's plan, and between its files.
+// The library's imports run one way: between its folders in the order of the README's plan, and between its files.
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 
 const SOURCES = fileURLToPath(new URL("../src", import.meta.url));
-const PLAN = new URL("../../../docs/internals/web-client.md", import.meta.url);
+const PLAN = new URL("../README.md", import.meta.url);
 
 /** These two only export. The other files outside the folders are for all to use. */
 const ENTRIES = ["index.ts", "node.ts"];
@@ -20,7 +20,7 @@ function importsOf(file: string): string[] {
 }
 
 test("each folder imports only those before it in the plan", () => {
-  const [, section = ""] = readFileSync(PLAN, "utf8").split(/^#+ (?:The web client|A new kind of payload)$/m);
+  const [, section = ""] = readFileSync(PLAN, "utf8").split(/^#+ (?:The sources|A new kind of payload)$/m);
   const plan = [".", ...[...section.matchAll(/^\| `(\w+)` \|/gm)].map(([, folder]) => folder)];
   assert.deepEqual(new Set(files.map(dirname)), new Set(plan));
 

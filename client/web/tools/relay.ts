@@ -156,7 +156,7 @@ interface Reservation {
  * A port that is merely closed again may go to any other socket before the relay has started, or while a test has it
  * stopped. So an open connection holds the port, which does not keep a new listener from it.
  */
-async function reserveAddress(): Promise<Reservation> {
+export async function reserveAddress(): Promise<Reservation> {
   const server = createServer().listen(0, "127.0.0.1");
   await once(server, "listening");
   const { port } = server.address() as AddressInfo;

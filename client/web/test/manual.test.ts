@@ -1,0 +1,124 @@
+// The programs of each page in docs/clients work, twice, with just the steps on that page.
+
+import assert from "node:assert/strict";
+import { cp, mkdir, mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { basename, join } from "node:path";
+import { after, test, type TestContext } from "node:test";
+import { fileURLToPath } from "node:url";
+import { program } from "../tools/relay.js";
+import { App, launch } from "./browser.js";
+import { inviteIn, Reader, type Invite } from "./reader.js";
+import { SLOW } from "./support.js";
+
+const SOURCES = fileURLToPath(new URL("..", import.meta.url));
+const rustProgram = program("FIRST_CLIENT_PROGRAM", ["--example", "first_client"], "examples/first_client");
+
+// The steps run `npm ci`, so they get a copy of the sources in place of the clone that other tests are using.
+const home = await mkdtemp(join(tmpdir(), "drover-manual-"));
+const clone = join(home, "drover");
+const project = join(home, "project");
+after(() => rm(home, { recursive: true }));
+
+let installation: Promise<void> | undefined;
+
+/** Installs the library in the project. Both pages for TypeScript share that step of the first one. */
+async function install(t: TestContext): Promise<void> {
+  const reader = await Reader.of(t, "typescript.md");
+  const isSource = (path: string) => !["node_modules", "dist"].includes(basename(path));
+  await cp(SOURCES, join(clone, "client/web"), { recursive: true, filter: isSource });
+  await mkdir(project);
+  await reader.run(reader.command("npm pack").replaceAll("path/to/drover", clone), project);
+}
+
+/** Puts a page's programs into the project, and checks their types. */
+async function startProject(t: TestContext, pageName: string): Promise<Reader> {
+  await (installation ??= install(t));
+  const reader = await Reader.of(t, pageName);
+  const names = await reader.savePrograms(project);
+
+  const modules = join(SOURCES, "node_modules");
+  const options = `--noEmit --strict --skipLibCheck --module nodenext --target es2023 --types node`;
+  await reader.run(`'${modules}/.bin/tsc' ${options} --typeRoots '${modules}/@types' ${names.join(" ")}`, project);
+  return reader;
+}
+
+test("the first client in TypeScript runs again and again, without TLS and with it", SLOW, async (t) => {
+  const reader = await startProject(t, "typescript.md");
+  const relay = await reader.startRelay("TLS=off");
+  const invite = inviteIn(relay.output);
+  const greets = async (words: string) =>
+    assert.match(await reader.run(reader.command(words, invite), project), /^Bob reads: hello$/m);
+
+  await greets("first.ts");
+  await greets("first.ts");
+
+  await relay.stop();
+  await reader.startRelay("TLS=dev");
+  await greets("NODE_EXTRA_CA_CERTS");
+  await greets("NODE_EXTRA_CA_CERTS");
+});
+
+test("the poll and the bot join the app's room, and start again with the same command", SLOW, async (t) => {
+  const reader = await startProject(t, "own-app.md");
+  await reader.startRelay("TLS=off");
+  const first = inviteIn(await reader.run(reader.command("workspace new"), reader.relayFolder));
+  const site = reader.start(`${reader.command("npm start")} --port 0`, join(clone, "client/web"));
+  await site.prints(/Open \S+ and/);
+
+  const browser = await launch();
+  t.after(() => browser.close());
+  const app = await App.open(await browser.newContext(), /Open (\S+)/.exec(site.output)?.[1] ?? "");
+  await app.page.getByLabel("Invite link").first().fill(first.link);
+  await app.enter("Alice", first.code);
+
+  const carolsCommand = reader.command("poll.ts", await app.invite());
+  const carol = reader.start(carolsCommand, project);
+  await carol.prints(/^Votes: tea$/m);
+  reader.start(reader.command("poll.ts", await app.invite()).replace("Carol tea", "Dave coffee"), project);
+  await carol.prints(/^Votes: coffee, tea$/m);
+  await carol.stop();
+  await reader.start(carolsCommand, project).prints(/^Votes: coffee, tea$/m);
+
+  const botsCommand = reader.command("bot.ts", await app.invite());
+  const bot = reader.start(botsCommand, project);
+  await app.shows(".notice", "Echo joined");
+  await app.say("!echo hello");
+  await app.shows(".message", "Alice said: hello");
+
+  // The bot also answers what was written while it did not run.
+  await bot.stop("SIGKILL");
+  await app.say("!echo again");
+  reader.start(botsCommand, project);
+  await app.shows(".message", "Alice said: again");
+});
+
+// The test `the_rust_tutorial_shows_the_example` checks that the example is the page's program.
+test("the first client in Rust runs with each new invite, over WebSocket and QUIC", SLOW, async (t) => {
+  const reader = await Reader.of(t, "rust.md");
+  let workspaces = 0;
+  const newInvite = async () => {
+    const command = reader.command("workspace new").replace("NAME", `try-${++workspaces}`);
+    return inviteIn(await reader.run(command, reader.relayFolder));
+  };
+  const receives = async (words: string, invite: Invite) => {
+    const command = reader.command(words, invite).replace("cargo run --", `'${rustProgram}'`);
+    assert.equal(await reader.run(command, home), /```text\n(.*?)```/s.exec(reader.page)?.[1]);
+  };
+
+  const relay = await reader.startRelay("TLS=off");
+  await receives("-- ws://", inviteIn(relay.output));
+  await receives("-- ws://", await newInvite());
+
+  await relay.stop();
+  await reader.startRelay("TLS=dev");
+  await receives("-- quic://", await newInvite());
+  await receives("-- quic://", await newInvite());
+});
+
+test("a relay passes the check of conformance twice", SLOW, async (t) => {
+  const reader = await Reader.of(t, "conformance.md");
+  await reader.startRelay("TLS=off");
+  await reader.run(reader.command("--junit"), reader.relayFolder);
+  await reader.run(reader.command("--junit"), reader.relayFolder);
+});
