@@ -188,7 +188,7 @@ fn frame(relay: &Listener<'_>, sort: &str, earlier: &mut Value, height: usize) -
         total("connections"),
         total("calls"),
         rate("envelopes"),
-        rate("fanout_frames"),
+        rate("fanout_frames") + rate("media_frames"),
         size(rate("bytes_in")),
         size(rate("bytes_out")),
     ))

@@ -165,6 +165,12 @@ impl Browser {
             .await;
     }
 
+    /// Gives the page a width, in CSS pixels.
+    pub(crate) async fn resize(&mut self, width: u32) {
+        let metrics = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", metrics).await;
+    }
+
     /// Where downloads are saved.
     pub(crate) fn downloads(&self) -> PathBuf {
         self.folder.path().join("downloads")

@@ -1,15 +1,18 @@
 //! A tenant's life on a running relay: in the console, with the commands, and by the manual's `curl` lines.
 
 use crate::browser::Browser;
+use crate::operator::session;
 use crate::{assert_ends, until};
-use drover_client::wire::id::GroupId;
-use drover_client::{Connection, Hello, SealedEnvelope};
+use drover_client::wire::id::{CallId, GroupId};
+use drover_client::{Call, Connection, Hello, SealedEnvelope, call};
 use drover_test_support::environment::isolated;
 use drover_test_support::relay::{Banner, Relay, program};
 use drover_test_support::wait::soon;
 use serde_json::{Value, json};
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 const TOKEN: &str = "the-operator-token-of-this-test-0123456789";
 const READ_TOKEN: &str = "the-read-only-token-of-this-test-0123456789";
@@ -191,6 +194,88 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
 async fn sign_in(page: &mut Browser, token: &str) {
     page.fill("#token", token).await;
     page.click("#sign-in button").await;
+}
+
+/// Opens the console and signs in as the operator.
+async fn open_console(relay: &Relay) -> Browser {
+    let url = format!("http://{}/console", relay.private_address());
+    let mut page = Browser::open(&url).await.expect("chromium is installed");
+    sign_in(&mut page, TOKEN).await;
+    page
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn the_frames_of_a_call_count_as_fan_out() {
+    let relay = start();
+    let banner = Banner {
+        link: relay.link.clone(),
+        code: relay.code.clone(),
+    };
+    let (workspace, device) = relay.found_with(&banner, &[]).await;
+    let root = workspace.root();
+    let join = async |kind| {
+        let connection = session(&relay, &device, root).await;
+        let joining = Call::join(connection, CallId([1; 16]), root, 1, kind, b"");
+        joining.await.unwrap()
+    };
+    let mut speaker = join(call::OFFER).await;
+    let mut listener = join(call::ANSWER).await;
+
+    // The call is the relay's only traffic, and goes on until the test ends.
+    tokio::spawn(async move {
+        let mut pace = tokio::time::interval(Duration::from_millis(50));
+        for seq in 0.. {
+            pace.tick().await;
+            if speaker.send([1; 4], seq, b"audio").await.is_err() {
+                break;
+            }
+        }
+    });
+    tokio::spawn(async move { while listener.next().await.is_ok() {} });
+
+    let mut page = open_console(&relay).await;
+    page.until("all('#plots b')[4] === '1' && parseFloat(all('#plots b')[2]) > 0")
+        .await;
+    let frame = relay.command(&["top"]);
+    assert!(
+        frame.contains(" fan-out ") && !frame.contains(" fan-out 0/s"),
+        "{frame}"
+    );
+}
+
+/// Waits until a script's value is truthy at each width, from a desktop's to a small phone's.
+async fn holds_at_any_width(page: &mut Browser, script: &str) {
+    for width in [1400, 1200, 768, 600, 390, 320] {
+        page.resize(width).await;
+        page.until(&format!("innerWidth === {width} && {script}")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn the_search_box_shows_its_whole_placeholder() {
+    let relay = start();
+    let mut page = open_console(&relay).await;
+
+    // Only a value that is too wide makes the box scroll, so the placeholder is measured as one.
+    let placeholder = page.until("$('#search').placeholder").await;
+    page.fill("#search", placeholder.as_str().unwrap()).await;
+    holds_at_any_width(&mut page, "$('#search').scrollWidth <= $('#search').clientWidth").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn a_failure_and_its_advice_are_on_the_screen() {
+    let relay = start();
+    let mut client = TcpStream::connect(relay.address()).unwrap();
+    client.write_all(b"this is no request\r\n\r\n").unwrap();
+    let mut page = open_console(&relay).await;
+    page.until("$('#failures .advice').textContent").await;
+
+    let cells_fit = "[...document.querySelectorAll('#failures td')]\
+        .every(cell => cell.checkVisibility() && cell.getBoundingClientRect().right <= innerWidth)";
+    holds_at_any_width(&mut page, cells_fit).await;
 }
 
 #[test]

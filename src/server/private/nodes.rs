@@ -162,6 +162,7 @@ fn figures(surface: &Surface) -> Option<Value> {
         "calls": running.calls_open(),
         "envelopes": sum(engines, |engine| &engine.envelopes_accepted),
         "fanout_frames": sum(engines, |engine| &engine.fanout_frames),
+        "media_frames": sum(engines, |engine| &engine.media_forwarded),
         "bytes_in": transport.bytes_in + uploaded,
         "bytes_out": transport.bytes_out + downloaded,
         "log_bytes": sum(engines, |engine| &engine.log_bytes),

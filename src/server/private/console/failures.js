@@ -30,10 +30,10 @@ function causeAndDetails(row) {
 }
 
 const RECENT_COLUMNS = [
-  ['Tenant', (row) => (row.workspace === null ? element('span', { className: 'quiet' }, 'not known') : nameButton(row.workspace))],
+  ['Tenant', (row) => (row.workspace === null ? element('span', { className: 'quiet' }, 'unknown tenant') : nameButton(row.workspace))],
   ['Cause', causeAndDetails, 'left'],
   ['What happened, and what to do', explanation, 'prose'],
-  ['Times', (row) => exact(row.times)],
+  ['Times', (row) => exact(row.times), 'times'],
   ['Last', (row) => `${duration(row.age_seconds)} ago`],
 ];
 

@@ -9,14 +9,14 @@ const SPAN_MS = [60_000, 600_000];
 const PLOTS = [
   ['Connections', exact, ['connections', 'open']],
   ['Ingest', count, ['envelopes', 'envelopes/s']],
-  ['Fan-out', count, ['fanout_frames', 'frames/s']],
+  ['Fan-out', count, ['frames_out', 'frames/s']],
   ['Traffic', byteRate, ['bytes_out', 'out'], ['bytes_in', 'in']],
   ['Calls', exact, ['calls', 'open']],
   ['Commit latency', duration, ['commit_p99', 'p99'], ['commit_p50', 'median']],
   ['Shard load', percent, ['load_max', 'busiest'], ['load_mean', 'mean']],
   ['Store size', bytes, ['store', '']],
 ];
-const COUNTERS = ['envelopes', 'fanout_frames', 'bytes_in', 'bytes_out'];
+const COUNTERS = ['envelopes', 'fanout_frames', 'media_frames', 'bytes_in', 'bytes_out'];
 
 const samples = [];
 /** The previous figures of each node, by id. */
@@ -63,6 +63,8 @@ export function show(nodes) {
   const rates = rows.flatMap((row) => row.rates ?? []);
   if (rates.length) {
     for (const name of COUNTERS) sample[name] = sum(rates.map((rate) => rate[name]));
+    // A node of an earlier release does not report the frames of its calls.
+    sample.frames_out = sum(rates.map((rate) => rate.fanout_frames + (rate.media_frames || 0)));
     const [loads, commits] = [rates.flatMap((rate) => rate.loads), rates.map((rate) => rate.commits)];
     sample.load_max = Math.max(...loads);
     sample.load_mean = sum(loads) / loads.length;
