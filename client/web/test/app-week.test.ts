@@ -304,3 +304,34 @@ test("files are pasted and dropped, addresses are links, and Enter suits the key
   assert.equal(await cleo.page.evaluate("document.activeElement.id"), "text");
   assert.deepEqual([...ben.errors, ...cleo.errors], []);
 });
+
+test("twenty dropped pictures all arrive, and their sender sees each", SLOW, async (t) => {
+  const { ana, enter } = await startTeam(t);
+  const ben = await enter("Ben");
+  const { page } = ben;
+  const names = Array.from({ length: 20 }, (_, number) => `${number}.png`);
+
+  // Each is dropped by itself, because the app sends the files of one drop in turn, and different drops side by side.
+  await page.evaluate(`(async () => {
+    const picture = await (await fetch("icon-192.png")).blob();
+    for (const name of ${JSON.stringify(names)}) {
+      const dataTransfer = new DataTransfer();
+      dataTransfer.items.add(new File([picture], name, { type: "image/png" }));
+      document.dispatchEvent(new DragEvent("drop", { dataTransfer }));
+    }
+  })()`);
+  await page.locator("#send-files").click();
+  await page.locator("#uploading").waitFor();
+  await page.locator("#uploading").waitFor({ state: "hidden", timeout: SLOW.timeout });
+  assert.equal(await page.locator("#error").textContent(), "");
+  await until("Ana has all files", () => filesOf(ana).length === names.length);
+  assert.deepEqual(new Set(filesOf(ana).map(({ name }) => name)), new Set(names));
+
+  // A picture is fetched when it comes into view, and its row has a paragraph if that fails.
+  for (const row of await page.locator(".message .text").all()) {
+    await row.scrollIntoViewIfNeeded();
+    await row.locator("img, p").waitFor({ timeout: SLOW.timeout });
+  }
+  assert.deepEqual(await page.locator(".message .text p").allTextContents(), []);
+  assert.deepEqual(ben.errors, []);
+});
