@@ -59,7 +59,8 @@ test("the first client in TypeScript runs again and again, without TLS and with 
   await greets("NODE_EXTRA_CA_CERTS");
 });
 
-test("the poll and the bot join the app's room, and start again with the same command", SLOW, async (t) => {
+/** Follows "A room to try them in", and returns the app in which Alice has created that room. */
+async function startRoom(t: TestContext) {
   const reader = await startProject(t, "own-app.md");
   await reader.startRelay("TLS=off");
   const first = inviteIn(await reader.run(reader.command("workspace new"), reader.relayFolder));
@@ -71,7 +72,11 @@ test("the poll and the bot join the app's room, and start again with the same co
   const app = await App.open(await browser.newContext(), /Open (\S+)/.exec(site.output)?.[1] ?? "");
   await app.page.getByLabel("Invite link").first().fill(first.link);
   await app.enter("Alice", first.code);
+  return { reader, app };
+}
 
+test("the poll counts the members' votes, and starts again with the same command", SLOW, async (t) => {
+  const { reader, app } = await startRoom(t);
   const carolsCommand = reader.command("poll.ts", await app.invite());
   const carol = reader.start(carolsCommand, project);
   await carol.prints(/^Votes: tea$/m);
@@ -79,18 +84,39 @@ test("the poll and the bot join the app's room, and start again with the same co
   await carol.prints(/^Votes: coffee, tea$/m);
   await carol.stop();
   await reader.start(carolsCommand, project).prints(/^Votes: coffee, tea$/m);
+});
 
-  const botsCommand = reader.command("bot.ts", await app.invite());
-  const bot = reader.start(botsCommand, project);
+test("the bot answers, also after it has been moved and after it has been restored", SLOW, async (t) => {
+  const { reader, app } = await startRoom(t);
+  const command = reader.command("bot.ts", await app.invite());
+  const echoes = async (text: string) => {
+    await app.say(`!echo ${text}`);
+    await app.shows(".message", `Alice said: ${text}`);
+  };
+
+  const original = reader.start(command, project);
   await app.shows(".notice", "Echo joined");
-  await app.say("!echo hello");
-  await app.shows(".message", "Alice said: hello");
+  await echoes("hello");
+  const backup = await mkdtemp(join(home, "backup-"));
+  await reader.run(reader.command("cp -p").replace("FOLDER", backup), project);
 
-  // The bot also answers what was written while it did not run.
-  await bot.stop("SIGKILL");
-  await app.say("!echo again");
-  reader.start(botsCommand, project);
-  await app.shows(".message", "Alice said: again");
+  // A folder inside the project stands for the other machine. The bot also answers what it has missed on its way.
+  await original.stop("SIGKILL");
+  await app.say("!echo meanwhile");
+  const elsewhere = await mkdtemp(join(project, "elsewhere-"));
+  await reader.savePrograms(elsewhere);
+  await reader.run(reader.command("cp -p").replace("FOLDER", elsewhere), project);
+  const moved = reader.start(command, elsewhere);
+  await app.shows(".message", "Alice said: meanwhile");
+
+  await moved.stop();
+  await cp(backup, elsewhere, { recursive: true });
+  const restored = reader.start(command, elsewhere);
+  await app.page.getByRole("button", { name: "Review" }).click();
+  await restored.prints(new RegExp(`code: ${await app.page.locator("#readmission-code").innerText()}`));
+  await app.page.locator("#confirm-readmission").click();
+  await app.shows(".notice", "Echo was let back in");
+  await echoes("back again");
 });
 
 // The test `the_rust_tutorial_shows_the_example` checks that the example is the page's program.
