@@ -4,8 +4,16 @@
 //! cargo run --example chat -- NAME LINK CODE
 //! ```
 //!
-//! LINK and CODE are an invite from the web app (docs/clients/typescript.md). Each line that you type is sent to the room. The
+//! LINK and CODE are an invite from the web app (docs/operating/app.md). Each line that you type is sent to the room. The
 //! example stores nothing, so every run is a new device and needs a new invite.
+//!
+//! To stay short, the example leaves out much of what the web client does:
+//!
+//! - It does not create rooms, invite, show files or report its presence.
+//! - It does not attest, renew its keys, or encrypt a waiting message again, even after a removal.
+//! - It shows a message twice if the web app has encrypted it again after a lost acknowledgement.
+//! - It puts nothing back after a restore of the relay, and cannot ask to be readmitted. If it reports that it cannot read
+//!   the others' messages, run it with a new invite.
 //!
 //! Read `invite.rs` for joining and `room.rs` for messages. docs/protocol/rooms.md describes what they exchange.
 

@@ -28,7 +28,8 @@ pub enum Event {
     /// sequence numbers of successive envelopes may have gaps and may be out of order.
     ///
     /// What a client sends is stored without this event. What the device sent through an earlier client is delivered
-    /// if the store lacks it, as after a crash before the acknowledgement.
+    /// if the store lacks it, as after a crash before the acknowledgement. Skip those by their hash, because MLS
+    /// cannot decrypt a device's own messages.
     Envelope(SealedEnvelope),
     /// A LIVE frame. It is not stored and may be lost.
     Live {
@@ -261,7 +262,12 @@ impl Subscription {
     /// Once the stream has ended, every call returns the reason: [`Error::Stopped`] after the client stopped, or the
     /// relay's refusal of this subscription. [`Error::Protocol`] means that the relay's handshake messages are no longer
     /// those that were delivered, as after a restore. The next subscription then begins at the first number that is known
-    /// to differ. A client that has started since the restore knows only their count (docs/clients/rust.md).
+    /// to differ, and the app's MLS group needs repair.
+    ///
+    /// The store has only a count of the handshake messages. So a client that has started since the restore gets this
+    /// error only if the relay has fewer than that count. To find the replaced ones, call
+    /// [`set_handshakes(group, 0)`](crate::Store::set_handshakes) before subscribing again, and compare what arrives with
+    /// your own records.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             let woken = self.queue.readable.notified();
