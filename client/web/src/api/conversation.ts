@@ -61,7 +61,12 @@ export class Conversation {
     return this.runtime.listenersOf(this.channel)[name].add(listener as () => unknown);
   }
 
-  /** Returns the last `limit` entries, or those before an entry, oldest first. All devices have them in this order. */
+  /**
+   * Returns the last `limit` entries, or those before an entry, oldest first.
+   *
+   * All devices have the messages in this order, in which each follows all that its author had when writing it. So a
+   * message that was written offline can appear among older ones. Notices and gaps are each device's own.
+   */
   async page({ before, limit = PAGE_ENTRIES }: { before?: Entry | undefined; limit?: number } = {}): Promise<Entry[]> {
     const { context, history } = this.channel;
     // The negated test also refuses `NaN`.
@@ -76,14 +81,20 @@ export class Conversation {
     return this.runtime.progress.duringRead(reading);
   }
 
-  /** Saves a message and sends it. Resolves when the relay has stored it, however long this device is offline. */
+  /**
+   * Saves a message of up to 64 KiB and sends it. Resolves when the relay has stored it, however long this device is
+   * offline. Until then, `page` shows it as `pending`.
+   *
+   * A message that is in `page` is sent even if the call rejects with `closed`, once the room is opened again. If 4 MiB
+   * are pending in this conversation, a further message is not saved, and the call rejects with `unreachable`.
+   */
   async send(text: string): Promise<Message> {
     // JavaScript lets a caller pass anything, which would arrive as an empty text.
     if (typeof text !== "string") throw new RoomError("invalid", "A message must be a string. Use sendData for bytes.");
     return (await this.post({ type: "message", text: wellFormed(text) })) as Message;
   }
 
-  /** Like `send`, for a message of a kind that the app defines. */
+  /** Like `send`, for a message of a kind that the app defines. A kind has 1 to 64 characters. */
   async sendData(kind: string, data: Uint8Array): Promise<Data> {
     const copy = checkedCopy(kind, data);
     return (await this.post({ type: "data", kind: wellFormed(kind), data: copy })) as Data;
@@ -105,8 +116,9 @@ export class Conversation {
   }
 
   /**
-   * Sends a transient signal, such as "is typing", to the members who are online. It is not stored. If signals come too
-   * fast, only the last of each kind is sent.
+   * Sends a transient signal of up to 2 KiB, such as "is typing", to the members who are online. It is not stored, and
+   * may be lost. A device sends five at once, and then one every 1.5 s. Of those that have to wait, only the last of
+   * each kind is sent.
    */
   signal(kind: string, data: Uint8Array = EMPTY): void {
     const copy = checkedCopy(kind, data);
@@ -114,7 +126,7 @@ export class Conversation {
     this.runtime.session.signal(this.channel, kind, copy);
   }
 
-  /** Leaves the conversation for good, after the pending messages have been sent. */
+  /** Leaves the conversation for good, after the pending messages have been sent. A direct message cannot be left. */
   async leave(): Promise<void> {
     const subgroup = this.channel;
     // `Room` overrides this method. A direct message exists only once for two members, and so could not be started

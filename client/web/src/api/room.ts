@@ -100,6 +100,8 @@ export class Room extends Conversation {
   /**
    * Redeems an invite. A relay's first invite creates the room, with this device as its host. With a store that has
    * redeemed this invite before, it opens the room like `Room.open`, so a program can make the same call at each start.
+   *
+   * Resolves when the relay has admitted the device. Its status is then `waiting` until a host is online to let it in.
    */
   static async join(options: JoinOptions): Promise<Room> {
     const link = parseLink(options.link);
@@ -171,7 +173,7 @@ export class Room extends Conversation {
 
   /**
    * Why the room has stopped, or what it or a call is waiting for, or else a warning. Unless it has stopped, it keeps
-   * trying.
+   * trying. A call that has not settled within two seconds shows here.
    */
   get problem(): RoomError | undefined {
     return this.progress.problem;
@@ -220,7 +222,10 @@ export class Room extends Conversation {
     return formatCode(hex(this.self.room.group?.authenticator.slice(0, 12) ?? new Uint8Array()));
   }
 
-  /** Waits until this device is a member, connected and up to date, and its listeners have had what it missed. */
+  /**
+   * Waits until this device is a member, connected and up to date, and its listeners have had what it missed. It does
+   * not wait for this device's pending messages.
+   */
   async ready(): Promise<void> {
     const isReady = () => this.status === "online" && this.session.hasReadConversations && !this.self.hasUnreported;
     await this.progress.until("the room's latest messages", isReady);
@@ -228,7 +233,11 @@ export class Room extends Conversation {
 
   /**
    * Starts a conversation of this device with these other members, who need not be online. With one member and no name,
-   * it is the direct message with that member, which exists only once. This works offline too.
+   * it is the direct message with that member, which exists only once. Every other call makes a new conversation.
+   * Nobody can be added later, or removed from just this conversation.
+   *
+   * This works offline too, but the device must have seen the members join, so wait for `ready` after opening the room.
+   * The room's other members learn only that a conversation has started, and with how many devices.
    */
   async startConversation(devices: string[], name = ""): Promise<Conversation> {
     const { self } = this;
@@ -262,7 +271,9 @@ export class Room extends Conversation {
     return this.progress.during("a file to arrive", runtime.files.download(await runtime.memberConnection(), file));
   }
 
-  /** Makes an invite for one device, valid for a week. The guest gets in while any host is online. */
+  /**
+   * Makes an invite for one device, valid for a week. The guest gets in while any host is online. Needs a connection.
+   */
   async invite({ host = false }: { host?: boolean } = {}): Promise<Invite> {
     const { invites } = this.self.membership;
     const connection = await this.runtime.writableConnection();
@@ -293,6 +304,8 @@ export class Room extends Conversation {
   /**
    * Removes a member. If that is a host, the open invites end too. Resolves when the room has new keys and the relay
    * has shut the device out.
+   *
+   * Before removing a host, show `admittedBy`, because those members stay.
    */
   async remove(device: string): Promise<void> {
     const { membership, roster } = this.self;
@@ -311,7 +324,7 @@ export class Room extends Conversation {
 
   /**
    * Makes a member a host. Resolves when the relay accepts it as one. Rejects with `invalid` if the member's release
-   * needs a recovery key that the room has given up.
+   * needs a recovery key that the room has given up. Only its removal ends a host's rights.
    */
   async makeHost(device: string): Promise<void> {
     const { membership, room, roster } = this.self;
@@ -334,7 +347,12 @@ export class Room extends Conversation {
     throw new RoomError("out-of-step", "This host was out of step. Try again.");
   }
 
-  /** Leaves the room and all its conversations for good. Resolves when a host has carried that out. */
+  /**
+   * Leaves the room and all its conversations for good. Resolves when a host has carried that out.
+   *
+   * The pending messages are sent first. Once the relay has the request, it stands even if the room is closed. The only
+   * host cannot leave.
+   */
   override async leave(): Promise<void> {
     const { room, roster } = this.self;
     if (this.status === "removed") return;
@@ -375,7 +393,9 @@ export class Room extends Conversation {
   }
 
   /**
-   * Replaces this device's encryption keys in the group, which starts a new epoch. The library also does so by itself.
+   * Replaces this device's encryption keys in the group, which starts a new epoch. The library also does so by itself,
+   * soon after joining and then every one to two months. The key with which the device signs stays, so this does not
+   * shut out a stolen copy of the store.
    */
   async refreshKeys(): Promise<void> {
     const { commits } = this.self.membership;
@@ -384,7 +404,9 @@ export class Room extends Conversation {
     await this.progress.until("the relay to pass on new keys", () => !commits.wantsNewKeys);
   }
 
-  /** Joins the room's call, or starts it. `onFrame` receives the frames of the others. */
+  /**
+   * Joins the room's call, or starts it. `onFrame` receives the frames of the others. A call has up to five devices.
+   */
   async joinCall(onFrame: (frame: CallFrame) => void): Promise<Call> {
     const joining = this.session.calls.join(await this.runtime.writableConnection(), onFrame);
     return this.progress.during("the relay to open the call", joining);

@@ -25,8 +25,10 @@ const LINE_BREAK = 0x0a;
 type JournalOffset = [records: number, bytes: number];
 
 /**
- * A store in the files `path` and `path.journal`. While the store is open, a backup must copy them in that order. If they
- * are restored from an older backup, a host must readmit the device.
+ * A store in the files `path` and `path.journal`. While the store is open, a backup must copy them in that order. If
+ * they are restored from an older backup, a host must readmit the device.
+ *
+ * On Linux, it cannot notice that a process in another container or on another machine has the store open.
  */
 export function fileStore(path: string): Store {
   return publicStore(new FileStore(path));

@@ -1,4 +1,9 @@
-/** Where a device keeps its keys and history. It holds them unencrypted, and serves one `Room` at a time. */
+/**
+ * Where a device keeps its keys and history. It holds them unencrypted, and serves one `Room` at a time.
+ *
+ * A store of your own, also one that wraps `fileStore` or `browserStore`, is read whole when the room opens, and gets
+ * the whole state with each save.
+ */
 export interface Store {
   /** Locks the store and reads it. Fails with `store-in-use` while another room has it open. */
   open(): Promise<{ state: string | undefined; journal: string[] }>;
