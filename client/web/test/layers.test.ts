@@ -21,7 +21,7 @@ function importsOf(file: string): string[] {
 
 test("each folder imports only those before it in the plan", () => {
   const [, section = ""] = readFileSync(PLAN, "utf8").split(/^#+ (?:The sources|A new kind of payload)$/m);
-  const plan = [".", ...[...section.matchAll(/^\| `(\w+)` \|/gm)].map(([, folder]) => folder)];
+  const plan = [".", ...[...section.matchAll(/^\| `(\w+)` +\|/gm)].map(([, folder]) => folder)];
   assert.deepEqual(new Set(files.map(dirname)), new Set(plan));
 
   for (const file of files.filter((path) => !ENTRIES.includes(path))) {
