@@ -21,7 +21,7 @@
 //!
 //! [`PushSession`] and [`ReceiveSession`] are single connections without retries.
 
-mod link;
+mod connection;
 mod outbox;
 mod push;
 mod receiver;

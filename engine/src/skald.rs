@@ -221,7 +221,7 @@ impl Rules for Skald {
             messages: 1,
             cost: 0,
         };
-        if cx.link(conn).is_some() {
+        if cx.connection(conn).is_some() {
             // Like any reply, the pong waits until the messages that the member sent before the ping are durable.
             cx.reply(conn, pong);
         } else {
@@ -233,8 +233,8 @@ impl Rules for Skald {
     /// Handles a pong. Besides being a sign of life, it confirms that the phone has read what was sent before the ping.
     fn activity(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.progressed(now, conn, fx);
-        if let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link)
-            && link.receipt.confirm(now.mono_ms)
+        if let Some(connection) = self.shard.sessions.get_mut(conn).and_then(Session::connection)
+            && connection.receipt.confirm(now.mono_ms)
         {
             fx.ping(conn);
         }
@@ -254,7 +254,7 @@ impl Rules for Skald {
     fn text(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
         self.progressed(now, conn, fx);
         let mut router = self.router(now, fx);
-        if router.cx.link(conn).is_none() {
+        if router.cx.connection(conn).is_none() {
             router.close(conn, End::Error(Code::BadRequest, Cause::WrongMessageType));
         }
     }
@@ -273,8 +273,8 @@ impl Rules for Skald {
     }
 
     fn left(&mut self, now: Now, conn: ConnId, fx: &mut dyn Effects) {
-        if let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link) {
-            link.receipt.left(now.mono_ms);
+        if let Some(connection) = self.shard.sessions.get_mut(conn).and_then(Session::connection) {
+            connection.receipt.left(now.mono_ms);
         }
         self.router(now, fx).close_when_durable(conn, End::Done);
     }

@@ -1,6 +1,6 @@
 //! The errors that keep a conformance run from starting.
 
-use crate::link::Stop;
+use crate::connection::Stop;
 use crate::values::Bad;
 
 /// Why a conformance run could not start.

@@ -5,10 +5,10 @@
 //! workspace, and the *strangers*, who must belong to none.
 
 use crate::cbor::Item;
+use crate::connection::{Stop, Target, fail};
 use crate::error::Error;
 use crate::frames::{Fields, Form};
 use crate::interpret::{Interpreter, digest, sign};
-use crate::link::{Stop, Target, fail};
 use crate::run::{Head, RunState, Workspace};
 use crate::script::{Script, steps};
 use crate::values::{Bad, Scope};

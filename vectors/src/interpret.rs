@@ -9,8 +9,8 @@ mod publish;
 pub(crate) use publish::{digest, sign};
 
 use crate::cbor::Item;
+use crate::connection::{Next, ScriptConnection, Stop, Target, fail};
 use crate::frames::{Fields, Form, Refusal, Schema, detail_in};
-use crate::link::{Next, ScriptConnection, Stop, Target, fail};
 use crate::report::Verdict;
 use crate::script::{Frame, Message, NEWEST_VERSION, Script, Step, Until, What};
 use crate::values::{Bad, Scope, uint};
@@ -29,7 +29,7 @@ pub(crate) struct Interpreter<'r> {
     scope: Scope<'r>,
     rule: &'r str,
     form: Form,
-    links: BTreeMap<String, ScriptConnection>,
+    connections: BTreeMap<String, ScriptConnection>,
     /// Why the script cannot show whether this relay keeps the rule, if a step has found that.
     skipped: Option<String>,
 }
@@ -55,9 +55,9 @@ pub(crate) async fn run(
     let mut interpreter = Interpreter::new(target, &script.rule, scope, form);
     interpreter.steps(&script.steps).await?;
 
-    let open: Vec<String> = interpreter.links.keys().cloned().collect();
+    let open: Vec<String> = interpreter.connections.keys().cloned().collect();
     for who in open {
-        if !interpreter.link(&who)?.closed {
+        if !interpreter.connection(&who)?.closed {
             interpreter
                 .fence(&who)
                 .await
@@ -86,7 +86,7 @@ impl<'r> Interpreter<'r> {
             scope,
             rule,
             form,
-            links: BTreeMap::new(),
+            connections: BTreeMap::new(),
             skipped: None,
         }
     }
@@ -106,9 +106,9 @@ impl<'r> Interpreter<'r> {
         Ok(())
     }
 
-    fn link(&mut self, who: &str) -> Result<&mut ScriptConnection, Stop> {
-        match self.links.get_mut(who) {
-            Some(link) => Ok(link),
+    fn connection(&mut self, who: &str) -> Result<&mut ScriptConnection, Stop> {
+        match self.connections.get_mut(who) {
+            Some(connection) => Ok(connection),
             None => Err(Bad(format!("{who} never opened a connection")).into()),
         }
     }
@@ -125,8 +125,8 @@ impl<'r> Interpreter<'r> {
                 form,
             } => {
                 let form = form.unwrap_or(self.form);
-                let link = ScriptConnection::open(self.target, form).await?;
-                self.links.insert(who.to_owned(), link);
+                let connection = ScriptConnection::open(self.target, form).await?;
+                self.connections.insert(who.to_owned(), connection);
 
                 // By default an actor names the script's group `main` and the root group of its own workspace. That is
                 // `root2` for an outsider, who belongs to the second workspace.
@@ -156,7 +156,7 @@ impl<'r> Interpreter<'r> {
             What::Closed { status } => self.expect_close(who, *status).await,
             What::Fences => self.fence(who).await,
             What::Closes => {
-                self.link(who)?.send(Outgoing::Close).await?;
+                self.connection(who)?.send(Outgoing::Close).await?;
                 self.expect_close(who, None).await
             }
             What::Exhausts(exhausts) => self.exhaust(who, exhausts).await,
@@ -200,7 +200,7 @@ impl<'r> Interpreter<'r> {
             return Ok(());
         }
 
-        let form = self.link(who)?.form;
+        let form = self.connection(who)?.form;
         let current_time = json!({"now": 0});
         let connect = frame(
             "CONNECT",
@@ -243,20 +243,20 @@ impl<'r> Interpreter<'r> {
         };
 
         // The CONNECT that the relay accepts fixes the form of its answers for the rest of the connection.
-        let link = self.link(who)?;
-        if matches!(message, Message::Frame(frame) if frame.name == "CONNECT") && !link.negotiated {
-            link.form = form;
+        let connection = self.connection(who)?;
+        if matches!(message, Message::Frame(frame) if frame.name == "CONNECT") && !connection.negotiated {
+            connection.form = form;
         }
         match (message, outgoing) {
             // Relays hash only a few invite codes at once, and refuse further reservations with `retry/backpressure`.
             (Message::Frame(frame), Outgoing::Binary(bytes)) if frame.name == "JOIN_RESERVE" => {
-                link.send_with_retries(bytes).await?;
+                connection.send_with_retries(bytes).await?;
             }
-            (_, outgoing) => link.send(outgoing).await?,
+            (_, outgoing) => connection.send(outgoing).await?,
         }
 
         if matches!(message, Message::Ping) {
-            return match link.next("the answer to a ping").await? {
+            return match connection.next("the answer to a ping").await? {
                 Next::Pong => Ok(()),
                 _ => fail("something else than the answer to a ping"),
             };
@@ -265,12 +265,12 @@ impl<'r> Interpreter<'r> {
     }
 
     async fn expect_frame(&mut self, who: &str, frame: &Frame) -> Result<(), Stop> {
-        let form = self.link(who)?.form;
+        let form = self.connection(who)?.form;
         if !Schema::get().is_sent(&frame.name, form)? {
             return Ok(());
         }
 
-        let item = self.link(who)?.message(&frame.name).await?;
+        let item = self.connection(who)?.message(&frame.name).await?;
         if let Err(mismatch) =
             Schema::get().matches(&frame.name, &frame.fields, form, &item, &mut self.scope)?
         {
@@ -282,10 +282,10 @@ impl<'r> Interpreter<'r> {
             });
         }
 
-        let link = self.link(who)?;
+        let connection = self.connection(who)?;
         match frame.name.as_str() {
-            "CONNECT_ACK" => link.negotiated = true,
-            "AUTH_ACK" => link.ready = true,
+            "CONNECT_ACK" => connection.negotiated = true,
+            "AUTH_ACK" => connection.ready = true,
             _ => {}
         }
         Ok(())
@@ -293,7 +293,7 @@ impl<'r> Interpreter<'r> {
 
     /// Expects each of `frames` once, in any order.
     async fn expect_all(&mut self, who: &str, frames: &[Frame]) -> Result<(), Stop> {
-        let form = self.link(who)?.form;
+        let form = self.connection(who)?.form;
         let mut due: Vec<&Frame> = Vec::new();
         for frame in frames {
             if Schema::get().is_sent(&frame.name, form)? {
@@ -302,7 +302,7 @@ impl<'r> Interpreter<'r> {
         }
 
         while !due.is_empty() {
-            let item = self.link(who)?.message("one of several messages").await?;
+            let item = self.connection(who)?.message("one of several messages").await?;
             let mut found = None;
             for (index, frame) in due.iter().enumerate() {
                 // An invalid pattern ends the script, while a mismatch only rules out this frame. Values that the
@@ -335,7 +335,7 @@ impl<'r> Interpreter<'r> {
         // `ScriptConnection::refusal` accepts any ERROR. It needs `code` and `run` only to word the failure if none
         // comes.
         let run = self.scope.run;
-        let refusal = self.link(who)?.refusal(code, run).await?;
+        let refusal = self.connection(who)?.refusal(code, run).await?;
         if refusal.code != code {
             return fail(format!("{refusal} instead of {code}"));
         }
@@ -371,7 +371,7 @@ impl<'r> Interpreter<'r> {
 
     async fn expect_close(&mut self, who: &str, status: Option<u16>) -> Result<(), Stop> {
         let run = self.scope.run;
-        let got = self.link(who)?.end(run).await?;
+        let got = self.connection(who)?.end(run).await?;
         match status {
             Some(due) if got != Some(due) => fail(format!("closed with status {got:?}, not {due}")),
             _ => Ok(()),
@@ -383,19 +383,19 @@ impl<'r> Interpreter<'r> {
     async fn fence(&mut self, who: &str) -> Result<(), Stop> {
         // The state of the whole test run is needed only to describe an unexpected message.
         let run = self.scope.run;
-        let link = self.link(who)?;
-        let (ask, fields, answer) = if link.ready {
+        let connection = self.connection(who)?;
+        let (ask, fields, answer) = if connection.ready {
             ("ACCESS_QUERY", Fields::new(), "ACCESS_STATE")
         } else {
             // JOIN_RECORD needs no authentication, and is answered even if no invite has the token.
             let fields = Fields::from([("token".into(), Item::Bytes(vec![0; 16]))]);
             ("JOIN_RECORD", fields, "JOIN_RECORD_ANSWER")
         };
-        let form = link.form;
-        link.send_frame(ask, &fields, form).await?;
+        let form = connection.form;
+        connection.send_frame(ask, &fields, form).await?;
 
         let what = format!("the answer to a fence ({answer})");
-        let item = link.message(&what).await?;
+        let item = connection.message(&what).await?;
         let no_field_patterns = Map::new();
         if Schema::get()
             .matches(answer, &no_field_patterns, form, &item, &mut self.scope)?

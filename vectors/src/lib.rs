@@ -11,7 +11,7 @@
 //! | [`values`] | the notation of values, byte expressions and patterns |
 //! | [`cbor`], [`hex`] | codecs that share no code with `wire` |
 //! | [`run`](mod@run) | the state of one test run: its workspaces, and keys, groups and ids derived from names |
-//! | `interpret`, `link` | the execution of one script, and its connections |
+//! | `interpret`, `connection` | the execution of one script, and its connections |
 //! | `founding` | creation of the workspace that all scripts share, and of an optional second one |
 //! | `error` | why a run could not start |
 
@@ -19,12 +19,12 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod cbor;
+mod connection;
 mod error;
 mod founding;
 pub mod frames;
 pub mod hex;
 mod interpret;
-mod link;
 pub mod report;
 pub mod run;
 pub mod runner;
@@ -32,8 +32,8 @@ pub mod script;
 pub mod skald;
 pub mod values;
 
+pub use connection::{Stop, Target};
 pub use founding::Invite;
 pub use frames::Form;
-pub use link::{Stop, Target};
 pub use report::{Counts, Mode, Report, Verdict};
 pub use runner::{ANSWER_TIMEOUT, Error, Options, conform};

@@ -163,7 +163,7 @@ impl Report {
 
         let not_run = self.counts().not_run;
         let of = self.lines.len();
-        let what = if gone == crate::link::FULL {
+        let what = if gone == crate::connection::FULL {
             "the run was cut short"
         } else {
             "the relay went away"

@@ -6,10 +6,10 @@
 
 pub use crate::error::Error;
 
+use crate::connection::{FULL, ScriptConnection, Stop, Target};
 use crate::founding::{Invite, found};
 use crate::frames::Form;
 use crate::interpret;
-use crate::link::{FULL, ScriptConnection, Stop, Target};
 use crate::report::{Line, Report, Verdict};
 use crate::run::RunState;
 use crate::script::{self, Script};

@@ -3,7 +3,7 @@
 //! frames of `frames.json` on named connections. A frame must match byte for byte, except that errors are compared by
 //! their code and unexpected presence events are skipped. A `skip-to` step skips any other frame.
 
-use crate::link::FULL;
+use crate::connection::FULL;
 use crate::report::SKALD_RULE_PREFIX;
 use crate::report::{Line, Report, Verdict};
 use crate::script::Level;

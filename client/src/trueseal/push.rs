@@ -1,7 +1,7 @@
 //! The client's side of a push session: a short-lived, anonymous connection on which several pushes can be sent before
 //! their replies arrive.
 
-use super::link::NoiseConnection;
+use super::connection::NoiseConnection;
 use super::resumable::Resumable;
 use super::{Error, Key, Reason, RelayAddress};
 use drover_wire::trueseal::noise::Role;
@@ -20,11 +20,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// those of [`envelope::encode`]. To push other bytes, the session reconnects with the `TSEAL` variant, which only
 /// Drover accepts. Any other relay refuses such bytes as [`Reason::MALFORMED`].
 pub struct PushSession {
-    link: NoiseConnection,
-    /// The number of pushes on `link` that have no reply yet.
+    connection: NoiseConnection,
+    /// The number of pushes on `connection` that have no reply yet.
     unanswered: usize,
     /// The relay's address, kept for reconnecting with the `TSEAL` variant of the protocol. `None` once that has been
-    /// tried, or if `link` already uses that variant.
+    /// tried, or if `connection` already uses that variant.
     fallback: Option<RelayAddress>,
     /// Pushes that are held back until the session has reconnected with the `TSEAL` variant. It reconnects once all
     /// earlier pushes have their replies.
@@ -40,10 +40,10 @@ impl PushSession {
     /// # Errors
     /// If the relay is unreachable, has another key or speaks another version.
     pub async fn connect(relay: &RelayAddress) -> Result<Self, Error> {
-        let link = NoiseConnection::connect(relay, Port::Push, Role::Pusher(&relay.key)).await?;
+        let connection = NoiseConnection::connect(relay, Port::Push, Role::Pusher(&relay.key)).await?;
         Ok(Self {
-            fallback: (link.variant == Variant::Tsp).then(|| relay.clone()),
-            link,
+            fallback: (connection.variant == Variant::Tsp).then(|| relay.clone()),
+            connection,
             unanswered: 0,
             deferred: Vec::new(),
             reconnecting: Resumable::new(),
@@ -88,7 +88,7 @@ impl PushSession {
     }
 
     fn send(&mut self, recipient: Key, envelope: &[u8]) {
-        self.link.queue(Request::Push(recipient, envelope));
+        self.connection.queue(Request::Push(recipient, envelope));
         self.unanswered += 1;
     }
 
@@ -100,7 +100,7 @@ impl PushSession {
             };
             match self.reconnecting.resume_or(connect).await {
                 Err(Error::Unsupported { .. }) => {}
-                connected => self.link = connected?,
+                connected => self.connection = connected?,
             }
         }
         self.fallback = None;
@@ -121,7 +121,7 @@ impl PushSession {
         }
 
         loop {
-            if let Some(frame) = self.link.frame()? {
+            if let Some(frame) = self.connection.frame()? {
                 self.unanswered = self.unanswered.checked_sub(1).ok_or(Error::Protocol)?;
                 return match Response::decode(&frame) {
                     Some(Response::Ack) => Ok(Ok(())),
@@ -138,7 +138,7 @@ impl PushSession {
             let deadline = *self
                 .deadline
                 .get_or_insert_with(|| Instant::now() + REPLY_TIMEOUT);
-            let waited = timeout_at(deadline, self.link.wait()).await;
+            let waited = timeout_at(deadline, self.connection.wait()).await;
             self.deadline = None;
             waited.map_err(io::Error::from)??;
         }

@@ -1,6 +1,6 @@
 //! A receive session, and the loop that keeps one open and feeds a handler.
 
-use super::link::NoiseConnection;
+use super::connection::NoiseConnection;
 use super::{BlobId, Error, Keypair, RelayAddress, backoff};
 use bytes::Bytes;
 use drover_wire::trueseal::noise::Role;
@@ -40,7 +40,7 @@ pub enum Verdict {
 
 /// One connection to the receive port.
 pub struct ReceiveSession {
-    link: NoiseConnection,
+    connection: NoiseConnection,
     heartbeat_at: Instant,
     silent_intervals: u32,
 }
@@ -51,9 +51,9 @@ impl ReceiveSession {
     /// # Errors
     /// If the relay is unreachable, has another key or speaks another version.
     pub async fn connect(relay: &RelayAddress, device: &Keypair) -> Result<Self, Error> {
-        let link = NoiseConnection::connect(relay, Port::Receive, Role::Receiver(device)).await?;
+        let connection = NoiseConnection::connect(relay, Port::Receive, Role::Receiver(device)).await?;
         Ok(Self {
-            link,
+            connection,
             heartbeat_at: Instant::now() + HEARTBEAT,
             silent_intervals: 0,
         })
@@ -65,7 +65,7 @@ impl ReceiveSession {
     /// If the session ended. The next one delivers unacknowledged blobs again.
     pub async fn next(&mut self) -> Result<Blob, Error> {
         loop {
-            while let Some(frame) = self.link.frame()? {
+            while let Some(frame) = self.connection.frame()? {
                 self.silent_intervals = 0;
                 match Response::decode(&frame) {
                     Some(Response::Deliver(id, envelope)) => {
@@ -87,7 +87,7 @@ impl ReceiveSession {
                 }
                 self.queue_heartbeat();
             }
-            timeout_at(self.heartbeat_at, self.link.wait())
+            timeout_at(self.heartbeat_at, self.connection.wait())
                 .await
                 .unwrap_or(Ok(()))?;
         }
@@ -99,13 +99,13 @@ impl ReceiveSession {
     /// # Errors
     /// If the session ended.
     pub async fn ack(&mut self, id: BlobId) -> Result<(), Error> {
-        self.link.queue(Request::DeliverAck(id));
-        self.link.flush().await
+        self.connection.queue(Request::DeliverAck(id));
+        self.connection.flush().await
     }
 
     fn queue_heartbeat(&mut self) {
         self.heartbeat_at = Instant::now() + HEARTBEAT;
-        self.link.queue(Request::Heartbeat);
+        self.connection.queue(Request::Heartbeat);
     }
 
     /// Runs `work` to its end while heartbeats keep the session open.
@@ -117,7 +117,7 @@ impl ReceiveSession {
             }
             self.queue_heartbeat();
             // A failure must not cancel the handler; the next read or write reports it.
-            let _ = self.link.flush().await;
+            let _ = self.connection.flush().await;
         }
     }
 

@@ -492,8 +492,8 @@ impl Namespace {
             }
             Outcome::OpenPipe(conn, hello) => self.open_pipe_end(conn, hello, cx),
             Outcome::Reply(conn, frame) => {
-                if let Some(link) = cx.link(conn) {
-                    link.busy = false;
+                if let Some(connection) = cx.connection(conn) {
+                    connection.busy = false;
                 }
                 cx.reply(conn, encoded(&frame));
             }

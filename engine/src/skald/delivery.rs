@@ -53,7 +53,7 @@ impl Namespace {
         let shard = &mut *cx.shard;
         let track = shard.track(self.index);
         // The caller has checked that `conn` is a member's connection.
-        let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::link) else {
+        let Some(sender) = shard.sessions.get_mut(conn).and_then(Session::connection) else {
             return Ok(());
         };
         let queue = &mut recipient.queue;
@@ -190,8 +190,8 @@ impl Namespace {
         // Nothing is sent to a connection that is about to close: it could not confirm the write, so the messages would
         // be repeated at the next login. A close with an error differs, since `release` delays it for such a write.
         if cx
-            .link(conn)
-            .is_some_and(|link| matches!(link.closing, Some(End::Done | End::Shutdown)))
+            .connection(conn)
+            .is_some_and(|connection| matches!(connection.closing, Some(End::Done | End::Shutdown)))
         {
             return true;
         }
@@ -205,8 +205,8 @@ impl Namespace {
         if let Some(unnotified_messages) = member.queue.take_sent_directly()
             && !member.record.push_token.is_empty()
             && cx
-                .link(conn)
-                .is_some_and(|link| link.receipt.sent(unnotified_messages, now_ms))
+                .connection(conn)
+                .is_some_and(|connection| connection.receipt.sent(unnotified_messages, now_ms))
         {
             cx.fx.ping(conn);
         }

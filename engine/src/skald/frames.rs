@@ -40,11 +40,11 @@ impl Namespace {
     /// Routes a message, answers a presence request, or queues a control frame of the agent as a job. The
     /// protocol's rate limit counts only the first two.
     fn dispatch(&mut self, conn: ConnId, bytes: &[u8], cx: &mut Context) -> Result<(), Refusal> {
-        let Some(link) = cx.shard.sessions.get_mut(conn).and_then(Session::link) else {
+        let Some(connection) = cx.shard.sessions.get_mut(conn).and_then(Session::connection) else {
             return Ok(());
         };
         let config = &cx.shard.config;
-        let is_agent = link.is_agent;
+        let is_agent = connection.is_agent;
 
         let fatal = |code, cause| Refusal::Close(End::Error(code, cause));
         let malformed = |code| Refusal::Reply(code, Cause::FrameMalformed);
@@ -62,7 +62,7 @@ impl Namespace {
             Ok(())
         };
         let mut charge = || {
-            if let Err(end) = link.charge(cx.now.mono_ms, config.messages_per_minute) {
+            if let Err(end) = connection.charge(cx.now.mono_ms, config.messages_per_minute) {
                 log("messages", "DROVER_SKALD_CONN_MSG_PER_MIN");
                 return Err(Refusal::Close(end));
             }
@@ -96,7 +96,7 @@ impl Namespace {
                     list: keys.collect::<Result<_, _>>().map_err(malformed)?,
                     // An agent sends its first list at login, before the user has decided on pending devices, so that
                     // list does not remove them.
-                    is_first: !std::mem::replace(&mut link.has_authorized, true),
+                    is_first: !std::mem::replace(&mut connection.has_authorized, true),
                 }
             }
             Frame::PairingStart(start) => Command::StartPairing {
@@ -112,7 +112,7 @@ impl Namespace {
             return Err(Refusal::Reply(Code::BadRequest, Cause::OnlyForAgent));
         }
         // The connection is not read until the job has replied, so it has at most one job at a time.
-        link.busy = true;
+        connection.busy = true;
         self.jobs.push_back(Job::Command(conn, command));
         self.run_jobs(cx);
         Ok(())

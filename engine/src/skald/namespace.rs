@@ -182,7 +182,7 @@ impl Namespace {
 
     /// The index of the member whose connection this is.
     pub(super) fn owner(&self, conn: ConnId, cx: &mut Context) -> Option<usize> {
-        self.search(&cx.link(conn)?.key).ok()
+        self.search(&cx.connection(conn)?.key).ok()
     }
 
     pub(super) fn is_served(&self, placement: &Placement) -> bool {
@@ -228,7 +228,7 @@ impl Namespace {
 
         let config = cx.shard.config.clone();
         let is_agent = member.is(MemberKind::Agent);
-        let link = MemberConnection {
+        let connection = MemberConnection {
             index: self.index,
             key: member.key,
             is_agent,
@@ -247,7 +247,7 @@ impl Namespace {
         // Live messages, which are never stored, have a size limit of their own.
         cx.admit(
             conn,
-            Stage::Member(link),
+            Stage::Member(connection),
             config.idle_timeout_ms,
             config.frame_bytes_max.max(config.live_frame_bytes_max),
         );
@@ -278,11 +278,11 @@ impl Namespace {
     /// Closes a member's connection once the messages that it has sent are durable. If their commit fails, the close
     /// status is 1011 (internal error) instead of that of `end`. An immediate close would hide the loss.
     pub(super) fn close_when_durable(&mut self, conn: ConnId, end: End, cx: &mut Context) {
-        let Some(link) = cx.link(conn) else {
+        let Some(connection) = cx.connection(conn) else {
             self.close(conn, end, cx);
             return;
         };
-        link.closing = link.closing.or(Some(end));
+        connection.closing = connection.closing.or(Some(end));
         self.release(conn, cx);
     }
 
@@ -328,7 +328,9 @@ impl Namespace {
         // connection, which is owed no error frame that would be discarded with them.
         let discard =
             member.queue.sent() > 0 && matches!(end, End::Evicted(_) | End::SlowReader | End::Idle(_));
-        let unconfirmed_messages = cx.link(conn).and_then(|link| link.receipt.take_unconfirmed());
+        let unconfirmed_messages = cx
+            .connection(conn)
+            .and_then(|connection| connection.receipt.take_unconfirmed());
         cx.close(conn, end, if discard { CloseHow::Evict } else { CloseHow::Flush });
 
         member.queue.rewind();

@@ -103,7 +103,9 @@ impl Router<'_> {
     pub(super) fn close_if_holding_while_lapsed(&mut self, conn: ConnId) {
         let cx = &mut self.cx;
         if cx.shard.placement.is_lapsed()
-            && (cx.link(conn).is_some_and(|link| !link.replies.is_empty())
+            && (cx
+                .connection(conn)
+                .is_some_and(|connection| !connection.replies.is_empty())
                 || cx.pipe_end(conn).is_some_and(|end| end.held.is_some()))
         {
             self.close(conn, End::StoreFailed);
@@ -203,8 +205,8 @@ impl Router<'_> {
             return Flow::Pause;
         };
         match &session.stage {
-            Stage::Member(link) => {
-                let index = link.index;
+            Stage::Member(connection) => {
+                let index = connection.index;
                 session.deadline_ms = self.cx.now.mono_ms + self.cx.shard.config.idle_timeout_ms;
                 let accepted = self.with(index, |namespace, cx| {
                     namespace.receive(conn, message.payload(), cx)
@@ -448,12 +450,18 @@ impl Router<'_> {
             });
         }
 
-        let link = session.link().filter(|link| link.ping_ms <= now_ms)?;
-        link.ping_ms = now_ms + config.ping_interval_ms;
+        let connection = session
+            .connection()
+            .filter(|connection| connection.ping_ms <= now_ms)?;
+        connection.ping_ms = now_ms + config.ping_interval_ms;
         self.cx.fx.ping(conn);
 
         // Each ping is also the occasion to check that the member still reads.
-        let write = self.namespaces.get(link.index)?.member(&link.key)?.writing?;
+        let write = self
+            .namespaces
+            .get(connection.index)?
+            .member(&connection.key)?
+            .writing?;
         (write.since_ms + config.idle_timeout_ms <= now_ms).then_some(End::SlowReader)
     }
 

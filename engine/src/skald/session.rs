@@ -127,16 +127,16 @@ impl Session {
         }
     }
 
-    pub(super) fn link(&mut self) -> Option<&mut MemberConnection> {
+    pub(super) fn connection(&mut self) -> Option<&mut MemberConnection> {
         match &mut self.stage {
-            Stage::Member(link) => Some(link),
+            Stage::Member(connection) => Some(connection),
             _ => None,
         }
     }
 
     pub(super) fn index(&self) -> Option<NamespaceIdx> {
         match &self.stage {
-            Stage::Member(link) => Some(link.index),
+            Stage::Member(connection) => Some(connection.index),
             Stage::Pipe(end) => Some(end.index),
             _ => None,
         }
@@ -148,8 +148,11 @@ impl Session {
         match &self.stage {
             Stage::Challenged { .. } => false,
             Stage::Admitting => true,
-            Stage::Member(link) => {
-                link.busy || link.throttled || link.closing.is_some() || !link.replies.is_empty()
+            Stage::Member(connection) => {
+                connection.busy
+                    || connection.throttled
+                    || connection.closing.is_some()
+                    || !connection.replies.is_empty()
             }
             Stage::Pipe(end) => end.held.is_some(),
         }
@@ -175,8 +178,8 @@ pub(super) fn encoded(frame: &Frame) -> Outbound {
 }
 
 impl Context<'_> {
-    pub(super) fn link(&mut self, conn: ConnId) -> Option<&mut MemberConnection> {
-        self.shard.sessions.get_mut(conn)?.link()
+    pub(super) fn connection(&mut self, conn: ConnId) -> Option<&mut MemberConnection> {
+        self.shard.sessions.get_mut(conn)?.connection()
     }
 
     /// Moves an admitted connection to its final stage and starts reading it.
@@ -197,7 +200,7 @@ impl Context<'_> {
             return;
         };
         let next_ms = match &session.stage {
-            Stage::Member(link) => link.ping_ms,
+            Stage::Member(connection) => connection.ping_ms,
             Stage::Pipe(end) if end.release_ms() > self.now.mono_ms => end.release_ms(),
             _ => u64::MAX,
         };
@@ -231,8 +234,8 @@ impl Context<'_> {
 
     /// Answers a member's frame, after its earlier messages are durable.
     pub(super) fn reply(&mut self, conn: ConnId, reply: Outbound) {
-        if let Some(link) = self.link(conn) {
-            link.replies.push_after(link.batch, reply);
+        if let Some(connection) = self.connection(conn) {
+            connection.replies.push_after(connection.batch, reply);
             self.release(conn);
         }
     }
@@ -240,12 +243,12 @@ impl Context<'_> {
     /// Sends a member an event, such as a presence change. It is queued behind waiting replies, so that an older
     /// `PresenceList` or `PeerOffline` cannot arrive later and contradict it.
     pub(super) fn notify(&mut self, conn: ConnId, event: Outbound) {
-        let Some(link) = self.shard.sessions.get_mut(conn).and_then(Session::link) else {
+        let Some(connection) = self.shard.sessions.get_mut(conn).and_then(Session::connection) else {
             return;
         };
-        let is_sent = link.replies.is_empty() && self.fx.send(conn, event.clone());
-        if !is_sent && link.replies.len() < NOTIFICATIONS_MAX {
-            link.replies.push(event);
+        let is_sent = connection.replies.is_empty() && self.fx.send(conn, event.clone());
+        if !is_sent && connection.replies.len() < NOTIFICATIONS_MAX {
+            connection.replies.push(event);
             self.release(conn);
         }
     }
@@ -254,33 +257,33 @@ impl Context<'_> {
     /// now are, returns the `End` with which the caller is to close the connection. A sender that was paused until
     /// that commit is read again, unless it is closing or otherwise blocked.
     pub(super) fn release(&mut self, conn: ConnId) -> Option<End> {
-        let link = self.shard.sessions.get_mut(conn)?.link()?;
+        let connection = self.shard.sessions.get_mut(conn)?.connection()?;
         let durable = self
             .shard
             .commits
-            .done(Track::of(link.index, &self.shard.placement));
+            .done(Track::of(connection.index, &self.shard.placement));
 
         loop {
-            let Some(reply) = link.replies.due(durable).next().cloned() else {
+            let Some(reply) = connection.replies.due(durable).next().cloned() else {
                 break;
             };
             if !self.fx.send(conn, reply) {
                 self.fx.watch_room(conn);
                 break;
             }
-            link.replies.pop();
+            connection.replies.pop();
         }
-        if link.replies.is_empty() {
+        if connection.replies.is_empty() {
             // This frees the queue's buffer.
-            link.replies = Replies::default();
+            connection.replies = Replies::default();
         }
 
         // A deferred close waits only for the commit, and not for replies that lack room in the outbox.
         let mut end = None;
-        let are_messages_durable = link.batch <= durable;
+        let are_messages_durable = connection.batch <= durable;
         if are_messages_durable {
-            link.throttled = false;
-            end = link.closing;
+            connection.throttled = false;
+            end = connection.closing;
         }
         self.resume(conn);
         end
@@ -294,7 +297,7 @@ impl Context<'_> {
         {
             self.shard.metrics.errors.add(1);
             // The frame is an `Error` after the login, and an `AuthError` before it.
-            let is_logged_in = session.link().is_some();
+            let is_logged_in = session.connection().is_some();
             self.fx.send(conn, encoded(&code.frame(is_logged_in)));
         }
 

@@ -3,8 +3,8 @@
 
 use super::Interpreter;
 use crate::cbor::Item;
+use crate::connection::{Stop, fail};
 use crate::frames::{Fields, Form, Refusal, Schema};
-use crate::link::{Stop, fail};
 use crate::script::Exhausts;
 use serde_json::Map;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ impl Interpreter<'_> {
         let mut limit = None;
         // The relay answers in the connection's wire form (arrays or maps), which its CONNECT chose and which may
         // differ from the script's. Some answers, such as SUB_ACK, exist in one form only.
-        let form = self.link(who)?.form;
+        let form = self.connection(who)?.form;
         let answered = match &exhausts.answer {
             Some(frame) => Schema::get().is_sent(&frame.name, form)?,
             None => false,
@@ -57,12 +57,12 @@ impl Interpreter<'_> {
             if !answered {
                 // Accepted frames get no answer, so end the batch with a request that is always answered. Every message
                 // before its answer must be a refusal.
-                self.link(who)?
+                self.connection(who)?
                     .send_frame("ACCESS_QUERY", &Fields::new(), form)
                     .await?;
                 let answer = "ACCESS_STATE";
                 loop {
-                    let item = self.link(who)?.message(answer).await?;
+                    let item = self.connection(who)?.message(answer).await?;
                     if Schema::get()
                         .matches(answer, &Map::new(), form, &item, &mut self.scope)?
                         .is_ok()
@@ -74,7 +74,7 @@ impl Interpreter<'_> {
                 }
             } else {
                 for n in sent..sent + batch {
-                    let item = self.link(who)?.message("an answer").await?;
+                    let item = self.connection(who)?.message("an answer").await?;
                     self.scope.saved.insert("n".into(), Item::Uint(n));
                     let frame = exhausts.answer.as_ref().expect("it is answered");
                     match Schema::get().matches(&frame.name, &frame.fields, form, &item, &mut self.scope)? {

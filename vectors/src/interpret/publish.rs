@@ -4,8 +4,8 @@
 
 use super::{Interpreter, frame};
 use crate::cbor::Item;
+use crate::connection::Stop;
 use crate::frames::{Fields, Schema, number};
-use crate::link::Stop;
 use crate::run::{Head, RunState, blake3};
 use crate::values::{Bad, bad};
 use serde_json::{Map, Value as Json, json};
@@ -35,8 +35,10 @@ impl Interpreter<'_> {
             .saved
             .insert("digest".into(), Item::Bytes(digest.clone()));
 
-        let form = self.link(who)?.form;
-        self.link(who)?.send_frame("ACCESS_PUBLISH", &set, form).await?;
+        let form = self.connection(who)?.form;
+        self.connection(who)?
+            .send_frame("ACCESS_PUBLISH", &set, form)
+            .await?;
         match refused {
             Some((code, detail)) => {
                 // This pattern demands exactly 0: the scripts publish sets that waiting would not make acceptable.

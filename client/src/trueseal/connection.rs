@@ -80,15 +80,15 @@ impl NoiseConnection {
             return Err(Error::WrongRelay);
         }
 
-        let mut link = Self {
+        let mut connection = Self {
             variant,
             stream,
             channel,
             input,
             output,
         };
-        link.flush().await?;
-        Ok(link)
+        connection.flush().await?;
+        Ok(connection)
     }
 
     /// Encrypts a request into the output buffer. The next [`NoiseConnection::flush`] or [`NoiseConnection::wait`]
