@@ -182,7 +182,6 @@ pub(crate) fn begin_run(args: &Options) {
     if let Some(link) = current() {
         *lock(&link.trace_moment_ms) = trace_moment_ms(args, &link.shapes);
         *lock(&link.run) = Some(args.round.index);
-        link.carrier.forget_dead_stretches();
     }
 }
 
@@ -191,7 +190,7 @@ pub(crate) fn current_run() -> Option<usize> {
     *lock(&current()?.run)
 }
 
-/// Describes the dead stretch of a bandwidth trace that has held up the current run's packets, if one has.
+/// Describes the dead stretch of a bandwidth trace that explains why a connection fails now, if there is one.
 pub(crate) fn dead_stretch() -> Option<String> {
     let stretches = current()?.carrier.dead_stretches();
     ["uplink", "downlink"]

@@ -150,13 +150,6 @@ impl Carrier {
             .map(|model| model.dead_stretch(self.shared.now_ns()))
     }
 
-    /// Calls [`Model::forget_dead_stretch`] for both directions.
-    pub(super) fn forget_dead_stretches(&self) {
-        for model in self.shared.models().iter_mut() {
-            model.forget_dead_stretch(self.shared.now_ns());
-        }
-    }
-
     /// Chooses the impairments that apply. A link begins in [`Phase::Setup`].
     pub(super) fn enter(&self, phase: Phase) {
         for model in self.shared.models().iter_mut() {

@@ -242,15 +242,15 @@ impl Model {
         std::mem::take(&mut self.counts)
     }
 
-    /// The place in the bandwidth trace, in ms, of the latest gap for which a packet has waited at least [`DEAD_NS`].
+    /// The place in the bandwidth trace, in ms, of the gap that explains why a connection fails now. A packet must have
+    /// waited for it at least [`DEAD_NS`].
     pub(super) fn dead_stretch(&self, now_ns: u64) -> Option<Range<u64>> {
-        let stretch = self.dead_stretch.as_ref()?;
-        (now_ns >= stretch.wait_ns.start + DEAD_NS).then(|| stretch.trace_ms.clone())
-    }
+        let DeadStretch { trace_ms, wait_ns } = self.dead_stretch.as_ref()?;
 
-    /// Forgets the dead stretch if it is over, so that it is not blamed for a later run's failure.
-    pub(super) fn forget_dead_stretch(&mut self, now_ns: u64) {
-        self.dead_stretch.take_if(|stretch| stretch.wait_ns.end <= now_ns);
+        // A sender doubles the time between its retransmissions, so it may stay silent for as long again as the gap.
+        let recovered_ns = wait_ns.end + (wait_ns.end - wait_ns.start);
+        let explains_failure = (wait_ns.start + DEAD_NS..recovered_ns).contains(&now_ns);
+        explains_failure.then(|| trace_ms.clone())
     }
 
     /// Converts the link's time `at_ns` to a position in the bandwidth trace, rounded up to whole ms.
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_of_a_trace_is_dead_once_a_packet_has_waited_long_for_it() {
+    fn a_gap_of_a_trace_explains_failures_only_after_a_long_wait_and_until_senders_recover() {
         let shape = with_trace("1\n4000\n60000\n", "queue=64").expect("a trace").up;
         let mut model = Model::new(shape, Rng::with_seed(1));
         model.arrival(2 * MS, 0, 100);
@@ -609,10 +609,9 @@ mod tests {
 
         model.arrival(10_000 * MS, 0, 100);
         assert_eq!(model.dead_stretch(11_000 * MS), None);
-        model.forget_dead_stretch(20_000 * MS);
         assert_eq!(model.dead_stretch(20_000 * MS), Some(4000..60_000));
-        model.forget_dead_stretch(60_000 * MS);
-        assert_eq!(model.dead_stretch(60_000 * MS), None);
+        assert_eq!(model.dead_stretch(70_000 * MS), Some(4000..60_000));
+        assert_eq!(model.dead_stretch(110_000 * MS), None);
     }
 
     #[test]

@@ -261,7 +261,7 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    /// An empty recording of a run that begins at the point `trace_share` of the traces, from 0 to 1.
+    /// An empty recording of a run that begins at this moment of the traces.
     pub(super) fn new(shapes: &Shapes, windows: [Windows; 2], trace_moment_ms: u64) -> Self {
         let mut parts = [&shapes.up, &shapes.down].map(Parts::of);
         if let Some(handover) = &shapes.handover {

@@ -26,12 +26,12 @@ pub(super) fn take_out(args: &Options, measured: &mut Result<Vec<Row>, Error>) -
 
     // A run may survive the stretch. And a refusal, a relay that does not start or a signal is not the trace's doing.
     let mut failures = args.shared.failures();
-    let errors = Vec::from_iter(failures.iter().chain(measured.as_ref().err()));
-    let is_of_connection = |error: &&Error| matches!(error, Error::System { .. } | Error::Unexpected(_));
-    if errors.is_empty() || !errors.iter().all(is_of_connection) || interruption::check().is_err() {
+    let errors = failures.iter().chain(measured.as_ref().err());
+    let symptoms: Vec<String> = errors.map(connection_failure).collect::<Option<_>>()?;
+    if symptoms.is_empty() || interruption::check().is_err() {
         return None;
     }
-    tell!("a run could not connect, because {stretch}");
+    tell!("a run has failed ({}), because {stretch}", symptoms.join("; "));
 
     failures.clear();
     match measured {
@@ -48,6 +48,15 @@ pub(super) fn take_out(args: &Options, measured: &mut Result<Vec<Row>, Error>) -
         None => args.round.index..args.round.index + args.runs,
     };
     Some(DeadRuns { indexes, stretch })
+}
+
+/// Describes an error that a dead link can cause, without the usual advice about addresses. `None` for any other error.
+fn connection_failure(error: &Error) -> Option<String> {
+    match error {
+        Error::System { doing, source } => Some(format!("{doing}: {source}")),
+        Error::Unexpected(what) => Some(what.clone()),
+        _ => None,
+    }
 }
 
 /// The error that reports a variant's `dead` runs, out of `runs` in all. `None` if it has had none.
