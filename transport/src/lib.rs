@@ -1,7 +1,7 @@
 //! This crate connects the engine to the network, over WebSocket, TLS, QUIC and Noise (docs/internals/architecture.md). Use it
 //! to run a relay inside your own program, or to give a relay another kind of listener. It runs each shard as a thread with
-//! an event loop. The engine handles a message without a lock. From three shards on, the embedded store has several log
-//! writers, and handing it a batch takes one of a set of striped mutexes.
+//! an event loop. The engine handles a Weald message without a lock. From three shards on, the embedded store has several
+//! log writers, and handing it a batch takes one of a set of striped mutexes.
 //!
 //! A [`Transport`] only binds its sockets. From outside this crate, you can serve them with a [`Framing`] or an [`Acceptor`]
 //! of your own, which covers stream sockets. A front end that does its own I/O, such as another QUIC stack, needs the

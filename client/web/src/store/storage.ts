@@ -177,6 +177,7 @@ function endOfRun(positions: number[], start: number): number {
 export function storeFailure(cause: unknown): RoomError {
   if (cause instanceof RoomError) return cause;
   const reason = cause instanceof Error ? cause.message : String(cause);
-  const message = `This device's store failed (${reason}). Check its free space and permissions, and open the room again.`;
+  const advice = "Check its free space and permissions, and open the room again. If it is damaged, restore a backup.";
+  const message = `This device's store failed (${reason}). ${advice}`;
   return new RoomError("store-failed", message, { cause });
 }
