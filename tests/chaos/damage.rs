@@ -179,6 +179,23 @@ async fn a_lost_segment_is_told_and_no_number_is_given_twice() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_does_not_warn_of_the_deleted_records_of_a_replaced_workspace() {
+    let mut relay = Relay::start(&OPEN_BUDGETS);
+    let mut ledger = Ledger::open(&relay).await;
+    assert_eq!(ledger.send(&relay, 2_000).await, Fate::Acknowledged);
+    relay.command(&["export", "all.tar"]);
+    relay.command(&["import", "--replace-workspace", "relay.example", "all.tar"]);
+    relay.stop();
+
+    let repaired = relay.prepare(&["repair", "repaired"]).output().unwrap();
+    let said = String::from_utf8_lossy(&repaired.stderr);
+    assert!(
+        repaired.status.success() && !said.contains("no workspace has"),
+        "{said}"
+    );
+}
+
 /// The commit with a DROP's deletions is damaged. A repair still knows of the DROP, and no deleted envelope comes back.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_deleted_does_not_come_back_with_a_repair() {

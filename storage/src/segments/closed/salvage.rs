@@ -206,10 +206,13 @@ impl Salvage {
 
         // The two kinds that groups have, `ENVELOPES` and `HANDSHAKES`, have the lowest numbers.
         let is_of_group = |kind: Kind| kind <= Kind::HANDSHAKES;
+        // The groups of a deleted or replaced workspace still have streams, which are empty.
         let strangers = self
             .streams
-            .keys()
-            .filter(|&&(key, kind)| is_of_group(kind) && !counted.contains(&(key, kind)))
+            .iter()
+            .filter(|(stream, records)| {
+                is_of_group(stream.1) && !records.is_empty() && !counted.contains(stream)
+            })
             .count();
         if strangers > 0 {
             tracing::warn!(strangers, "there are records of groups that no workspace has");
