@@ -241,8 +241,7 @@ fn a_run_in_a_dead_stretch_of_a_trace_is_counted_and_the_later_ones_take_place()
     let runs = rows(&report, "media")[0]["runs"].as_array().unwrap();
     let starts = Vec::from_iter(runs.iter().map(|run| run["up_trace_from_s"].as_f64().unwrap()));
     assert_eq!(starts, [0.0, 400.0]);
-    let expected =
-        "1 of 3 runs could not connect, because the uplink's trace has no capacity from 190.0 to 390.0 s";
+    let expected = "1 of 3 runs could not connect or stay connected, because the uplink's trace has no capacity from 190.0 to 390.0 s";
     assert!(
         report["answer"].as_str().unwrap().contains(expected),
         "{report:#}"

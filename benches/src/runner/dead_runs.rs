@@ -71,7 +71,7 @@ pub(super) fn error(dead: &[DeadRuns], runs: usize) -> Option<Error> {
     Some(Error::System {
         doing: "missing from the medians",
         source: io::Error::other(format!(
-            "{missing} of {runs} runs could not connect, because {}",
+            "{missing} of {runs} runs could not connect or stay connected, because {}",
             stretches.join(", and ")
         )),
     })
