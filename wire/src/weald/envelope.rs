@@ -68,21 +68,21 @@ impl<'a> Envelope<'a> {
 
     /// The content address of these fields; `seq`, `ts_ms` and `hash` are not covered.
     pub fn content_hash(&self) -> Hash {
-        Hash::of(&[&self.hashed_heads(), self.ct])
+        let mut heads = HeadBuf::new();
+        self.write_hashed_heads(&mut heads);
+        Hash::of(&[&heads, self.ct])
     }
 
-    /// The first part of the input of [`Self::content_hash`]: `v`, `enc`, `group` and `epoch` in CBOR, and the CBOR
-    /// head of `ct`. The bytes of `ct` are the rest of the input.
+    /// Writes the first part of the input of [`Self::content_hash`]: `v`, `enc`, `group` and `epoch` in CBOR, and the
+    /// CBOR head of `ct`. The bytes of `ct` are the rest of the input.
     #[inline]
-    pub(super) fn hashed_heads(&self) -> HeadBuf {
-        let mut heads = HeadBuf::new();
-        Writer::new(&mut heads)
+    pub(super) fn write_hashed_heads(&self, out: impl Write<Error = std::convert::Infallible>) {
+        Writer::new(out)
             .uint(self.v)
             .uint(self.enc)
             .bytes(self.group)
             .uint(self.epoch)
             .bytes_head(self.ct.len());
-        heads
     }
 
     /// Bytes of the whole encoding.

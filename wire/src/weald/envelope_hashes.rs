@@ -6,6 +6,7 @@
 //! plain hash.
 
 use super::envelope::Envelope;
+use crate::cbor::Appender;
 use crate::id::{GroupId, Hash};
 use blake3::platform::{Platform, le_bytes_from_words_32, words_from_le_bytes_32};
 use blake3::{BLOCK_LEN, CHUNK_LEN, IncrementCounter, OUT_LEN};
@@ -49,48 +50,36 @@ fn fields(envelope: &Envelope<'_>) -> Fields {
 }
 
 /// The hash input of one envelope that is hashed ahead of its use. Each occupies one SIMD lane.
+#[derive(Default)]
 struct Lane {
     /// The bytes to hash, padded with zeros to the end of their last BLAKE3 block.
-    input: [u8; CHUNK_LEN],
+    input: Vec<u8>,
     /// Where the envelope's ciphertext lies in `input`. The end of this range is also the length of the bytes to hash.
     ct: Range<usize>,
-    fields: Fields,
+    fields: Option<Fields>,
 }
 
 impl Lane {
-    const EMPTY: Self = Self {
-        input: [0; CHUNK_LEN],
-        ct: 0..0,
-        fields: Fields {
-            v: 0,
-            enc: 0,
-            group: GroupId([0; 32]),
-            epoch: 0,
-        },
-    };
+    /// Copies the input of the envelope's hash into this lane. Returns `false` if it is longer than one BLAKE3 chunk.
+    fn fill(&mut self, envelope: &Envelope<'_>) -> bool {
+        self.input.clear();
+        envelope.write_hashed_heads(Appender(&mut self.input));
+        self.ct = self.input.len()..self.input.len() + envelope.ct.len();
+        if self.ct.end > CHUNK_LEN {
+            return false;
+        }
 
-    /// Copies the input of the envelope's hash into this lane. Returns `None` if it is longer than one BLAKE3 chunk.
-    fn fill(&mut self, envelope: &Envelope<'_>) -> Option<()> {
-        let heads = envelope.hashed_heads();
-        let ct = heads.len()..heads.len() + envelope.ct.len();
-
-        // The last block must be padded with zeros, so clear what an earlier input may have left there.
-        let (blocks, _) = self.input.as_chunks_mut::<BLOCK_LEN>();
-        let last_block = blocks.get_mut((ct.end - 1) / BLOCK_LEN)?;
-        *last_block = [0; BLOCK_LEN];
-
-        self.input[..ct.start].copy_from_slice(&heads);
-        self.input[ct.clone()].copy_from_slice(envelope.ct);
-        self.ct = ct;
-        self.fields = fields(envelope);
-        Some(())
+        self.input.extend_from_slice(envelope.ct);
+        self.input.resize(self.ct.end.next_multiple_of(BLOCK_LEN), 0);
+        self.fields = Some(fields(envelope));
+        true
     }
 
     /// Hashes the rest of this lane's input. On entry, `value` is BLAKE3's chaining value after the first `done`
     /// blocks; on return, it is the finished hash.
     fn finish(&self, platform: Platform, done: usize, value: &mut [u8; OUT_LEN]) {
         let mut words = words_from_le_bytes_32(value);
-        let blocks = &self.input.as_chunks().0[..self.ct.end.div_ceil(BLOCK_LEN)];
+        let (blocks, _) = self.input.as_chunks();
         for (number, block) in blocks.iter().enumerate().skip(done) {
             let start = if number == 0 { CHUNK_START } else { 0 };
             let (bytes, flags) = match self.ct.end - number * BLOCK_LEN {
@@ -119,7 +108,7 @@ impl Default for EnvelopeHashes {
     fn default() -> Self {
         Self {
             platform: Platform::detect(),
-            lanes: Box::new([Lane::EMPTY; LANES]),
+            lanes: Box::default(),
             hashes: [[0; OUT_LEN]; LANES],
             expected: 0..0,
         }
@@ -132,7 +121,7 @@ impl EnvelopeHashes {
     pub fn expect(&mut self, envelopes: &[Envelope<'_>]) {
         let mut filled = 0;
         for (lane, envelope) in self.lanes.iter_mut().zip(envelopes) {
-            if lane.fill(envelope).is_none() {
+            if !lane.fill(envelope) {
                 break;
             }
             filled += 1;
@@ -152,9 +141,9 @@ impl EnvelopeHashes {
             ($($blocks:literal)*) => {
                 match parallel_blocks {
                     $($blocks => {
-                        let inputs = self.lanes.each_ref().map(|lane| {
-                            lane.input.first_chunk::<{ $blocks * BLOCK_LEN }>().expect("less than a chunk")
-                        });
+                        // Only a lane that is not in use can be shorter.
+                        let unused = &[0; $blocks * BLOCK_LEN];
+                        let inputs = self.lanes.each_ref().map(|lane| lane.input.first_chunk().unwrap_or(unused));
                         let inputs = &inputs[..lanes.len()];
                         let out = self.hashes.as_flattened_mut();
                         let chunk_counter = 0;
@@ -182,7 +171,7 @@ impl EnvelopeHashes {
     pub fn take(&mut self, envelope: &Envelope<'_>) -> Option<Hash> {
         let number = self.expected.next()?;
         let lane = &self.lanes[number];
-        let is_same = lane.fields == fields(envelope) && lane.input[lane.ct.clone()] == *envelope.ct;
+        let is_same = lane.fields == Some(fields(envelope)) && lane.input[lane.ct.clone()] == *envelope.ct;
         is_same.then_some(Hash(self.hashes[number]))
     }
 }
@@ -214,7 +203,9 @@ mod tests {
             let all = Vec::from_iter(lanes.map(|lane| envelope(&bytes[lane..][..least + lane * step])));
             hashes.expect(&all);
             for (lane, envelope) in all.iter().enumerate() {
-                let fits = lane < LANES && envelope.hashed_heads().len() + envelope.ct.len() <= CHUNK_LEN;
+                let mut heads = Vec::new();
+                envelope.write_hashed_heads(&mut heads);
+                let fits = lane < LANES && heads.len() + envelope.ct.len() <= CHUNK_LEN;
                 assert_eq!(hashes.take(envelope), fits.then(|| envelope.content_hash()));
             }
         }
