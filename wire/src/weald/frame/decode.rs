@@ -12,6 +12,8 @@ impl<'a> Frame<'a> {
     ///
     /// # Errors
     /// The refusal to send, and whether the connection closes after it.
+    // A SEND, the most frequent frame, is decoded within the caller, which then keeps it in registers.
+    #[inline(always)]
     pub fn decode(message: &'a [u8]) -> Result<Self, DecodeError> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(DecodeError::closing(Refusal::plain(Code::EnvelopeTooLarge)));
@@ -20,6 +22,18 @@ impl<'a> Frame<'a> {
         let mut r = Reader::new(message);
         r.array_of(2)?;
         let tag = r.uint()?;
+        if tag != tag::SEND {
+            return Self::decode_other(tag, r, message.len());
+        }
+
+        r.array_of(1)?;
+        let envelope = r.bytes()?;
+        r.finish()?;
+        Ok(Frame::Send { envelope })
+    }
+
+    /// Decodes what follows the `tag` of any frame but SEND.
+    fn decode_other(tag: u64, mut r: Reader<'a>, message_bytes: usize) -> Result<Self, DecodeError> {
         let frame = match tag {
             tag::CONNECT => connect(&mut r)?,
             tag::CONNECT_ACK => connect_ack(&mut r)?,
@@ -74,10 +88,6 @@ impl<'a> Frame<'a> {
             tag::PUSH => {
                 r.array_of(1)?;
                 Frame::Push { envelope: r.bytes()? }
-            }
-            tag::SEND => {
-                r.array_of(1)?;
-                Frame::Send { envelope: r.bytes()? }
             }
             tag::SEND_ACK => {
                 r.array_of(2)?;
@@ -149,7 +159,7 @@ impl<'a> Frame<'a> {
             }
             tag::WAKE => {
                 // Unlike a message over `FRAME_BYTES_MAX`, this counts as one bad frame, and the connection stays open.
-                if message.len() > WAKE_BYTES_MAX {
+                if message_bytes > WAKE_BYTES_MAX {
                     return Err(Code::EnvelopeTooLarge.into());
                 }
                 // `WakeError` exists only to give CBOR errors in a WAKE body their own codes.
