@@ -53,6 +53,11 @@ impl<R> Replies<R> {
         self.0.pop_front().map(|(_, reply)| reply)
     }
 
+    /// Removes the first `count` replies.
+    pub(crate) fn remove_first(&mut self, count: usize) {
+        self.0.drain(..count);
+    }
+
     /// Replaces each reply that waits for a batch after `durable` with the one that `failure` makes of it. The replacement
     /// waits for no batch.
     pub fn fail_after(&mut self, durable: u64, mut failure: impl FnMut(&R) -> R) {

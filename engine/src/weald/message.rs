@@ -10,6 +10,7 @@ use crate::weald::connection::Queued;
 use crate::weald::limits::PUSH_HEADS_BYTES_MAX;
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
+use drover_wire::cbor::head_len;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::{Frame, Keys, Wake, encode_refusal, push_head};
@@ -162,53 +163,43 @@ fn map_pushes<'a>(envelopes: impl Iterator<Item = &'a [u8]>) -> Outbound {
 #[inline]
 pub(crate) fn push_heads(envelope_bytes: usize, buffer: &mut Vec<u8>) {
     // A PUSH begins with the three bytes 82 0a 81, which the head of the envelope's byte string follows.
-    let frame_bytes = 3 + bytes_head_len(envelope_bytes) + envelope_bytes;
+    let frame_bytes = 3 + head_len(envelope_bytes as u64) + envelope_bytes;
     ws::binary_head(frame_bytes, buffer);
     push_head(envelope_bytes, buffer);
-}
-
-/// The length of the CBOR head of a byte string with this many bytes.
-const fn bytes_head_len(bytes: usize) -> usize {
-    match bytes {
-        0..24 => 1,
-        24..256 => 2,
-        256..65_536 => 3,
-        _ => 5,
-    }
 }
 
 /// Pops up to `room` SEND_ACKs from the front of the queue, and encodes them back to back in one buffer. It takes only
 /// those whose write batch has ended, that is, has a number of at most `done`.
 pub(crate) fn acks(replies: &mut Replies<Queued>, done: u64, room: usize) -> Outbound {
-    let count = replies
-        .due(done)
-        .take(room)
-        .take_while(|reply| matches!(reply, Queued::Ack { .. }))
-        .count();
+    let due_acks = || {
+        replies.due(done).take(room).map_while(|reply| match reply {
+            Queued::Ack { hash, seq } => Some((hash, *seq)),
+            _ => None,
+        })
+    };
 
+    let count = due_acks().count();
     let mut buffer = Vec::with_capacity(count * 48);
-    for _ in 0..count {
-        if let Some(Queued::Ack { hash, seq }) = replies.pop() {
-            push_ack(hash, seq, &mut buffer);
-        }
+    for (hash, seq) in due_acks() {
+        push_ack(hash, seq, &mut buffer);
     }
+    replies.remove_first(count);
 
-    let bytes = Bytes::from(buffer);
     Outbound {
-        bytes,
+        bytes: Bytes::from(buffer),
         messages: count as u32,
         cost: (count * cost(0)) as u32,
     }
 }
 
 /// Appends one SEND_ACK with its WebSocket header.
-fn push_ack(hash: Hash, seq: u64, buffer: &mut Vec<u8>) {
+fn push_ack(hash: &Hash, seq: u64, buffer: &mut Vec<u8>) {
     const FINAL_BINARY: u8 = 0x82;
 
     // A SEND_ACK is never longer than 125 bytes, so the header has two bytes. The second, its length, is filled in last.
     let start = buffer.len();
     buffer.extend_from_slice(&[FINAL_BINARY, 0]);
-    Frame::SendAck { hash, seq }.encode(buffer);
+    Frame::SendAck { hash: *hash, seq }.encode(buffer);
     buffer[start + 1] = (buffer.len() - start - 2) as u8;
 }
 
