@@ -42,7 +42,7 @@ use bytes::Bytes;
 use deletion::Deletion;
 use drover_storage::control::{Outcome, Write};
 use drover_storage::log::IndexEntry;
-use drover_storage::stream::{Delete, Kind, Stream};
+use drover_storage::stream::{Delete, Kind};
 use drover_storage::{Generation, Partition};
 use drover_wire::id::Hash;
 use drover_wire::weald::drop::{Request, Response, Verdict};
@@ -486,10 +486,7 @@ impl Log {
 
             let group = &self.groups[group_idx];
             let realm = group.realm;
-            let stream = Stream {
-                kind: Kind::ENVELOPES,
-                key: group.id.0,
-            };
+            let stream = group.stream_name(Kind::ENVELOPES);
 
             let deleted_bytes = entries.iter().map(|e| u64::from(e.budget_bytes)).sum();
             let mut bytes = 0;

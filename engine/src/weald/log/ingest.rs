@@ -34,7 +34,7 @@ use crate::weald::realm::group::{Group, Loaded, RunItem};
 use crate::weald::realm::{Device, Realm};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
-use drover_storage::stream::{Kind, Stream};
+use drover_storage::stream::Kind;
 use drover_wire::id::{Hash, PublicKey};
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
 use drover_wire::weald::error::Code;
@@ -520,12 +520,8 @@ impl Log {
             return Acknowledge::Later;
         }
         member.session.waiting = Waiting::Working;
-        let stream = Stream {
-            kind: Kind::ENVELOPES,
-            key: self.groups[group_idx].id.0,
-        };
         let request = Request::ReadSeqs {
-            stream,
+            stream: self.groups[group_idx].stream_name(Kind::ENVELOPES),
             seqs: vec![seq],
             bytes_max: 1, // a read returns its first record whatever the limit
         };

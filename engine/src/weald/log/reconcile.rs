@@ -21,7 +21,7 @@ use crate::weald::realm::group::{Loaded, Need};
 use bytes::Bytes;
 use drover_storage::StoreError;
 use drover_storage::log::Record;
-use drover_storage::stream::{Kind, Stream};
+use drover_storage::stream::Kind;
 use drover_wire::id::Hash;
 use drover_wire::weald::map::MapFrame;
 use drover_wire::weald::recon;
@@ -197,10 +197,7 @@ impl Log {
 
         let request = PageRequest {
             conn: member.conn,
-            stream: Stream {
-                kind: Kind::ENVELOPES,
-                key: self.groups[round.group].id.0,
-            },
+            stream: self.groups[round.group].stream_name(Kind::ENVELOPES),
             records: Selection::Exactly(seqs.to_vec()),
             bytes_max,
             // If envelopes are left after an earlier page, that page was full, and the next one may be larger.

@@ -22,7 +22,7 @@ use crate::weald::message;
 use crate::weald::realm::group::{Group, Subscriber};
 use drover_storage::StoreError;
 use drover_storage::log::Record;
-use drover_storage::stream::{Kind, Stream};
+use drover_storage::stream::Kind;
 use drover_wire::weald::frame::Frame;
 use std::collections::VecDeque;
 
@@ -321,10 +321,7 @@ impl Log {
 
         let request = PageRequest {
             conn: member.conn,
-            stream: Stream {
-                kind,
-                key: self.groups[replay.group].id.0,
-            },
+            stream: self.groups[replay.group].stream_name(kind),
             records: Selection::From {
                 seq: from,
                 records_max: room.frames,

@@ -15,11 +15,11 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::log::indexes::filing::Occasion;
 use crate::weald::log::parts::Parts;
 use crate::weald::log::{Log, Pending};
-use crate::weald::realm::group::Loaded;
+use crate::weald::realm::group::{Loaded, SealedRun};
 use crate::weald::realm::loads::Loads;
 use crate::weald::realm::tables::RealmTable;
 use drover_storage::StoreError;
-use drover_storage::stream::{Append, Kind, Stream};
+use drover_storage::stream::{Append, Kind};
 
 /// How a batch has ended.
 #[derive(Default)]
@@ -65,35 +65,35 @@ impl Log {
         fx: &mut dyn Effects,
     ) {
         let mut batch = std::mem::take(self.ingest.open(track));
+        // A run holds its group's envelopes of this batch. Sealing takes it out, and leaves an empty one.
+        let seal = |&group_idx| self.groups[group_idx].run.seal(group_idx);
+        batch.runs = batch.groups.iter().map(seal).collect();
+
         // The request has one part for each realm. `loads` supplies the generation that a new part must carry.
         let mut request = Parts::default();
-        for &group_idx in &batch.groups {
-            let group = &mut self.groups[group_idx];
-            // The run holds the group's envelopes of this batch. Sealing takes it out, and leaves an empty one.
-            let run = group.run.seal(group_idx);
-            let stream = Stream {
-                kind: Kind::ENVELOPES,
-                key: group.id.0,
-            };
-            let part = request.of(group.realm, &realms[group.realm].id, loads);
-            part.appends.extend(run.items.iter().map(|item| Append {
-                stream,
-                seq: item.seq,
-                id: item.id,
-                bytes: run.bytes.slice(item.envelope as usize..item.end as usize),
-                budget_bytes: item.ct_bytes,
-            }));
-            batch.runs.push(run);
+        let realm_of = |run: &SealedRun| self.groups[run.group].realm;
+        for runs in batch.runs.chunk_by(|a, b| realm_of(a) == realm_of(b)) {
+            let realm_idx = realm_of(&runs[0]);
+            let appends = &mut request.of(realm_idx, &realms[realm_idx].id, loads).appends;
+            appends.reserve(runs.iter().map(|run| run.items.len()).sum());
+
+            for run in runs {
+                let stream = self.groups[run.group].stream_name(Kind::ENVELOPES);
+                appends.extend(run.items.iter().map(|item| Append {
+                    stream,
+                    seq: item.seq,
+                    id: item.id,
+                    bytes: run.bytes.slice(item.envelope as usize..item.end as usize),
+                    budget_bytes: item.ct_bytes,
+                }));
+            }
         }
 
         for handshake in &batch.handshakes {
             let group = &self.groups[handshake.group];
             let part = request.of(group.realm, &realms[group.realm].id, loads);
             part.appends.push(Append {
-                stream: Stream {
-                    kind: Kind::HANDSHAKES,
-                    key: group.id.0,
-                },
+                stream: group.stream_name(Kind::HANDSHAKES),
                 seq: handshake.seq,
                 id: handshake.id,
                 bytes: handshake.message.clone(),
