@@ -58,12 +58,14 @@ impl Connections {
     /// Once [`SEND_TIME`] has passed, a connection with little output is postponed to the next turn. One with much output
     /// still sends, because its queues could overflow if it waited.
     fn transmit_dirty(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
-        let until = Instant::now() + SEND_TIME;
-        while Instant::now() < until
+        let mut now = Instant::now();
+        let until = now + SEND_TIME;
+        while now < until
             && let Some(id) = self.postponed.pop_front()
         {
             if self.entries.get_mut(id).is_some_and(|entry| entry.dirty) {
-                self.transmit_or_fail(id, sender.as_deref_mut());
+                self.transmit_or_fail(id, now, sender.as_deref_mut());
+                now = Instant::now();
             }
         }
 
@@ -78,10 +80,11 @@ impl Connections {
                 if !mem::replace(&mut entry.is_queued, true) {
                     self.queue.push_back(id);
                 }
-            } else if entry.connection.output.is_small() && Instant::now() >= until {
+            } else if entry.connection.output.is_small() && now >= until {
                 self.postponed.push_back(id);
             } else {
-                self.transmit_or_fail(id, sender.as_deref_mut());
+                self.transmit_or_fail(id, now, sender.as_deref_mut());
+                now = Instant::now();
             }
         }
     }
@@ -90,30 +93,40 @@ impl Connections {
     /// previous call, which comes to about half of a busy shard's time. That time is kept between [`QUEUE_TIME_MIN`]
     /// and [`QUEUE_TIME_MAX`].
     fn transmit_queued(&mut self, mut sender: Option<&mut (dyn PacketSender + '_)>) {
-        let began = Instant::now();
-        let time = (began - self.queue_left_at.unwrap_or(began)).clamp(QUEUE_TIME_MIN, QUEUE_TIME_MAX);
-        while let Some(id) = self.queue.pop_front() {
+        let mut now = Instant::now();
+        let until = now + (now - self.queue_left_at.unwrap_or(now)).clamp(QUEUE_TIME_MIN, QUEUE_TIME_MAX);
+        while now < until
+            && let Some(id) = self.queue.pop_front()
+        {
             if let Some(entry) = self.entries.get_mut(id).filter(|entry| entry.is_queued) {
                 // Mark the connection as dirty, so that `with` does not add it to the `dirty` list while it sends.
                 entry.dirty = true;
-                self.transmit_or_fail(id, sender.as_deref_mut());
-                if began.elapsed() >= time {
-                    return;
-                }
+                self.transmit_or_fail(id, now, sender.as_deref_mut());
+                now = Instant::now();
             }
         }
     }
 
     /// Lets one connection send, and marks it as broken if the library panics.
-    fn transmit_or_fail(&mut self, id: ConnectionKey, sender: Option<&mut (dyn PacketSender + '_)>) {
-        if catch_panic(|| self.transmit_one(id, sender)).is_none() {
+    fn transmit_or_fail(
+        &mut self,
+        id: ConnectionKey,
+        now: Instant,
+        sender: Option<&mut (dyn PacketSender + '_)>,
+    ) {
+        if catch_panic(|| self.transmit_one(id, now, sender)).is_none() {
             self.send_buffer.clear();
             self.panicked(id);
         }
     }
 
     /// Sends one connection's packets. Then forgets the connection if it has finished, and otherwise sets its timer.
-    fn transmit_one(&mut self, id: ConnectionKey, mut sender: Option<&mut (dyn PacketSender + '_)>) {
+    fn transmit_one(
+        &mut self,
+        id: ConnectionKey,
+        now: Instant,
+        mut sender: Option<&mut (dyn PacketSender + '_)>,
+    ) {
         while let Some(event) = self
             .with(id, |connection| connection.quic.poll_endpoint_events())
             .flatten()
@@ -131,7 +144,6 @@ impl Connections {
         };
         let connection = &mut entry.connection;
         let port = &mut self.ports[usize::from(id.port)];
-        let now = Instant::now();
         connection.advance(now);
 
         let mut sends = 0;
@@ -192,7 +204,7 @@ impl Connections {
                 connection.close_now(Instant::now(), CloseCode::Draining.code())
             });
             // No turn follows, so the connection must not be postponed.
-            self.transmit_or_fail(id, None);
+            self.transmit_or_fail(id, Instant::now(), None);
         }
     }
 }
