@@ -239,6 +239,13 @@ impl Dialer {
             return dialed;
         };
 
+        // A slow proxy is slow every time, whereas after an outage a second WebSocket opens at once.
+        let suspects_proxy = self.memory().stalls.suspects_slow_proxy(Instant::now());
+        if suspects_proxy && timeout(patience, self.websocket()).await.is_err() {
+            self.memory().stalls.count_cut(Instant::now());
+            return dialed;
+        }
+
         let attempt = quic::open(&self.endpoint, features, self.network_changes());
         let Ok(Ok(quic)) = timeout(patience.min(QUIC_GRACE), attempt).await else {
             return dialed;

@@ -3,7 +3,8 @@
 //! Both make a QUIC connection stall. Behind such a firewall the next connection opens at once, and the stall then
 //! counts as a *cut*. In an outage it opens late, and the stall says nothing against QUIC.
 //!
-//! WebSocket through a slow proxy opens late too. So after a cut, a late WebSocket is taken for an outage only once.
+//! WebSocket through a slow proxy opens late too. So if that happens twice after a cut, the dialer opens one more
+//! WebSocket, which is late only behind such a proxy.
 
 use std::time::{Duration, Instant};
 
@@ -72,15 +73,26 @@ impl Stalls {
     /// Notes that a dial has succeeded. `quic_dial` is the time that it took, or `None` for WebSocket.
     pub(super) fn connected(&mut self, quic_dial: Option<Duration>, now: Instant) {
         if self.may_be_cut(now) {
-            let is_repeated = self.recent_cut(now).is_some();
-            self.cut = Some(Cut {
-                at: now,
-                is_repeated,
-                has_doubted_websocket: false,
-            });
+            self.count_cut(now);
         }
         self.stall = Stall::None;
         self.quickest_dial = self.quickest_dial.into_iter().chain(quic_dial).min();
+    }
+
+    /// Counts the latest stall as a cut.
+    pub(super) fn count_cut(&mut self, now: Instant) {
+        self.cut = Some(Cut {
+            at: now,
+            is_repeated: self.recent_cut(now).is_some(),
+            has_doubted_websocket: false,
+        });
+        self.stall = Stall::None;
+    }
+
+    /// Whether a WebSocket that opens now is the second since a cut that is late, but within its head start.
+    pub(super) fn suspects_slow_proxy(&self, now: Instant) -> bool {
+        self.recent_cut(now).is_some_and(|cut| cut.has_doubted_websocket)
+            && self.has_dialed_for_less_than(WEBSOCKET_HEAD_START, now)
     }
 
     /// Whether QUIC has been cut twice, or will have been if a dial succeeds now.
@@ -103,11 +115,7 @@ impl Stalls {
 
     /// Whether the latest stall counts as a cut if a dial succeeds now.
     fn may_be_cut(&self, now: Instant) -> bool {
-        let mut dial_max = self.prompt_dial();
-        if self.recent_cut(now).is_some_and(|cut| cut.has_doubted_websocket) {
-            dial_max = dial_max.max(WEBSOCKET_HEAD_START);
-        }
-        self.has_dialed_for_less_than(dial_max, now)
+        self.has_dialed_for_less_than(self.prompt_dial(), now)
     }
 
     fn has_dialed_for_less_than(&self, limit: Duration, now: Instant) -> bool {
@@ -151,8 +159,9 @@ mod tests {
     }
 
     /// After each stall, WebSocket opens in so many milliseconds, or QUIC at once for `None`. As in the dialer, QUIC
-    /// replaces a WebSocket that is not preferred. Returns the number of the first stall that ends on WebSocket.
-    fn first_stall_on_websocket(websocket_dials_ms: &[Option<u64>]) -> Option<usize> {
+    /// replaces a WebSocket that is not preferred. Returns the number of the first stall after which WebSocket is
+    /// preferred, or a slow proxy is suspected.
+    fn first_stall_against_quic(websocket_dials_ms: &[Option<u64>]) -> Option<usize> {
         let quic_dial = Duration::from_millis(50);
         let mut now = Instant::now();
         let mut stalls = Stalls::default();
@@ -166,7 +175,7 @@ mod tests {
 
             if let Some(ms) = websocket_dial_ms {
                 now += Duration::from_millis(*ms);
-                if stalls.prefers_websocket(now) {
+                if stalls.prefers_websocket(now) || stalls.suspects_slow_proxy(now) {
                     return Some(number);
                 }
                 stalls.excuse(now + quic_dial);
@@ -178,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_proxy_is_taken_for_an_outage_only_once() {
-        assert_eq!(first_stall_on_websocket(&[None, Some(80)]), Some(2));
-        assert_eq!(first_stall_on_websocket(&[None, Some(1500), Some(1500)]), Some(3));
+    fn a_slow_proxy_is_suspected_at_the_second_late_websocket_after_a_cut() {
+        assert_eq!(first_stall_against_quic(&[None, Some(80)]), Some(2));
+        assert_eq!(first_stall_against_quic(&[None, Some(1500), Some(1500)]), Some(3));
 
         // Short outages without a cut, and long ones after a cut.
-        assert_eq!(first_stall_on_websocket(&[Some(1500); 5]), None);
+        assert_eq!(first_stall_against_quic(&[Some(1500); 5]), None);
         assert_eq!(
-            first_stall_on_websocket(&[None, Some(9000), Some(1500), Some(9000)]),
+            first_stall_against_quic(&[None, Some(9000), Some(1500), Some(9000)]),
             None
         );
     }

@@ -106,6 +106,23 @@ test("outages that stop TCP too do not lead to WebSocket, even if they end durin
   }
 });
 
+test("short outages after a cut are not taken for a slow proxy", SLOW, async (t) => {
+  const { link, udp, cut, sendsOver } = await start(t);
+  cut();
+  await sendsOver("webtransport", "after the cut");
+
+  // Each outage delays one WebSocket, and ends with that.
+  link.server.on("connection", () => {
+    udp.isDown = false;
+    link.openingMs = 0;
+  });
+  for (const text of ["outage 1", "outage 2"]) {
+    udp.isDown = true;
+    link.openingMs = 2000;
+    await sendsOver("webtransport", text);
+  }
+});
+
 test("WebTransport stays in use despite stalls if WebSocket is blocked, or if it is forced", SLOW, async (t) => {
   const { page, link, cut, sendsOver } = await start(t);
   link.isSilent = true;

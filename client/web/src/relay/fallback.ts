@@ -2,8 +2,8 @@
 //
 // Some firewalls let only the start of each UDP flow pass, so that WebTransport always opens and always stalls. One
 // stall does not show that, since a sleep, an outage or a change of network causes one too. And a stall counts only if
-// the next connection opens at once, because otherwise the whole network was gone. A slow proxy also opens late,
-// so WebTransport is given the benefit of that doubt only once in a row.
+// the next connection opens at once, because otherwise the whole network was gone. A slow proxy also opens late.
+// So if WebSocket is late twice in a row, one more is opened, which is late only behind such a proxy.
 
 import { Connection } from "./connection.js";
 import type { ConnectOptions } from "./transport.js";
@@ -55,7 +55,8 @@ export class Fallback {
     if (!this.wasOutage || connection.transport === "webtransport") return connection;
 
     const isSubstitute = connection === this.substitute;
-    if (isSubstitute && current === this.secondChance) return connection;
+    const suspectsProxy = isSubstitute && current === this.secondChance;
+    if (suspectsProxy && !(await opensWebSocket(relay, promptMs))) return connection;
 
     // WebSocket may have opened only because it had its turn when the outage ended, so WebTransport gets another.
     try {
@@ -83,4 +84,11 @@ export class Fallback {
     const staysOnWebSocket = current?.transport === "websocket" && !current.failure && current !== this.substitute;
     return Connection.open(relay, staysOnWebSocket ? { transport: "websocket" } : options, timeoutMs);
   }
+}
+
+/** Whether a WebSocket to the relay opens within this time. It is closed again. */
+async function opensWebSocket(relay: string, timeoutMs: number): Promise<boolean> {
+  const connection = await Connection.open(relay, { transport: "websocket" }, timeoutMs).catch(() => undefined);
+  connection?.close();
+  return connection !== undefined;
 }
