@@ -178,3 +178,46 @@ test("a call that changes nothing, and a member that stays online, cause no chan
   await settle(alice);
   assert.equal(changes, 0, "after calls");
 });
+
+test("an invite that expires causes a change", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  await alice.invite();
+  await settle(alice);
+
+  let shown = alice.invites.length;
+  alice.on("change", () => (shown = alice.invites.length));
+  const [invite] = deviceOf(alice).membership.invites.usable;
+  assert.ok(invite);
+  invite.expiresAt = Date.now() + 3000;
+  await until("the invite is no longer shown", () => shown === 0);
+});
+
+test("the end of a slow call causes a change if another one waits for something else", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const { file } = await alice.sendFile(new File(["first"], "first"));
+  assert.ok(file);
+  await settle(alice);
+
+  // Each transfer lasts until the test ends it.
+  const release = new Map<string, () => void>();
+  const realFetch = fetch;
+  t.mock.method(globalThis, "fetch", async (...[url, options]: Parameters<typeof fetch>) => {
+    await new Promise<void>((resolve) => release.set(options?.method ?? "GET", resolve));
+    return realFetch(url, options);
+  });
+
+  let shown: string | undefined;
+  alice.on("change", () => (shown = alice.problem?.message));
+  const download = alice.download(file);
+  const upload = alice.sendFile(new File(["second"], "second"));
+  await until("the download is shown as slow", () => shown !== undefined && release.size === 2);
+  const whileDownloading = shown;
+
+  release.get("GET")?.();
+  await download;
+  await until("the upload is shown", () => shown !== undefined && shown !== whileDownloading);
+  release.get("PUT")?.();
+  await upload;
+});

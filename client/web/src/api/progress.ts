@@ -87,7 +87,7 @@ export class Progress {
     } finally {
       this.rejecters.delete(reject);
       clearTimeout(timer);
-      if (problem && this.slowCalls.delete(problem) && this.slowCalls.size === 0) this.endSlowness();
+      if (problem) this.endSlowCall(problem);
     }
   }
 
@@ -122,10 +122,14 @@ export class Progress {
     this.onSlowness();
   }
 
-  /** Tells the application that the last slow call has ended, if it may have seen one. */
-  private endSlowness(): void {
-    if (!this.isSlownessShown) return;
-    this.isSlownessShown = false;
+  /** Forgets a slow call that has ended, and tells the application if it may be showing what that call waited for. */
+  private endSlowCall(problem: RoomError): void {
+    const [shown] = this.slowCalls;
+    this.slowCalls.delete(problem);
+    const [next] = this.slowCalls;
+    if (!this.isSlownessShown || next?.message === shown?.message) return;
+
+    this.isSlownessShown = next !== undefined;
     this.hasChanged = false;
     this.onSlowness();
   }

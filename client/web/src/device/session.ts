@@ -85,6 +85,8 @@ export class Session {
   private stallMs = STALL_MS;
   /** How many attempts to connect have begun since one last succeeded. */
   private dials = 0;
+  /** How many invites were usable at the last tick. */
+  private usableInvites = 0;
   private endPause: () => void = () => undefined;
   private signalsInProgress = 0;
   private lastSignal: Promise<unknown> = Promise.resolve();
@@ -338,6 +340,11 @@ export class Session {
     if (device.clock.hasJumped && !this.isComparingClocks) void this.compareClocks(connection);
     this.watchForStall(connection);
     device.turns.recheck();
+
+    // An invite expires without any change of the state.
+    const usableInvites = device.membership.invites.usable.length;
+    if (usableInvites < this.usableInvites) device.turns.notify();
+    this.usableInvites = usableInvites;
 
     // Signals are repeated anyway, so one that fails is no problem.
     if (!this.writable) return;
