@@ -12,7 +12,7 @@ interface Common {
 }
 
 interface Written extends Common {
-  /** The message's id, which is the same on every device. */
+  /** The message's id, which is the same on every device. It is known while the message is still pending. */
   readonly messageId: string;
   /** Set if the message fills a gap, and so has arrived after later ones of its author. */
   readonly late?: true;
