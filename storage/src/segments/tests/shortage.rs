@@ -37,14 +37,16 @@ fn sealed_numbers(host: &Host) -> Vec<u64> {
 #[test]
 fn deleted_records_are_freed_without_any_request_once_other_files_make_the_disk_short() {
     let mut host = mixed();
-    let deleted_bytes = host.usage(0);
+    let deleted_bytes = host.usage(0) + host.usage(1);
     let before = sealed_numbers(&host);
+    host.delete(1);
     host.delete(0);
     host.settle();
     assert!(sealed_numbers(&host).starts_with(&before), "space is ample");
 
+    // A spare segment may be created at any time, and then takes some of the freed space.
     host.leave_free(2 * RESERVE_BYTES);
-    until(|| host.free_bytes() > 2 * RESERVE_BYTES + deleted_bytes * 3 / 4);
+    until(|| host.free_bytes() + SEGMENT_BYTES > 2 * RESERVE_BYTES + deleted_bytes * 3 / 4);
 }
 
 #[test]
