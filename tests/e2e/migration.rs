@@ -8,6 +8,7 @@ use drover_test_support::wait::soon;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 
@@ -207,8 +208,9 @@ async fn a_client_whose_migration_is_not_answered_connects_again_before_it_times
     soon(client.send(envelope)).await.unwrap();
 }
 
-#[tokio::test]
-async fn a_call_falls_back_to_websocket_if_each_udp_flow_is_cut_short() {
+/// Holds a call behind a firewall that cuts each UDP flow short, until the client has settled on WebSocket. Returns how
+/// many WebSockets it has opened. The first `late_count` of them are delayed, as by a slow proxy or by short outages.
+async fn websockets_until_fallback(late_count: usize, delay: Duration) -> usize {
     let relay = Relay::start(&QUIC);
     let (workspace, founder) = relay.found(&[]).await;
     let root = workspace.root();
@@ -230,18 +232,48 @@ async fn a_call_falls_back_to_websocket_if_each_udp_flow_is_cut_short() {
         .unwrap();
 
     let address = relay.address();
+    let (counter, opened) = watch::channel(0);
     tokio::spawn(async move {
         while let Ok((mut inside, _)) = listener.accept().await {
+            let is_late = *counter.borrow() < late_count;
+            counter.send_modify(|count| *count += 1);
             let mut outside = TcpStream::connect(&address).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut inside, &mut outside).await });
+            tokio::spawn(async move {
+                if is_late {
+                    tokio::time::sleep(delay).await;
+                }
+                tokio::io::copy_bidirectional(&mut inside, &mut outside).await
+            });
         }
     });
+
     soon(async {
-        let mut frames = tokio::time::interval(std::time::Duration::from_millis(25));
+        let mut frames = tokio::time::interval(Duration::from_millis(25));
         for seq in (0..).take_while(|_| dialer.transport() == Some(Transport::Quic)) {
             frames.tick().await;
             phone.send([0; 4], seq, b"speech").await.unwrap();
         }
     })
     .await;
+    *opened.borrow()
+}
+
+#[tokio::test]
+async fn a_call_falls_back_to_websocket_if_each_udp_flow_is_cut_short() {
+    assert!(websockets_until_fallback(0, Duration::ZERO).await >= 1);
+}
+
+/// The first late WebSocket is taken for an outage. After the second, the client opens a third to test the proxy.
+/// With this delay, the call has begun another dial before that test ends.
+#[tokio::test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
+async fn a_call_falls_back_to_websocket_through_a_slow_proxy() {
+    assert!(websockets_until_fallback(usize::MAX, Duration::from_millis(1600)).await >= 3);
+}
+
+/// The third WebSocket opens at once, so the call returns to QUIC, and leaves it only after a further cut.
+#[tokio::test]
+#[ignore = "needs DROVER_TEST_LONG_RUNS"]
+async fn two_short_outages_are_not_taken_for_a_slow_proxy() {
+    assert!(websockets_until_fallback(2, Duration::from_millis(1100)).await >= 4);
 }

@@ -116,6 +116,10 @@ impl Dialer {
         self.memory().stalls.prefers_websocket(Instant::now())
     }
 
+    fn suspects_slow_proxy(&self) -> bool {
+        self.memory().stalls.suspects_slow_proxy(Instant::now())
+    }
+
     /// Follows the calls of [`Dialer::network_changed`] from now on.
     pub(crate) fn network_changes(&self) -> watch::Receiver<()> {
         self.network_changes.subscribe()
@@ -240,8 +244,7 @@ impl Dialer {
         };
 
         // A slow proxy is slow every time, whereas after an outage a second WebSocket opens at once.
-        let suspects_proxy = self.memory().stalls.suspects_slow_proxy(Instant::now());
-        if suspects_proxy && timeout(patience, self.websocket()).await.is_err() {
+        if self.suspects_slow_proxy() && timeout(patience, self.websocket()).await.is_err() {
             self.memory().stalls.count_cut(Instant::now());
             return dialed;
         }
@@ -264,8 +267,11 @@ impl Dialer {
             None => {}
         }
 
+        // A call dials again beside a slow dial. If QUIC won that race, the test for a slow proxy would be cancelled.
+        let begins_with_websocket = self.prefers_websocket() || self.suspects_slow_proxy();
+
         // `Left` means that QUIC has finished first, and `Right` that WebSocket has. Each holds the other attempt.
-        let first = if self.prefers_websocket() {
+        let first = if begins_with_websocket {
             match timeout(WEBSOCKET_HEAD_START, &mut websocket).await {
                 Ok(result) => Either::Right((result, quic)),
                 Err(_) => select(quic, websocket).await,
