@@ -1,4 +1,4 @@
-//! Media objects and archives, end to end. The tests in `s3` need `versitygw` (see docs/internals/tested.md) and are ignored by default.
+//! Media objects and archives, end to end. The tests in `s3` need `versitygw` (see docs/internals/testing.md) and are ignored by default.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod archive;

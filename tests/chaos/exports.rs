@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Stdio;
 
-/// How many exports a relay streams at once, according to the manual.
+/// How many exports a relay streams at once.
 const AT_ONCE: u64 = 4;
 
 #[test]

@@ -208,7 +208,7 @@ impl Checker<'_> {
     }
 }
 
-/// Runs the generator that the manual names, which also fails on what it can only leave out.
+/// Runs openapi-python-client, which also fails on what it can only leave out.
 #[test]
 #[ignore = "run by hand, with openapi-python-client and a python3 that has its packages"]
 fn a_generated_python_client_imports() {

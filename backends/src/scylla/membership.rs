@@ -188,8 +188,8 @@ impl Node {
         }
     }
 
-    /// Stops serving and leaves the cluster, within 3 s. Its remaining slots go to the other members, or are free for the
-    /// next start. Dropping the store does this too.
+    /// Stops serving and leaves the cluster, within a few seconds. Its remaining slots go to the other members, or are
+    /// free for the next start. Dropping the store does this too.
     pub async fn leave(&self) {
         self.ask(Request::Leave);
         let _ = self.until(|_| None::<()>).await;

@@ -436,7 +436,7 @@ mod tests {
         Workspace::new(salt, draft.sign(&id(1)).expect("genesis"))
     }
 
-    /// docs/protocol/access.md, vector case 1.
+    /// The first access set in vectors/weald/codec.json.
     #[test]
     fn genesis_is_the_worked_example() {
         let workspace = workspace();
@@ -489,7 +489,7 @@ mod tests {
         assert!(workspace.draft().sign(&id(2)).is_err());
     }
 
-    /// docs/protocol/access.md, the recovery rotation upon version 1.
+    /// vectors/weald/codec.json, the recovery rotation upon version 1.
     #[test]
     fn the_recovery_rotation_is_the_worked_example() {
         let mut workspace = workspace();

@@ -183,7 +183,7 @@ mod tests {
         bytes.iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    /// docs/protocol/frames.md, case "mls, small".
+    /// vectors/weald/codec.json, case "mls, small".
     #[test]
     fn sends_the_bytes_of_the_worked_example() {
         let envelope = SealedEnvelope::new(GroupId([0xab; 32]), 7, vec![0x68; 5]).expect("valid");

@@ -323,7 +323,7 @@ fn read<'a, T>(
 mod tests {
     use super::*;
 
-    /// docs/protocol/invites.md, vectors/invite-code.json.
+    /// The examples of vectors/weald/invites.json.
     #[test]
     fn the_code_hash_is_the_vectors() {
         let hash = code_hash(

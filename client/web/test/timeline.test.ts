@@ -1,4 +1,4 @@
-// The app with a long history. It also prints how long things take, and `MESSAGES=100000` gives the manual's figures.
+// The app with a long history. It also prints how long things take, and `MESSAGES` sets the history's length.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-//! Operator routes in a cluster (docs/reference/cluster.md). The node that accepts a request checks its token. If the
+//! Operator routes in a cluster (docs/reference/monitoring.md). The node that accepts a request checks its token. If the
 //! request concerns one realm, such as a workspace, it is then forwarded to the node that owns the realm. The owner
 //! never forwards it again, so there is only one hop.
 //!

@@ -15,7 +15,7 @@ settings! {
     MediaHoldMs "DROVER_MEDIA_HOLD_MS": Kind::Number { min: 0, max: 50, off: Off::Never }, Some("8"), Plain,
         "The longest time for which a shard holds a recipient's MEDIA frames, so that several share one write or packet. It holds them only while it is short of time, and no longer than it must. A shard that is behind may add 4 ms. 0 holds none.";
     OutboundMib "DROVER_OUTBOUND_MIB": Kind::Number { min: 1, max: 1 << 20, off: Off::Never }, Some("512"), Plain,
-        "Limit on messages queued for all clients together, in MiB. Unless you set it, it is at most a quarter of the [memory](limits.md).";
+        "Limit on messages queued for all clients together, in MiB. Unless you set it, it is at most a quarter of the [memory](../operating/install.md#memory).";
     TransferMibPerS "DROVER_TRANSFER_MIB_PER_S": Kind::Number { min: 0, max: 1 << 20, off: Off::Never }, Some("64"), Plain,
         "The rate of all uploads and downloads of the blob directory together, in MiB per second and shard. Uploaded bytes count twice. It applies only while the relay receives 40 or more messages a second, and keeps their latency low. 0 is unlimited.";
 }

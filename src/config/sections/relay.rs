@@ -144,7 +144,7 @@ settings! {
     Shards "DROVER_SHARDS": Kind::Number { min: 1, max: 1024, off: Off::Never }, None, Plain,
         "Number of shard threads. Unset: one per core.";
     IndexBytes "DROVER_INDEX_BYTES": Kind::Number { min: 1, max: 1 << 40, off: Off::Never }, Some("268435456"), Plain,
-        "Memory for the indexes and cached handshakes of groups, per shard. By default, all shards together use at most half of the [memory](limits.md). Raise it if `drover_index_loads_total` or `drover_index_file_searches_total` rises with most messages.";
+        "Memory for the indexes and cached handshakes of groups, per shard. By default, all shards together use at most half of the [memory](../operating/install.md#memory). Raise it if `drover_index_loads_total` or `drover_index_file_searches_total` rises with most messages.";
     EraseInterval "DROVER_ERASE_INTERVAL": Kind::Duration, Some("24h"), Plain,
         "How often the embedded store [erases deleted data](../concepts/security.md#deleted-data) from its files. A pass rewrites the control store and each segment that holds a deleted record.";
     DirectIoMibPerS "DROVER_DIRECT_IO_MIB_PER_S": Kind::Number { min: 1, max: 1 << 20, off: Off::Unlimited }, Some("32"), Plain,

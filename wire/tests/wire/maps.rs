@@ -14,7 +14,7 @@ use crate::support::{AB, G, Row, S, array, bytes, encoded, ours, rows};
 pub(crate) const SMALL_HEAD: &str = "0101 0201 03 5820 ab*32 0407 0500 0600";
 pub(crate) const SMALL_HASH: &str = "5820 38c9c7f63cd3cefb97dd1df78b1d3567da100ee22c8cc068df69c4d114bcc809";
 
-/// "mls, small" of docs/protocol/frames.md.
+/// "mls, small" of vectors/weald/codec.json.
 fn small() -> Envelope<'static> {
     Envelope {
         v: 1,

@@ -278,7 +278,7 @@ impl<'a> Schema<'a> {
             (false, _) => "durable_writes = true; then repair it".to_owned(),
             (true, Some(goal)) => format!(
                 "{}; then repair it. Add one replica at a time in this way until it has {}. \
-                 If the database refuses, see docs/operating/scylladb.md",
+                 If the database refuses, see docs/reference/cluster.md#raising-the-replication",
                 present.step_towards(&goal).cql(),
                 goal.cql()
             ),

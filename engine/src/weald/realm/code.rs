@@ -28,7 +28,7 @@ pub fn matches(check: &crate::core::effects::CodeCheck) -> bool {
 mod tests {
     use super::*;
 
-    /// The examples of docs/protocol/invites.md.
+    /// The examples of vectors/weald/invites.json.
     #[test]
     fn hashes_are_those_of_the_specification() {
         let hex = |h: [u8; 32]| h.iter().map(|b| format!("{b:02x}")).collect::<String>();

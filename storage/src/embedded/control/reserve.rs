@@ -1,4 +1,4 @@
-//! Which control commits may use how much of the reserve of disk space (docs/operating/backup.md). Clients can fill the disk
+//! Which control commits may use how much of the reserve of disk space (docs/reference/limits.md). Clients can fill the disk
 //! only so far that the operator can still suspend and delete a workspace.
 //!
 //! [`crate::Store`] gives a commit no priority, so its urgency is inferred from the records that it writes. The
