@@ -399,3 +399,20 @@ fn a_caller_reaches_the_compactor_although_the_sealers_queue_was_full() {
     drop(listing);
     until(|| ended.try_recv() == Err(TryRecvError::Disconnected));
 }
+
+#[test]
+fn a_commit_that_fits_neither_the_spare_segment_nor_the_disk_leaves_no_file_behind() {
+    let mut host = Host::new(SEGMENT_BYTES, RESERVE_BYTES, 1, RECORD_BYTES);
+    host.write_day(0, 1).expect("writes");
+    let before = host.sim.paths("seg");
+    host.leave_free(RESERVE_BYTES + 2 * SEGMENT_BYTES);
+
+    // The sealer does its tasks in order, so the spare segment is ready when `reclaim` returns.
+    host.log.writing.maintenance.request(Task::NextSegment(0));
+    host.log.reclaim();
+    assert_eq!(host.sim.paths("seg").len(), before.len() + 1);
+
+    let records = 3 * SEGMENT_BYTES / RECORD_BYTES as u64;
+    assert_eq!(host.write_day(0, records), Err(StoreError::NotCommitted));
+    assert_eq!(host.sim.paths("seg"), before);
+}

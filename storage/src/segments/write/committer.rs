@@ -362,12 +362,12 @@ impl Committer {
             // current segment. Segment numbers must rise in the order of writing.
             Some(spare) if needed <= spare.room && last_number < spare.of.number => spare,
             unfit => {
-                let room = needed.max(writing.core.options.segment_bytes);
-                let new = Open::create(&writing.core, self.writer, needed, room, purpose)?;
-                if let Some(spare) = &unfit {
+                // The spare segment goes first, because nothing would remove it if creating the new one failed.
+                if let Some(spare) = unfit {
                     writing.core.files.remove(spare.of.number);
                 }
-                new
+                let room = needed.max(writing.core.options.segment_bytes);
+                Open::create(&writing.core, self.writer, needed, room, purpose)?
             }
         };
 
