@@ -584,13 +584,14 @@ pub(crate) fn write_with(
 ) -> io::Result<()> {
     let new = path.with_extension("idx.new");
     let file = disk.create(&new)?;
-    if let Err(error) = fill(file.clone()).and_then(|()| file.sync()) {
+    let written = fill(file.clone()).and_then(|()| file.sync());
+    if let Err(error) = written.and_then(|()| disk.rename(&new, path)) {
         // The part that was written takes space, and names records that may have to be erased. If its removal fails too,
         // the next start removes it.
         let _ = disk.remove(&new);
         return Err(error);
     }
-    disk.rename(&new, path)?;
+
     match path.parent() {
         Some(folder) => disk.sync_folder(folder),
         None => Ok(()),

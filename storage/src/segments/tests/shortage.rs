@@ -416,3 +416,16 @@ fn a_commit_that_fits_neither_the_spare_segment_nor_the_disk_leaves_no_file_behi
     assert_eq!(host.write_day(0, records), Err(StoreError::NotCommitted));
     assert_eq!(host.sim.paths("seg"), before);
 }
+
+#[test]
+fn an_index_that_cannot_get_its_name_leaves_no_file_behind() {
+    let mut host = mixed();
+    host.sim.state().rename_fails = true;
+    for _ in 0..6 {
+        host.delete(0);
+    }
+    assert_eq!(host.log.eraser().erase(), Err(StoreError::NotCommitted));
+
+    drop(host.log);
+    assert!(host.sim.paths("new").is_empty());
+}

@@ -97,6 +97,8 @@ pub(super) struct State {
     pub(super) left: Option<u64>,
     /// Syncs of files fail.
     pub(super) sync_fails: bool,
+    /// Renaming fails.
+    pub(super) rename_fails: bool,
     /// The next write stops halfway.
     pub(super) write_fails: bool,
     /// The next write after this many fails in that way.
@@ -371,6 +373,9 @@ impl Disk for Sim {
             sabotage.before_rename(self, from, to);
         }
         let mut state = self.change(self.work(to, Work::Other))?;
+        if state.rename_fails {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let change = NameChange::Rename(from.into(), to.into());
         change.apply(&mut state.names);
         state.unsynced_names.push(change);
