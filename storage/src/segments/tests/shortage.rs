@@ -166,8 +166,9 @@ fn a_backup_is_ended_only_for_a_refused_write_that_fits_without_it() {
     };
 
     assert!(is_ended(3, RESERVE_BYTES - 1000, 1), "the disk is full");
+    // The batch is too large even with the space of a spare segment, which the writer may have.
     assert!(
-        is_ended(3, RESERVE_BYTES + 60_000, 40),
+        is_ended(3, RESERVE_BYTES + 60_000, 70),
         "a large batch is refused"
     );
     assert!(!is_ended(3, RESERVE_BYTES - 1000, 0), "nobody writes");
