@@ -3,7 +3,7 @@
 //! Browsers pin a certificate for WebTransport only if it is valid for at most 14 days. Clients that pin the key, or that
 //! take an earlier certificate as a trust anchor (a subject and a key), accept the later ones too.
 
-use super::identity::{DAY_S, Identity, read};
+use super::identity::{DAY_S, Identity, host_of, read};
 use crate::config::TlsError;
 use std::fs;
 use std::io::{self, Write as _};
@@ -71,11 +71,12 @@ pub(super) fn issue(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsErr
     )
 }
 
-/// The names that the certificate covers: the hostname, and those of the loopback interface.
+/// The names that the certificate covers: the hostname without its port, and those of the loopback interface.
 fn names(hostname: &str) -> Vec<String> {
+    let host = host_of(hostname);
     let local = ["localhost", "127.0.0.1", "::1"].into_iter();
-    let others = local.filter(|name| *name != hostname);
-    [hostname].into_iter().chain(others).map(String::from).collect()
+    let others = local.filter(|name| *name != host);
+    [host].into_iter().chain(others).map(String::from).collect()
 }
 
 /// Writes a file with these permissions atomically: neither a reader nor a crash finds it half written.

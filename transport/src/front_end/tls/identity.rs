@@ -11,6 +11,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::io;
+use std::net::Ipv6Addr;
 use std::path::Path;
 use std::sync::Arc;
 use x509_cert::der::Decode as _;
@@ -41,6 +42,20 @@ fn validity(cert: &CertificateDer<'_>) -> Option<Validity> {
     let cert = x509_cert::Certificate::from_der(cert).ok()?;
     let validity = cert.tbs_certificate().validity();
     Some([validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs()))
+}
+
+/// The name or address that a certificate needs for `hostname`, which may end in a port.
+pub(super) fn host_of(hostname: &str) -> &str {
+    // The colons of an IPv6 address set off no port, unless the address is in brackets.
+    if hostname.parse::<Ipv6Addr>().is_ok() {
+        return hostname;
+    }
+
+    let host = match hostname.rsplit_once(':') {
+        Some((host, _port)) if !hostname.ends_with(']') => host,
+        _ => hostname,
+    };
+    host.trim_matches(['[', ']']).trim_end_matches('.')
 }
 
 fn covers(cert: &ParsedCertificate<'_>, host: &str) -> bool {
@@ -116,14 +131,10 @@ impl Identity {
             }
         }
 
-        // `hostname` may end in a port. It is tried whole as well, because the last colon may belong to an IPv6
-        // address.
-        let without_port = hostname.rsplit_once(':').map_or(hostname, |(host, _)| host);
-        let covers_hostname = [hostname, without_port].iter().any(|host| covers(&parsed, host));
         let leaf = Leaf {
             public_key: parsed.subject_public_key_info().to_vec(),
             validities: chain.iter().map(validity).collect(),
-            covers_hostname,
+            covers_hostname: covers(&parsed, host_of(hostname)),
             certificate: first.clone(),
         };
         let certified = Arc::new(CertifiedKey::new(chain, signer));

@@ -544,6 +544,59 @@ mod tests {
         }
     }
 
+    /// Whether the development certificate in `dir` is valid for `host`, as a client checks it.
+    fn is_valid_for(dir: &Path, host: &str) -> bool {
+        let served = served(dir);
+        let parsed = rustls::server::ParsedCertificate::try_from(&served).unwrap();
+        rustls::client::verify_server_name(&parsed, &host.try_into().unwrap()).is_ok()
+    }
+
+    #[test]
+    fn the_development_certificate_names_the_host_without_its_port() {
+        for (hostname, host) in [
+            ("box.example:8443", "box.example"),
+            ("box.example.:8443", "box.example"),
+            ("192.0.2.7:8443", "192.0.2.7"),
+            ("[2001:db8::7]:8443", "2001:db8::7"),
+            ("[2001:db8::7]", "2001:db8::7"),
+            ("2001:db8::7:8443", "2001:db8::7:8443"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let source = TlsSource::Dev {
+                dir: dir.path().into(),
+            };
+            let certificates = Certificates::open(&source, hostname).unwrap().unwrap();
+            assert!(is_valid_for(dir.path(), host), "{hostname}");
+            assert!(certificates.leaf.load().covers_hostname, "{hostname}");
+
+            certificates.check_at(now_s() + 12 * DAY_S);
+            assert!(is_valid_for(dir.path(), host), "{hostname}, renewed");
+        }
+    }
+
+    #[test]
+    fn a_start_replaces_a_development_certificate_that_has_a_port_in_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let public_key = dev(dir.path()).public_key();
+
+        // These are the files that release 0.10.0 wrote for this hostname.
+        let names = ["box.example:8443", "localhost", "127.0.0.1", "::1"].map(String::from);
+        let key = fs::read_to_string(dir.path().join(dev::KEY_FILE)).unwrap();
+        let mut params = rcgen::CertificateParams::new(names.clone()).unwrap();
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now_s() - DAY_S);
+        params.not_after = params.not_before + Duration::from_secs(13 * DAY_S);
+        let old = params.self_signed(&rcgen::KeyPair::from_pem(&key).unwrap());
+        fs::write(dir.path().join(dev::CERT_FILE), old.unwrap().pem()).unwrap();
+        fs::write(dir.path().join("dev-cert.names"), names.join("\n")).unwrap();
+
+        let source = TlsSource::Dev {
+            dir: dir.path().into(),
+        };
+        let certificates = Certificates::open(&source, "box.example:8443").unwrap().unwrap();
+        assert!(is_valid_for(dir.path(), "box.example"));
+        assert_eq!(certificates.public_key(), public_key);
+    }
+
     #[test]
     fn a_lost_development_key_gets_a_new_certificate() {
         let dir = tempfile::tempdir().unwrap();
