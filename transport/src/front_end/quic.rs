@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `listener`, `tuning` | what the binary configures |
 //! | `udp`, `endpoints`, `port` | one shard's socket and endpoints of a listener; admission of handshakes |
+//! | `batch` | collects a turn's UDP sends, and joins packets for segmentation offload |
 //! | `openings` | tells the packets that open connections from the others, which are served first |
 //! | `ids` | connection ids, which steer packets to the connection's shard |
 //! | `connections` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
@@ -19,6 +20,7 @@
 //! | `stats`, `listing`, `causes`, `qlog` | what can be observed |
 //! | `simulation` | a connection on a simulated network, for tests and fuzzing |
 
+mod batch;
 mod causes;
 mod connection;
 mod connections;

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 /// The most bytes of datagrams that quinn-proto holds at a time. It is more than one packet, so that packets can be
 /// filled. It fits in the two probe packets that QUIC sends after a probe timeout, so that none stays behind to grow
-/// old.
+/// old. The packets of a burst still share a UDP send, because the [batch](super::batch) joins them.
 const HANDED_BYTES_MAX: usize = 2000;
 /// Keeps media from starving the other streams. Each [`Class`] of streams has an allowance of bytes, from which the
 /// output of higher classes is deducted too. That deduction leaves each class 1/`RESERVED_SHARE` of a full allowance.

@@ -1,5 +1,6 @@
 //! One shard's endpoint of a listener. It matches packets to connections and admits new handshakes.
 
+use super::batch::SendBatch;
 use super::causes;
 use super::connection::QuicConnection;
 use super::connections::ConnectionKey;
@@ -39,11 +40,6 @@ const WAITING_BYTES_MAX: u64 = 8 << 10;
 const RECEIVED_MAX: usize = 4096;
 /// The most [openings](super::openings) that may wait. Further ones are dropped, and their clients repeat them.
 pub(super) const OPENINGS_MAX: usize = 8192;
-/// The UDP sends that are collected for the driver are submitted once there are this many.
-const BATCH_SENDS: usize = 128;
-/// The collected UDP sends are submitted once they have this many bytes, even if they are fewer than `BATCH_SENDS`, so
-/// that the data is still in the CPU cache.
-const BATCH_BYTES: usize = 128 << 10;
 
 /// Where the packets of a connection handle go.
 #[derive(Clone, Copy, Default)]
@@ -75,9 +71,7 @@ pub(crate) struct Port {
     /// The [openings](super::openings) that were taken out of `received`, oldest first.
     pub(super) openings: VecDeque<Packet>,
     /// The UDP sends that wait for [`Self::send_batch`].
-    batch: Vec<Transmit>,
-    /// The contents of the sends in `batch`, back to back.
-    batch_bytes: Vec<u8>,
+    pub(super) batch: SendBatch,
     pub(super) endpoints: Endpoints,
     /// The connection and shard that packets go to, indexed by their `ConnectionHandle`.
     pub(super) routes: PagedVec<Route>,
@@ -126,8 +120,7 @@ impl Port {
             readable: true,
             received: VecDeque::new(),
             openings: VecDeque::new(),
-            batch: Vec::new(),
-            batch_bytes: Vec::new(),
+            batch: SendBatch::default(),
             routes: PagedVec::default(),
             waiting: VecDeque::new(),
             failed_handshakes: Vec::new(),
@@ -185,45 +178,35 @@ impl Port {
         buffer.clear();
     }
 
-    /// Like [`Self::send`], but the packets may wait for [`Self::send_batch`].
-    pub(super) fn send_through(
-        &mut self,
-        sender: &mut dyn PacketSender,
-        transmit: Transmit,
-        buffer: &mut Vec<u8>,
-    ) {
-        self.batch_bytes.extend_from_slice(&buffer[..transmit.size]);
-        self.batch.push(transmit);
-        buffer.clear();
-        if self.batch.len() >= BATCH_SENDS || self.batch_bytes.len() >= BATCH_BYTES {
-            self.send_batch(sender);
+    /// Sends the packets in `batch`: all at once through the driver's `sender`, or else with one system call for each send.
+    pub(super) fn send_batch(&mut self, sender: Option<&mut (dyn PacketSender + '_)>) {
+        if let Some(sender) = sender {
+            self.submit_batch(sender);
+        } else {
+            for (transmit, bytes) in self.batch.sends() {
+                self.count_send(transmit, self.udp.send(transmit, bytes));
+            }
         }
+        self.batch.clear();
     }
 
-    /// Sends the packets that [`Self::send_through`] has collected.
-    pub(super) fn send_batch(&mut self, sender: &mut dyn PacketSender) {
-        let mut rest = &self.batch_bytes[..];
-        let sends = Vec::from_iter(self.batch.iter().map(|transmit| {
-            let bytes = rest.split_off(..transmit.size).unwrap_or_default();
-            self.udp.outgoing(transmit, bytes)
-        }));
-        let mut outcomes = Vec::with_capacity(sends.len());
-        sender.send_packets(&sends, &mut outcomes);
+    fn submit_batch(&self, sender: &mut dyn PacketSender) {
+        let sends = self.batch.sends();
+        let outgoing = Vec::from_iter(sends.map(|(transmit, bytes)| self.udp.outgoing(transmit, bytes)));
+        let mut outcomes = Vec::with_capacity(outgoing.len());
+        sender.send_packets(&outgoing, &mut outcomes);
 
-        for ((transmit, (_, sent)), outcome) in self.batch.iter().zip(&sends).zip(outcomes) {
+        for ((transmit, bytes), outcome) in self.batch.sends().zip(outcomes) {
             let outcome = match outcome {
                 // These errors occur on a network device without GSO, for example. Repeat the send through quinn-udp,
                 // which learns from the error which feature to stop using.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EINVAL)) => {
-                    self.udp.send(transmit, sent.contents)
+                    self.udp.send(transmit, bytes)
                 }
                 outcome => outcome.map(drop),
             };
             self.count_send(transmit, outcome);
         }
-
-        self.batch.clear();
-        self.batch_bytes.clear();
     }
 
     fn count_send(&self, transmit: &Transmit, outcome: io::Result<()>) {

@@ -4,6 +4,9 @@
 use super::{ConnectionKey, Connections, ShardMessage, catch_panic};
 use crate::clock;
 use crate::driver::PacketSender;
+use crate::front_end::quic::batch::Offload;
+use crate::front_end::quic::connection::QuicConnection;
+use crate::front_end::quic::port::Port;
 use crate::front_end::quic::udp::LARGE_BYTES;
 use drover_wire::quic::CloseCode;
 use std::mem;
@@ -23,6 +26,51 @@ const QUEUE_TIME_MAX: Duration = Duration::from_millis(2);
 /// output](crate::front_end::quic::output::Output::is_small) are postponed.
 const SEND_TIME: Duration = Duration::from_micros(1500);
 
+/// What one connection has sent in a turn.
+#[derive(Default)]
+struct Sent {
+    /// The UDP sends, each of one or more packets.
+    sends: usize,
+    bytes: usize,
+}
+
+/// Builds a connection's packets in `buffer`, and moves them to the port's batch of sends. Without a `sender`, a batch
+/// would save no system call, so each send leaves as soon as it is complete.
+fn send_packets(
+    connection: &mut QuicConnection,
+    port: &mut Port,
+    now: Instant,
+    buffer: &mut Vec<u8>,
+    mut sender: Option<&mut (dyn PacketSender + '_)>,
+) -> Sent {
+    let has_offload = connection.config.tuning.offload;
+    let offload = Offload {
+        segments_max: if has_offload { port.udp.segments_max() } else { 1 },
+        packet_bytes_max: connection.quic.current_mtu().into(),
+    };
+
+    let mut sent = Sent::default();
+    while sent.sends < SENDS_MAX
+        && let Some(transmit) = connection.transmit(now, offload.segments_max, buffer)
+    {
+        sent.bytes += transmit.size;
+        if sent.sends > 0 && port.batch.join(&transmit, buffer, offload) {
+            continue;
+        }
+
+        if sender.is_none() || port.batch.is_full() {
+            port.send_batch(sender.as_deref_mut());
+        }
+        port.batch.push(transmit, buffer);
+        sent.sends += 1;
+    }
+
+    if sender.is_none() {
+        port.send_batch(None);
+    }
+    sent
+}
+
 impl Connections {
     /// Ends the turn: sends packets, sets timers, and passes the messages for each other shard to `post`.
     pub(crate) fn transmit(
@@ -36,10 +84,8 @@ impl Connections {
         if !self.queue.is_empty() {
             self.transmit_queued(sender.as_deref_mut());
         }
-        if let Some(sender) = sender {
-            for port in &mut self.ports {
-                port.send_batch(sender);
-            }
+        for port in &mut self.ports {
+            port.send_batch(sender.as_deref_mut());
         }
         self.queue_left_at = self.queue.front().map(|_| Instant::now());
         self.relist_timers();
@@ -125,7 +171,7 @@ impl Connections {
         &mut self,
         id: ConnectionKey,
         now: Instant,
-        mut sender: Option<&mut (dyn PacketSender + '_)>,
+        sender: Option<&mut (dyn PacketSender + '_)>,
     ) {
         while let Some(event) = self
             .with(id, |connection| connection.quic.poll_endpoint_events())
@@ -146,18 +192,7 @@ impl Connections {
         let port = &mut self.ports[usize::from(id.port)];
         connection.advance(now);
 
-        let mut sends = 0;
-        let mut bytes = 0;
-        while sends < SENDS_MAX
-            && let Some(transmit) = connection.transmit(now, port.udp.segments_max(), &mut self.send_buffer)
-        {
-            sends += 1;
-            bytes += transmit.size;
-            match &mut sender {
-                Some(sender) => port.send_through(*sender, transmit, &mut self.send_buffer),
-                None => port.send(&transmit, &mut self.send_buffer),
-            }
-        }
+        let sent = send_packets(connection, port, now, &mut self.send_buffer, sender);
 
         // Sending may have made room for streams that were held back. Poll the connection, so that it reports them
         // writable.
@@ -170,7 +205,7 @@ impl Connections {
         // comes.
         let output_awaits_ack = connection.output.gate.as_ref().is_some_and(|gate| gate.is_shut());
         entry.is_in_call = mem::take(&mut connection.output.has_datagram)
-            && (1..LARGE_BYTES).contains(&bytes)
+            && (1..LARGE_BYTES).contains(&sent.bytes)
             && !output_awaits_ack;
 
         // The connection has sent, so it no longer waits among those with output that is not urgent. `new_bytes` decides
@@ -178,7 +213,7 @@ impl Connections {
         entry.is_queued = false;
         connection.output.new_bytes = 0;
         // A connection that has reached `SENDS_MAX` may have more packets, and goes on in the next turn.
-        entry.dirty = sends == SENDS_MAX;
+        entry.dirty = sent.sends == SENDS_MAX;
         if entry.dirty {
             self.dirty.push_back(id);
         }
