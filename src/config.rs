@@ -280,6 +280,7 @@ impl Config {
             config.resolve_section(section, &stated.values, &file.values, secret_files, &mut warnings)?;
         }
         sections::quic::apply_recovery_defaults(&mut config);
+        sections::quic::apply_lab_defaults(&mut config);
         // The S3 credentials are not settings, so no section has read their files.
         if secret_files != SecretFiles::Skip {
             config.read_bucket_secrets()?;

@@ -1,15 +1,28 @@
 //! The MEDIA queue of one recipient: at most 64 frames and 200 ms, dropping the oldest (docs/protocol/calls.md). A slow
-//! recipient loses frames and affects nobody else.
+//! recipient loses frames and affects nobody else. A relay that carries video bounds the queue's bytes in place of its
+//! frames.
 
 use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
 use bytes::Bytes;
+use internal::LaneLimit;
 use std::collections::VecDeque;
+
+/// The most bytes that wait for one recipient with [`LaneLimit::Bytes`]. That is room for key frames of 250 KB from
+/// sixteen senders at once, or for 160 Mbit/s up to the age at which frames are dropped.
+const LANE_BYTES_MAX: usize = 4 << 20;
 
 /// A complete wire message that waits in a [`Lane`].
 #[derive(Debug)]
 struct QueuedFrame {
     queued_ms: u64,
     bytes: Bytes,
+}
+
+impl QueuedFrame {
+    /// The memory that the frame takes, in bytes. Its place in the queue counts too, or tiny frames would be nearly free.
+    fn cost(&self) -> usize {
+        size_of::<Self>() + self.bytes.len()
+    }
 }
 
 /// One recipient's MEDIA queue. It holds references to complete wire messages and never copies them.
@@ -22,6 +35,9 @@ pub struct Lane {
     /// The number of messages at the front that must not be dropped: those that [`internal::LaneExt::put_first`]
     /// queued, and a partly written frame ahead of them.
     pinned: usize,
+    /// The total [cost](QueuedFrame::cost) of `frames`.
+    cost: usize,
+    limit: LaneLimit,
 }
 
 impl Lane {
@@ -52,16 +68,27 @@ impl Lane {
     /// Queues one frame. Returns the number of frames shed: the expired ones, and the oldest if the queue was full.
     pub fn push(&mut self, mono_ms: u64, frame: Bytes) -> usize {
         let mut shed = self.expire(mono_ms);
-        if self.frames.len() >= LANE_FRAMES_MAX + self.pinned {
-            self.frames.remove(self.kept());
+        let frame = QueuedFrame {
+            queued_ms: mono_ms,
+            bytes: frame,
+        };
+        while !self.has_room_for(&frame)
+            && let Some(oldest) = self.frames.remove(self.kept())
+        {
+            self.cost -= oldest.cost();
             shed += 1;
         }
 
-        self.frames.push_back(QueuedFrame {
-            queued_ms: mono_ms,
-            bytes: frame,
-        });
+        self.cost += frame.cost();
+        self.frames.push_back(frame);
         shed
+    }
+
+    fn has_room_for(&self, frame: &QueuedFrame) -> bool {
+        match self.limit {
+            LaneLimit::Frames => self.frames.len() < LANE_FRAMES_MAX + self.pinned,
+            LaneLimit::Bytes => self.cost + frame.cost() <= LANE_BYTES_MAX,
+        }
     }
 
     /// Sheds the frames older than [`LANE_AGE_MS_MAX`], and returns their number.
@@ -70,7 +97,9 @@ impl Lane {
         let is_old = |frame: &&QueuedFrame| mono_ms.saturating_sub(frame.queued_ms) > LANE_AGE_MS_MAX;
         let old = self.frames.iter().skip(first).take_while(is_old).count();
         if old > 0 {
-            self.frames.drain(first..first + old);
+            for frame in self.frames.drain(first..first + old) {
+                self.cost -= frame.cost();
+            }
         }
         old
     }
@@ -96,6 +125,7 @@ impl Lane {
             bytes -= left;
             self.written = 0;
             self.pinned = self.pinned.saturating_sub(1);
+            self.cost -= frame.cost();
             self.frames.pop_front();
         }
         bytes
@@ -105,6 +135,7 @@ impl Lane {
     pub fn clear(&mut self, keep_begun: bool) {
         let kept = if keep_begun && self.is_begun() { 1 } else { 0 };
         self.frames.truncate(kept);
+        self.cost = self.frames.iter().map(QueuedFrame::cost).sum();
         self.pinned = 0;
         if self.frames.is_empty() {
             self.written = 0;
@@ -116,8 +147,21 @@ impl Lane {
 pub(crate) mod internal {
     use super::*;
 
+    /// What bounds a [`Lane`], besides the age of its frames.
+    #[derive(Clone, Copy, Debug, Default)]
+    pub enum LaneLimit {
+        /// [`LANE_FRAMES_MAX`] frames, which suits voice.
+        #[default]
+        Frames,
+        /// [`LANE_BYTES_MAX`] bytes. A video's key frame is a burst of hundreds of frames, and needs all of them.
+        Bytes,
+    }
+
     /// The methods of [`Lane`] that are not promised.
     pub trait LaneExt {
+        /// Chooses what bounds the queue.
+        fn set_limit(&mut self, limit: LaneLimit);
+
         /// Queues a message that is not MEDIA ahead of the waiting MEDIA frames. It is never shed.
         fn put_first(&mut self, message: Bytes);
 
@@ -126,12 +170,17 @@ pub(crate) mod internal {
     }
 
     impl LaneExt for Lane {
+        fn set_limit(&mut self, limit: LaneLimit) {
+            self.limit = limit;
+        }
+
         fn put_first(&mut self, message: Bytes) {
             let place = self.kept();
             let queued = QueuedFrame {
                 queued_ms: 0,
                 bytes: message,
             };
+            self.cost += queued.cost();
             self.frames.insert(place, queued);
             self.pinned = place + 1;
         }
@@ -170,6 +219,57 @@ mod tests {
         assert_eq!(lane.pieces().next().unwrap().len(), 6);
         let rest: Vec<u8> = [1].into_iter().chain(3..=65).collect();
         assert_eq!(waiting(&lane), rest);
+    }
+
+    fn for_video() -> Lane {
+        let mut lane = Lane::default();
+        lane.set_limit(LaneLimit::Bytes);
+        lane
+    }
+
+    /// Queues pieces of a picture until one is shed, and returns how many the lane held before that.
+    fn fill(lane: &mut Lane, mono_ms: u64) -> usize {
+        let piece = Bytes::from(vec![0; 1100]);
+        while lane.push(mono_ms, piece.clone()) == 0 {}
+        lane.len()
+    }
+
+    #[test]
+    fn a_lane_for_video_is_bounded_by_bytes_and_drops_the_oldest() {
+        let mut lane = for_video();
+        let pieces = fill(&mut lane, 0);
+        assert!((LANE_BYTES_MAX / 1200..LANE_BYTES_MAX / 1100).contains(&pieces));
+
+        // A frame of three pieces' size displaces about three.
+        let shed = lane.push(0, Bytes::from(vec![9; 3300]));
+        assert!((2..=3).contains(&shed), "{shed}");
+        assert_eq!(waiting(&lane).last(), Some(&9));
+    }
+
+    #[test]
+    fn empty_frames_do_not_make_a_lane_for_video_grow_without_end() {
+        let mut lane = for_video();
+        let shed: usize = (0..200_000).map(|_| lane.push(0, Bytes::new())).sum();
+        assert!(shed > 0);
+    }
+
+    #[test]
+    fn a_lane_for_video_regains_its_room_however_frames_leave() {
+        let ways: [fn(&mut Lane); 3] = [
+            |lane| _ = lane.advance(usize::MAX),
+            |lane| _ = lane.expire(LANE_AGE_MS_MAX + 1),
+            |lane| lane.clear(false),
+        ];
+        for empty in ways {
+            let mut lane = for_video();
+            lane.put_first(frame(1));
+            lane.advance(10);
+            let pieces = fill(&mut lane, 0);
+
+            empty(&mut lane);
+            assert!(lane.is_empty());
+            assert_eq!(fill(&mut lane, 1000), pieces);
+        }
     }
 
     /// The age limit is 200 ms.

@@ -38,7 +38,7 @@
 //! | [`table`] | the process-wide table of open call ids |
 //! | `activity` | when a call was last active |
 //! | `sources` | the addresses from which participants are connected |
-//! | [`lane`] | one recipient's MEDIA queue, bounded in length and age |
+//! | [`lane`] | one recipient's MEDIA queue, bounded in size and age |
 //! | `unconfirmed` | how much of a call may be on its way to a peer that has not confirmed it |
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |
 
@@ -59,7 +59,7 @@ mod unconfirmed;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::calls::internal::{CallsExt, check_room};
-    pub use crate::lane::internal::LaneExt;
+    pub use crate::lane::internal::{LaneExt, LaneLimit};
     pub use crate::table::internal::CallTableExt;
     pub use crate::unconfirmed::Unconfirmed;
 }

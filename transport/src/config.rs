@@ -5,6 +5,7 @@ use crate::driver::choice::Io;
 use crate::pages::PublicPages;
 use drover_engine::core::wake::Wake;
 use drover_engine::{Config, Directory};
+use drover_media::internal::LaneLimit;
 use drover_storage::Store;
 use std::io;
 use std::path::PathBuf;
@@ -57,6 +58,15 @@ impl RelayOptions {
             trusted_proxy_hops: 0,
             pages: None,
             wakes: None,
+        }
+    }
+
+    /// What bounds a recipient's queue of MEDIA. Only calls without caps can carry video.
+    pub(crate) fn lane_limit(&self) -> LaneLimit {
+        if self.directory.calls().is_uncapped() {
+            LaneLimit::Bytes
+        } else {
+            LaneLimit::Frames
         }
     }
 }

@@ -16,12 +16,14 @@
 //! | [`federation`] | the listeners of the federation hub |
 //! | [`link`] | the links between the nodes of a cluster, a multiplexer and a forwarder |
 //! | [`bulk`] | HTTP requests with large bodies, served off the shards |
+//! | [`copies`] | one copy of a message for all its recipients |
 //! | [`sniff`] | what a client speaks that has come to the wrong port |
 //! | [`listen`], [`inherited`], [`tls`] | binding TCP ports; sockets from a service manager; certificates and TLS records |
 
 pub(crate) mod accept;
 pub(crate) mod bound;
 pub(crate) mod bulk;
+pub(crate) mod copies;
 pub mod federation;
 pub(crate) mod forwarder;
 pub(crate) mod framed_listener;

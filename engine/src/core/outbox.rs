@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use drover_media::Lane;
-use drover_media::internal::LaneExt as _;
+use drover_media::internal::{LaneExt as _, LaneLimit};
 use drover_wire::ws;
 use std::collections::VecDeque;
 
@@ -292,6 +292,9 @@ pub(crate) mod internal {
         /// Whether anything waits in the MEDIA lane.
         fn has_media(&self) -> bool;
 
+        /// Chooses what bounds the MEDIA lane. From then on, the outbox [carries media](Outbox::carries_media).
+        fn limit_media(&mut self, limit: LaneLimit);
+
         /// Queues a message ahead of the MEDIA lane and the durable lane. It does not count against the outbox's
         /// limits, and is never dropped to make room.
         fn put_first(&mut self, message: Bytes);
@@ -310,6 +313,10 @@ pub(crate) mod internal {
         #[inline]
         fn has_media(&self) -> bool {
             self.waiting_media().is_some()
+        }
+
+        fn limit_media(&mut self, limit: LaneLimit) {
+            self.media.get_or_insert_default().set_limit(limit);
         }
 
         fn put_first(&mut self, message: Bytes) {

@@ -49,6 +49,11 @@ const RFC_9002_DEFAULTS: [(Key, &str); 4] = [
     (Key::QuicAckFrequency, "0"),
 ];
 
+/// The buffers that a video's key frame has to pass.
+const DATAGRAM_BUFFERS: [Key; 2] = [Key::QuicDatagramSendBuffer, Key::QuicDatagramReceiveBuffer];
+/// Their default with `DROVER_LAB=on`. It is what a recipient's queue then holds on the other transports.
+const LAB_DATAGRAM_BUFFER_BYTES: u64 = 4 << 20;
+
 const fn between(min: u64, max: u64) -> Kind {
     Kind::Number {
         min,
@@ -94,9 +99,9 @@ settings! {
     QuicAckFrequency "DROVER_QUIC_ACK_FREQUENCY": between(0, 1000), Some("6"), Plain,
         "Asks clients that support it to send one acknowledgement for this many packets. 0 leaves it to the client. With the default, a caller's acknowledgements travel with its own frames. Keep it below the number of packets in the minimum window.";
     QuicDatagramSendBuffer "DROVER_QUIC_DATAGRAM_SEND_BUFFER": BYTES, Some("65536"), Plain,
-        "Bytes of outgoing datagrams per connection. The oldest are dropped, and none waits for more than 200 ms.";
+        "Bytes of outgoing datagrams per connection. The oldest are dropped, and none waits for more than 200 ms. With `DROVER_LAB=on`, the default is 4194304.";
     QuicDatagramReceiveBuffer "DROVER_QUIC_DATAGRAM_RECEIVE_BUFFER": BYTES, Some("65536"), Plain,
-        "Bytes of incoming datagrams per connection. The oldest are dropped.";
+        "Bytes of incoming datagrams per connection. The oldest are dropped. With `DROVER_LAB=on`, the default is 4194304.";
     QuicSendWindow "DROVER_QUIC_SEND_WINDOW": BYTES, Some("4194304"), Plain,
         "Bytes of unacknowledged stream data per connection.";
     QuicStreamWindow "DROVER_QUIC_STREAM_WINDOW": BYTES, Some("2097152"), Plain,
@@ -155,6 +160,16 @@ pub(crate) fn apply_recovery_defaults(profile: &mut Config) {
         profile
             .values
             .insert(key.name, (value.unwrap_or(Value::Unset), Source::Default));
+    }
+}
+
+/// Sets the defaults that depend on `DROVER_LAB`. Settings that are stated keep their values.
+pub(crate) fn apply_lab_defaults(config: &mut Config) {
+    for key in DATAGRAM_BUFFERS {
+        if config.on(Key::Lab) && !config.is_stated(key) {
+            let value = Value::Number(LAB_DATAGRAM_BUFFER_BYTES);
+            config.values.insert(key.name, (value, Source::Default));
+        }
     }
 }
 
@@ -242,6 +257,29 @@ pub(crate) fn qlog_filter(profile: &Config, qlog: Arc<Qlog>) -> QlogFilter {
 mod tests {
     use super::*;
     use crate::config::check_settings;
+
+    #[test]
+    fn the_lab_raises_the_defaults_of_the_datagram_buffers_and_stated_values_stay() {
+        let buffers = |lab: &str| {
+            let toml = "[quic]\ndatagram_send_buffer = 65536\n[quic.profile.a]\nlisten = '127.0.0.1:1'\n\
+                        [quic.profile.b]\nlisten = '127.0.0.1:2'\ndatagram_receive_buffer = 5000";
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, toml).unwrap();
+            let environment = vec![("DROVER_LAB".into(), lab.into())];
+            let config = Config::load(&environment, Some(file.path())).unwrap();
+
+            let tunings = profiles(&config).into_iter().map(|(_, profile)| tuning(&profile));
+            Vec::from_iter(tunings.map(|tuning| [tuning.datagram_send_bytes, tuning.datagram_receive_bytes]))
+        };
+        assert_eq!(
+            buffers("off"),
+            [[65_536, 65_536], [65_536, 65_536], [65_536, 5000]]
+        );
+        assert_eq!(
+            buffers("on"),
+            [[65_536, 4 << 20], [65_536, 4 << 20], [65_536, 5000]]
+        );
+    }
 
     #[test]
     fn the_recovery_chooses_the_defaults_of_each_profile_and_stated_values_stay() {

@@ -137,6 +137,12 @@ impl Shard {
                     fx.media(conn, &framed(word.as_bytes()).bytes);
                 }
             }
+            // Sends so many MEDIA frames, each with its number.
+            ("burst", frames) => {
+                for number in 0..frames.parse::<u32>().unwrap() {
+                    fx.media(conn, &framed(number.to_string().as_bytes()).bytes);
+                }
+            }
             // Sends a message of this size to every connection.
             ("toall", bytes) => {
                 let out = framed(&vec![7; bytes.parse().unwrap()]);

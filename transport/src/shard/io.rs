@@ -13,6 +13,7 @@ use super::timers::Timers;
 use super::write::{self, Flush};
 use crate::driver::Driver;
 use crate::front_end::accept::Context;
+use crate::front_end::copies::SharedCopies;
 use crate::metrics::Metrics;
 use crate::metrics::connections::Meters;
 use drover_engine::internal::Cause;
@@ -39,6 +40,8 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) timers: Timers,
     pub(crate) openings: Openings,
     pub(crate) hold: MediaHold,
+    /// The copies of the MEDIA frames that have to wait in an outbox.
+    pub(crate) media_copies: SharedCopies,
     pub(crate) now: Now,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) shared: Arc<Shared>,
@@ -107,6 +110,7 @@ impl<D: Driver> ShardIo<D> {
             timers: Timers::default(),
             openings: Openings::default(),
             hold: MediaHold::new(shared.policy.media_hold_ms),
+            media_copies: SharedCopies::default(),
             now,
             metrics,
             shared,

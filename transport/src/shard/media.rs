@@ -7,10 +7,12 @@
 use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
+use crate::front_end::copies::Form;
 use crate::limits::unsent::UnsentLimit;
 use crate::prefetch::prefetch;
 use bytes::Bytes;
 use drover_engine::ConnId;
+use drover_engine::internal::OutboxExt as _;
 
 impl<D: Driver> ShardIo<D> {
     /// Sends a MEDIA frame to an open connection. Under load the frame may be held back briefly to share a write with
@@ -94,6 +96,7 @@ impl<D: Driver> ShardIo<D> {
         }
 
         if !conn.outbox.carries_media() {
+            conn.outbox.limit_media(self.shared.lane_limit);
             // From its first MEDIA frame on, the connection hands only a little output to the network at a time,
             // because a frame that has been handed over can no longer be dropped when it grows stale.
             self.sockets.keep_unsent_short(conn.socket, self.now.mono_ms);
@@ -106,8 +109,10 @@ impl<D: Driver> ShardIo<D> {
         if conn.blocked || conn.awaits_confirmation() {
             // The frame must wait for room in the socket, or for a pong that confirms earlier output. That may take
             // long, so copy the frame instead of keeping the whole read buffer alive.
-            self.metrics.copied_bytes.add(message.len() as u64);
-            message = Bytes::copy_from_slice(&message);
+            message = self.media_copies.get(&message, Form::Verbatim, || {
+                self.metrics.copied_bytes.add(message.len() as u64);
+                Bytes::copy_from_slice(&message)
+            });
         }
         let shed = conn.outbox.push_media(self.now.mono_ms, message);
         if let Some(limit) = &mut conn.unsent_limit {

@@ -11,6 +11,7 @@ use crate::front_end::forwarder::Peers;
 use crate::limits::connections::ConnectionLimit;
 use crate::limits::half_open::HalfOpenLimit;
 use crate::limits::outbound::OutboundLimit;
+use drover_media::internal::LaneLimit;
 use drover_storage::Store;
 use drover_storage::prometheus::Durations;
 use std::any::Any;
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) limits: Vec<Arc<ConnectionLimit>>,
     pub(crate) wakes: Option<WakeSink>,
     pub(crate) policy: ConnectionPolicy,
+    pub(crate) lane_limit: LaneLimit,
     pub(crate) outbound_limit: OutboundLimit,
     /// The front end that reaches other nodes.
     pub(crate) peers: Option<Arc<dyn Peers>>,

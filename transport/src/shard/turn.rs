@@ -409,6 +409,7 @@ impl<D: Driver> Turn<D> {
         self.io.flush_dirty();
         self.write_large_outputs();
         self.flush_forwarder();
+        self.io.media_copies.clear();
 
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {

@@ -77,6 +77,26 @@ fn a_connection_in_a_call_gets_a_whole_download_and_then_its_close_frame() {
     closed(&mut client);
 }
 
+/// The numbers of the frames that arrive if 300 are queued for a client at once.
+fn heard_of_a_burst(served: &Served) -> Vec<u32> {
+    let mut client = served.client();
+    say(&mut client, "burst 300");
+
+    let mut heard = Vec::new();
+    while heard.last() != Some(&299) {
+        heard.push(String::from_utf8_lossy(&receive(&mut client)).parse().unwrap());
+    }
+    heard
+}
+
+#[test]
+fn a_whole_burst_passes_only_if_calls_have_no_caps() {
+    assert_eq!(heard_of_a_burst(&Served::new()), Vec::from_iter(236..300));
+
+    let lab = Served::with(|options, _| options.directory.calls().lift_caps());
+    assert_eq!(heard_of_a_burst(&lab), Vec::from_iter(0..300));
+}
+
 #[test]
 fn the_loop_wakes_for_frames_that_are_due() {
     let served = served(200);

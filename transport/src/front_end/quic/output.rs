@@ -9,14 +9,16 @@ use super::quinn_internals::fence::{Fence, fenced};
 use super::tuning::Tuning;
 use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
-use crate::front_end::framing::{Framed, payload};
+use crate::front_end::copies::{Form, SharedCopies};
+use crate::front_end::framing::{Framed, messages, payload};
 use crate::limits::unsent::WHOLE_BYTES_MAX;
 use bytes::{Buf as _, Bytes};
 use drover_engine::core::outbox::{Outbound, Outbox, Room, cost};
 use drover_engine::core::streams::{Lane, StreamNumber, StreamQueue};
+use drover_engine::internal::OutboxExt as _;
+use drover_media::internal::LaneLimit;
 use drover_wire::id::GroupId;
 use drover_wire::quic::{Features, StreamHeader, put_frame};
-use drover_wire::ws;
 use hashbrown::HashMap;
 use quinn_proto::{Connection, Dir, StreamId, VarInt, WriteError};
 use std::collections::VecDeque;
@@ -134,31 +136,13 @@ impl Sender {
     }
 }
 
-/// A cache of the last batch (run) of live messages, converted to the framing of a QUIC stream. All subscribers of a
-/// group are sent the same batch one after another, so their streams share one converted buffer.
-#[derive(Default)]
-pub(super) struct SharedChunk {
-    /// The batch of messages that `chunk` was converted from. Batches are compared by address, so this one is kept
-    /// alive to prevent another from getting its address.
-    run: Bytes,
-    chunk: Bytes,
-}
-
-impl SharedChunk {
-    fn of(&mut self, run: Bytes) -> Bytes {
-        if !std::ptr::eq(&run[..], &self.run[..]) {
-            let mut chunk = Vec::with_capacity(run.len());
-            let mut rest = &run[..];
-            while !rest.is_empty() {
-                let (message, after) = rest.split_at(ws::message_len(rest));
-                put_frame(payload(message), &mut chunk);
-                rest = after;
-            }
-            self.run = run;
-            self.chunk = chunk.into();
-        }
-        self.chunk.clone()
+/// Converts a batch (run) of messages to the framing of a QUIC stream.
+fn in_stream_framing(run: &[u8]) -> Bytes {
+    let mut chunk = Vec::with_capacity(run.len());
+    for message in messages(run) {
+        put_frame(payload(message), &mut chunk);
     }
+    chunk.into()
 }
 
 /// The output of one group that the client has subscribed to. While `sender` has no QUIC stream, the group's messages
@@ -409,7 +393,7 @@ impl Output {
         lane: Lane,
         out: Outbound,
         outbox: &mut Outbox,
-        last_run: &mut SharedChunk,
+        copies: &mut SharedCopies,
     ) -> bool {
         let Some(group) = self.groups.get_mut(&stream) else {
             return outbox.push(out);
@@ -428,10 +412,10 @@ impl Output {
         group.schedule_write(stream, &mut self.active);
 
         // With nothing waiting, the run can be the stream's next chunk as it is. Skipping the queue lets all
-        // subscribers share one copy in the stream's framing, which `last_run` caches.
+        // subscribers share one copy in the stream's framing.
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
         if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
-            group.sender.unsent = last_run.of(out.bytes);
+            group.sender.unsent = copies.get(&out.bytes, Form::Stream, || in_stream_framing(&out.bytes));
             return true;
         }
 
@@ -489,15 +473,27 @@ impl Output {
 
     /// Queues a message as a datagram. Returns how many datagrams were dropped since the previous call, or `None` if
     /// the message is too large or the negotiated features do not allow it in a datagram.
-    pub(super) fn datagram(&mut self, quic: &mut Connection, message: &Bytes, now_ms: u64) -> Option<usize> {
+    pub(super) fn datagram(
+        &mut self,
+        quic: &mut Connection,
+        message: &Bytes,
+        copies: &mut SharedCopies,
+        now_ms: u64,
+    ) -> Option<usize> {
         let frame = payload(message);
         if !self.features.is_datagram(frame) {
             return None;
         }
         let datagram = match self.session {
-            Some(session) => webtransport::datagram(session, frame),
-            // Copy the frame: it may wait for long, and must not keep alive the buffer that it was read into.
-            None => Bytes::copy_from_slice(frame),
+            Some(session) => {
+                let form = Form::SessionDatagram(session.index());
+                copies.get(message, form, || webtransport::datagram(session, frame))
+            }
+            None => {
+                let mut copy = copies.verbatim(message);
+                copy.advance(message.len() - frame.len());
+                copy
+            }
         };
         if datagram.len() > quic.datagrams().max_size()? {
             return None;
@@ -520,15 +516,20 @@ impl Output {
         Some(gate.take_shed())
     }
 
-    /// The queue of the media stream. `None` if media uses the control stream.
-    pub(super) fn media_queue(&mut self, quic: &mut Connection, now_ms: u64) -> Option<&mut Outbox> {
+    /// The queue of the media stream, which is opened with this `limit` if there is none yet. `None` if media uses the
+    /// control stream.
+    pub(super) fn media_queue(
+        &mut self,
+        quic: &mut Connection,
+        limit: LaneLimit,
+        now_ms: u64,
+    ) -> Option<&mut Outbox> {
         if self.media.is_none() && self.features.contains(Features::MEDIA_DATAGRAMS) {
             let sender = Sender::open(quic, self.session, StreamHeader::Media, None);
             let _ = quic.send_stream(sender.id?).set_priority(MEDIA_PRIORITY);
-            self.media = Some(Box::new(MediaStream {
-                sender,
-                queue: Outbox::default(),
-            }));
+            let mut queue = Outbox::default();
+            queue.limit_media(limit);
+            self.media = Some(Box::new(MediaStream { sender, queue }));
             self.carry_media(quic, now_ms);
         }
         self.media.as_mut().map(|media| &mut media.queue)
@@ -682,23 +683,13 @@ mod tests {
     use drover_engine::core::Inbound;
 
     #[test]
-    fn a_run_is_framed_once_and_a_part_of_it_anew() {
-        let messages = [vec![1; 5], vec![2; 300], vec![3; 20_000]];
-        let heads = messages
-            .iter()
-            .map(|message| Inbound::from(Bytes::from(message.clone())).into_framed().0);
-        let run = Bytes::from(Vec::from_iter(heads).concat());
-        let framed = |count| {
-            let mut chunk = Vec::new();
-            messages[..count]
-                .iter()
-                .for_each(|message| put_frame(message, &mut chunk));
-            chunk
-        };
-        let mut last = SharedChunk::default();
-        let chunk = last.of(run.clone());
-        assert!(chunk == framed(3));
-        assert_eq!(last.of(run.clone()).as_ptr(), chunk.as_ptr());
-        assert!(last.of(run.slice(..7)) == framed(1));
+    fn a_run_gets_the_framing_of_a_stream() {
+        let mut run = Vec::new();
+        let mut expected = Vec::new();
+        for message in [vec![1; 5], vec![2; 300], vec![3; 20_000]] {
+            put_frame(&message, &mut expected);
+            run.extend(Inbound::from(Bytes::from(message)).into_framed().0);
+        }
+        assert!(in_stream_framing(&run) == expected);
     }
 }

@@ -5,11 +5,11 @@ use super::connections::{ConnectionKey, Connections, ShardMessage};
 use super::listener::Profile;
 use super::listing::Listing;
 use super::mapping::close_code;
-use super::output::SharedChunk;
 use super::stats::{Count, PathReport, Stats};
 use crate::clock;
 use crate::driver::{Burst, PacketSender};
 use crate::front_end::accept::Context;
+use crate::front_end::copies::SharedCopies;
 use crate::front_end::framing::{Framer, Item, payload};
 use crate::front_end::is_media;
 use crate::front_end::multiplexer::{ChannelId, Event, Flushed, Input, Multiplexer};
@@ -21,6 +21,7 @@ use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId};
 use drover_engine::internal::{Cause, ConnPhase};
+use drover_media::internal::LaneLimit;
 use drover_wire::quic::CloseCode;
 use std::any::Any;
 use std::collections::VecDeque;
@@ -88,14 +89,16 @@ pub(crate) struct Quic {
     reading: Option<Reading>,
     /// The operator's pending requests for a list of connections. In each turn, only the first one is worked on.
     listings: VecDeque<Listing>,
-    last_run: SharedChunk,
+    copies: SharedCopies,
+    /// The limit of the queue of each media stream.
+    lane_limit: LaneLimit,
     /// The load since [`Multiplexer::take_work`] was last called, from which the shard derives its batching delay. The
     /// unit is one message, and the `_WEIGHT` constants convert datagrams and packets to it.
     work: u64,
 }
 
 impl Quic {
-    pub(super) fn new(index: u8, shard: usize, shards: usize) -> Self {
+    pub(super) fn new(index: u8, shard: usize, shards: usize, lane_limit: LaneLimit) -> Self {
         Self {
             connections: Connections::new(shard, shards),
             index,
@@ -103,7 +106,8 @@ impl Quic {
             messages: Default::default(),
             reading: None,
             listings: VecDeque::new(),
-            last_run: SharedChunk::default(),
+            copies: SharedCopies::default(),
+            lane_limit,
             work: 0,
         }
     }
@@ -135,7 +139,7 @@ impl Quic {
 
     /// Sends the turn's packets, posts its messages to other shards, and reports the handshakes that have failed.
     fn send(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
-        self.last_run = SharedChunk::default();
+        self.copies.clear();
         self.connections.transmit(sender, |shard, messages| {
             context
                 .shards
@@ -500,14 +504,9 @@ impl Multiplexer for Quic {
         outbox: &mut Outbox,
     ) -> bool {
         self.connections.with(channel.into(), |connection| {
-            connection.output.send(
-                &mut connection.quic,
-                stream,
-                lane,
-                out,
-                outbox,
-                &mut self.last_run,
-            )
+            connection
+                .output
+                .send(&mut connection.quic, stream, lane, out, outbox, &mut self.copies)
         }) == Some(true)
     }
 
@@ -527,8 +526,10 @@ impl Multiplexer for Quic {
 
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
         self.connections.prefetch(channel.into());
-        let dropped = self.with(channel, |connection| {
-            connection.output.datagram(&mut connection.quic, message, now_ms)
+        let dropped = self.connections.with(channel.into(), |connection| {
+            connection
+                .output
+                .datagram(&mut connection.quic, message, &mut self.copies, now_ms)
         })??;
         let stats = self.stats(channel.into());
         stats[Count::DatagramsSent].add(1);
@@ -540,9 +541,11 @@ impl Multiplexer for Quic {
     }
 
     fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
-        self.with(channel, |connection| {
-            let queue = connection.output.media_queue(&mut connection.quic, now_ms)?;
-            Some(queue.push_media(now_ms, Bytes::copy_from_slice(message)))
+        self.connections.with(channel.into(), |connection| {
+            let queue = connection
+                .output
+                .media_queue(&mut connection.quic, self.lane_limit, now_ms)?;
+            Some(queue.push_media(now_ms, self.copies.verbatim(message)))
         })?
     }
 }

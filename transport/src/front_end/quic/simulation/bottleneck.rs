@@ -8,6 +8,8 @@ use bytes::Bytes;
 use drover_engine::Inbound;
 use drover_engine::core::outbox::{Outbound, Outbox, cost};
 use drover_engine::core::streams::{Lane, StreamNumber};
+use drover_engine::internal::OutboxExt as _;
+use drover_media::internal::LaneLimit;
 use drover_test_features::runs::usual_or_long;
 use drover_wire::quic::{self, Features};
 use quinn_proto::{Dir, StreamId};
@@ -18,6 +20,8 @@ const MS: Duration = Duration::from_millis(1);
 /// The headers of IP and UDP.
 const HEADER_BYTES: u64 = 28;
 const FRAME_BYTES: usize = 200;
+/// A video's pictures are cut into MEDIA frames of this size.
+const PIECE_BYTES: usize = 1100;
 const ENVELOPE_BYTES: usize = 28_000;
 const STREAMS: Features = Features::GROUP_STREAMS;
 
@@ -36,6 +40,8 @@ struct Setup {
     /// The time between two frames, and the times in which there are none.
     frame_gap_ms: Option<u64>,
     pause_ms: Range<u64>,
+    /// A video of 2.8 Mbit/s is sent: see [`video_pieces`].
+    has_video: bool,
     /// The time between two envelopes of a group, as far as it has room.
     envelope_gap_ms: Option<u64>,
 }
@@ -61,7 +67,7 @@ impl Outcome {
     fn arrive(&mut self, message: &[u8], now_ms: u64) {
         let stamp = u64::from_be_bytes(message[3..11].try_into().unwrap());
         match message.len() {
-            FRAME_BYTES => self.frames_ms.push((now_ms, now_ms - stamp)),
+            FRAME_BYTES | PIECE_BYTES => self.frames_ms.push((now_ms, now_ms - stamp)),
             ENVELOPE_BYTES => {
                 assert_eq!(stamp, self.envelopes, "an envelope is missing");
                 self.envelopes += 1;
@@ -87,6 +93,15 @@ pub(super) fn message(stamp: u64, bytes: usize) -> Vec<u8> {
     message
 }
 
+/// The pieces of the picture that is due at this time. There are 25 pictures a second, and a key frame every 2 s.
+fn video_pieces(ms: u64) -> usize {
+    match ms {
+        _ if ms.is_multiple_of(2000) => 91,
+        _ if ms.is_multiple_of(40) => 11,
+        _ => 0,
+    }
+}
+
 struct World {
     setup: Setup,
     pair: Pair,
@@ -107,10 +122,20 @@ impl World {
         let (QuicConnection { output, quic, .. }, setup) = (&mut *self.pair.connection, &self.setup);
         let (now_ms, group) = (crate::clock::mono_ms(self.pair.now), StreamNumber(0));
         let mut is_dirty = self.pair.inputs.drain(..).any(|input| input == Input::Writable);
+        let mut frame_sizes = Vec::new();
         if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)
         {
-            let frame = framed(&message(ms, FRAME_BYTES)).bytes;
-            if output.datagram(quic, &frame, now_ms).is_none() {
+            frame_sizes.push(FRAME_BYTES);
+        }
+        if setup.has_video {
+            frame_sizes.extend(vec![PIECE_BYTES; video_pieces(ms)]);
+        }
+        for bytes in frame_sizes {
+            let frame = framed(&message(ms, bytes)).bytes;
+            if output
+                .datagram(quic, &frame, &mut Default::default(), now_ms)
+                .is_none()
+            {
                 output.carry_media(quic, now_ms);
                 self.outbox.push_media(now_ms, frame);
                 is_dirty = true;
@@ -227,6 +252,9 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
         envelopes: 0,
         outcome: Outcome::default(),
     };
+    if world.setup.has_video {
+        world.outbox.limit_media(LaneLimit::Bytes);
+    }
     for ms in 0..seconds * 1000 {
         world.pair.connection.quic.handle_timeout(world.pair.now);
         world.pair.client.handle_timeout(world.pair.now);
@@ -270,6 +298,40 @@ fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
             println!("{features:?}, {kbit_per_s} kbit/s: {found:?}");
             assert!(found.0 <= 500 && found.1 <= 1500 && found.2 >= 80);
         }
+    }
+}
+
+/// A video with the buffers of `DROVER_LAB=on`.
+fn video(features: Features, kbit_per_s: u64) -> Setup {
+    Setup {
+        tuning: Tuning {
+            datagram_send_bytes: 4 << 20,
+            ..Tuning::default()
+        },
+        features,
+        kbit_per_s,
+        queue_ms: 100,
+        has_video: true,
+        ..Setup::default()
+    }
+}
+
+#[test]
+fn every_key_frame_passes_a_path_that_has_room_for_it() {
+    for features in [STREAMS, Features::ALL] {
+        let mut outcome = run(5, video(features, 20_000));
+        outcome.frames_ms.retain(|(at_ms, age_ms)| at_ms - age_ms < 4500);
+        let sent: usize = (0..4500).map(video_pieces).sum();
+        assert_eq!(outcome.frames_ms.len(), sent, "{features:?}");
+    }
+}
+
+#[test]
+fn a_video_that_exceeds_the_path_does_not_grow_old_in_the_larger_queue() {
+    for features in [STREAMS, Features::ALL] {
+        let outcome = run(5, video(features, 1500));
+        let age_ms = outcome.age_ms(90);
+        assert!(age_ms <= 500, "{features:?}: {age_ms}");
     }
 }
 

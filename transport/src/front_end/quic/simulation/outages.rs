@@ -121,7 +121,10 @@ impl World {
         quic.handle_timeout(now);
         if let Some(stamp) = self.speech {
             let frame = framed(&message(u64::from_be_bytes(stamp), 200)).bytes;
-            if output.datagram(quic, &frame, now_ms).is_none() {
+            if output
+                .datagram(quic, &frame, &mut Default::default(), now_ms)
+                .is_none()
+            {
                 output.carry_media(quic, now_ms);
                 self.outbox.push_media(now_ms, frame);
             }
