@@ -213,7 +213,28 @@ tests:
         eval_time: 1690m
         exp_alerts:
           - exp_labels: { job: "drover", severity: "warning" }
-            exp_annotations: { summary: "The last backup is older than 26 hours, or there has been none." }
+            exp_annotations: { summary: "The last backup is older than 26 hours, or than 3 hours after hourly backups, or there has been none." }
+
+  # Hourly backups end after 30 hours. The alert fires four hours later, and does not pause.
+  - interval: 1h
+    input_series:
+      - { series: 'drover_last_backup_timestamp_seconds{job="drover",instance="a"}', values: '0+3600x30 108000x27' }
+    alert_rule_test:
+      - { alertname: DroverBackupOld, eval_time: 33h50m }
+      - alertname: DroverBackupOld
+        eval_time: 34h10m
+        exp_alerts: &backup_old
+          - exp_labels: { job: "drover", severity: "warning" }
+            exp_annotations: { summary: "The last backup is older than 26 hours, or than 3 hours after hourly backups, or there has been none." }
+      - { alertname: DroverBackupOld, eval_time: 56h30m, exp_alerts: *backup_old }
+
+  # Daily backups, and one by hand, raise no alert.
+  - interval: 1h
+    input_series:
+      - { series: 'drover_last_backup_timestamp_seconds{job="drover",instance="a"}', values: '0 3600x23 90000 93600x22 176400x23' }
+    alert_rule_test:
+      - { alertname: DroverBackupOld, eval_time: 48h }
+      - { alertname: DroverBackupOld, eval_time: 72h }
 
   - interval: 1m
     input_series:

@@ -114,12 +114,17 @@ groups:
           summary: "The certificate expires within two days."
 
       # A cluster's pod forgets its last backup when it is replaced, so earlier values count too.
+      # The timer and the chart back up every hour, and then 3 hours are too long. More than 18 backups in two days show
+      # such a schedule, even a day after it has stopped. Any slower schedule gets 26 hours.
       - alert: DroverBackupOld
-        expr: time() - max by (job) (max_over_time(drover_last_backup_timestamp_seconds[26h])) > 26 * 3600
+        expr: >-
+          time() - max by (job) (max_over_time(drover_last_backup_timestamp_seconds[26h])) > 26 * 3600
+          or time() - max by (job) (max_over_time(drover_last_backup_timestamp_seconds[26h])) > 3 * 3600
+          and changes(max by (job) (drover_last_backup_timestamp_seconds)[2d:30m]) > 18
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The last backup is older than 26 hours, or there has been none."
+          summary: "The last backup is older than 26 hours, or than 3 hours after hourly backups, or there has been none."
 
       - alert: DroverCollectorStalled
         expr: >-
