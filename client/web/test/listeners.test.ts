@@ -81,6 +81,27 @@ test("a listener that throws affects no other call, and a backlog comes before i
   assert.ok([...counts].every((count) => count === 0 || count === BACKLOG.length));
 });
 
+test("a view that draws in a microtask, as Vue does, is drawn once for a backlog", SLOW, async (t) => {
+  const world = await withBacklog(t);
+  const bob = await world.reopen("Bob");
+  const lines: string[] = [];
+  const drawn: string[][] = [];
+  let isDrawDue = false;
+  const draw = () => {
+    isDrawDue = false;
+    drawn.push([...lines]);
+  };
+
+  bob.on("message", ({ text }) => {
+    lines.push(text);
+    if (!isDrawDue) queueMicrotask(draw);
+    isDrawDue = true;
+  });
+  await bob.ready();
+  await settle(bob);
+  assert.deepEqual(drawn, [BACKLOG]);
+});
+
 test("a room is ready only when its listeners have had the backlog, however long saving it takes", SLOW, async (t) => {
   const world = await withBacklog(t);
   const real = world.store("Bob");

@@ -34,14 +34,25 @@ class Emitter<Values extends unknown[]> {
   }
 
   /**
-   * Calls the present listeners, except those that are removed before their turn. Each call has a microtask of its own,
-   * so that one that throws cannot leave the room half changed. Resolves after the calls, without waiting for promises
-   * that they return.
+   * Calls the listeners in a microtask, so that none sees the room half changed. Resolves after the calls, without
+   * waiting for promises that they return.
    */
   emit(...values: Values): Promise<void> {
-    for (const [listener, token] of this.tokens) {
-      queueMicrotask(() => this.tokens.get(listener) === token && listener(...values));
+    return Promise.resolve().then(() => this.dispatch(values));
+  }
+
+  /** Calls the present listeners, except those that are removed before their turn. */
+  private dispatch(values: Values): void {
+    for (const [listener, token] of [...this.tokens]) {
+      if (this.tokens.get(listener) !== token) continue;
+      try {
+        listener(...values);
+      } catch (error) {
+        // The error is reported as uncaught, and affects neither the other listeners nor the room.
+        queueMicrotask(() => {
+          throw error;
+        });
+      }
     }
-    return new Promise((resolve) => queueMicrotask(resolve));
   }
 }

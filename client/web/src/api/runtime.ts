@@ -78,8 +78,10 @@ export class Runtime {
   /** Tells the application's listeners of another member's message, once it is saved. */
   private async emitEntry(channel: Channel, entry: Entry): Promise<void> {
     if (this.device.self.isOwn(entry.device)) return;
-    if (entry.type === "message") await this.listeners.get(channel)?.message.emit(entry);
-    if (entry.type === "data") await this.listeners.get(channel)?.data.emit(entry);
+    // A channel may get its first listener while an earlier entry is reported, so its emitters are needed even now.
+    const listeners = this.listenersOf(channel);
+    if (entry.type === "message") await listeners.message.emit(entry);
+    if (entry.type === "data") await listeners.data.emit(entry);
   }
 
   /** Frees what a device that has stopped no longer needs, and tells the application of the change. */

@@ -84,8 +84,8 @@ export class Device implements Context {
     this.room.prepareSave();
     const hasSaved = await this.storage.save(this.state);
 
-    // The entries are reported one by one, because a listener may add or remove listeners for the next.
-    for (const { channel, entry } of added) await this.onEntry(channel, entry);
+    // All reports are queued at once. Otherwise a view that draws in a microtask would draw after each of them.
+    await Promise.all(added.map(({ channel, entry }) => this.onEntry(channel, entry)));
     this.hasUnreported = false;
     return hasSaved;
   }
