@@ -12,15 +12,13 @@ import type { Connection } from "../relay/connection.js";
 import { GROUP_UNKNOWN } from "../relay/frames.js";
 import type { ConnectOptions } from "../relay/transport.js";
 import { claimGroups } from "./groups.js";
+import { Transfers } from "./transfers.js";
 
 const Request = { PUT: 1, GET: 2 } as const;
 const Answer = { UPLOAD: 1, DOWNLOAD: 4 } as const;
 
 /** A file is held in memory, and goes to the relay in one request. */
 const FILE_BYTES_MAX = 50 * 1024 * 1024;
-
-/** How long a transfer may take if it has the network to itself. */
-const TRANSFER_TIMEOUT_MS = 10 * 60 * 1000;
 
 /** The nonce for every file. It can be constant, because each key encrypts only one file. */
 const NONCE = new Uint8Array(NONCE_BYTES);
@@ -42,8 +40,7 @@ interface Claim {
 }
 
 export class Files {
-  /** The controllers that abort the transfers under way. */
-  private readonly transfers = new Set<AbortController>();
+  private readonly transfers = new Transfers();
   /** For each connection, the search for a venue that is under way on it. */
   private readonly searches = new WeakMap<Connection, Promise<Venue>>();
   /** The claims that wait for their turn, and can still take further files. */
@@ -91,7 +88,8 @@ export class Files {
     });
     if (form !== Answer.DOWNLOAD) throw lost();
 
-    const ciphertext = await this.transfer(fields[0], {}, (response) => readUpTo(response, file.size + TAG_BYTES));
+    const read = (response: Response) => readUpTo(response, file.size + TAG_BYTES, () => this.transfers.noteProgress());
+    const ciphertext = await this.transfer(fields[0], {}, read);
     const damaged = (cause?: unknown) =>
       new RoomError("protocol", "This file arrived damaged. Ask for it again.", { cause });
     if (!equal(hash(ciphertext), address)) throw damaged();
@@ -101,7 +99,7 @@ export class Files {
 
   /** Ends the transfers that are under way, whose calls then fail with `reason`. */
   abort(reason: RoomError): void {
-    for (const transfer of this.transfers) transfer.abort(reason);
+    this.transfers.abort(reason);
   }
 
   /**
@@ -169,33 +167,24 @@ export class Files {
    */
   private async transfer<T>(address: Value | undefined, init: RequestInit, read: (response: Response) => Promise<T>) {
     const url = this.urlIn(address);
-    const transfer = new AbortController();
-    this.transfers.add(transfer);
+    const isUpload = init.method === "PUT";
 
-    // Transfers that run side by side share the network, so each is charged only its share of the time.
-    let chargedMs = 0;
-    const timer = setInterval(() => {
-      chargedMs += TRANSFER_TIMEOUT_MS / this.transfers.size;
-      if (chargedMs >= TRANSFER_TIMEOUT_MS) transfer.abort();
-    }, TRANSFER_TIMEOUT_MS);
-
-    try {
-      const response = await fetch(url, { ...init, signal: transfer.signal, credentials: "omit", redirect: "error" });
-      // A request without a method is a download.
-      if (response.status === 404 && !init.method) throw lost();
-      if (!response.ok) throw new Error(`HTTP status ${response.status}`);
-      return await read(response);
-    } catch (cause) {
-      // A transfer that `abort` has ended fails with the reason given there. A timeout counts as a network failure.
-      if (transfer.signal.reason instanceof RoomError) throw transfer.signal.reason;
-      if (cause instanceof RoomError) throw cause;
-      const message =
-        "The file could not be transferred. Try again. If it keeps failing, check the relay's DROVER_PUBLIC_URL.";
-      throw new RoomError("unreachable", message, { cause });
-    } finally {
-      clearInterval(timer);
-      this.transfers.delete(transfer);
-    }
+    return this.transfers.run({ isUpload }, async (signal) => {
+      try {
+        const response = await fetch(url, { ...init, signal, credentials: "omit", redirect: "error" });
+        this.transfers.noteProgress();
+        if (response.status === 404 && !isUpload) throw lost();
+        if (!response.ok) throw new Error(`HTTP status ${response.status}`);
+        return await read(response);
+      } catch (cause) {
+        // A transfer that `abort` has ended fails with the reason given there. A timeout counts as a network failure.
+        if (signal.reason instanceof RoomError) throw signal.reason;
+        if (cause instanceof RoomError) throw cause;
+        const message =
+          "The file could not be transferred. Try again. If it keeps failing, check the relay's DROVER_PUBLIC_URL.";
+        throw new RoomError("unreachable", message, { cause });
+      }
+    });
   }
 
   /** Decodes a file's address from the relay. Throws unless it is a web address at an allowed origin. */
@@ -225,14 +214,15 @@ function lost(): RoomError {
   return new RoomError("refused", "This file is lost: the relay no longer has it. Ask its sender for it again.");
 }
 
-/** Reads a body, but no more of it than the file's sender has announced. */
-async function readUpTo({ body }: Response, length: number): Promise<Bytes> {
+/** Reads a body, but no more of it than the file's sender has announced. It calls `onChunk` for each part. */
+async function readUpTo({ body }: Response, length: number, onChunk: () => void): Promise<Bytes> {
   const bytes = new Uint8Array(length);
   let filled = 0;
   const write = (chunk: Bytes) => {
     // This throws if the chunk does not fit, which ends the transfer.
     bytes.set(chunk, filled);
     filled += chunk.length;
+    onChunk();
   };
   await body?.pipeTo(new WritableStream({ write }));
   return bytes.subarray(0, filled);
