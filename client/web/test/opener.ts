@@ -1,5 +1,5 @@
 // Opens the file store at STORE, reports the outcome to its parent, and holds the store until it is killed. It runs as
-// a worker of `cluster` or as a thread.
+// a child process, as a worker of `cluster` or as a thread.
 
 import { parentPort } from "node:worker_threads";
 import type { RoomError } from "../src/error.js";
@@ -12,4 +12,4 @@ const outcome = await store.open().then(
 );
 
 if (parentPort) parentPort.on("message", () => undefined).postMessage(outcome);
-else process.send?.(outcome);
+else process.on("message", () => undefined).send?.(outcome);

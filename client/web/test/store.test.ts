@@ -1,14 +1,10 @@
 // The stores: what is saved comes back, whatever was changed and wherever a crash has cut the files.
 
 import assert from "node:assert/strict";
-import cluster from "node:cluster";
-import { once } from "node:events";
 import { mkdtemp, readFile, rename, rm, truncate, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test, type TestContext } from "node:test";
-import { fileURLToPath } from "node:url";
-import { Worker } from "node:worker_threads";
 import { fileStore } from "../src/node.js";
 import { compare, copyOf, fromJson, toJson } from "../src/store/patch.js";
 import { Storage } from "../src/store/storage.js";
@@ -187,38 +183,3 @@ test("a deleted key is gone from the file after closing, and a replaced method s
   await watched.close();
   assert.deepEqual(saved, ['{"key":"third"}']);
 });
-
-const OPENER = new URL("opener.ts", import.meta.url);
-
-/** The ways in which Node runs one program several times. Each starts opener.ts, and returns how to kill it. */
-const WORKERS = {
-  "workers of a cluster": (STORE: string) => {
-    cluster.setupPrimary({ exec: fileURLToPath(OPENER), execArgv: ["--import", "tsx"] });
-    const worker = cluster.fork({ STORE });
-    const exited = once(worker, "exit");
-    return { worker, kill: () => (worker.process.kill("SIGKILL"), exited) };
-  },
-  threads: (STORE: string) => {
-    // A thread does not inherit the loader for TypeScript.
-    const program = `import("tsx/esm/api").then(({ register }) => (register(), import("${OPENER.href}")))`;
-    const worker = new Worker(program, { eval: true, env: { ...process.env, STORE } });
-    return { worker, kill: () => worker.terminate() };
-  },
-};
-
-for (const [kind, start] of Object.entries(WORKERS)) {
-  test(`of two ${kind} only one gets a store, which is free again once that one is killed`, async (t) => {
-    const path = await pathFor(t);
-    const open = async () => {
-      const { worker, kill } = start(path);
-      t.after(kill);
-      const [outcome] = (await once(worker, "message")) as [string];
-      return { outcome, kill };
-    };
-
-    const first = await open();
-    assert.deepEqual([first.outcome, (await open()).outcome], ["open", "store-in-use"]);
-    await first.kill();
-    assert.equal((await open()).outcome, "open");
-  });
-}
