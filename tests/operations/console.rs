@@ -126,24 +126,8 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
     page.until("!$('body > :not(header) img, #name b, td b')").await;
     page.click("#tenant [method=dialog] button").await;
 
-    page.click("#export").await;
-    let download = || {
-        let files = page
-            .downloads()
-            .read_dir()
-            .ok()?
-            .flatten()
-            .map(|entry| entry.path());
-        let mut finished = files.filter(|path| path.extension().is_some_and(|end| end == "csv"));
-        std::fs::read_to_string(finished.next()?)
-            .ok()
-            .filter(|text| !text.is_empty())
-    };
-    until(|| download().is_some());
-    let (bill, start) = (
-        download().unwrap(),
-        format!("\"'{}\",suspended,", MARKUP.replace('"', "\"\"")),
-    );
+    let bill = export_usage(&mut page).await;
+    let start = format!("\"'{}\",suspended,", MARKUP.replace('"', "\"\""));
     let row = bill
         .lines()
         .find_map(|line| line.strip_prefix(&start))
@@ -194,6 +178,38 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
 async fn sign_in(page: &mut Browser, token: &str) {
     page.fill("#token", token).await;
     page.click("#sign-in button").await;
+}
+
+/// Presses "Export usage", and returns the text of the downloaded file, which it then deletes.
+async fn export_usage(page: &mut Browser) -> String {
+    page.click("#export").await;
+    let download = || {
+        let files = page.downloads().read_dir().ok()?.flatten();
+        let mut paths = files.map(|entry| entry.path());
+        let path = paths.find(|path| path.extension().is_some_and(|end| end == "csv"))?;
+        let text = std::fs::read_to_string(&path).ok()?;
+        (!text.is_empty()).then_some((path, text))
+    };
+    until(|| download().is_some());
+
+    let (path, text) = download().unwrap();
+    std::fs::remove_file(path).unwrap();
+    text
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn exported_usage_has_a_byte_order_mark_only_if_a_name_is_not_ascii() {
+    let relay = start();
+    let mut page = open_console(&relay).await;
+    page.sees("#health", "live").await;
+    let plain = export_usage(&mut page).await;
+    assert!(plain.starts_with("name,state,"), "{plain:?}");
+
+    workspace(&relay, &["new", "bäckerei-müller"]);
+    let marked = export_usage(&mut page).await;
+    assert!(marked.starts_with("\u{feff}name,state,"), "{marked:?}");
+    assert!(marked.contains("\r\n\"bäckerei-müller\","), "{marked:?}");
 }
 
 /// Opens the console and signs in as the operator.

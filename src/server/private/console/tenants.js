@@ -118,7 +118,11 @@ $('#export').onclick = async () => {
       lines.push(...page.workspaces.map(({ name, state, usage, id, created }) => [quoted(name), state, ...USAGE.map((field) => usage[field]), id, created]));
       after = page.next;
     }
-    const href = URL.createObjectURL(new Blob(lines.map((line) => `${line.join(',')}\r\n`), { type: 'text/csv' }));
+    const text = lines.map((line) => `${line.join(',')}\r\n`).join('');
+    // Excel reads UTF-8 only after a byte order mark. Other programs may take that for part of the first column's name,
+    // so a file that does not need it has none.
+    const mark = /\P{ASCII}/u.test(text) ? '\ufeff' : '';
+    const href = URL.createObjectURL(new Blob([mark, text], { type: 'text/csv' }));
     Object.assign(document.createElement('a'), { href, download: `usage-${new Date().toISOString().slice(0, 10)}.csv` }).click();
     setTimeout(() => URL.revokeObjectURL(href), 60_000);
   });
