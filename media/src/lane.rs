@@ -162,6 +162,9 @@ pub(crate) mod internal {
         /// Chooses what bounds the queue.
         fn set_limit(&mut self, limit: LaneLimit);
 
+        /// The queued messages in order, each whole even if it is partly written.
+        fn messages(&self) -> impl Iterator<Item = &Bytes> + Clone;
+
         /// Queues a message that is not MEDIA ahead of the waiting MEDIA frames. It is never shed.
         fn put_first(&mut self, message: Bytes);
 
@@ -172,6 +175,10 @@ pub(crate) mod internal {
     impl LaneExt for Lane {
         fn set_limit(&mut self, limit: LaneLimit) {
             self.limit = limit;
+        }
+
+        fn messages(&self) -> impl Iterator<Item = &Bytes> + Clone {
+            self.frames.iter().map(|frame| &frame.bytes)
         }
 
         fn put_first(&mut self, message: Bytes) {

@@ -292,6 +292,10 @@ pub(crate) mod internal {
         /// Whether anything waits in the MEDIA lane.
         fn has_media(&self) -> bool;
 
+        /// What waits in the MEDIA lane, in order. It is for a writer that takes only whole messages, since a partly
+        /// written one is included whole.
+        fn media(&self) -> impl Iterator<Item = &Bytes> + Clone;
+
         /// Chooses what bounds the MEDIA lane. From then on, the outbox [carries media](Outbox::carries_media).
         fn limit_media(&mut self, limit: LaneLimit);
 
@@ -313,6 +317,10 @@ pub(crate) mod internal {
         #[inline]
         fn has_media(&self) -> bool {
             self.waiting_media().is_some()
+        }
+
+        fn media(&self) -> impl Iterator<Item = &Bytes> + Clone {
+            self.media.as_deref().into_iter().flat_map(Lane::messages)
         }
 
         fn limit_media(&mut self, limit: LaneLimit) {

@@ -3,21 +3,21 @@
 //! A message is copied if its recipient needs another framing, or if it may wait for long, since it would otherwise keep
 //! alive the whole buffer that it was read into.
 
+use super::framing::{messages, payload};
 use bytes::Bytes;
+use drover_wire::quic::put_frame;
 use hashbrown::HashMap;
+use std::ptr;
 
-/// The form that a copy has.
+/// The form that the copy of a single message has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Form {
     /// The same bytes as the original.
     Verbatim,
-    /// The messages in the framing of a QUIC stream.
-    Stream,
     /// A datagram of the WebTransport session with this index.
     SessionDatagram(u64),
 }
 
-/// Identifies a copy. Originals are compared by their place in memory, because all recipients are given the same buffer.
 #[derive(PartialEq, Eq, Hash)]
 struct Key {
     address: usize,
@@ -26,15 +26,22 @@ struct Key {
 }
 
 struct Entry {
-    /// The original is kept alive, so that no other message can get its address.
     _original: Bytes,
     copy: Bytes,
 }
 
 /// The copies that were made since the shard last wrote its output.
+///
+/// All recipients are given the same buffer, so originals are compared by their address. They are kept alive, so that
+/// no other message can get that address.
 #[derive(Default)]
 pub(crate) struct SharedCopies {
     entries: HashMap<Key, Entry>,
+    /// The last result of [`Self::stream_chunk`]. Recipients of the same messages are written one after another, so
+    /// one is enough.
+    chunk: Bytes,
+    /// The runs that `chunk` was made from.
+    chunk_runs: Vec<Bytes>,
 }
 
 impl SharedCopies {
@@ -57,15 +64,35 @@ impl SharedCopies {
         self.get(original, Form::Verbatim, || Bytes::copy_from_slice(original))
     }
 
+    /// The messages of `runs` in one buffer, in the framing of Weald's QUIC streams.
+    pub(crate) fn stream_chunk<'a>(&mut self, runs: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+        let place = |run: &Bytes| ptr::from_ref(&run[..]);
+        let is_known = runs.clone().map(place).eq(self.chunk_runs.iter().map(place));
+        if !is_known {
+            self.chunk_runs.clear();
+            self.chunk_runs.extend(runs.cloned());
+
+            let mut chunk = Vec::with_capacity(self.chunk_runs.iter().map(Bytes::len).sum());
+            for message in self.chunk_runs.iter().flat_map(|run| messages(run)) {
+                put_frame(payload(message), &mut chunk);
+            }
+            self.chunk = chunk.into();
+        }
+        self.chunk.clone()
+    }
+
     /// Forgets the copies, and releases their originals.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
+        self.chunk = Bytes::new();
+        self.chunk_runs.clear();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use drover_engine::core::Inbound;
 
     #[test]
     fn recipients_share_a_copy_even_if_other_messages_come_between() {
@@ -94,10 +121,38 @@ mod tests {
     }
 
     #[test]
+    fn the_same_runs_are_framed_once_and_any_others_anew() {
+        let payloads = [vec![1; 5], vec![2; 300], vec![3; 20_000], vec![4; 300]];
+        let runs = payloads
+            .clone()
+            .map(|payload| Inbound::from(Bytes::from(payload)).into_framed().0);
+        let framed = |places: &[usize]| {
+            let mut chunk = Vec::new();
+            for place in places {
+                put_frame(&payloads[*place], &mut chunk);
+            }
+            chunk
+        };
+
+        let mut copies = SharedCopies::default();
+        for places in [&[0, 1, 2][..], &[0, 3, 2], &[0, 3], &[]] {
+            let chosen = places.iter().map(|place| &runs[*place]);
+            let chunk = copies.stream_chunk(chosen.clone());
+            assert!(chunk == framed(places), "{places:?}");
+            assert_eq!(copies.stream_chunk(chosen).as_ptr(), chunk.as_ptr());
+        }
+
+        let long_run = Bytes::from(runs.concat());
+        assert!(copies.stream_chunk([&long_run].into_iter()) == framed(&[0, 1, 2, 3]));
+        assert!(copies.stream_chunk([&long_run.slice(..7)].into_iter()) == framed(&[0]));
+    }
+
+    #[test]
     fn clearing_releases_the_original() {
         let mut copies = SharedCopies::default();
-        let original = Bytes::from(vec![1; 100]);
+        let (original, _) = Inbound::from(Bytes::from(vec![1; 100])).into_framed();
         let _copy = copies.verbatim(&original);
+        let _chunk = copies.stream_chunk([&original].into_iter());
         assert!(!original.is_unique());
 
         copies.clear();

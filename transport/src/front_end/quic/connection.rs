@@ -198,7 +198,7 @@ impl QuicConnection {
             state: State::Handshake(began + Duration::from_millis(config.handshake_timeout_ms)),
             // The connection closes with the generic error code unless a more specific reason replaces it.
             code: config.error_code,
-            output: Output::new(&config.tuning),
+            output: Output::new(&config),
             quic,
             config,
             web: None,

@@ -5,12 +5,12 @@
 //! call, the [`Gate`] says how much.
 
 use super::gate::{Class, Gate};
+use super::listener::QuicListener;
 use super::quinn_internals::fence::{Fence, fenced};
-use super::tuning::Tuning;
 use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
 use crate::front_end::copies::{Form, SharedCopies};
-use crate::front_end::framing::{Framed, messages, payload};
+use crate::front_end::framing::{Framed, payload};
 use crate::limits::unsent::WHOLE_BYTES_MAX;
 use bytes::{Buf as _, Bytes};
 use drover_engine::core::outbox::{Outbound, Outbox, Room, cost};
@@ -18,18 +18,18 @@ use drover_engine::core::streams::{Lane, StreamNumber, StreamQueue};
 use drover_engine::internal::OutboxExt as _;
 use drover_media::internal::LaneLimit;
 use drover_wire::id::GroupId;
-use drover_wire::quic::{Features, StreamHeader, put_frame};
+use drover_wire::quic::{ALPN, Features, StreamHeader, put_frame};
 use hashbrown::HashMap;
 use quinn_proto::{Connection, Dir, StreamId, VarInt, WriteError};
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
+use std::{iter, mem};
 
 /// The target size of a chunk, which is the data passed to quinn-proto in one write. Messages are added until a chunk
 /// has reached this size, so its last message may take it beyond that.
 const CHUNK_BYTES: usize = 4096;
 /// The most bytes of `Lane::Live` messages, sent together, that may bypass an idle group's queue and be passed to
-/// quinn-proto in one piece. Larger batches go through the queue.
+/// quinn-proto in one piece. Larger batches go through the queue. A chunk of MEDIA has this limit too.
 const RUN_BYTES_MAX: usize = 64 << 10;
 /// How many bytes of stream data quinn-proto may buffer in addition to twice the congestion window.
 const BURST_BYTES: u64 = 1 << 20;
@@ -136,13 +136,25 @@ impl Sender {
     }
 }
 
-/// Converts a batch (run) of messages to the framing of a QUIC stream.
-fn in_stream_framing(run: &[u8]) -> Bytes {
-    let mut chunk = Vec::with_capacity(run.len());
-    for message in messages(run) {
-        put_frame(payload(message), &mut chunk);
+/// Takes MEDIA frames off the front of `outbox` until they have `bytes_max` or more, as one chunk of a stream. The
+/// viewers of a video all have the same frames waiting, so they share the chunk.
+fn media_chunk(outbox: &mut Outbox, bytes_max: usize, copies: &mut SharedCopies) -> Bytes {
+    let mut frames = 0;
+    let mut bytes = 0;
+    for frame in outbox.media() {
+        if bytes >= bytes_max {
+            break;
+        }
+        frames += 1;
+        bytes += frame.len();
     }
-    chunk.into()
+    if frames == 0 {
+        return Bytes::new();
+    }
+
+    let chunk = copies.stream_chunk(outbox.media().take(frames));
+    outbox.advance(bytes);
+    chunk
 }
 
 /// The output of one group that the client has subscribed to. While `sender` has no QUIC stream, the group's messages
@@ -250,6 +262,8 @@ pub(crate) struct Output {
     send_window: u64,
     /// Whether the gate may cap the congestion window on a slow path.
     may_cap_window: bool,
+    /// Whether the control stream has Weald's framing, and not that of another application.
+    has_weald_framing: bool,
     groups: HashMap<StreamNumber, Group>,
     /// Groups with something to write.
     active: VecDeque<StreamNumber>,
@@ -266,10 +280,11 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(tuning: &Tuning) -> Self {
+    pub(super) fn new(config: &QuicListener) -> Self {
         Self {
-            send_window: tuning.send_window_bytes.into(),
-            may_cap_window: tuning.is_for_calls(),
+            send_window: config.tuning.send_window_bytes.into(),
+            may_cap_window: config.tuning.is_for_calls(),
+            has_weald_framing: config.application.alpn == ALPN,
             ..Self::default()
         }
     }
@@ -415,7 +430,7 @@ impl Output {
         // subscribers share one copy in the stream's framing.
         let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
         if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
-            group.sender.unsent = copies.get(&out.bytes, Form::Stream, || in_stream_framing(&out.bytes));
+            group.sender.unsent = copies.stream_chunk(iter::once(&out.bytes));
             return true;
         }
 
@@ -541,6 +556,7 @@ impl Output {
         quic: &mut Connection,
         outbox: &mut Outbox,
         framed: &mut Framed,
+        copies: &mut SharedCopies,
         now_ms: u64,
         is_memory_short: bool,
     ) -> (usize, usize) {
@@ -561,7 +577,7 @@ impl Output {
         }
 
         let do_groups_wait = !self.active.is_empty();
-        let bytes = self.write(quic, outbox, framed, is_memory_short);
+        let bytes = self.write(quic, outbox, framed, copies, is_memory_short);
         if let Some(gate) = &mut self.gate {
             if do_groups_wait || gate.limit.had_durable() {
                 gate.limit.wrote_durable(bytes, now_ms);
@@ -579,6 +595,7 @@ impl Output {
         quic: &mut Connection,
         outbox: &mut Outbox,
         framed: &mut Framed,
+        copies: &mut SharedCopies,
         is_memory_short: bool,
     ) -> usize {
         // quinn-proto's send buffer grows with the congestion window, as a TCP send buffer does. A peer that
@@ -596,16 +613,20 @@ impl Output {
         let mut bytes = 0;
         if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
             bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
-                let mut frame = Vec::new();
                 // Any budget above 0 yields a whole frame. Take only one, so that the others can still expire.
-                framed.write(queue, &mut frame, allowance.min(1));
-                frame.into()
+                media_chunk(queue, allowance.min(1), copies)
             });
         }
 
         bytes += self
             .control
             .write(quic, &mut self.gate, Class::Control, |allowance| {
+                // A chunk can be shared only if nothing in it is this connection's own.
+                let is_plain = self.has_weald_framing && framed.unsent.is_empty() && self.fences.is_empty();
+                if is_plain && outbox.has_media() {
+                    return media_chunk(outbox, allowance.min(RUN_BYTES_MAX), copies);
+                }
+
                 let mut bytes = mem::take(&mut framed.unsent);
                 framed.write(outbox, &mut bytes, allowance.min(CHUNK_BYTES));
                 if self.fences.is_empty() || bytes.is_empty() {
@@ -674,22 +695,5 @@ impl Output {
         }
         self.groups.clear();
         self.queued_cost = 0;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use drover_engine::core::Inbound;
-
-    #[test]
-    fn a_run_gets_the_framing_of_a_stream() {
-        let mut run = Vec::new();
-        let mut expected = Vec::new();
-        for message in [vec![1; 5], vec![2; 300], vec![3; 20_000]] {
-            put_frame(&message, &mut expected);
-            run.extend(Inbound::from(Bytes::from(message)).into_framed().0);
-        }
-        assert!(in_stream_framing(&run) == expected);
     }
 }

@@ -434,11 +434,15 @@ impl Multiplexer for Quic {
         let Framer::Other(framed) = framer else {
             return None;
         };
-        self.with(channel, |connection| {
-            let (bytes, media_shed) =
-                connection
-                    .output
-                    .flush(&mut connection.quic, outbox, framed, now_ms, is_memory_short);
+        self.connections.with(channel.into(), |connection| {
+            let (bytes, media_shed) = connection.output.flush(
+                &mut connection.quic,
+                outbox,
+                framed,
+                &mut self.copies,
+                now_ms,
+                is_memory_short,
+            );
             (!connection.quic.is_closed()).then(|| Flushed {
                 bytes,
                 media_shed,

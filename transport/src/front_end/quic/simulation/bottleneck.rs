@@ -156,7 +156,14 @@ impl World {
         loop {
             let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
             if is_dirty {
-                output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
+                output.flush(
+                    quic,
+                    &mut self.outbox,
+                    &mut self.framed,
+                    &mut Default::default(),
+                    now_ms,
+                    false,
+                );
             }
             self.transmit(ms);
             is_dirty = self.pair.connection.has_made_room();

@@ -112,9 +112,13 @@ impl World<'_> {
     }
 
     fn write(&mut self, connection: &mut QuicConnection) {
-        connection
-            .output
-            .write(&mut connection.quic, &mut self.outbox, &mut self.framed, false);
+        connection.output.write(
+            &mut connection.quic,
+            &mut self.outbox,
+            &mut self.framed,
+            &mut Default::default(),
+            false,
+        );
     }
 
     /// The client reads every stream that it does not stall.
@@ -289,7 +293,7 @@ mod tests {
         for number in 1..=messages {
             let (out, last) = (message(DATA, 0, number), &mut Default::default());
             assert!(output.send(quic, StreamNumber(0), Lane::Live, out, outbox, last));
-            output.write(quic, outbox, &mut framed, false);
+            output.write(quic, outbox, &mut framed, &mut Default::default(), false);
         }
         output.may_wait()
     }

@@ -133,7 +133,14 @@ impl World {
         let mut buffer = Vec::new();
         loop {
             let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
-            output.flush(quic, &mut self.outbox, &mut self.framed, now_ms, false);
+            output.flush(
+                quic,
+                &mut self.outbox,
+                &mut self.framed,
+                &mut Default::default(),
+                now_ms,
+                false,
+            );
             self.pair.connection.advance(now);
             while let Some(transmit) = self.pair.connection.transmit(now, 1, &mut buffer) {
                 self.relay_packets += 1;
