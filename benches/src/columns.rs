@@ -141,19 +141,20 @@ pub(crate) struct Table<const N: usize> {
 impl<const N: usize> Table<N> {
     /// The error for a wrong line.
     pub(crate) fn refuse(&self, line: usize, why: impl Display) -> Error {
-        Error::Usage(format!("{}: line {line}: {why}", self.path.display()))
+        refuse(&self.path, line, why)
     }
 }
 
-/// Reads these columns. `capture_advice` tells a user who has given a packet capture what to do.
+/// The error for a wrong line of a file.
+pub(crate) fn refuse(path: &Path, line: usize, why: impl Display) -> Error {
+    Error::Usage(format!("{}: line {line}: {why}", path.display()))
+}
+
+/// Reads a file's text. `capture_advice` tells a user who has given a packet capture what to do.
 ///
 /// # Errors
-/// [`Error::File`] if the file cannot be read, [`Error::Usage`] if it has a wrong line or no numbers.
-pub(crate) fn read<const N: usize>(
-    path: &Path,
-    columns: [Column; N],
-    capture_advice: &str,
-) -> Result<Table<N>, Error> {
+/// [`Error::File`] if the file cannot be read, [`Error::Usage`] if it is a capture or too large.
+pub(crate) fn read(path: &Path, capture_advice: &str) -> Result<String, Error> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|source| Error::File {
@@ -175,7 +176,7 @@ pub(crate) fn read<const N: usize>(
         )));
     }
 
-    parse(path, &decode(&bytes), columns)
+    Ok(decode(&bytes))
 }
 
 /// The format of a file that is a packet capture.
@@ -204,7 +205,15 @@ fn decode(bytes: &[u8]) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Result<Table<N>, Error> {
+/// Finds these columns in the text of the file at `path`.
+///
+/// # Errors
+/// [`Error::Usage`] if it has a wrong line or no numbers.
+pub(crate) fn parse<const N: usize>(
+    path: &Path,
+    text: &str,
+    columns: [Column; N],
+) -> Result<Table<N>, Error> {
     let mut table = Table {
         path: path.to_owned(),
         titles: [const { String::new() }; N],

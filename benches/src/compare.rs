@@ -25,7 +25,11 @@ enum Better {
 
 /// The figures that can regress, each with the direction in which it improves. Figures that are not listed only
 /// describe a run, and are not compared.
-const JUDGED: [(&str, Better); 25] = [
+const JUDGED: [(&str, Better); 32] = [
+    ("pictures_shown_percent", Better::More),
+    ("frozen_percent", Better::Less),
+    ("picture_p50_ms", Better::Less),
+    ("picture_p99_ms", Better::Less),
     ("rate_per_s", Better::More),
     ("mb_per_s", Better::More),
     ("cpu_ms_per_1000", Better::Less),
@@ -51,6 +55,9 @@ const JUDGED: [(&str, Better); 25] = [
     ("jitter_ms", Better::Less),
     ("too_late_percent", Better::Less),
     ("mos", Better::More),
+    ("viewers", Better::More),
+    ("delivered_mbit_per_s", Better::More),
+    ("mbit_per_s_per_core", Better::More),
 ];
 /// The settings in which two rows may differ and still be compared, if there is no closer match.
 const MAY_DIFFER: [&[&str]; 3] = [&["driver"], &["transport"], &["driver", "transport"]];
@@ -461,6 +468,22 @@ mod tests {
         let comparison = Comparison::new(&document, &document, 0.0);
         assert_eq!(comparison.count(Verdict::Worse), 0, "{}", comparison.text());
         assert!(comparison.changes().count() > 10 && comparison.unmatched.is_empty());
+    }
+
+    #[test]
+    fn pictures_are_judged_if_both_reports_have_them() {
+        let video = |figures: &[(&'static str, f64)]| {
+            let mut row = media("epoll", "ws", 1, &[3.0]);
+            row.runs[0].extra.extend(figures);
+            of(vec![row])
+        };
+        let good = video(&[("pictures_shown_percent", 100.0), ("frozen_percent", 0.0)]);
+        let bad = video(&[("pictures_shown_percent", 40.0), ("frozen_percent", 55.0)]);
+        assert_eq!(Comparison::new(&good, &bad, 0.1).count(Verdict::Worse), 2);
+        assert_eq!(Comparison::new(&bad, &good, 0.1).count(Verdict::Better), 2);
+
+        let with_earlier_release = Comparison::new(&video(&[]), &bad, 0.1);
+        assert!(with_earlier_release.answer().starts_with("Nothing is worse"));
     }
 
     #[test]

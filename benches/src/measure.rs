@@ -7,8 +7,10 @@ use crate::network::recording::{Recorder, Recording};
 use crate::operator::meter::Watch;
 use crate::options::Options;
 use crate::process::{self, CpuMark, CpuTime, Division, Process};
+use crate::report::document::Figures;
 use crate::series::{Sample, Series};
 use crate::settings::{Saturation, Settings};
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 /// The figures for how late a paced load's frames were sent. [`MeasuredRun::invalid`] reads them.
@@ -169,6 +171,7 @@ impl<'a> Window<'a> {
             bound_ms: 0.0,
             cut_short: None,
             link: None,
+            pictures: None,
         };
 
         if let Some(server) = self.server {
@@ -241,6 +244,24 @@ pub(crate) fn quantiles(latencies: &Latencies, is_round_trip: bool) -> Vec<(&'st
     figures
 }
 
+/// Returns the p50 and p99 of the times until pictures could be shown, unless none was.
+pub(crate) fn picture_quantiles(latencies: &Latencies) -> Vec<(&'static str, f64)> {
+    if latencies.is_empty() {
+        return Vec::new();
+    }
+    let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
+    vec![("picture_p50_ms", ms(0.5)), ("picture_p99_ms", ms(0.99))]
+}
+
+/// The pictures that the viewers of a run were shown.
+#[derive(Debug)]
+pub(crate) struct Pictures {
+    /// The time from when each picture was due until it could be shown.
+    pub(crate) latencies: Latencies,
+    /// The pictures over time, by when they were due.
+    pub(crate) samples: Vec<Figures>,
+}
+
 /// One measured run.
 #[derive(Debug)]
 pub(crate) struct MeasuredRun {
@@ -270,6 +291,8 @@ pub(crate) struct MeasuredRun {
     pub(crate) cut_short: Option<String>,
     /// What the emulated link did, if there is one.
     pub(crate) link: Option<Recording>,
+    /// It is present if the run's traffic has key frames.
+    pub(crate) pictures: Option<Pictures>,
 }
 
 impl MeasuredRun {
@@ -277,6 +300,16 @@ impl MeasuredRun {
     pub(crate) fn extra(&self, name: &str) -> Option<f64> {
         let found = self.extra.iter().find(|(extra, _)| *extra == name);
         found.map(|(_, value)| *value)
+    }
+
+    /// Adds the figures for the payload that has reached the recipients of a call.
+    pub(crate) fn add_payload(&mut self, bytes: f64) {
+        let mbit = bytes * 8.0 / 1e6;
+        self.extra.push(("delivered_mbit_per_s", mbit / self.seconds()));
+        if let Some(server) = self.server.filter(|server| server.ran_ns > 0) {
+            self.extra
+                .push(("mbit_per_s_per_core", mbit * 1e9 / server.ran_ns as f64));
+        }
     }
 
     /// Marks the run as cut short by this error, which the command then reports.
@@ -460,11 +493,12 @@ impl Row {
         }))
     }
 
-    /// Medians of every figure, in the order of the first run.
+    /// Medians of every figure that any run has, in the order in which they first occur.
     pub(crate) fn medians(&self) -> Vec<(&'static str, f64)> {
-        let names = self.runs.first().map(MeasuredRun::figures).unwrap_or_default();
-        names
-            .into_iter()
+        let mut known = HashSet::new();
+        let figures = self.runs.iter().flat_map(MeasuredRun::figures);
+        figures
+            .filter(|(name, _)| known.insert(*name))
             .filter_map(|(name, _)| Some((name, self.median(name)?)))
             .collect()
     }
@@ -496,122 +530,4 @@ pub(crate) fn merge(rows: &mut Vec<Row>, measured: Vec<Row>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn run(ops: u64, ran_ns: u64) -> MeasuredRun {
-        MeasuredRun {
-            ops,
-            elapsed_ns: 2_000_000_000,
-            server: Some(CpuTime { ran_ns, waited_ns: 0 }),
-            division: Division::default(),
-            switches: Some(4),
-            generator_ran_ns: 1,
-            generator_waited_ns: 0,
-            load_average: None,
-            latencies: crate::inflight::latencies(),
-            is_round_trip: false,
-            extra: vec![("rounds", ops as f64)],
-            series: Vec::new(),
-            tenths: Vec::new(),
-            bound_ms: 0.0,
-            cut_short: None,
-            link: None,
-        }
-    }
-
-    #[test]
-    fn medians() {
-        assert_eq!(median([]), None);
-        assert_eq!(median([3.0, 1.0, 2.0]), Some(2.0));
-        assert_eq!(median([4.0, 1.0]), Some(2.5));
-    }
-
-    #[test]
-    fn figures_of_a_run() {
-        let run = run(1000, 5_000_000);
-        assert_eq!(run.rate(), 500.0);
-        assert_eq!(run.cpu_ms(), Some(5.0));
-        assert_eq!(run.latency_ms(0.5), None);
-        assert!(
-            self::run(0, 5).cpu_ms().is_none(),
-            "nothing done, nothing to divide by"
-        );
-    }
-
-    #[test]
-    fn a_row_is_the_median_of_its_runs() {
-        let runs = vec![run(1000, 1_000_000), run(1000, 9_000_000), run(2000, 4_000_000)];
-        let row = Row::new("x", String::new(), runs);
-        assert_eq!(row.median("cpu_ms_per_1000"), Some(2.0));
-        assert_eq!(row.median("rounds"), Some(1000.0));
-        assert_eq!(row.median("p99_ms"), None);
-        assert!(row.medians().iter().any(|(name, _)| *name == "rate_per_s"));
-    }
-
-    #[test]
-    fn half_a_round_trip_is_never_called_a_latency() {
-        let mut run = run(1, 1);
-        crate::inflight::record(&mut run.latencies, 3_000_000, 1);
-        run.is_round_trip = true;
-        let names: Vec<&str> = run.figures().iter().map(|(name, _)| *name).collect();
-        assert!(
-            ONE_WAY_FIGURES.iter().all(|name| !names.contains(name)),
-            "{names:?}"
-        );
-        let row = Row::new("x", String::new(), vec![run]);
-        let (whole, half) = (
-            row.median("round_trip_p99_ms"),
-            row.median("half_round_trip_p99_ms"),
-        );
-        assert!(
-            whole > Some(2.9) && half == whole.map(|ms| ms / 2.0),
-            "{whole:?}, {half:?}"
-        );
-    }
-
-    #[test]
-    fn a_generator_that_fell_behind_makes_a_run_invalid() {
-        let invalid = |figure, value, bound_ms| {
-            let mut run = run(1, 1);
-            (run.extra, run.bound_ms) = (vec![(figure, value), ("sent_share", 1.0)], bound_ms);
-            run.invalid().is_some()
-        };
-        for (figure, good, bad) in [
-            ("late_p99_ms", 5.0, 5.1),
-            ("late_max_ms", 100.0, 101.0),
-            ("sent_share", 0.95, 0.9),
-        ] {
-            assert!(
-                !invalid(figure, good, 20.0) && invalid(figure, bad, 20.0),
-                "{figure}"
-            );
-        }
-        assert!(!invalid("late_p99_ms", 50.0, 200.0));
-    }
-
-    #[test]
-    fn refusals_count_against_the_generator_only_if_it_was_late() {
-        for (late_max_ms, is_invalid) in [(3.0, false), (400.0, true)] {
-            let mut run = run(1, 1);
-            run.bound_ms = 2000.0;
-            run.extra = vec![
-                ("sent_share", 1.0),
-                ("refused", 9.0),
-                ("late_max_ms", late_max_ms),
-            ];
-            assert_eq!(run.invalid().is_some(), is_invalid);
-        }
-    }
-
-    #[test]
-    fn windows_add_up() {
-        let sum = MeasuredRun::merged([run(1, 10), run(2, 30)]).expect("two");
-        assert_eq!(
-            (sum.ops, sum.elapsed_ns, sum.switches),
-            (3, 4_000_000_000, Some(8))
-        );
-        assert_eq!(sum.server.map(|time| time.ran_ns), Some(40));
-        assert!(MeasuredRun::merged([]).is_none());
-    }
-}
+mod tests;

@@ -5,16 +5,17 @@
 
 use crate::error::Error;
 use crate::inflight::{buckets, latencies};
-use crate::measure::quantiles;
+use crate::measure::{picture_quantiles, quantiles};
 use crate::options::tools::MergeArgs;
 use crate::report::document::{Document, Figures, RowDocument, curve};
 use crate::report::{publish, without_secrets};
 use crate::scenario::emodel;
 use crate::settings::Setting;
+use std::collections::BTreeMap;
 use std::io::Write;
 
 /// Figures that are merged by adding the generators' values.
-const SUMS: [&str; 11] = [
+const SUMS: [&str; 15] = [
     "expected",
     "rate_per_s",
     "offered_per_s",
@@ -26,10 +27,14 @@ const SUMS: [&str; 11] = [
     "generator_cores",
     "generator_waited_cores",
     "generator_threads",
+    "generator_dropped",
+    "generator_kernel_drops",
+    "delivered_mbit_per_s",
+    "pictures_expected",
 ];
 /// Figures that are merged by taking the maximum: worst cases, and each generator's reading of the whole
 /// relay.
-const LARGEST: [&str; 10] = [
+const LARGEST: [&str; 11] = [
     "seconds",
     "late_p99_ms",
     "late_max_ms",
@@ -40,6 +45,7 @@ const LARGEST: [&str; 10] = [
     "server_waited_cores",
     "shed",
     "held",
+    "server_kernel_drops",
 ];
 /// Figures that are merged by taking the minimum, which is their worst case.
 const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];
@@ -47,13 +53,16 @@ const SMALLEST: [&str; 2] = ["sent_share", "worst_mos"];
 type Weight = fn(&RowDocument) -> Option<f64>;
 /// Ratios and means, which are merged as a weighted mean. Each generator's value is weighted by the count that it was
 /// divided by, which gives the value over all frames.
-const MEANS: [(&str, Weight); 6] = [
+const MEANS: [(&str, Weight); 8] = [
     ("lost_percent", expected),
     ("too_late_percent", expected),
     ("jitter_ms", |row| row.median("ops")),
     ("burst_mean", |row| row.median("bursts")),
     ("mouth_to_ear_ms", expected),
     ("generator_cpu_ms_per_1000", |row| row.median("ops")),
+    ("pictures_shown_percent", |row| row.median("pictures_expected")),
+    // The rows have one rate of pictures, so their count is in proportion to the time watched.
+    ("frozen_percent", |row| row.median("pictures_expected")),
 ];
 /// If the generators ended further apart than this fraction of their measuring time, the report warns that they did not
 /// load the relay together.
@@ -167,10 +176,15 @@ fn expected(row: &RowDocument) -> Option<f64> {
 
 /// Joins the corresponding rows of all generators into one row with a single run, from their medians and histograms.
 fn join(rows: &[&RowDocument]) -> RowDocument {
-    let mut all = latencies();
-    for (latency_ns, count) in rows.iter().flat_map(|row| &row.histogram_ns) {
-        all.saturating_record_n(*latency_ns, *count);
-    }
+    let sum = |histogram: fn(&RowDocument) -> &BTreeMap<u64, u64>| {
+        let mut all = latencies();
+        for (latency_ns, count) in rows.iter().flat_map(|row| histogram(row)) {
+            all.saturating_record_n(*latency_ns, *count);
+        }
+        all
+    };
+    let all = sum(|row| &row.histogram_ns);
+    let pictures = sum(|row| &row.picture_histogram_ns);
 
     let mut figures = Figures::new();
     let mut fold = |names: &[&str], with: fn(f64, f64) -> f64| {
@@ -213,10 +227,15 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         figures.insert("cpu_ms_per_1000".into(), cores * 1e6 / rate);
     }
 
+    if let (Some(&cores), Some(&mbit)) = (figures.get("server_cores"), figures.get("delivered_mbit_per_s")) {
+        figures.insert("mbit_per_s_per_core".into(), mbit / cores);
+    }
+
     let is_round_trip = rows[0].median("round_trip_p99_ms").is_some();
     figures.extend(
         quantiles(&all, is_round_trip)
             .into_iter()
+            .chain(picture_quantiles(&pictures))
             .map(|(name, ms)| (name.to_owned(), ms)),
     );
     figures.retain(|_, value| value.is_finite());
@@ -248,6 +267,8 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
         series: Vec::new(),
         link_series: Vec::new(),
         histogram_ns: buckets(&all),
+        picture_series: Vec::new(),
+        picture_histogram_ns: buckets(&pictures),
     }
 }
 
@@ -303,6 +324,30 @@ mod tests {
         let merged = merge(&[generator(20.0, 20.0), generator(400.0, 50.0)]).expect("merged");
         let figures = ["lost_percent", "burst_mean", "r_factor"].map(|name| merged.rows[0].median(name));
         assert_eq!(figures, [21.0, 6.0, emodel::rating(80.0, 21.0, 6.0)].map(Some));
+    }
+
+    #[test]
+    fn pictures_are_those_of_all_viewers() {
+        let generator = |expected: f64, shown: u64, ms: u64| {
+            let mut report = report("ws", 1, 1);
+            let row = &mut report.1.rows[0];
+            row.picture_histogram_ns.insert(ms * 1_000_000, shown);
+            row.median.extend([
+                ("pictures_expected".into(), expected),
+                ("pictures_shown_percent".into(), 100.0 * shown as f64 / expected),
+                ("delivered_mbit_per_s".into(), 12.0),
+            ]);
+            report
+        };
+        let merged = merge(&[generator(300.0, 300, 5), generator(100.0, 20, 90)]).expect("merged");
+        let names = [
+            "pictures_shown_percent",
+            "picture_p50_ms",
+            "picture_p99_ms",
+            "mbit_per_s_per_core",
+        ];
+        let figures = names.map(|name| merged.rows[0].median(name).map(f64::round));
+        assert_eq!(figures, [80.0, 5.0, 90.0, 100.0].map(Some));
     }
 
     #[test]

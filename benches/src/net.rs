@@ -3,6 +3,8 @@
 //! Each turn reads every readable socket, passes the messages to the load without copying them, and then
 //! writes the load's output with one write per socket.
 
+pub(crate) mod drops;
+
 use crate::connection::shared::{self, CLIENTS_PER_SOCKET, Seat};
 use crate::connection::udp::Udp;
 use crate::connection::{ByteStream, Target};
@@ -34,6 +36,9 @@ const EVENTS_MAX: usize = 1024;
 /// The time that one turn spends on QUIC handshakes. Real clients each have a processor of their own. Here they share
 /// one thread, on which thousands of handshakes would keep all other clients from answering the relay for seconds.
 const HANDSHAKE_TIME: Duration = Duration::from_millis(1);
+/// After this long, a turn ends early if the load has something to send. Reading a key frame at each of many viewers
+/// takes longer than the time between two pictures, and their sender must not wait for that.
+const READING_TIME: Duration = Duration::from_millis(1);
 
 /// A workload that drives the connections of a [`Net`].
 pub(crate) trait Load {
@@ -43,6 +48,11 @@ pub(crate) trait Load {
     /// Lets the load account for the messages that it has just received on `connection`, and append the bytes that it
     /// wants to send there to `out`. It is called after all messages of a read were delivered, and by [`Net::nudge`].
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// Whether the load has something to send by now, for which a long turn should end early.
+    fn is_due(&self, _now_ns: u64) -> bool {
+        false
+    }
 
     /// A connection has failed. If the load returns no error, the loop ignores that connection until it is
     /// [opened](Net::open) again.
@@ -101,7 +111,7 @@ pub(crate) struct Net {
     timer: OwnedFd,
     /// QUIC timers, earliest first.
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
-    /// The connections to serve in this turn.
+    /// The connections to serve in this turn. If it [ends early](READING_TIME), the rest stay for the next.
     ready: Vec<Ready>,
     /// The packets of QUIC connections in their handshake, oldest first. See [`HANDSHAKE_TIME`].
     handshake_packets: VecDeque<Packet>,
@@ -279,7 +289,19 @@ impl Net {
     /// Waits for at most this long, then serves every socket that is ready.
     pub(crate) fn turn(&mut self, timeout: Option<Duration>, load: &mut impl Load) -> Result<(), Error> {
         crate::interruption::check_load()?;
+        if self.ready.is_empty() {
+            self.wait(timeout)?;
+        }
 
+        let mut ready = std::mem::take(&mut self.ready);
+        let served = self.serve_some(&ready, load)?;
+        ready.drain(..served);
+        self.ready = ready;
+        Ok(())
+    }
+
+    /// Waits for at most this long, and lists the connections that are ready.
+    fn wait(&mut self, timeout: Option<Duration>) -> Result<(), Error> {
         let next = if self.has_waiting_handshakes() {
             Some(Duration::ZERO)
         } else {
@@ -294,7 +316,6 @@ impl Net {
             result => result.doing("wait for sockets")?,
         }
 
-        self.ready.clear();
         // The timer of `turn_until` only has to end the wait, so its event needs no handling.
         for event in self.events.iter().filter(|event| event.token() != TIMER) {
             let Token(token) = event.token();
@@ -334,9 +355,13 @@ impl Net {
                 self.ready.push(Ready { number, is_readable });
             }
         }
+        Ok(())
+    }
 
-        for at in 0..self.ready.len() {
-            let Ready { number, is_readable } = self.ready[at];
+    /// Serves these connections in order, until the load has to send. Returns how many it has served.
+    fn serve_some(&mut self, ready: &[Ready], load: &mut impl Load) -> Result<usize, Error> {
+        let may_end_ns = self.now_ns() + READING_TIME.as_nanos() as u64;
+        for (at, &Ready { number, is_readable }) in ready.iter().enumerate() {
             if self.conns[number].has_failed {
                 continue;
             }
@@ -349,8 +374,13 @@ impl Net {
                 load.failed(number, error)?;
                 self.conns[number].has_failed = true;
             }
+
+            let now_ns = self.now_ns();
+            if now_ns >= may_end_ns && load.is_due(now_ns) {
+                return Ok(at + 1);
+            }
         }
-        Ok(())
+        Ok(ready.len())
     }
 
     /// Stops reading the messages of `group` on one connection, or resumes reading with `None`. Unless the connection

@@ -12,6 +12,7 @@
 //! | [`drift`] | remarks on runs that were not steady |
 //! | [`limits`] | remarks on windows and buffers that held a row back |
 //! | [`held`] | a remark on the frames that a busy relay held back |
+//! | [`calls`] | remarks on whose a call's loss is, and on video without a score |
 //! | [`threads`] | each kind of thread's share of the CPU time |
 //! | [`html`] | the page of a measurement |
 //! | [`page`] | the frame and tables of any page |
@@ -20,6 +21,7 @@
 
 mod answer;
 mod bounds;
+mod calls;
 pub(crate) mod chart;
 mod csv;
 pub(crate) mod document;
@@ -190,7 +192,14 @@ fn shard_loads(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
 pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn Write) -> Result<(), Error> {
     document.answer = answer::sentence(&document);
     let rows = &document.rows;
-    for remark in [limits::remarks(rows), drift::remarks(rows), held::remarks(rows)].concat() {
+    for remark in [
+        limits::remarks(rows),
+        drift::remarks(rows),
+        held::remarks(rows),
+        calls::remarks(rows),
+    ]
+    .concat()
+    {
         document.answer += &format!(" {remark}");
     }
     if document.conditions.contains_key(tenants::NOTE) && !document.rows.is_empty() {
@@ -308,6 +317,7 @@ pub(crate) mod tests {
             cut_short: None,
             division: crate::process::Division::default(),
             link: None,
+            pictures: None,
         }
     }
 
@@ -333,6 +343,7 @@ pub(crate) mod tests {
         search.runs[0].extra.push(("calls", 100.0));
         let step = |calls, failed_by: Option<&str>| Step {
             calls,
+            viewers: None,
             offered_per_s: calls as f64 * 1000.0,
             rate_per_s: calls as f64 * 999.0,
             p99_ms: Some(calls as f64 / 10.0),

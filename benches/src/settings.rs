@@ -49,7 +49,7 @@ impl From<&str> for Setting {
     }
 }
 
-/// The record of a search for the highest number of calls whose p99 latency stays within `--until-p99`.
+/// The record of a search for the highest number of calls, or of viewers, whose p99 latency stays within `--until-p99`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Saturation {
     pub(crate) until_p99_ms: f64,
@@ -66,18 +66,18 @@ impl Saturation {
     /// A thread counts as saturated if it uses at least this fraction of a core.
     pub(crate) const BUSY_CORES: f64 = 0.85;
 
-    /// Returns the step that kept the search from going beyond `calls`. Of the failed steps with more calls than that,
-    /// it is the one with the fewest. If the same load failed several times, its latest step is returned.
-    pub(crate) fn limit(&self, calls: usize) -> Option<&Step> {
-        let held_later = |at: usize, calls| {
+    /// Returns the step that kept the search from going beyond this [load](Step::load). Of the failed steps with a higher
+    /// one, it is the one with the lowest. If the same load failed several times, its latest step is returned.
+    pub(crate) fn limit(&self, load: usize) -> Option<&Step> {
+        let held_later = |at: usize, load| {
             self.steps[at..]
                 .iter()
-                .any(|step| step.calls > calls && step.failed_by.is_none())
+                .any(|step| step.load() > load && step.failed_by.is_none())
         };
         let failed = self.steps.iter().enumerate().rev();
-        let failed = failed.filter(|(_, step)| step.calls > calls && step.failed_by.is_some());
+        let failed = failed.filter(|(_, step)| step.load() > load && step.failed_by.is_some());
         // A failed step did not end the search if a higher load passed later, so such steps rank last.
-        let ending = failed.min_by_key(|(at, step)| (held_later(*at, step.calls), step.calls));
+        let ending = failed.min_by_key(|(at, step)| (held_later(*at, step.load()), step.load()));
         ending.map(|(_, step)| step)
     }
 }
@@ -86,6 +86,9 @@ impl Saturation {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Step {
     pub(crate) calls: usize,
+    /// The viewers in each call, if the search varies them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) viewers: Option<usize>,
     /// The frames per second that the relay would deliver if it kept up with the load.
     pub(crate) offered_per_s: f64,
     /// The frames per second that were delivered.
@@ -100,4 +103,11 @@ pub(crate) struct Step {
     pub(crate) busiest_thread_cores: Option<f64>,
     /// Why the load failed, or `None` if it passed.
     pub(crate) failed_by: Option<String>,
+}
+
+impl Step {
+    /// The number that the search varies.
+    pub(crate) fn load(&self) -> usize {
+        self.viewers.unwrap_or(self.calls)
+    }
 }

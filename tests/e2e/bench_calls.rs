@@ -147,6 +147,65 @@ fn capacity_answers_in_voice_calls() {
     );
 }
 
+/// Small pictures pass every queue, so all are shown however busy the machine is.
+#[test]
+fn a_videos_report_leads_with_its_pictures() {
+    let files = Files::new();
+    let [clip, json, html] = ["clip.csv", "a.json", "a.html"].map(|name| files.shown(name));
+    let pictures = "packet,0.00,2500,K_\npacket,0.15,500,__\npacket,0.05,1000,__\npacket,0.10,1000,__\n";
+    std::fs::write(&clip, pictures).unwrap();
+
+    let load = format!("--viewers 3 --calls 2 --threads 2 --traffic {clip} --seconds 1 --runs 1");
+    let done = bench(&format!("{SMALL} {load} --json {json} --html {html}"), 0);
+    let report = read(json.as_ref());
+    let row = rows(&report, "media")[0];
+    assert_eq!(figure(row, "pictures_shown_percent"), 100.0, "{row:#}");
+    assert!(figure(row, "picture_p99_ms") >= figure(row, "picture_p50_ms"));
+
+    // Six viewers get the clip's 5000 bytes five times.
+    let mbit_per_s = figure(row, "delivered_mbit_per_s");
+    assert!(
+        (mbit_per_s - 1.2).abs() < 1e-3 || figure(row, "sent_share") < 1.0,
+        "{row:#}"
+    );
+    assert!((figure(row, "mbit_per_s_per_core") * figure(row, "server_cores") - mbit_per_s).abs() < 1e-6);
+
+    let text = String::from_utf8_lossy(&done.stdout);
+    assert!(
+        text.find("pictures shown").unwrap() < text.find("lost, %").unwrap(),
+        "{text}"
+    );
+    let page = std::fs::read_to_string(html).unwrap();
+    assert!(
+        page.split("<h2>")
+            .nth(1)
+            .unwrap()
+            .starts_with("Pictures over time")
+    );
+}
+
+#[test]
+fn capacity_answers_in_viewers_of_one_stream() {
+    let report = measured(
+        "capacity --spawn --viewers 2 --size 100 --until-p99 60000 --env DROVER_WORKSPACE_CONNECTIONS=8",
+    );
+    let row = rows(&report, "media-saturated")[0];
+    let viewers = figure(row, "viewers");
+    assert!(
+        (3.0..8.0).contains(&viewers) && figure(row, "viewers_per_core") > 0.0,
+        "{row:#}"
+    );
+    assert_eq!(figure(row, "expected") % viewers, 0.0);
+
+    let steps = row["saturation"]["steps"].as_array().unwrap();
+    assert!(steps.iter().all(|step| step["calls"] == 1) && steps[0]["viewers"] == 2);
+    let answer = report["answer"].as_str().unwrap();
+    assert!(
+        answer.contains(&format!("{viewers} viewers of one video stream")),
+        "{answer}"
+    );
+}
+
 #[test]
 fn a_search_on_one_shard_gives_the_relay_a_core_of_its_own() {
     let line =

@@ -81,6 +81,10 @@ pub(crate) struct Quic {
     outbound: Vec<u8>,
     /// Received frames as WebSocket messages.
     inbound: Vec<u8>,
+    /// Received datagrams that have yet to be moved to `inbound`.
+    datagrams: Vec<Bytes>,
+    /// The number of datagrams that quinn was given to send.
+    queued_datagrams: u64,
     /// Whether the relay has ended the control stream.
     has_ended: bool,
     /// Why the connection was lost, once it is.
@@ -139,6 +143,7 @@ impl Quic {
             source: seat.as_ref().and_then(|seat| seat.source(address)),
             uses_ecn: network::marks_ecn(),
             pacer: target.quic_client.as_ref().and_then(|client| client.pacer()),
+            refused: 0,
         };
         let udp = match seat {
             Some(Seat { udp, number }) => {
@@ -206,6 +211,8 @@ impl Quic {
             stalled: None,
             outbound,
             inbound: Vec::new(),
+            datagrams: Vec::new(),
+            queued_datagrams: 0,
             has_ended: false,
             lost: None,
             last_packet_at: now,
@@ -236,6 +243,17 @@ impl Quic {
     /// Whether the TLS handshake is still in progress.
     pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
+    }
+
+    /// The datagrams that quinn has dropped from its full send buffer, or still holds there.
+    pub(crate) fn unsent_datagrams(&self) -> u64 {
+        self.queued_datagrams
+            .saturating_sub(self.connection.stats().frame_tx.datagram)
+    }
+
+    /// The batches of packets that the kernel has refused to send.
+    pub(crate) fn refused_packets(&self) -> u64 {
+        self.sending.refused
     }
 
     /// When the next timer fires; now if frames are waiting to be read.
@@ -284,6 +302,10 @@ impl Quic {
         if let Some(earlier_pings) = earlier_pings {
             self.keep_alives += self.connection.stats().frame_rx.ping - earlier_pings;
         }
+
+        // The socket can hold more than quinn's receive buffer, which would drop the oldest datagrams of a burst.
+        self.datagrams
+            .extend(std::iter::from_fn(|| self.connection.datagrams().recv()));
     }
 
     /// Processes received packets and due timers.
@@ -340,8 +362,9 @@ impl Quic {
             is_open || is_control
         });
 
-        while let Some(datagram) = self.connection.datagrams().recv() {
-            let frame = datagram.strip_prefix(self.datagram_prefix());
+        let prefix = self.datagram_prefix();
+        for datagram in self.datagrams.drain(..) {
+            let frame = datagram.strip_prefix(prefix);
             put_message(frame.ok_or(io::ErrorKind::InvalidData)?, &mut self.inbound);
         }
         result
@@ -502,6 +525,7 @@ impl Write for Quic {
                 .is_ok()
         {
             self.outbound.truncate(start);
+            self.queued_datagrams += 1;
         }
         Ok(bytes.len() - rest.len())
     }

@@ -16,7 +16,7 @@ const READ_BYTES: usize = 64 << 10;
 /// The most bytes in one GSO batch of packets. The kernel refuses a batch that reaches 64 KiB with its headers, and
 /// this value leaves a margin.
 const SEND_BYTES: usize = 59_000;
-/// The receive buffer to ask for. The kernel caps it at `net.core.rmem_max`.
+/// The buffers to ask for, which hold a burst of key frames. The kernel caps them at `net.core.rmem_max` and `wmem_max`.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 thread_local! {
@@ -32,6 +32,8 @@ pub(super) struct Sending {
     /// Whether the packets are sent as ECN-capable, so that a congested queue may mark them instead of dropping them.
     pub(super) uses_ecn: bool,
     pub(super) pacer: Option<Box<dyn QuicPacer>>,
+    /// The batches of packets for which the socket's buffer had no room.
+    pub(super) refused: u64,
 }
 
 /// The socket and its offload capabilities.
@@ -45,6 +47,7 @@ impl Udp {
     pub(crate) fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(address)?;
         socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+        socket2::SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Self { socket, state })
     }
@@ -109,7 +112,9 @@ impl Udp {
                     segment_size: transmit.segment_size,
                     src_ip: sending.source,
                 };
-                let _ = self.state.send((&self.socket).into(), &transmit);
+                if self.state.send((&self.socket).into(), &transmit).is_err() {
+                    sending.refused += 1;
+                }
                 buffer.clear();
             }
         });

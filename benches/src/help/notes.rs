@@ -21,6 +21,9 @@ const AT_LEAST: &str = "The result says \"at least\" if an error, a signal or th
 const ONE_CORE: &str = "With --spawn --workspaces 1, the relay runs on the machine's last core, and the generator on the \
     other cores.";
 
+const VIEWERS: &str = "With --viewers, the search finds how many viewers of one stream a core carries. One thread of the \
+    generator plays all viewers of a stream. If it is the limit, --calls 4 sends four streams from up to four threads.";
+
 const SHARDS: [&str; 2] = [
     "The rates mean little unless the machine has two cores for each shard. Use --seconds 20 or more, because a short \
      run seals no segment of the log.",
@@ -48,7 +51,7 @@ const BACKUP: &str =
 pub(super) fn of(scenario: &str) -> &'static [&'static str] {
     match scenario {
         "media" => &[TRAFFIC, LATE_FRAMES, CALL_BASELINES],
-        "capacity" => &[SEARCH, AT_LEAST, ONE_CORE, TRAFFIC],
+        "capacity" => &[SEARCH, AT_LEAST, ONE_CORE, VIEWERS, TRAFFIC],
         "shards" => &SHARDS,
         "database" => &[DATABASE],
         "cluster" => &[DATABASE, CLUSTER],

@@ -455,11 +455,8 @@ fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
     }
 
     let capture_advice = "each line of a trace has a time in ms at which 1500 bytes may leave";
-    let table = columns::read(
-        Path::new(path),
-        [Column::whole("time", &["time", "ms"])],
-        capture_advice,
-    )?;
+    let text = columns::read(Path::new(path), capture_advice)?;
+    let table = columns::parse(Path::new(path), &text, [Column::whole("time", &["time", "ms"])])?;
     let mut last_line = 0;
     let mut last_ms = 0.0;
     for &(line, [ms]) in &table.lines {

@@ -28,7 +28,7 @@ impl Options {
         if media_only && !Usage::of(self.scenario.name).has_heading(CALLS) {
             return usage(
                 "--calls, --participants, --frames, --until-p99, --latency, --side, --replay-mb, \
-                 --traffic, --senders, --playout-ms, --threads and a list of sizes are for media",
+                 --traffic, --senders, --viewers, --playout-ms, --threads and a list of sizes are for media",
             );
         }
 

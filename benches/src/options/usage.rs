@@ -241,7 +241,7 @@ pub(crate) static USAGES: &[Usage] = &[
             FRAME_SIZE, GENERATORS,
             ("seconds", "Length of each step of the search, seconds"),
             ("calls", "Calls with which the search begins [default: 80]"),
-            ("until_p99", "The p99 latency that the calls must keep, ms [default: 20]"),
+            ("until_p99", "The p99 latency that the calls must keep, ms [default: 20; with --viewers 150]"),
             ("workspaces", "Workspaces that share the calls; a list; needs --spawn or the operator's token. 1 measures \
                             one shard [default: one for each shard]"),
             ("no_baselines", "Leave out coturn, which is measured beside a spawned relay if it is installed"),

@@ -3,7 +3,7 @@
 
 use super::bounds;
 use super::document::{Document, RowDocument};
-use super::figures::{Direction, Figure, GAP, question};
+use super::figures::{Direction, Figure, GAP, PAYLOAD, VIDEO, is_video, question};
 use super::labels::{self, Sweep};
 use super::text::number;
 use crate::settings::Saturation;
@@ -114,6 +114,10 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
         return own_figures.first();
     }
 
+    if is_video(first) {
+        return VIDEO.first();
+    }
+
     // Voice quality is the main result only if it fell somewhere. Otherwise it would tell no rows apart.
     let has_suffered = |row: &&RowDocument| row.valid && row.median("mos").is_some_and(|mos| mos < CLEAN_MOS);
     let is_voice = first.setting("traffic").is_some_and(|traffic| traffic == "voice");
@@ -189,9 +193,16 @@ pub(super) fn sentence(document: &Document) -> String {
         }
         ([_, _, ..], Some(figure)) if figure.name == GAP.name => gaps(&valid),
         ([_, _, ..], Some(figure)) => {
-            let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
-            let said = swept.or_else(|| extremes(&valid, figure));
-            let said = said.unwrap_or_else(|| single(valid[0].0));
+            let compared = |figure| {
+                let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
+                swept.or_else(|| extremes(&valid, figure))
+            };
+            let mut said = compared(figure).unwrap_or_else(|| single(valid[0].0));
+            // A stream that repairs its losses shows every picture, however late. Only its freezes tell.
+            let [shown, frozen, ..] = &VIDEO;
+            if figure.name == shown.name {
+                said.extend(compared(frozen).map(|sentence| format!(" {sentence}")));
+            }
             if has_other_kinds {
                 format!("{}: {said}", first.name)
             } else {
@@ -238,8 +249,9 @@ fn gaps(rows: &[(&RowDocument, String)]) -> String {
 
 /// Says what a search for the highest load found, and what ended it.
 fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
-    let calls = row.median("calls")?;
-    let limit = saturation.limit(calls as usize);
+    let viewers = row.median("viewers");
+    let load = viewers.or(row.median("calls"))?;
+    let limit = saturation.limit(load as usize);
     let cores = limit.and_then(|step| step.server_cores);
     // Older reports lack the CPU use of the busiest thread. All their calls were on one shard, so that of the whole
     // server stands in for it.
@@ -282,12 +294,18 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
         .setting("participants")
         .map_or_else(String::new, |count| format!(" of {count}"));
 
-    let calls = number(calls, 0);
+    let (unit, what) = match (viewers, row.setting("calls").filter(|calls| calls != "1")) {
+        (None, _) => ("calls", format!("{traffic}calls{size}")),
+        (Some(_), None) => ("viewers", format!("viewers of one {traffic}stream")),
+        (Some(_), Some(calls)) => ("viewers", format!("viewers of each of {calls} {traffic}streams")),
+    };
+
+    let load = number(load, 0);
     let bound = saturation.until_p99_ms;
-    let mut found = format!("{at_least}{calls} {traffic}calls{size} at a p99 of {bound} ms; {end}.");
-    if let Some(per_core) = row.median("calls_per_core") {
+    let mut found = format!("{at_least}{load} {what} at a p99 of {bound} ms; {end}.");
+    if let Some(per_core) = row.median(&format!("{unit}_per_core")) {
         found += &format!(
-            " That is {} calls per core of the server's CPU time.",
+            " That is {} {unit} per core of the server's CPU time.",
             number(per_core, 0)
         );
     }
@@ -441,12 +459,18 @@ fn queue_drops_sentence(document: &Document, rows: &[(&RowDocument, String)]) ->
 
 /// Lists the main figures of one row in a sentence.
 fn single(row: &RowDocument) -> String {
-    if let Some(figures) = question(row) {
+    let listed = |figures: &[Figure]| {
         let parts = figures.iter().filter_map(|figure| {
             let words = figure.noun.trim_start_matches("The ");
             Some(format!("{words} {}", figure.text(row.median(figure.name)?)))
         });
-        return format!("{}: {}.", row.what, Vec::from_iter(parts).join(", "));
+        Vec::from_iter(parts).join(", ")
+    };
+    if let Some(figures) = question(row) {
+        return format!("{}: {}.", row.what, listed(figures));
+    }
+    if is_video(row) {
+        return format!("{}: {}, {}.", row.what, listed(&VIDEO), listed(&PAYLOAD));
     }
 
     let parts = [

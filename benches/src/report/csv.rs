@@ -52,6 +52,9 @@ pub(super) fn table(document: &Document) -> String {
             for sample in row.series.get(at).into_iter().flatten() {
                 add(&run, &sample.figures());
             }
+            for sample in row.picture_series.get(at).into_iter().flatten() {
+                add(&run, sample);
+            }
             // A run over an emulated network link also has samples of that link.
             for sample in row.link_series.get(at).into_iter().flatten() {
                 add(&run, sample);

@@ -103,6 +103,13 @@ pub(crate) struct RowDocument {
     /// How often each latency, in ns, occurred in all runs. `merge` adds these up.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) histogram_ns: BTreeMap<u64, u64>,
+    /// For each run of video, up to a hundred samples of the pictures that were due until `at_s`: the share that was
+    /// shown, and the longest time until one was.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) picture_series: Vec<Vec<Figures>>,
+    /// As `histogram_ns`, for the times until pictures could be shown.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) picture_histogram_ns: BTreeMap<u64, u64>,
 }
 
 fn yes() -> bool {
@@ -271,6 +278,7 @@ impl RowDocument {
             ),
         });
 
+        let pictures = || row.runs.iter().filter_map(|run| run.pictures.as_ref());
         let sampled = row.runs.iter().filter(|run| !run.series.is_empty());
         Self {
             valid: invalid_reason.is_none(),
@@ -282,6 +290,8 @@ impl RowDocument {
                 .filter_map(|run| Some(run.link.as_ref()?.samples.clone()))
                 .collect(),
             histogram_ns: buckets(&all),
+            picture_series: pictures().map(|run| run.samples.clone()).collect(),
+            picture_histogram_ns: buckets(&pictures().fold(latencies(), |all, run| all + &run.latencies)),
             name: row.name.to_owned(),
             settings: row.settings.clone(),
             what: row.what.clone(),

@@ -59,7 +59,7 @@ pub(super) const GAP: Figure = key!("gap_ms", "gap in speech", "ms", 0);
 const CPU_TO_TENTH: Figure = key!("cpu_ratio", "CPU / that of a tenth", 2);
 
 /// The figures that are shown for a row unless [`question`] has others for it: throughput, latency, loss and CPU use.
-pub(super) static LOAD: [Figure; 13] = [
+pub(super) static LOAD: [Figure; 15] = [
     RATE,
     P50,
     P99,
@@ -69,6 +69,8 @@ pub(super) static LOAD: [Figure; 13] = [
     key!("shed", "dropped by the relay", 0),
     key!("calls", "calls", 0),
     key!("calls_per_core", "calls per core", 0),
+    key!("viewers", "viewers", 0),
+    key!("viewers_per_core", "viewers per core", 0),
     CPU,
     key!("server_cores", "server", 2),
     key!("server_waited_cores", "waited", 2),
@@ -306,6 +308,37 @@ pub(super) static MIXED: [Figure; 6] = [
     key!("catch_up_p99_ms", "catch-up p99", "ms", 1),
     MEMORY,
 ];
+
+/// The figures with which the report of a video begins. The first is its main result.
+pub(super) static VIDEO: [Figure; 4] = [
+    Figure {
+        noun: "The share of pictures shown",
+        ..key!("pictures_shown_percent", "pictures shown", "%", 1)
+    },
+    Figure {
+        noun: "The share of time frozen",
+        ..key!("frozen_percent", "frozen", "%", 1)
+    },
+    key!("picture_p50_ms", "picture p50", "ms", 1),
+    key!("picture_p99_ms", "picture p99", "ms", 1),
+];
+
+/// The payload that a call's recipients have received.
+pub(super) static PAYLOAD: [Figure; 2] = [
+    key!("delivered_mbit_per_s", "payload", "Mbit/s", 1),
+    key!("mbit_per_s_per_core", "payload per core", "Mbit/s", 0),
+];
+
+/// The figures in a video's time series.
+pub(super) static PICTURES_OVER_TIME: [Figure; 2] = [
+    key!("pictures_shown_percent", "shown", "%", 0),
+    key!("picture_max_ms", "highest latency", "ms", 1),
+];
+
+/// Whether a row has scored pictures.
+pub(super) fn is_video(row: &RowDocument) -> bool {
+    row.median(VIDEO[0].name).is_some()
+}
 
 /// The figures of calls in the emulated link's time series.
 pub(super) static CALLS_OVER_TIME: [Figure; 2] = [

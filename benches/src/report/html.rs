@@ -5,7 +5,9 @@ use super::answer::{PLOTTED, lead};
 use super::bounds;
 use super::chart::{self, Axis, Bar, Series, Tone};
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
-use super::figures::{CALLS_OVER_TIME, Direction, Figure, GAP, question};
+use super::figures::{
+    CALLS_OVER_TIME, Direction, Figure, GAP, PAYLOAD, PICTURES_OVER_TIME, VIDEO, is_video, question,
+};
 use super::labels::{self, Sweep, marked};
 use super::page::{self, Line};
 use super::text::{Column, LISTENER, LISTENER_LEGEND, columns, number};
@@ -14,8 +16,13 @@ use crate::series::Sample;
 use crate::settings::Step;
 
 /// The figures that the table begins with, even if all rows agree on them.
-const HEADLINE_FIGURES: [&str; 9] = [
+const HEADLINE_FIGURES: [&str; 14] = [
     "calls",
+    "viewers",
+    "pictures_shown_percent",
+    "frozen_percent",
+    "picture_p50_ms",
+    "picture_p99_ms",
     "p50_ms",
     "p99_ms",
     "half_round_trip_p50_ms",
@@ -82,6 +89,7 @@ fn body(xml: &mut Xml, document: &Document) {
     let is_handover = lead.is_some_and(|figure| figure.name == GAP.name);
     let (first_over_time, other_over_time) = CALLS_OVER_TIME.split_at(usize::from(is_handover));
     shown.calls_over_time(xml, first_over_time);
+    shown.pictures_over_time(xml, &PICTURES_OVER_TIME[0]);
     if let Some(figure) = lead {
         shown.plot(xml, figure, figure.title);
     }
@@ -122,8 +130,10 @@ fn body(xml: &mut Xml, document: &Document) {
         xml.words("p", &[("class", &"note")], LISTENER_LEGEND);
     }
 
-    for figure in PLOTTED
-        .iter()
+    let has_video = document.rows.iter().any(is_video);
+    let of_video = VIDEO.iter().chain(&PAYLOAD).filter(|_| has_video);
+    for figure in of_video
+        .chain(&PLOTTED)
         .filter(|figure| lead.is_none_or(|lead| lead.name != figure.name))
     {
         if shown.differs(figure) {
@@ -131,6 +141,7 @@ fn body(xml: &mut Xml, document: &Document) {
         }
     }
 
+    shown.pictures_over_time(xml, &PICTURES_OVER_TIME[1]);
     shown.calls_over_time(xml, other_over_time);
     for way in Direction::busy(&document.rows) {
         shown.link(xml, way);
@@ -365,12 +376,16 @@ impl Shown<'_> {
     /// Plots the searches for the highest load.
     fn searches(&self, xml: &mut Xml) {
         let mut bound = None;
+        let mut unit = "calls";
         let mut series = Vec::new();
         for (row, label) in self.rows() {
             let Some(saturation) = &row.saturation else {
                 continue;
             };
             bound = Some(saturation.until_p99_ms);
+            if row.median("viewers").is_some() {
+                unit = "viewers";
+            }
 
             let points = |is_sustained: bool| {
                 let steps = saturation
@@ -378,7 +393,7 @@ impl Shown<'_> {
                     .iter()
                     .filter(|step| step.failed_by.is_none() == is_sustained);
                 let mut points =
-                    Vec::from_iter(steps.filter_map(|step: &Step| Some((step.calls as f64, step.p99_ms?))));
+                    Vec::from_iter(steps.filter_map(|step: &Step| Some((step.load() as f64, step.p99_ms?))));
                 points.sort_by(|(a, _), (b, _)| a.total_cmp(b));
                 points
             };
@@ -393,7 +408,7 @@ impl Shown<'_> {
         if !series.is_empty() {
             chart::lines(
                 xml,
-                ["calls", "p99 latency, ms"],
+                [unit, "p99 latency, ms"],
                 [Axis::Linear, Axis::Log],
                 &series,
                 bound,
@@ -477,192 +492,4 @@ fn method(xml: &mut Xml, document: &Document) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::report::tests::document;
-
-    /// The page as an XML parser reads it.
-    fn parsed(page: &str) -> roxmltree::Document<'_> {
-        let options = roxmltree::ParsingOptions {
-            allow_dtd: true,
-            ..Default::default()
-        };
-        roxmltree::Document::parse_with_options(page, options).expect("well-formed")
-    }
-
-    #[test]
-    fn it_is_well_formed_and_shows_every_row_and_plot() {
-        let document = document();
-        let text = page(&document);
-        let page = parsed(&text);
-        let count = |name: &str| {
-            page.descendants()
-                .filter(|node| node.tag_name().name() == name)
-                .count()
-        };
-        let all: String = page.descendants().filter_map(|node| node.text()).collect();
-        for row in &document.rows {
-            assert!(
-                all.contains(&row.label()) && all.contains(&row.what),
-                "{}",
-                row.label()
-            );
-        }
-        // A search, CPU, rate and p99, and the latencies, each in two widths.
-        assert_eq!(count("svg"), 10);
-        assert!(!all.contains("1970") && all.contains(" UTC"));
-        assert!(all.contains("Skipped: driver tokio-uring: Operation not permitted <os error 1>"));
-    }
-
-    #[test]
-    fn every_plot_is_a_file_with_a_name_of_its_own() {
-        let plots = plots(&document());
-        let names: std::collections::BTreeSet<_> = plots.iter().map(|(name, _)| &**name).collect();
-        assert!(
-            names.len() == 5 && names.contains("p99-latency-ms-2.svg"),
-            "{names:?}"
-        );
-        for (_, drawing) in &plots {
-            assert!(
-                parsed(drawing)
-                    .root_element()
-                    .has_tag_name(("http://www.w3.org/2000/svg", "svg"))
-            );
-        }
-    }
-
-    #[test]
-    fn it_runs_nothing_and_fetches_nothing() {
-        let mut document = document();
-        let evil = "</style><script src=\"http://evil.example/x.js\">alert(1)</script>";
-        document.rows[0].what = evil.into();
-        document.rows[0].name = evil.into();
-        document.command = evil.into();
-        document.machine.cpu = evil.into();
-        document.skipped[0].why = evil.into();
-        let text = page(&document);
-        let page = parsed(&text);
-        for node in page.descendants() {
-            let name = node.tag_name().name();
-            let forbidden = [
-                "script", "link", "iframe", "object", "embed", "img", "image", "use", "a", "base",
-            ];
-            assert!(!forbidden.contains(&name), "{name}");
-            for attribute in node.attributes() {
-                let name = attribute.name();
-                let value = attribute.value();
-                assert!(
-                    !name.starts_with("on") && !["src", "href", "style"].contains(&name),
-                    "{name}"
-                );
-                assert!(!value.contains("url("), "{value}");
-            }
-        }
-        assert!(!text.contains("url(") && !text.contains("@import"));
-        // HTML and XML parsers can disagree on what is a script element, so check the raw text too.
-        assert!(!text.to_lowercase().contains("<script"));
-    }
-
-    #[test]
-    fn a_sweep_is_drawn_as_lines_and_equal_columns_are_left_out() {
-        let mut document = document();
-        let rows = [
-            ("ws", 20, 5.0),
-            ("ws", 80, 3.0),
-            ("wss", 20, 6.0),
-            ("wss", 80, 4.0),
-        ];
-        let rows = rows
-            .map(|(transport, calls, cpu)| crate::report::tests::media("epoll", transport, calls, &[cpu]));
-        document.rows = rows.iter().map(RowDocument::new).collect();
-        let text = page(&document);
-        assert!(!text.contains("<rect") && text.contains(">calls</text>") && text.contains(">wss</text>"));
-        assert!(
-            text.contains(">wss 80 calls</th>") && text.contains(">p99 ms</th>"),
-            "{text}"
-        );
-        assert!(!text.contains(">lost</th>") && text.contains("lost 0."), "{text}");
-    }
-
-    #[test]
-    fn a_link_gets_a_point_for_each_row_and_a_colour_for_each_flow() {
-        let figures = |pairs: &[(&str, f64)]| {
-            pairs
-                .iter()
-                .map(|(name, value)| (name.to_string(), *value))
-                .collect()
-        };
-        let mut document = document();
-        document.rows.truncate(2);
-        for (row, delay_ms) in document.rows.iter_mut().zip([10.0, 80.0]) {
-            let run = |kbit: f64| {
-                figures(&[
-                    ("up_kbit_per_s", kbit),
-                    ("up_queue_p50_ms", delay_ms + kbit / 100.0),
-                    ("up_competing_kbit_per_s", 9.0),
-                ])
-            };
-            row.runs = vec![run(800.0), run(900.0), run(1000.0)];
-            row.median = run(900.0);
-            let sample = |at_s| {
-                figures(&[
-                    ("at_s", at_s),
-                    ("up_kbit_per_s", 5.0),
-                    ("up_flow1_kbit_per_s", 4.0),
-                    ("up_flow2_kbit_per_s", 3.0),
-                ])
-            };
-            row.link_series = vec![vec![sample(-0.5), sample(1.0)]];
-        }
-
-        let plots = plots(&document);
-        let plot = |start: &str| {
-            &plots
-                .iter()
-                .find(|(name, _)| name.starts_with(start))
-                .expect(start)
-                .1
-        };
-        let colours = |drawing: &str| {
-            let drawing = parsed(drawing);
-            let dots = drawing.descendants().filter(|node| node.has_tag_name("circle"));
-            std::collections::BTreeSet::from_iter(dots.filter_map(|dot| dot.attribute("fill"))).len()
-        };
-        assert_eq!(colours(plot("uplink-throughput-against-queueing-delay")), 2);
-        assert_eq!(colours(plot("uplink-flows-with")), 3);
-        assert!(plot("uplink-over-time-throughput").contains(">-0."));
-    }
-
-    #[test]
-    fn a_handover_begins_with_the_frames_played_over_time_and_marks_its_moment() {
-        let mut document = document();
-        document.rows.truncate(2);
-        for row in &mut document.rows {
-            row.median
-                .extend([("gap_ms".into(), 40.0), ("handover_s".into(), 1.5)]);
-            let sample = |at_s| [("at_s".into(), at_s), ("played_percent".into(), 100.0)].into();
-            row.link_series = vec![vec![sample(1.0), sample(2.0)]];
-        }
-
-        let plots = plots(&document);
-        let (name, drawing) = &plots[0];
-        assert_eq!(name, "calls-over-time-frames-played.svg");
-        assert_eq!(drawing.matches(">handover at 1.5 s<").count(), 1, "{drawing}");
-        assert_eq!(
-            plots
-                .iter()
-                .filter(|(name, _)| name.contains("frames-played"))
-                .count(),
-            1
-        );
-    }
-
-    #[test]
-    fn a_page_of_nothing_is_a_page() {
-        let mut document = document();
-        document.rows.clear();
-        document.multiples.clear();
-        document.must_reach.clear();
-        parsed(&page(&document));
-    }
-}
+mod tests;

@@ -1,7 +1,7 @@
-//! The part of a page that shows the emulated link.
+//! The part of a page that shows the emulated link, and calls over time.
 
 use super::chart::{self, Axis, Series, Tone};
-use super::document::RowDocument;
+use super::document::{Figures, RowDocument};
 use super::figures::{Direction, Figure};
 use super::html::{LINES_MAX, Shown, axis, section};
 use super::text::Column;
@@ -13,15 +13,30 @@ const TIME_TITLE: &str = "time in the first run, s (the measurement begins at 0)
 impl Shown<'_> {
     /// Plots what became of the frames of calls, by the time at which they were spoken.
     pub(super) fn calls_over_time(&self, xml: &mut Xml, figures: &[Figure]) {
+        for figure in figures {
+            let title = format!("Calls over time: {}", figure.title);
+            plot_with_handovers(xml, &title, &self.lines_over_time(figure), &self.handovers_s());
+        }
+    }
+
+    /// Plots a figure of the pictures of videos, by the time at which they were due.
+    pub(super) fn pictures_over_time(&self, xml: &mut Xml, figure: &Figure) {
+        let lines = self
+            .rows()
+            .map(|(row, label)| self.series(row, label, first_run(&row.picture_series, figure.name)));
+        let lines = Vec::from_iter(lines.filter(|line| line.points.len() > 1));
+
+        let title = format!("Pictures over time: {}", figure.title);
+        plot_with_handovers(xml, &title, &lines, &self.handovers_s());
+    }
+
+    /// The times of the rows' handovers.
+    fn handovers_s(&self) -> Vec<f64> {
         let rows = self.document.rows.iter();
         let mut handovers_s = Vec::from_iter(rows.filter_map(|row| row.median("handover_s")));
         handovers_s.sort_by(f64::total_cmp);
         handovers_s.dedup();
-
-        for figure in figures {
-            let title = format!("Calls over time: {}", figure.title);
-            plot_with_handovers(xml, &title, &self.lines_over_time(figure), &handovers_s);
-        }
+        handovers_s
     }
 
     /// The table and the plots of one direction.
@@ -125,9 +140,14 @@ fn flows(row: &RowDocument, way: &Direction) -> Vec<Series> {
     lines
 }
 
-/// A figure's samples in the row's first run.
+/// The link's samples of a figure in the row's first run.
 fn over_time(row: &RowDocument, figure: &str) -> Vec<(f64, f64)> {
-    let samples = row.link_series.first().into_iter().flatten();
+    first_run(&row.link_series, figure)
+}
+
+/// A figure's samples in the first of these runs.
+fn first_run(runs: &[Vec<Figures>], figure: &str) -> Vec<(f64, f64)> {
+    let samples = runs.first().into_iter().flatten();
     let points = samples.filter_map(|sample| Some((*sample.get("at_s")?, *sample.get(figure)?)));
     points.collect()
 }

@@ -27,6 +27,10 @@ const fn column(figure: &'static str, title: &'static str, digits: usize) -> Col
 }
 
 const COLUMNS: &[Column] = &[
+    column("pictures_shown_percent", "pictures shown %", 1),
+    column("frozen_percent", "frozen %", 1),
+    column("picture_p50_ms", "picture p50 ms", 1),
+    column("picture_p99_ms", "picture p99 ms", 1),
     column("rate_per_s", "per s", 0),
     column("cpu_ms_per_1000", "CPU ms per 1000", 2),
     column("p50_ms", "p50 ms", 3),
@@ -56,6 +60,8 @@ const COLUMNS: &[Column] = &[
     column("shed", "shed", 0),
     column("calls", "calls", 0),
     column("calls_per_core", "calls per core", 0),
+    column("viewers", "viewers", 0),
+    column("viewers_per_core", "viewers per core", 0),
     column("mb_per_s", "MB per s", 0),
     column("rounds_max", "rounds", 0),
     column("cpu_ms_each", "CPU ms each", 2),
@@ -73,6 +79,8 @@ const COLUMNS: &[Column] = &[
     column("served_s", "served after s", 1),
     column("creating_s", "created in s", 1),
     column("generator_cpu_ms_per_1000", "generator CPU ms per 1000", 2),
+    column("delivered_mbit_per_s", "Mbit/s", 1),
+    column("mbit_per_s_per_core", "Mbit/s per core", 0),
 ];
 
 /// The figures of call quality.
@@ -171,6 +179,8 @@ pub(super) fn plain(document: &Document) -> String {
     let mut table = |title: &str, is_shown: &dyn Fn(&RowDocument) -> bool, columns: Vec<&Column>| {
         aligned(&mut out, &cells(title, rows, is_shown, &columns));
     };
+    let of_video = Vec::from_iter(figures::VIDEO.iter().chain(&figures::PAYLOAD).map(Column::of));
+    table("video", &figures::is_video, of_video.iter().collect());
     for figures in figure_lists {
         let columns = Vec::from_iter(figures.iter().map(Column::of));
         table(
@@ -203,6 +213,12 @@ pub(super) fn plain(document: &Document) -> String {
         "CPU µs per frame",
         &has(generator.figure),
         vec![&generator, &server],
+    );
+
+    table(
+        "delivered",
+        &|row| has(figures::PAYLOAD[0].name)(row) && !figures::is_video(row),
+        figures::PAYLOAD.each_ref().map(Column::of).iter().collect(),
     );
 
     for way in Direction::busy(rows) {

@@ -12,12 +12,14 @@
 //! | [`frames`] | the frames and the metadata that they carry |
 //! | [`calls`] | the participants of one thread |
 //! | [`listener`] | the call quality at each listener, with [`emodel`] |
+//! | [`pictures`] | video as its viewers see it |
 //! | [`crew`] | the threads, and one measured run |
 //! | [`generators`] | further machines that share the calls |
 //! | [`serve`] | the command `drover bench generator` on those machines |
 //! | [`tally`] | the orders and reports of a run |
 //! | [`room`] | the participants' connections to a relay or a forwarder |
 //! | [`mod@saturate`] | the search for the most calls within a bound |
+//! | [`viewers`] | that search for the most viewers of a stream |
 //! | [`others`] | the same calls through forwarders, coturn and NATS |
 //! | [`far`] | the process that echoes frames |
 //! | [`replay`] | a participant that reads a log during its call |
@@ -32,6 +34,7 @@ mod frames;
 mod generators;
 mod listener;
 mod others;
+mod pictures;
 mod plan;
 mod replay;
 mod roaming;
@@ -40,6 +43,7 @@ mod saturate;
 pub(super) mod serve;
 mod tally;
 mod timeline;
+mod viewers;
 
 use super::ingest::Ingest;
 use super::spread::{self, Spread};
@@ -58,19 +62,39 @@ use replay::Replay;
 use room::Room;
 pub(super) use room::join_and_wait;
 use saturate::{Venue as _, saturate};
+use viewers::Viewers;
 
 /// The default bound on the p99 latency in the `capacity` scenario. It is the length of one frame of voice.
 const CAPACITY_P99_MS: f64 = 20.0;
+/// That default in a search for viewers. A picture that takes this much longer than the one before it makes a freeze.
+const VIEWERS_P99_MS: f64 = 150.0;
 /// More participants of voice calls than one shard carries. A relay whose limits allow this many in each workspace leaves
 /// it to its CPU to end a search.
 const AMPLE_PARTICIPANTS: usize = 10_000;
 /// The devices of each workspace in a search. If it comes to more participants, a device takes part in several calls.
 const SEARCH_DEVICES: usize = 1000;
 
-/// Returns a copy of the options. If the scenario is `capacity`, its defaults are filled in.
+/// Returns a copy of the options, with what `--viewers` stands for, and with the defaults of the scenario `capacity`.
 pub(crate) fn with_presets(args: &Options) -> Options {
     let mut args = args.clone();
+    let has_viewers = !args.call.viewers.is_empty();
+    if has_viewers {
+        args.participants = Vec::from_iter(args.call.viewers.iter().map(|viewers| viewers + 1));
+        args.call.senders = Some(1);
+        args.call.traffic.get_or_insert(Traffic::Video);
+        if args.calls.is_empty() {
+            args.calls = vec![1];
+        }
+    }
+
     if args.scenario.name == "capacity" {
+        if has_viewers {
+            args.until_p99.get_or_insert(VIEWERS_P99_MS);
+            // A stream stays on one shard, so the question is what one core carries.
+            if args.workspaces.is_empty() && args.creates_workspaces() {
+                args.workspaces = vec![1];
+            }
+        }
         args.call.traffic.get_or_insert(Traffic::Voice);
         args.until_p99.get_or_insert(CAPACITY_P99_MS);
         // A workspace lives on one shard. With a single workspace, further shards would only pass their connections on
@@ -94,7 +118,9 @@ pub(super) fn devices(plans: &[Plan]) -> usize {
 pub(super) fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
     for workspaces in spread::counts(args)? {
         for mut plan in Plan::all(args)? {
-            if args.until_p99.is_some() {
+            if args.until_p99.is_some() && plan.varies_viewers {
+                plan.participants = plan.participants.max(AMPLE_PARTICIPANTS.div_ceil(plan.calls));
+            } else if args.until_p99.is_some() {
                 let calls_each = AMPLE_PARTICIPANTS.div_ceil(plan.participants);
                 plan.calls = plan.calls.max(calls_each.saturating_mul(workspaces));
             }
@@ -179,14 +205,25 @@ fn add_rows(args: &Options, plans: &[Plan], spread: &Spread, rows: &mut Vec<Row>
     let settings = |plan: &Plan| Settings::from_iter(plan.settings().into_iter().chain(variant.clone()));
 
     for plan in plans {
-        let mut room = Room::open(args, bench, &spread.others, *plan)?;
+        let open = || Room::open(args, bench, &spread.others, *plan);
         if let Some(bound_ms) = args.until_p99 {
-            let mut found = saturate(args, bound_ms, *plan, &over, &mut room)?;
+            let mut found = if plan.varies_viewers {
+                saturate(
+                    args,
+                    bound_ms,
+                    *plan,
+                    &over,
+                    &mut Viewers::new(args, spread, *plan)?,
+                )?
+            } else {
+                saturate(args, bound_ms, *plan, &over, &mut open()?)?
+            };
             found.settings.extend(variant.clone());
             rows.push(found);
             continue;
         }
 
+        let mut room = open()?;
         if plan.side == Side::Far {
             let run = far::answer(&mut room)?;
             let row = row(

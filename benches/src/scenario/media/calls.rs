@@ -3,8 +3,9 @@
 //! A participant's place is its index within its call. To measure round trips, the first participant sends probes and
 //! the last one echoes them as answers. With `--replay-mb`, one participant, the replayer, also fetches a stored log.
 
-use super::frames::{Kind, Label, Masking, Template};
+use super::frames::{Kind, Label, Masking, Template, payload_bytes};
 use super::listener::{Heard, Stream};
+use super::pictures::{Audience, Picture, Seen};
 use super::plan::Plan;
 use super::replay::Replay;
 use super::roaming::{PHONE, Roaming};
@@ -15,7 +16,7 @@ use crate::net::{Load, Net};
 use crate::network;
 use crate::options::{Latency, Side};
 use crate::peer;
-use crate::traffic::{FRAME_BYTES_MAX, Schedule, pieces};
+use crate::traffic::{Entry, FRAME_BYTES_MAX, Schedule, pieces};
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use serde::{Deserialize, Serialize};
@@ -37,9 +38,9 @@ struct Seat {
     call: usize,
     call_id: CallId,
     place: usize,
-    /// The participant's sending schedule, and the size in bytes of the entry that is due next. It is `None` if the
+    /// The participant's sending schedule, and the entry that is due next. It is `None` if the
     /// participant does not send by a schedule in this run.
-    schedule: Option<(Schedule, usize)>,
+    schedule: Option<(Schedule, Entry)>,
     /// Frames sent over all runs. It selects the stream of the next frame.
     sent: u64,
     /// Frames sent in the measured window.
@@ -55,6 +56,10 @@ pub(super) struct Counts {
     pub(super) unsent: u64,
     /// Frames that reached their recipients.
     pub(super) delivered: u64,
+    /// The ciphertext in those frames.
+    pub(super) delivered_bytes: u64,
+    /// Frames that were dropped because of [`BACKLOG_BYTES_MAX`].
+    pub(super) dropped: u64,
     /// The number of deliveries that should happen within this process: frames that it has sent, counted once for each
     /// recipient that it runs itself.
     pub(super) expected: u64,
@@ -89,8 +94,9 @@ pub(super) struct Calls {
     due: Option<(u64, usize)>,
     /// Set while [`Calls::refresh`] has [`Load::settle`] write its frame.
     is_refreshing: bool,
-    /// The labels of the MEDIA frames from the current socket read, which [`Load::settle`] has yet to count.
-    arrived: Vec<Label>,
+    /// The label and the payload's size of each MEDIA frame from the current socket read, which [`Load::settle`] has yet
+    /// to count.
+    arrived: Vec<(Label, usize)>,
     /// What each listener has received from each sender of its call, at the index `connection * plan.senders + sender`.
     /// It is empty unless latencies are one-way.
     streams: Vec<Stream>,
@@ -108,6 +114,8 @@ pub(super) struct Calls {
     pub(super) roaming: Option<Roaming>,
     /// It is kept only on the emulated link, and if latencies are one-way.
     pub(super) timeline: Option<Timeline>,
+    /// It is kept only if the traffic has key frames, and latencies are one-way.
+    audience: Option<Audience>,
 }
 
 impl Calls {
@@ -135,6 +143,7 @@ impl Calls {
             replay: None,
             roaming: None,
             timeline: None,
+            audience: None,
         }
     }
 
@@ -186,12 +195,12 @@ impl Calls {
         for connection in 0..self.seats.len() {
             let seat = &mut self.seats[connection];
             seat.measured_frames = 0;
-            // `advance_schedule` replaces this with the size of the first entry.
-            let next_bytes = 0;
+            // `advance_schedule` replaces this with the first entry.
+            let next = Entry::default();
             seat.schedule = self
                 .plan
                 .schedule(seat.call, seat.place)
-                .map(|schedule| (schedule, next_bytes));
+                .map(|schedule| (schedule, next));
             self.advance_schedule(connection);
         }
     }
@@ -202,6 +211,14 @@ impl Calls {
         self.ends_ns = self.opens_ns.saturating_add(length_ns);
         if network::is_emulated() && self.plan.is_one_way() {
             self.timeline = Some(Timeline::new(self.opens_ns, length_ns));
+        }
+        if self.plan.traffic.has_key_frames() && self.plan.is_one_way() {
+            self.audience = Some(Audience::new(
+                &self.plan,
+                self.seats.len(),
+                self.opens_ns,
+                length_ns,
+            ));
         }
     }
 
@@ -251,7 +268,7 @@ impl Calls {
         // Step through the schedules to the end of the measured window, to count the frames that were never sent.
         while let Some((due_ns, connection)) = self.next_due() {
             self.queue.pop();
-            let due_bytes = self.advance_schedule(connection);
+            let due_bytes = self.advance_schedule(connection).bytes;
             // A large picture is split over several MEDIA frames. Frames of the ramp-up are not counted.
             let frames = pieces(due_bytes).len() as u64;
             if due_ns >= self.opens_ns {
@@ -276,16 +293,23 @@ impl Calls {
         heard.collect()
     }
 
-    /// Advances a sender's schedule, and adds the time of its next send to `queue`. Returns the size in bytes of the
-    /// send that was queued before, and is due now.
-    fn advance_schedule(&mut self, connection: usize) -> usize {
-        let Some((schedule, bytes)) = &mut self.seats[connection].schedule else {
-            return 0;
+    /// Returns what the viewers saw in the run that has ended, if its pictures were scored.
+    pub(super) fn take_seen(&mut self) -> Option<Seen> {
+        let has_any_arrived = self.fastest_ns < u64::MAX;
+        let path_ns = if has_any_arrived { self.fastest_ns } else { 0 };
+        Some(self.audience.take()?.close(self.ends_ns, path_ns))
+    }
+
+    /// Advances a sender's schedule, and adds the time of its next send to `queue`. Returns the entry that was queued
+    /// before, and is due now.
+    fn advance_schedule(&mut self, connection: usize) -> Entry {
+        let Some((schedule, queued)) = &mut self.seats[connection].schedule else {
+            return Entry::default();
         };
-        let (at_s, next_bytes) = schedule.advance();
-        let due_ns = (self.began_ns + (at_s * 1e9) as u64).next_multiple_of(TICK_NS);
+        let next = schedule.advance();
+        let due_ns = (self.began_ns + (next.at_s * 1e9) as u64).next_multiple_of(TICK_NS);
         self.queue.push(Reverse((due_ns, connection)));
-        std::mem::replace(bytes, next_bytes)
+        std::mem::replace(queued, next)
     }
 
     /// The due time and the connection of the next sender, unless that time is past the end of the window.
@@ -329,30 +353,38 @@ impl Calls {
         roaming.is_some_and(|roaming| roaming.is_cut_off(connection, self.seats[connection].place))
     }
 
-    /// Appends one frame of a participant.
-    fn put(&mut self, connection: usize, due_ns: u64, number: u64, size_bytes: usize, out: &mut Vec<u8>) {
-        let is_cut_off = self.is_cut_off(connection);
-        let seat = &mut self.seats[connection];
-        let label = Label {
-            kind: self.plan.kind(seat.place),
-            place: seat.place as u16,
+    /// The label of a participant's frame that begins no key frame.
+    fn label(&self, connection: usize, due_ns: u64, number: u64) -> Label {
+        let place = self.seats[connection].place;
+        Label {
+            kind: self.plan.kind(place),
+            place: place as u16,
             due_ns,
             number,
-        };
+            begins_key_frame: false,
+        }
+    }
+
+    /// Appends one frame of a participant.
+    fn put(&mut self, connection: usize, label: Label, size_bytes: usize, out: &mut Vec<u8>) {
+        let is_cut_off = self.is_cut_off(connection);
+        let is_backlogged = out.len() >= BACKLOG_BYTES_MAX;
+        let seat = &mut self.seats[connection];
 
         let template = self.templates[size_bytes].get_or_insert_with(|| Template::new(size_bytes));
-        if out.len() < BACKLOG_BYTES_MAX && !is_cut_off {
+        if !is_backlogged && !is_cut_off {
             template.put(seat.call_id, label, (seat.sent % self.plan.streams) as u8, out);
         }
         seat.sent += 1;
 
-        if due_ns >= self.opens_ns {
+        if label.due_ns >= self.opens_ns {
             let recipients_here = self.plan.places().len() as u64 - 1;
             seat.measured_frames += 1;
             self.counts.expected += recipients_here;
             self.counts.missing += recipients_here;
+            self.counts.dropped += u64::from(is_backlogged);
             if let Some(timeline) = &mut self.timeline {
-                timeline.speak(due_ns, recipients_here);
+                timeline.speak(label.due_ns, recipients_here);
             }
             if label.kind == Kind::Probe {
                 self.counts.unanswered += 1;
@@ -362,24 +394,38 @@ impl Calls {
 
     /// Appends the frames of a sender that were due at `due_ns`, and queues its next ones.
     fn send(&mut self, connection: usize, due_ns: u64, now_ns: u64, out: &mut Vec<u8>) {
-        let frames = pieces(self.advance_schedule(connection));
+        let entry = self.advance_schedule(connection);
+        let frames = pieces(entry.bytes);
         if due_ns >= self.opens_ns {
             record(&mut self.late, now_ns.saturating_sub(due_ns), frames.len());
             self.counts.sent += frames.len() as u64;
+            if let Some(audience) = &mut self.audience {
+                let picture = Picture {
+                    due_ns,
+                    first_piece: self.seats[connection].measured_frames,
+                    pieces: frames.len() as u16,
+                    is_key: entry.is_key,
+                };
+                audience.send(connection, picture);
+            }
         }
 
-        for size_bytes in frames {
-            let number = self.seats[connection].measured_frames;
-            self.put(connection, due_ns, number, size_bytes, out);
+        for (at, size_bytes) in frames.enumerate() {
+            let label = Label {
+                begins_key_frame: entry.is_key && at == 0,
+                ..self.label(connection, due_ns, self.seats[connection].measured_frames)
+            };
+            self.put(connection, label, size_bytes, out);
         }
     }
 
     /// Counts a frame that has arrived on `connection`, and records its latency.
-    fn arrive(&mut self, connection: usize, label: Label, now_ns: u64) {
+    fn arrive(&mut self, connection: usize, label: Label, bytes: usize, now_ns: u64) {
         // The echoing process (`--side far`) only counts frames. Their times come from the other process's clock, so it
         // cannot tell which run they belong to.
         if self.plan.side == Side::Far {
             self.counts.delivered += 1;
+            self.counts.delivered_bytes += bytes as u64;
             return;
         }
 
@@ -394,6 +440,7 @@ impl Calls {
         let counts = &mut self.counts;
         let is_answer = label.kind == Kind::Answer;
         counts.delivered += 1;
+        counts.delivered_bytes += bytes as u64;
         // `missing` counts only frames that this process has sent. That includes an answer (the echo of a probe) only
         // if this process runs both sides of the call.
         if !is_answer || self.plan.side == Side::Both {
@@ -434,6 +481,9 @@ impl Calls {
                 timeline.arrive(label.due_ns, latency_ns, is_in_time);
             }
             self.streams[connection * self.plan.senders + from].arrive(number, latency_ns, is_in_time);
+            if let Some(audience) = &mut self.audience {
+                audience.arrive(connection, from, number, now_ns, self.fastest_ns);
+            }
         }
     }
 }
@@ -441,7 +491,7 @@ impl Calls {
 impl Load for Calls {
     fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
         if let Some(label) = Label::read(message, self.masking) {
-            self.arrived.push(label);
+            self.arrived.push((label, payload_bytes(message)));
             return Ok(());
         }
 
@@ -470,16 +520,21 @@ impl Load for Calls {
         }
     }
 
+    fn is_due(&self, now_ns: u64) -> bool {
+        self.next_due().is_some_and(|(due_ns, _)| due_ns <= now_ns)
+    }
+
     /// Counts and echoes the frames that have just arrived, and writes the frames that `turn` has marked as due.
     fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
         let answers = self.plan.kind(self.seats[connection].place) == Kind::Answer;
         for at in 0..self.arrived.len() {
-            let label = self.arrived[at];
-            self.arrive(connection, label, now_ns);
+            let (label, bytes) = self.arrived[at];
+            self.arrive(connection, label, bytes, now_ns);
             if answers && label.kind == Kind::Probe {
                 // An echo is a single MEDIA frame, even if the plan's size is split over several.
                 let size_bytes = pieces(self.plan.size_bytes).next().unwrap_or(0);
-                self.put(connection, label.due_ns, label.number, size_bytes, out);
+                let echo = self.label(connection, label.due_ns, label.number);
+                self.put(connection, echo, size_bytes, out);
             }
         }
         self.arrived.clear();
@@ -492,7 +547,7 @@ impl Load for Calls {
             // A frame that was due at the start of the clock lies before every measured window.
             let due_ns = 0;
             let size_bytes = pieces(self.plan.size_bytes).next().unwrap_or(0);
-            self.put(connection, due_ns, 0, size_bytes, out);
+            self.put(connection, self.label(connection, due_ns, 0), size_bytes, out);
         }
 
         // Start reading the log only once the measurement has begun. A replay that began during the ramp-up could be
@@ -509,95 +564,4 @@ impl Load for Calls {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::options::tests::parse;
-    use crate::scenario::media::listener;
-    use crate::wsframe;
-    use crate::wsframe::encoded;
-    use drover_wire::weald::frame::Frame;
-
-    fn calls(line: &str) -> Calls {
-        Calls::new(
-            Plan::all(&parse(line).expect("arguments")).expect("a plan")[0],
-            Masking::Kept,
-        )
-    }
-
-    /// A generator that catches up gets rate limit errors, and the measurement continues. Other errors end
-    /// it.
-    #[test]
-    fn a_cap_that_was_passed_is_counted_unless_the_plan_exceeds_it() {
-        let error = |code| {
-            encoded(&Frame::Error {
-                code,
-                retry_after_s: 1,
-                detail: &[0; 8],
-            })
-        };
-        let (mut within, capped) = (calls("media --spawn"), error(Code::GroupIngressLimited));
-        assert!(within.message(0, &capped).is_ok() && within.message(3, &capped).is_ok());
-        assert_eq!(within.counts.refused, 2);
-        let foreign = error(Code::WriterNotInAccessSet);
-        assert!(matches!(within.message(0, &foreign), Err(Error::Refused { .. })));
-        let beyond = calls("media --spawn --traffic video").message(0, &capped);
-        assert!(matches!(beyond, Err(Error::Usage(said)) if said.contains("DROVER_LAB=on")));
-    }
-
-    #[test]
-    fn the_frame_that_keeps_a_call_is_counted_by_no_run() {
-        let mut load = calls("media --spawn --calls 1 --participants 2");
-        (0..2).for_each(|place| load.add(0, CallId([1; 16]), place));
-        let mut out = Vec::new();
-        load.is_refreshing = true;
-        load.settle(1, 5, &mut out).expect("sent");
-        let frame = wsframe::split_sent(&out).expect("a frame").0;
-
-        // It may arrive before the first run, or in the middle of one.
-        for now_ns in [6, 30] {
-            load.message(0, frame).expect("read");
-            load.settle(0, now_ns, &mut Vec::new()).expect("counted");
-            assert_eq!((load.counts.delivered, load.counts.expected), (0, 0));
-            load.begin(1, 10);
-            load.open_window(20, 1000);
-        }
-    }
-
-    #[test]
-    fn a_replay_waits_for_the_window() {
-        let (mut load, mut out) = (calls("media --spawn --calls 1 --participants 2"), Vec::new());
-        (0..2).for_each(|place| load.add(0, CallId([1; 16]), place));
-        load.replay = Some(Replay::new(drover_wire::id::GroupId([2; 32]), 1000));
-        load.begin(1, 0);
-        load.settle(0, 5, &mut out).expect("settled");
-        assert!(out.is_empty());
-        load.open_window(10, 1000);
-        load.settle(0, 20, &mut out).expect("settled");
-        assert!(!out.is_empty());
-    }
-
-    /// On a scripted clock, the generator stands still from 200 to 700 ms of a second, and each frame travels for 1 ms.
-    #[test]
-    fn latency_counts_from_the_time_a_frame_was_due() {
-        let mut load = calls("media --spawn --calls 1 --participants 2 --senders 1");
-        (0..2).for_each(|place| load.add(0, CallId([1; 16]), place));
-        load.begin(1, 0);
-        load.open_window(0, 1_000_000_000);
-        while let Some((due_ns, sender)) = load.next_due() {
-            let is_stopped = (200_000_000..700_000_000).contains(&due_ns);
-            let (now_ns, mut out) = (if is_stopped { 700_000_000 } else { due_ns }, Vec::new());
-            load.due = load.queue.pop().map(|Reverse(due)| due);
-            load.settle(sender, now_ns, &mut out).expect("sent");
-            load.message(1, wsframe::split_sent(&out).expect("a frame").0)
-                .expect("read");
-            load.settle(1, now_ns + 1_000_000, &mut Vec::new())
-                .expect("counted");
-        }
-        assert!(load.has_sent_all() && load.outstanding() == 0 && load.counts.delivered == 50);
-        let ms = |histogram: &Latencies| histogram.value_at_quantile(0.99) / 1_000_000;
-        assert_eq!((ms(&load.latencies), ms(&load.late)), (501, 500));
-        // Those due from 200 to 620 ms miss the buffer of 60 ms.
-        let figures = listener::figures(&load.close(1_100_000_000), None);
-        assert!(figures.contains(&("burst_max", 22.0)) && figures.contains(&("too_late_percent", 44.0)));
-    }
-}
+mod tests;

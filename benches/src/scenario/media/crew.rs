@@ -9,6 +9,7 @@ use super::frames::Masking;
 use super::generators::Share;
 use super::generators::remote::Remote;
 use super::listener::{self, Heard};
+use super::pictures::Seen;
 use super::plan::Plan;
 use super::replay::Replay;
 use super::tally::{Outcome, Run, Second, Signals, each_generator, each_second};
@@ -236,6 +237,7 @@ impl Crew {
             .cpu_ms()
             .map(|server_ms_per_1000| ("generator_cpu_ratio", generator_ms_per_1000 / server_ms_per_1000));
         run.extra.extend(ratio);
+        run.add_payload(sum(|counts| counts.delivered_bytes));
         let late = outcomes
             .iter()
             .fold(latencies(), |all, outcome| all + &outcome.late);
@@ -256,6 +258,13 @@ impl Crew {
             run.extra
                 .retain(|(name, _)| !["lost", "lost_percent"].contains(name));
             return run;
+        }
+
+        run.extra.extend(own_drops(plan, outcomes, lost));
+        let seen = outcomes.iter().filter_map(|outcome| outcome.seen.clone());
+        if let Some(seen) = seen.reduce(Seen::with) {
+            run.extra.extend(seen.figures());
+            run.pictures = Some(seen.into_pictures());
         }
 
         for generator in each_generator(outcomes, run.is_round_trip) {
@@ -282,6 +291,19 @@ impl Crew {
         ));
         run
     }
+}
+
+/// The figures for what was dropped on the generators' machines.
+fn own_drops(plan: Plan, outcomes: &[Outcome], lost: f64) -> [(&'static str, f64); 2] {
+    let sum = |count: fn(&Outcome) -> u64| outcomes.iter().map(count).sum::<u64>() as f64;
+
+    // As in `lost`, a frame counts once for each recipient.
+    let frames = sum(|outcome| outcome.counts.dropped + outcome.drops.datagrams);
+    let deliveries = frames * (plan.places().len() - 1) as f64;
+    [
+        ("generator_dropped", deliveries.min(lost)),
+        ("generator_kernel_drops", sum(|outcome| outcome.drops.packets)),
+    ]
 }
 
 /// The sums of all workers' reports, together with the measurement (`Window`) that the caller still has to close.
@@ -363,6 +385,7 @@ impl Worker {
             }
         }
 
+        let earlier_drops = net.drops();
         let before = process::this_thread()?;
         let opened_ns = net.now_ns();
         load.open_window(opened_ns, length_ns);
@@ -431,6 +454,8 @@ impl Worker {
             latencies: all_latencies,
             fastest_ns: load.fastest_ns,
             heard,
+            seen: load.take_seen(),
+            drops: net.drops().since(earlier_drops),
             error,
         })
     }

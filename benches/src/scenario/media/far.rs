@@ -46,5 +46,6 @@ pub(super) fn answer(room: &mut Room<'_>) -> Result<MeasuredRun, Error> {
     let no_latencies = latencies();
     let mut run = window.close(seen, no_latencies)?;
     run.elapsed_ns = run.elapsed_ns.saturating_sub(quiet_ns).max(1);
+    run.add_payload(load.counts.delivered_bytes as f64);
     Ok(run)
 }

@@ -19,6 +19,8 @@ const SEQ_BASE: u64 = 1 << 62;
 /// them hold [`Label::number`].
 const DUE_BITS: u32 = 42;
 const NUMBER_MASK: u64 = (1 << 20) - 1;
+/// The bit of a sequence number that holds [`Label::begins_key_frame`].
+const KEY_BIT: u64 = 1 << 63;
 
 /// What a server does with the WebSocket mask of the frames that it passes on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub(super) struct Label {
     pub(super) due_ns: u64,
     /// Counts the sender's frames. Only the low bits are sent: see [`Label::whole_number`].
     pub(super) number: u64,
+    /// Whether this is the first piece of a key frame, at which some protocols begin a new stream.
+    pub(super) begins_key_frame: bool,
 }
 
 impl Label {
@@ -68,6 +72,7 @@ impl Label {
             place: u16::from_le_bytes([head[STREAM_AT + 1], head[STREAM_AT + 2]]),
             due_ns: (seq & ((1 << DUE_BITS) - 1)) * 1000,
             number: (seq >> DUE_BITS) & NUMBER_MASK,
+            begins_key_frame: seq & KEY_BIT != 0,
         })
     }
 
@@ -75,6 +80,16 @@ impl Label {
     /// sender has sent by now.
     pub(super) fn whole_number(&self, sent: u64) -> u64 {
         sent.saturating_sub(sent.wrapping_sub(self.number) & NUMBER_MASK)
+    }
+}
+
+/// The bytes of ciphertext in a MEDIA frame that has a [`Label`].
+pub(super) fn payload_bytes(message: &[u8]) -> usize {
+    // CBOR puts one byte before up to 23 bytes, two before up to 255, and three before more.
+    match message.len() - SEQ_END {
+        rest @ ..=24 => rest.saturating_sub(1),
+        rest @ ..=257 => rest - 2,
+        rest => rest - 3,
     }
 }
 
@@ -115,7 +130,8 @@ impl Template {
         let head = &mut out[start..start + SEQ_END];
 
         let [low, high] = label.place.to_le_bytes();
-        let seq = SEQ_BASE | ((label.number & NUMBER_MASK) << DUE_BITS) | (label.due_ns / 1000);
+        let key_bit = if label.begins_key_frame { KEY_BIT } else { 0 };
+        let seq = key_bit | SEQ_BASE | ((label.number & NUMBER_MASK) << DUE_BITS) | (label.due_ns / 1000);
 
         wsframe::mask(head, 0);
         head[CALL_AT..CALL_AT + 16].copy_from_slice(&call_id.0);
@@ -148,8 +164,9 @@ mod tests {
             place: 300,
             due_ns: 123_456_000,
             number,
+            begins_key_frame: true,
         };
-        for size_bytes in [0, 100, 160, 1500] {
+        for size_bytes in [0, 23, 24, 160, 255, 256, 1500] {
             let (template, mut out) = (Template::new(size_bytes), Vec::new());
             template.put(id, label, 1, &mut out);
             template.put(id, label, 2, &mut out);
@@ -163,6 +180,7 @@ mod tests {
                 panic!("no MEDIA")
             };
             assert_eq!((call_id, ct.len()), (id, size_bytes));
+            assert_eq!(payload_bytes(second), size_bytes);
         }
     }
 }

@@ -167,9 +167,9 @@ struct Coturn<'a> {
 impl Venue for Coturn<'_> {
     /// Starts a new coturn and new clients for each load, because TURN's permissions expire after five minutes and the
     /// bench's client does not renew them.
-    fn prepare(&mut self, calls: usize) -> Result<(), NotPrepared> {
+    fn prepare(&mut self, load: usize) -> Result<(), NotPrepared> {
         self.running = None;
-        let plan = Plan { calls, ..self.plan };
+        let plan = self.plan.with_load(load)?;
         let server =
             coturn::start(self.args)?.ok_or_else(|| Error::Spawn("coturn does not start again".into()))?;
         let crew = forwarded_crew(self.args, plan, join_coturn(&server, plan)?, Masking::Kept)?;
@@ -181,9 +181,9 @@ impl Venue for Coturn<'_> {
         Split::of(self.args).is_none()
     }
 
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<MeasuredRun, Error> {
+    fn measure(&mut self, args: &Options, _load: usize) -> Result<MeasuredRun, Error> {
         let (server, crew) = self.running.as_mut().expect("a search prepares each load");
-        crew.measure(args, calls, Some(&server.process()?))
+        crew.measure(args, crew.plan.calls, Some(&server.process()?))
     }
 }
 

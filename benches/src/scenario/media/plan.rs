@@ -1,6 +1,7 @@
 //! One combination of call options.
 
 use super::frames::Kind;
+use super::saturate::NotPrepared;
 use crate::error::Error;
 use crate::operator::limits::{Held, Needs};
 use crate::options::calls::PLAYOUT_MS;
@@ -40,7 +41,7 @@ const STREAM_FRAMES_PER_S: usize = 50;
 /// The most participants in a call. The bench's frames carry their sender's index within the call in 16 bits.
 const PARTICIPANTS_MAX: usize = 1 << 16;
 /// The most pairs of a sender and a listener, over all calls. The bench keeps about 80 bytes of statistics for each
-/// pair.
+/// pair, and 200 more for video.
 const PAIRS_MAX: usize = 4_000_000;
 
 /// One combination of call options.
@@ -64,6 +65,8 @@ pub(crate) struct Plan {
     pub(super) latency: Latency,
     pub(super) side: Side,
     pub(super) seed: u64,
+    /// Whether a search varies the viewers of each call, and not the number of calls.
+    pub(super) varies_viewers: bool,
 }
 
 impl Plan {
@@ -122,6 +125,7 @@ impl Plan {
                             latency: args.latency,
                             side: args.side,
                             seed: args.seed,
+                            varies_viewers: !args.call.viewers.is_empty(),
                         };
                         plan.check().map_err(Error::Usage)?;
                         plans.push(plan.with_streams_and_caps());
@@ -190,6 +194,29 @@ impl Plan {
             exceeds_rate_caps: streams > STREAMS_CAP || bytes > BYTES_PER_MINUTE_CAP,
             ..self
         }
+    }
+
+    /// The number that a search varies, and what it counts.
+    pub(super) fn load(&self) -> (usize, &'static str) {
+        if self.varies_viewers {
+            (self.participants - 1, "viewers")
+        } else {
+            (self.calls, "calls")
+        }
+    }
+
+    /// The plan of the step of a search that has this [load](Self::load).
+    pub(super) fn with_load(self, load: usize) -> Result<Self, NotPrepared> {
+        if !self.varies_viewers {
+            return Ok(Self { calls: load, ..self });
+        }
+
+        let plan = Self {
+            participants: load + 1,
+            ..self
+        };
+        plan.check().map_err(|why| NotPrepared::by_generator(&why))?;
+        Ok(plan)
     }
 
     /// The most calls of this size that the generator keeps track of.

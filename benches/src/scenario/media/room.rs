@@ -49,6 +49,8 @@ pub(super) struct Room<'a> {
     refreshed_at: Instant,
     /// The most calls that were found to fit the relay's limits.
     admitted_calls: usize,
+    /// Whether a search has chosen the load, which must then leave room for the relay's tenants.
+    pub(super) spares_tenants: bool,
     pub(super) crew: Crew,
 }
 
@@ -56,6 +58,29 @@ impl<'a> Room<'a> {
     /// Connects the plan's participants and joins them to their calls, in the bench's workspace and the `others`. The
     /// machines of `--generators` connect their shares.
     pub(super) fn open(
+        args: &'a Options,
+        bench: &'a Bench,
+        others: &'a [Workspace],
+        plan: Plan,
+    ) -> Result<Self, Error> {
+        let mut room = Self::with_generators(args, bench, others, plan)?;
+        room.prepare(plan.calls)
+            .map_err(|not_prepared| match not_prepared.error {
+                // The relay uses one error code both for too many participants and for too many calls. The two cannot be
+                // told apart here, so the advice about participants is given in either case.
+                error @ Error::Refused {
+                    code: Code::RateLimited,
+                    ..
+                } if plan.is_large() => Error::Usage(format!(
+                    "more than 5 participants in a call need a relay with DROVER_LAB=on; {error}"
+                )),
+                error => error,
+            })?;
+        Ok(room)
+    }
+
+    /// As [`Self::open`], but no participant is connected yet.
+    pub(super) fn with_generators(
         args: &'a Options,
         bench: &'a Bench,
         others: &'a [Workspace],
@@ -69,19 +94,6 @@ impl<'a> Room<'a> {
             remote.set_up(args, plan, Share { machine, machines }, &room.workspaces)?;
             room.crew.remotes.push(remote);
         }
-
-        room.prepare(plan.calls)
-            .map_err(|not_prepared| match not_prepared.error {
-                // The relay uses one error code both for too many participants and for too many calls. The two cannot be
-                // told apart here, so the advice about participants is given in either case.
-                error @ Error::Refused {
-                    code: Code::RateLimited,
-                    ..
-                } if plan.is_large() => Error::Usage(format!(
-                    "more than 5 participants in a call need a relay with DROVER_LAB=on; {error}"
-                )),
-                error => error,
-            })?;
         Ok(room)
     }
 
@@ -104,6 +116,7 @@ impl<'a> Room<'a> {
             args,
             refreshed_at: Instant::now(),
             admitted_calls: 0,
+            spares_tenants: false,
             // A relay removes the sender's WebSocket mask before it passes a frame on.
             crew: Crew::new(args, plan, Masking::Removed)?,
         })
@@ -131,6 +144,8 @@ impl<'a> Room<'a> {
                 self.admitted_calls * self.crew.plan.participants,
                 self.admitted_calls,
             );
+        }
+        if self.spares_tenants {
             needs.spare_tenants(&nodes);
             purpose = "to leave room for tenants, ";
         }
@@ -139,8 +154,13 @@ impl<'a> Room<'a> {
         if shortages.is_empty() {
             return Ok(());
         }
+        let (load, unit) = Plan {
+            calls,
+            ..self.crew.plan
+        }
+        .load();
         Err(NotPrepared::by_relay(&format!(
-            "{purpose}{calls} calls need {}",
+            "{purpose}{load} {unit} need {}",
             shortages.join(", ")
         )))
     }
@@ -286,6 +306,7 @@ impl Venue for Room<'_> {
         if calls > self.admitted_calls {
             self.check_limits(calls)?;
             self.admitted_calls = calls;
+            self.spares_tenants = true;
         }
 
         let mut remotes = std::mem::take(&mut self.crew.remotes);
@@ -414,6 +435,8 @@ struct Counters {
     copied: Option<f64>,
     /// The media bytes that the relay has forwarded, if it reports them.
     forwarded: Option<f64>,
+    /// The packets that the kernel has dropped at the relay's UDP sockets, if it has any.
+    kernel_drops: Option<f64>,
 }
 
 impl Counters {
@@ -423,7 +446,13 @@ impl Counters {
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
                 .and_then(|value| value.parse().ok())
         };
+        // The relay reports these for each of its QUIC profiles.
+        let kernel_drops = page
+            .lines()
+            .filter(|line| line.starts_with("drover_quic_kernel_drops_total{"))
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
         Some(Self {
+            kernel_drops: kernel_drops.reduce(|sum, drops| sum + drops),
             shed: value("weald_relay_media_frames_total{result=\"shed\"}")?,
             held: value("drover_media_frames_held_total"),
             copied: value("weald_relay_copied_bytes_total"),
@@ -438,6 +467,7 @@ impl Counters {
             difference("held", self.held, before.held),
             difference("copied_bytes", self.copied, before.copied),
             difference("forwarded_bytes", self.forwarded, before.forwarded),
+            difference("server_kernel_drops", self.kernel_drops, before.kernel_drops),
         ]
         .into_iter()
         .flatten()
@@ -502,5 +532,16 @@ mod tests {
         let (before, after) = (before.expect("counters"), after.expect("counters"));
         assert_eq!(after.since(&before), [("shed", 10.0), ("copied_bytes", 0.0)]);
         assert!(Counters::of("nothing").is_none());
+
+        let dropped = |[first, second]: [u32; 2]| {
+            let name = "drover_quic_kernel_drops_total";
+            let lines = format!("{name}{{profile=\"a\"}} {first}\n{name}{{profile=\"b\"}} {second}\n");
+            Counters::of(&format!("{page}{lines}")).expect("counters")
+        };
+        assert!(
+            dropped([3, 5])
+                .since(&dropped([1, 1]))
+                .contains(&("server_kernel_drops", 6.0))
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the most calls whose p99 stays within a bound: grows the load until it fails, bisects, and confirms the result.
 //!
-//! A load is a number of calls. It passes, or holds, if the bench keeps to its schedule, no frame is lost and the p99
-//! latency is within the bound.
+//! A load is a number of calls or, with `--viewers`, of the viewers in each call. It passes, or holds, if the bench keeps
+//! to its schedule, no frame is lost and the p99 latency is within the bound.
 
 use super::plan::Plan;
 use crate::error::{Error, is_full};
@@ -13,10 +13,11 @@ use crate::settings::{Saturation, Step};
 use rustix::io::Errno;
 use std::io;
 
-/// This constant and the next three are the reasons reported for a failed load when the limit was the bench's load
+/// This constant and the next four are the reasons reported for a failed load when the limit was the bench's load
 /// generator or the machine, and not the server alone.
 const GENERATOR: &str = "the generator, which could not send as evenly or as much";
 const BUSY_GENERATOR: &str = "the generator, which had no time to spare for reading";
+const GENERATOR_DROPS: &str = "the generator, whose own buffers overflowed";
 const BUSY_MACHINE: &str = "the generator's share of the cores, all of which were busy";
 const GENERATOR_PATH: &str = "the generator's own path, since another generator's calls held";
 /// All generators use the same shards, so the relay delays their frames alike. A p99 that is this many times another
@@ -30,14 +31,14 @@ const GROWTH_MAX: f64 = 4.0;
 
 /// A server on which `saturate` can set up and measure any number of calls, to find the most that it carries.
 pub(super) trait Venue {
-    /// Makes sure that this many calls are set up.
-    fn prepare(&mut self, calls: usize) -> Result<(), NotPrepared>;
+    /// Makes sure that this load is set up. [`Plan::with_load`] gives its plan.
+    fn prepare(&mut self, load: usize) -> Result<(), NotPrepared>;
 
     /// Whether the server and the whole generator compete for this machine's cores.
     fn shares_cores(&self) -> bool;
 
-    /// Measures one run with this many calls.
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<MeasuredRun, Error>;
+    /// Measures one run with this load.
+    fn measure(&mut self, args: &Options, load: usize) -> Result<MeasuredRun, Error>;
 }
 
 /// Why a number of calls could not be set up.
@@ -158,6 +159,7 @@ fn descent(calls: usize) -> impl Iterator<Item = usize> {
 /// A search in progress.
 struct Progress<'a> {
     args: &'a Options,
+    plan: Plan,
     bound_ms: f64,
     /// The cores that the server and the generator compete for, if they do.
     cores: Option<usize>,
@@ -167,7 +169,7 @@ struct Progress<'a> {
     best: Option<(usize, MeasuredRun)>,
 }
 
-/// Finds the highest number of calls that passes, starting at `plan.calls`, and measures it `--runs` times. A load
+/// Finds the highest load that passes, starting at the plan's own, and measures it `--runs` times. A load
 /// passes if the bench keeps to its schedule, no frame is lost and the p99 is within `bound_ms`.
 ///
 /// `of` describes the server or transport, for the report. The row includes the steps of the search. If an error ends
@@ -181,7 +183,8 @@ pub(super) fn saturate(
     venue: &mut dyn Venue,
 ) -> Result<Row, Error> {
     crate::tell!("{}, from here on up", plan.what(of));
-    let search = Search::new(plan.calls);
+    let (first_load, unit) = plan.load();
+    let search = Search::new(first_load);
     let mut saturation = Saturation {
         until_p99_ms: bound_ms,
         // A search ends only after a load has failed, whose reason is filled in below.
@@ -192,6 +195,7 @@ pub(super) fn saturate(
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut progress = Progress {
         args,
+        plan,
         bound_ms,
         cores: venue.shares_cores().then_some(cores),
         venue,
@@ -201,58 +205,66 @@ pub(super) fn saturate(
     let found = progress.find(search);
 
     saturation.steps = progress.steps;
-    let (calls, mut runs) = match (found, progress.best) {
-        (Ok((calls, runs)), _) => {
-            let failed_step_above = saturation.limit(calls);
+    let (load, mut runs) = match (found, progress.best) {
+        (Ok((load, runs)), _) => {
+            let failed_step_above = saturation.limit(load);
             if let Some(failed_by) = failed_step_above.and_then(|step| step.failed_by.clone()) {
                 saturation.stopped_by = failed_by;
             }
-            (calls, runs)
+            (load, runs)
         }
-        (Err(error), Some((calls, run))) => {
+        (Err(error), Some((load, run))) => {
             args.shared.failures().push(error);
             Saturation::CUT_SHORT.clone_into(&mut saturation.stopped_by);
-            (calls, vec![run])
+            (load, vec![run])
         }
         (Err(error), None) => return Err(error),
     };
 
+    let found = plan.with_load(load).map_err(|not_prepared| not_prepared.error)?;
+    // The load is the search's result, not a setting.
+    let mut settings = plan.settings();
+    let (per_core, in_all) = if plan.varies_viewers {
+        settings.remove("participants");
+        ("viewers_per_core", plan.calls * load)
+    } else {
+        settings.remove("calls");
+        ("calls_per_core", load)
+    };
+
     for run in &mut runs {
-        run.extra.push(("calls", calls as f64));
+        run.extra.push((unit, load as f64));
         if let Some(cores) = server_cores(run).filter(|cores| *cores > 0.0) {
-            run.extra.push(("calls_per_core", calls as f64 / cores));
+            run.extra.push((per_core, in_all as f64 / cores));
         }
     }
 
-    let mut settings = plan.settings();
-    // The number of calls is the search's result, not a setting.
-    settings.remove("calls");
     settings.insert("until_p99_ms".into(), bound_ms.into());
     Ok(Row {
         name: "media-saturated",
         settings,
-        what: Plan { calls, ..plan }.what(&format!("{of}, the most with p99 <= {bound_ms} ms")),
+        what: found.what(&format!("{of}, the most with p99 <= {bound_ms} ms")),
         runs,
         saturation: Some(saturation),
     })
 }
 
 impl Progress<'_> {
-    /// Runs the search, and returns the highest number of calls that passes in most of its runs, with those runs.
+    /// Runs the search, and returns the highest load that passes in most of its runs, with those runs.
     fn find(&mut self, mut search: Search) -> Result<(usize, Vec<MeasuredRun>), Error> {
-        while let Some(calls) = search.next() {
-            match self.try_load(calls)? {
+        while let Some(load) = search.next() {
+            match self.try_load(load)? {
                 Some(run) => {
-                    search.held(calls, busiest(&run));
-                    self.best = Some((calls, run));
+                    search.held(load, busiest(&run));
+                    self.best = Some((load, run));
                 }
-                None => search.failed(calls),
+                None => search.failed(load),
             }
         }
 
-        for calls in search.good.into_iter().flat_map(descent) {
-            if let Some(runs) = self.confirm(calls)? {
-                return Ok((calls, runs));
+        for load in search.good.into_iter().flat_map(descent) {
+            if let Some(runs) = self.confirm(load)? {
+                return Ok((load, runs));
             }
         }
 
@@ -269,20 +281,26 @@ impl Progress<'_> {
         if let Some(step) = self.steps.last()
             && let Some(failed_by) = &step.failed_by
         {
-            why += &format!("; at {} call(s) it was stopped by {failed_by}", step.calls);
+            let unit = if self.plan.varies_viewers {
+                "viewer(s)"
+            } else {
+                "call(s)"
+            };
+            why += &format!("; at {} {unit} it was stopped by {failed_by}", step.load());
         }
         why
     }
 
     /// Makes at most two attempts at a load, and returns the first run that met the bound without loss.
-    fn try_load(&mut self, calls: usize) -> Result<Option<MeasuredRun>, Error> {
-        if let Err(not_prepared) = self.venue.prepare(calls) {
-            self.steps.push(refused(calls, not_prepared.into_limit()?));
+    fn try_load(&mut self, load: usize) -> Result<Option<MeasuredRun>, Error> {
+        if let Err(not_prepared) = self.venue.prepare(load) {
+            self.steps
+                .push(refused(self.plan, load, not_prepared.into_limit()?));
             return Ok(None);
         }
 
         for _ in 0..2 {
-            let (run, holds) = self.measure(self.args, calls)?;
+            let (run, holds) = self.measure(self.args, load)?;
             if holds {
                 return Ok(Some(run));
             }
@@ -298,14 +316,14 @@ impl Progress<'_> {
 
     /// Measures a load `--runs` times. Returns `None` if it fails in at least half of them. Otherwise it returns the
     /// runs in which the bench kept to its schedule, including any that missed the bound.
-    fn confirm(&mut self, calls: usize) -> Result<Option<Vec<MeasuredRun>>, Error> {
+    fn confirm(&mut self, load: usize) -> Result<Option<Vec<MeasuredRun>>, Error> {
         self.venue
-            .prepare(calls)
+            .prepare(load)
             .map_err(|not_prepared| not_prepared.error)?;
         let mut runs = Vec::new();
         let mut failures = 0;
         for later in 0..self.args.runs {
-            let (run, holds) = self.measure(&self.args.later(later), calls)?;
+            let (run, holds) = self.measure(&self.args.later(later), load)?;
             if !holds {
                 failures += 1;
             }
@@ -321,8 +339,8 @@ impl Progress<'_> {
 
     /// Measures one load, prints the result at once and adds it to `self.steps`. Returns the run, and whether the bench
     /// kept to its schedule and the server met the bound without loss.
-    fn measure(&mut self, args: &Options, calls: usize) -> Result<(MeasuredRun, bool), Error> {
-        let mut run = self.venue.measure(args, calls)?;
+    fn measure(&mut self, args: &Options, load: usize) -> Result<(MeasuredRun, bool), Error> {
+        let mut run = self.venue.measure(args, load)?;
         // A run that is cut short has always recorded its error. Take that error back, to end the search with it.
         if run.cut_short.is_some()
             && let Some(error) = args.shared.failures().pop()
@@ -333,7 +351,6 @@ impl Progress<'_> {
 
         let failed_by = failed_by(&run, self.bound_ms, self.cores);
         let step = Step {
-            calls,
             offered_per_s: extra(&run, "offered_per_s"),
             rate_per_s: run.rate(),
             p99_ms: p99_ms(&run),
@@ -341,8 +358,10 @@ impl Progress<'_> {
             server_cores: server_cores(&run),
             busiest_thread_cores: run.extra("busiest_thread_cores"),
             failed_by: failed_by.map(|by| naming_generator(by, &run)),
+            ..unmeasured(self.plan, load)
         };
 
+        let (_, unit) = self.plan.load();
         let verdict = match failed_by {
             None => "held".to_owned(),
             Some(GENERATOR) => "invalid, the generator fell behind".to_owned(),
@@ -350,7 +369,7 @@ impl Progress<'_> {
             Some(by) => format!("stopped by {}", by.split(',').next().unwrap_or(by)),
         };
         crate::tell!(
-            "{calls:>6} calls: {:>7.0} frames/s offered, {:>7.0} forwarded, p99 {:>8.3} ms, {} lost: {verdict}",
+            "{load:>6} {unit}: {:>7.0} frames/s offered, {:>7.0} forwarded, p99 {:>8.3} ms, {} lost: {verdict}",
             step.offered_per_s,
             step.rate_per_s,
             step.p99_ms.unwrap_or(f64::NAN),
@@ -370,20 +389,30 @@ impl Progress<'_> {
     }
 }
 
-/// The failed step of a search in which a limit kept `calls` calls from being set up.
-fn refused(calls: usize, failed_by: String) -> Step {
-    for line in fit(&format!("{calls:>6} calls: stopped by {failed_by}")).lines() {
+/// The failed step of a search in which a limit kept the load from being set up.
+fn refused(plan: Plan, load: usize, failed_by: String) -> Step {
+    let (_, unit) = plan.load();
+    for line in fit(&format!("{load:>6} {unit}: stopped by {failed_by}")).lines() {
         crate::tell!("{line}");
     }
     Step {
-        calls,
+        failed_by: Some(failed_by),
+        ..unmeasured(plan, load)
+    }
+}
+
+/// A step with this load, and without results.
+fn unmeasured(plan: Plan, load: usize) -> Step {
+    Step {
+        calls: if plan.varies_viewers { plan.calls } else { load },
+        viewers: plan.varies_viewers.then_some(load),
         offered_per_s: 0.0,
         rate_per_s: 0.0,
         p99_ms: None,
         lost: 0.0,
         server_cores: None,
         busiest_thread_cores: None,
-        failed_by: Some(failed_by),
+        failed_by: None,
     }
 }
 
@@ -407,11 +436,21 @@ fn failed_by(run: &MeasuredRun, bound_ms: f64, cores: Option<usize>) -> Option<&
         Some(BUSY_GENERATOR)
     } else if fills_machine(run, cores) {
         Some(BUSY_MACHINE)
+    } else if failed_by_own_drops(run, bound_ms) {
+        Some(GENERATOR_DROPS)
     } else if failed_alone(run, bound_ms).is_some() {
         Some(GENERATOR_PATH)
     } else {
         Some(symptom)
     }
+}
+
+/// Whether the generator's machine has dropped something, while the server was in time and has reported no drops.
+fn failed_by_own_drops(run: &MeasuredRun, bound_ms: f64) -> bool {
+    let has_dropped = extra(run, "generator_dropped") + extra(run, "generator_kernel_drops") > 0.0;
+    let has_server_dropped = extra(run, "shed") + extra(run, "server_kernel_drops") > 0.0;
+    let is_in_time = p99_ms(run).is_some_and(|p99_ms| p99_ms <= bound_ms);
+    has_dropped && is_in_time && !has_server_dropped
 }
 
 /// A generator whose calls have failed while another's held, on a relay that had time to spare.
@@ -484,134 +523,4 @@ fn p99_ms(run: &MeasuredRun) -> Option<f64> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// What the search finds, and how many loads it tried, when loads up to `limit` hold.
-    fn found(first: usize, limit: usize) -> (Option<usize>, usize) {
-        let mut search = Search::new(first);
-        let mut tried = 0;
-        while let Some(calls) = search.next() {
-            assert!(calls > 0);
-            if calls <= limit {
-                search.held(calls, None);
-            } else {
-                search.failed(calls);
-            }
-            tried += 1;
-            assert!(tried < 100, "{search:?}");
-        }
-        (search.good, tried)
-    }
-
-    #[test]
-    fn the_search_ends_within_a_twentieth_of_the_limit() {
-        for first in [1, 20, 80, 800] {
-            for limit in [1, 2, 3, 17, 80, 279, 280, 799] {
-                let (good, tried) = found(first, limit);
-                let good = good.expect("something holds");
-                assert!(
-                    good <= limit && limit < good + (good / 20).max(1) + 1,
-                    "{first}, {limit}: {good}"
-                );
-                assert!(tried <= 25, "{tried}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_load_fails_by_what_went_wrong_first() {
-        let run = |sent_share, lost, p99_ms| {
-            let mut run = crate::report::tests::run(1000, 1, p99_ms);
-            run.extra = vec![("sent_share", sent_share), ("lost", lost)];
-            failed_by(&run, 2.0, None)
-        };
-        assert_eq!(run(1.0, 0.0, 1.9), None);
-        assert_eq!(run(1.0, 0.0, 2.1), Some("the p99"));
-        assert_eq!(run(1.0, 1.0, 1.0), Some("frames lost"));
-        assert!(run(0.9, 1.0, 9.0).is_some_and(|by| by.contains("generator")));
-    }
-
-    #[test]
-    fn the_server_is_not_blamed_while_the_generator_or_the_machine_is_full() {
-        let blamed = |server_ms, generator_share: f64, cores| {
-            let mut run = crate::report::tests::run(1000, server_ms, 30.0);
-            run.elapsed_ns = 1_000_000_000;
-            run.generator_ran_ns = (generator_share * 1e9) as u64;
-            run.extra
-                .push(("busiest_generator_thread_cores", generator_share));
-            failed_by(&run, 20.0, cores)
-        };
-        assert_eq!(blamed(500, 0.9, None), Some(BUSY_GENERATOR));
-        assert_eq!(blamed(1200, 0.7, Some(2)), Some(BUSY_MACHINE));
-        assert_eq!(blamed(1200, 0.7, Some(8)), Some("the p99"));
-        assert_eq!(blamed(16_000, 0.7, None), Some("the p99"));
-    }
-
-    #[test]
-    fn each_generator_is_judged_by_its_own_figures() {
-        let generator = |number, p99_ms| Generator {
-            number,
-            p99_ms,
-            sent_share: 1.0,
-            ..Generator::default()
-        };
-        // The figures of all frames together are within the bound.
-        let blamed = |first_ms, second: Generator, relay_cores| {
-            let mut run = crate::report::tests::run(1000, 1, 19.0);
-            run.bound_ms = 20.0;
-            run.extra.push(("busiest_thread_cores", relay_cores));
-            run.extra.extend(generator(1, first_ms).figures());
-            run.extra.extend(second.figures());
-            naming_generator(failed_by(&run, 20.0, None).unwrap_or("nothing"), &run)
-        };
-
-        assert_eq!(blamed(5.0, generator(2, 19.0), 0.3), "nothing");
-        assert!(blamed(5.0, generator(2, 90.0), 0.3).starts_with("the generator's own path (generator 2),"));
-        assert_eq!(blamed(5.0, generator(2, 90.0), 0.9), "the p99");
-        assert_eq!(blamed(18.0, generator(2, 21.0), 0.3), "the p99");
-        assert_eq!(blamed(0.0, generator(2, 90.0), 0.3), "the p99");
-
-        let late = Generator {
-            late_p99_ms: 6.0,
-            ..generator(2, 9.0)
-        };
-        assert!(blamed(5.0, late, 0.3).starts_with("the generator (generator 2),"));
-    }
-
-    #[test]
-    fn idle_threads_let_the_load_grow_faster() {
-        let after = |busy| {
-            let mut search = Search::new(80);
-            search.held(80, busy);
-            search.next()
-        };
-        assert_eq!(
-            [None, Some(0.9), Some(0.5), Some(0.0)].map(after),
-            [120, 120, 160, 320].map(Some)
-        );
-    }
-
-    #[test]
-    fn a_load_that_is_not_confirmed_falls_in_growing_steps() {
-        assert_eq!(
-            Vec::from_iter(descent(100)),
-            [100, 95, 86, 69, 42, 21, 11, 6, 3, 2, 1]
-        );
-    }
-
-    #[test]
-    fn half_of_a_round_trip_is_what_the_bound_is_for() {
-        let mut run = crate::report::tests::run(1000, 1, 3.0);
-        run.extra = vec![("sent_share", 1.0)];
-        assert_eq!(failed_by(&run, 2.0, None), Some("the p99"));
-        run.is_round_trip = true;
-        assert_eq!(failed_by(&run, 2.0, None), None);
-    }
-
-    #[test]
-    fn the_search_has_no_ceiling_and_may_find_that_nothing_holds() {
-        assert!(found(80, 1_000_000).0 > Some(950_000));
-        assert_eq!(found(20, 0).0, None);
-    }
-}
+mod tests;

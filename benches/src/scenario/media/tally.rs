@@ -2,9 +2,11 @@
 
 use super::calls::Counts;
 use super::listener::Heard;
+use super::pictures::Seen;
 use crate::error::Error;
 use crate::generator::Generator;
 use crate::inflight::{Latencies, as_buckets, latencies};
+use crate::net::drops::Drops;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
@@ -74,6 +76,9 @@ pub(super) struct Outcome {
     /// The shortest latency, or `u64::MAX` if no frame has arrived.
     pub(super) fastest_ns: u64,
     pub(super) heard: Vec<Heard>,
+    /// What the viewers saw, if the traffic has key frames.
+    pub(super) seen: Option<Seen>,
+    pub(super) drops: Drops,
     /// The error that ended the worker's run early.
     #[serde(skip)]
     pub(super) error: Option<Error>,
@@ -91,6 +96,8 @@ impl Outcome {
             latencies: latencies(),
             fastest_ns: u64::MAX,
             heard: Vec::new(),
+            seen: None,
+            drops: Drops::default(),
             error: Some(error),
         }
     }

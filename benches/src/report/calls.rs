@@ -1,0 +1,81 @@
+//! Remarks on calls whose figures could mislead: loss that was not the server's, and video without a score.
+
+use super::document::RowDocument;
+use super::labels;
+use super::text::number;
+
+/// The figures that count drops outside the server, each with the words before and after its value.
+const DROPS: [(&str, &str, &str); 3] = [
+    ("generator_dropped", "the generator itself dropped", "of them"),
+    (
+        "generator_kernel_drops",
+        "the kernel dropped at least",
+        "packets at the generator's full UDP buffers (net.core.rmem_max, wmem_max)",
+    ),
+    (
+        "server_kernel_drops",
+        "the kernel dropped at least",
+        "packets at the relay's full UDP buffer (net.core.rmem_max)",
+    ),
+];
+
+pub(super) fn remarks(rows: &[RowDocument]) -> Vec<String> {
+    let each = rows.iter().zip(labels::short(rows));
+    let mut remarks = Vec::from_iter(each.filter_map(|(row, label)| whose_loss(row, &label)));
+
+    let mut runs = rows.iter().flat_map(|row| &row.runs);
+    if runs.any(|run| run.get("pictures_expected") == Some(&0.0)) {
+        remarks.push("A run without a key frame has no score for its pictures: raise --seconds.".into());
+    }
+    remarks
+}
+
+/// A sentence that says who has dropped a row's lost frames, if that was not the server alone.
+fn whose_loss(row: &RowDocument, label: &str) -> Option<String> {
+    let count = |figure| row.median(figure).filter(|count| *count > 0.0);
+    let lost = number(count("lost")?, 0);
+
+    let others = DROPS.iter().filter_map(|(figure, before, after)| {
+        Some(format!("{before} {} {after}", number(count(figure)?, 0)))
+    });
+    let mut parts = Vec::from_iter(others);
+    if parts.is_empty() {
+        return None;
+    }
+
+    let shed = row.median("shed");
+    parts.extend(shed.map(|shed| format!("the relay dropped {}", number(shed, 0))));
+    Some(format!("{label} lost {lost} frames: {}.", parts.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::measure::Row;
+    use crate::report::tests::run;
+
+    fn remarks_on(figures: &[(&'static str, f64)]) -> String {
+        let mut run = run(1, 1, 1.0);
+        run.extra = figures.to_vec();
+        remarks(&[RowDocument::new(&Row::new("media", String::new(), vec![run]))]).concat()
+    }
+
+    #[test]
+    fn loss_outside_the_relay_is_named_with_its_owner() {
+        assert_eq!(
+            remarks_on(&[("lost", 90.0), ("generator_dropped", 80.0), ("shed", 10.0)]),
+            "media lost 90 frames: the generator itself dropped 80 of them; the relay dropped 10."
+        );
+        assert!(remarks_on(&[("lost", 9.0), ("server_kernel_drops", 1.0)]).contains("the kernel"));
+
+        // A stream sends again what the kernel has dropped.
+        assert_eq!(remarks_on(&[("lost", 0.0), ("generator_kernel_drops", 5.0)]), "");
+        assert_eq!(remarks_on(&[("lost", 9.0), ("shed", 9.0)]), "");
+    }
+
+    #[test]
+    fn a_video_without_a_score_says_why() {
+        assert!(remarks_on(&[("pictures_expected", 0.0)]).contains("--seconds"));
+        assert_eq!(remarks_on(&[("pictures_expected", 1.0)]), "");
+    }
+}

@@ -1,0 +1,176 @@
+//! Tests of the schedules, and of reading recordings.
+
+use super::*;
+
+fn entries(mut schedule: Schedule, seconds: f64) -> Vec<(f64, usize)> {
+    let all = std::iter::repeat_with(|| schedule.advance());
+    all.map(|entry| (entry.at_s, entry.bytes))
+        .take_while(|(at_s, _)| *at_s < seconds)
+        .collect()
+}
+
+pub(super) fn recorded(text: impl AsRef<[u8]>) -> Result<Traffic, String> {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), text).expect("written");
+    Traffic::parse(&file.path().to_string_lossy())
+}
+
+#[test]
+fn voice_has_spurts_and_pauses_of_the_stated_lengths() {
+    let voice = |seed| entries(Schedule::new(Traffic::Voice, 50.0, 160, 0.0, seed), 10_000.0);
+    let frames = voice(1);
+    let gaps = frames.windows(2).map(|pair| pair[1].0 - pair[0].0 - 0.02);
+    let pauses: Vec<f64> = gaps.filter(|gap| *gap > 0.01).collect();
+    let pause_s = pauses.iter().sum::<f64>() / pauses.len() as f64;
+    let talk_s = frames.len() as f64 * 0.02 / pauses.len() as f64;
+    assert!(
+        (talk_s - 1.0).abs() < 0.1 && (pause_s - 1.6).abs() < 0.1,
+        "{talk_s} {pause_s}"
+    );
+    assert!(frames == voice(1) && frames != voice(2));
+}
+
+#[test]
+fn video_has_a_key_frame_every_two_seconds() {
+    let pictures = entries(Schedule::new(Traffic::Video, 30.0, 3000, 0.5, 1), 20.0);
+    let (keys, others): (Vec<_>, Vec<_>) = pictures.into_iter().partition(|(_, bytes)| *bytes == 30_000);
+    assert_eq!((keys.len(), others.len()), (10, 590));
+    assert!(
+        keys.windows(2)
+            .all(|pair| (pair[1].0 - pair[0].0 - 2.0).abs() < 1e-6)
+    );
+    assert!(
+        others
+            .iter()
+            .all(|(at_s, bytes)| *at_s >= 0.0 && (1500..=4500).contains(bytes))
+    );
+    assert_eq!(Vec::from_iter(pieces(2500)), [1100, 1100, 300]);
+    assert_eq!(
+        (Vec::from_iter(pieces(1500)), Vec::from_iter(pieces(0))),
+        (vec![1500], vec![0])
+    );
+}
+
+#[test]
+fn a_recording_repeats_in_the_unit_of_its_header() {
+    for text in [
+        "1000,1\n1010,2\n1040,3\n",
+        "Size;Time (s)\r\n1;5\r\n2;5,01\r\n3;5,04\r\n",
+        "frame.time_relative\tframe.len\n0\t1\n0.01\t2\n0.04\t3\n",
+        "Time,Length\n0,1\n10,2\n40,3\n",
+        "Time,Length\n0.000000,1\n0.010000,2\n0.040000,3\n",
+        r#""No.","Time","Source","Destination","Protocol","Length","Info"
+"1","0.000000","10.0.0.1","10.0.0.2","RTP","1","PT=opus; SSRC=0x1, Seq=1 | Mark"
+"2","0.010000","10.0.0.1","10.0.0.2","RTP","2","PT=opus, Seq=2"
+"3","0.040000","10.0.0.1","10.0.0.2","RTP","3",""
+"#,
+    ] {
+        let sent = entries(Schedule::new(recorded(text).expect(text), 50.0, 2, 0.0, 1), 0.6);
+        assert_eq!(sent.len(), 30, "{text}");
+        for pair in sent.windows(2) {
+            let gap_s = [0.01, 0.03, 0.02][pair[0].1 - 1];
+            assert!(
+                pair[0].0 >= 0.0 && (pair[1].0 - pair[0].0 - gap_s).abs() < 1e-6,
+                "{text}"
+            );
+        }
+    }
+}
+
+/// Checks the times, in seconds since the first, at which the lines of a file are played.
+fn assert_times(text: &str, expected_s: &[f64]) {
+    let Traffic::Recorded(recording) = recorded(text).expect(text) else {
+        panic!("it is no recording");
+    };
+    let rounded = recording
+        .entries
+        .iter()
+        .map(|entry| (entry.at_s * 1e6).round() / 1e6);
+    assert_eq!(Vec::from_iter(rounded), expected_s, "{text}");
+}
+
+#[test]
+fn a_sparse_capture_of_wireshark_is_in_seconds_too() {
+    assert_times("No.,Time,Length\n1,0,9\n2,20,9\n", &[0.0, 20.0]);
+    assert_times("Time,Length\n0.000000,9\n2.000000,9\n", &[0.0, 2.0]);
+    assert_times("_ws.col.Time,frame.len\n0.000,9\n2.000,9\n", &[0.0, 2.0]);
+
+    assert_times("Time,Length\n0.000000,9\n20.000000,9\n", &[0.0, 0.02]);
+    assert_times("Time,Length\n0,9\n2.5,9\n", &[0.0, 0.0025]);
+}
+
+#[test]
+fn each_time_format_of_wireshark_gives_the_same_times() {
+    for (title, times) in [
+        ("Time", ["11:59:59.500000", "12:00:00.000000", "12:00:00.250000"]),
+        ("Time", ["23:59:59,5", "00:00:00", "00:00:00,250"]),
+        (
+            "UTC time",
+            [
+                "23:59:59.500000000Z",
+                "00:00:00.000000000Z",
+                "00:00:00.250000000Z",
+            ],
+        ),
+        (
+            "Time",
+            [
+                "2024-02-29 23:59:59.50",
+                "2024-03-01 00:00:00.00",
+                "2024-03-01 00:00:00.25",
+            ],
+        ),
+        (
+            "Time",
+            [
+                "2024/366 23:59:59.50",
+                "2025/001 00:00:00.00",
+                "2025/001 00:00:00.25",
+            ],
+        ),
+        (
+            "Time",
+            ["1735689599.500000", "1735689600.000000", "1735689600.250000"],
+        ),
+        (
+            "Time",
+            ["59m 59.500000s", "1h  0m  0.000000s", "1h  0m  0.250000s"],
+        ),
+        ("Delta time", ["7.000000", "0.500000", "0.250000"]),
+    ] {
+        let lines = times.map(|time| format!("\"{time}\",\"9\"\n")).concat();
+        assert_times(&format!("\"{title}\",\"Length\"\n{lines}"), &[0.0, 0.5, 0.75]);
+    }
+}
+
+#[test]
+fn a_recording_that_cannot_be_played_is_refused_with_the_line() {
+    for (text, said) in [
+        ("0,1\n20,1\n\n10,1\n", "line 4: the time is earlier"),
+        ("12:00:01,1\n12:00:00,1\n", "line 2: the time is earlier"),
+        (
+            "23:59:58,1\n00:00:00,1\n23:59:59,1\n",
+            "line 3: the time is earlier",
+        ),
+        ("No.,Time,Length\n1,0,9\n2,0.021,9\n3,0.019,9\n", "Delta time"),
+        ("0,1\n20,9999999\n", "line 2: the size is above"),
+        ("0,1\n1e30,1\n", "line 2: the time is more than a day"),
+        ("5,160\n", "line 1: at least two"),
+        ("0,160\n0.02,160\n", "time_s"),
+    ] {
+        let error = recorded(text).expect_err(text);
+        assert!(error.contains(said), "{text:?}: {error}");
+    }
+}
+
+#[test]
+fn a_capture_is_refused_with_its_format_and_the_way_to_convert_it() {
+    for (start, format) in [
+        (b"\xd4\xc3\xb2\xa1\x02\0", "a pcap capture"),
+        (b"\xa1\xb2\x3c\x4d\0\x02", "a pcap capture"),
+        (b"\n\r\r\n\x1c\0", "a pcapng capture"),
+    ] {
+        let error = recorded(start).expect_err(format);
+        assert!(error.contains(format) && error.contains("tshark -r"), "{error}");
+    }
+}
