@@ -6,6 +6,7 @@
 
 mod clock;
 mod rows;
+pub(crate) mod titles;
 
 use crate::error::Error;
 use std::fmt::Display;
@@ -125,6 +126,15 @@ pub(crate) enum Notation {
     Clock,
 }
 
+/// A column of numbers that the header names, and that is not read.
+#[derive(Debug)]
+pub(crate) struct OtherColumn {
+    /// The title in lower case.
+    pub(crate) title: String,
+    pub(crate) least: f64,
+    pub(crate) most: f64,
+}
+
 /// The values of `N` numeric columns, parsed from the text file at `path`.
 #[derive(Debug)]
 pub(crate) struct Table<const N: usize> {
@@ -133,6 +143,7 @@ pub(crate) struct Table<const N: usize> {
     pub(crate) titles: [String; N],
     /// All titles of the header in lower case, including those of the columns that are not read.
     pub(crate) header: Vec<String>,
+    pub(crate) others: Vec<OtherColumn>,
     pub(crate) notations: [Notation; N],
     /// Each line of numbers, as its line number (from 1) and its value in each column. There is at least one such line.
     pub(crate) lines: Vec<(usize, [f64; N])>,
@@ -142,6 +153,15 @@ impl<const N: usize> Table<N> {
     /// The error for a wrong line.
     pub(crate) fn refuse(&self, line: usize, why: impl Display) -> Error {
         refuse(&self.path, line, why)
+    }
+
+    /// The error for the column with this title.
+    pub(crate) fn refuse_column(&self, title: &str, why: impl Display) -> Error {
+        Error::Usage(format!(
+            "{}: the column {:?} {why}",
+            self.path.display(),
+            shown(title)
+        ))
     }
 }
 
@@ -218,6 +238,7 @@ pub(crate) fn parse<const N: usize>(
         path: path.to_owned(),
         titles: [const { String::new() }; N],
         header: Vec::new(),
+        others: Vec::new(),
         notations: [Notation::Number { decimals: 0 }; N],
         lines: Vec::new(),
     };
@@ -269,6 +290,8 @@ pub(crate) fn parse<const N: usize>(
     // The first line has nothing to sum up. If it has such a label, the word is part of the data.
     let may_have_summaries = !is_summary(&fields(line, separator));
 
+    let mut other_ranges: Vec<Option<(f64, f64)>> = vec![None; table.header.len()];
+
     // The header may be repeated further down, as in files that were joined.
     for (number, fields) in lines.filter(|(_, fields)| *fields != header) {
         if may_have_summaries && is_summary(&fields) {
@@ -295,6 +318,21 @@ pub(crate) fn parse<const N: usize>(
             values[at] = value.map_err(|why| table.refuse(number, why))?;
         }
         table.lines.push((number, values));
+
+        for (at, (range, field)) in other_ranges.iter_mut().zip(&fields).enumerate() {
+            if !places.contains(&at)
+                && let Ok(value) = field.replace(',', ".").parse::<f64>()
+            {
+                let (least, most) = range.unwrap_or((value, value));
+                *range = Some((least.min(value), most.max(value)));
+            }
+        }
+    }
+
+    for (title, range) in table.header.iter().cloned().zip(other_ranges) {
+        table
+            .others
+            .extend(range.map(|(least, most)| OtherColumn { title, least, most }));
     }
     Ok(table)
 }

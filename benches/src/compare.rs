@@ -3,7 +3,10 @@
 //! A row is compared with the row of the same name and settings. If there is none, it is compared with the only row
 //! that differs in its driver, its transport or both. A figure has regressed if its median is worse by more than the
 //! tolerance *and* the gap between the two sets of runs exceeds the spread within either set. Anything less is noise.
-//! Raw baselines measure the machine, so they are shown but not judged.
+//! Raw baselines measure the machine, so they are shown but not judged. A row that is missing because its variant has
+//! failed is a regression too.
+
+mod failures;
 
 use crate::error::{Doing as _, Error};
 use crate::operator::driver;
@@ -98,8 +101,8 @@ impl Verdict {
 /// Prints the comparison to `out`.
 ///
 /// # Errors
-/// [`Error::System`] if printing fails; [`Error::Worse`] if a figure has regressed; [`Error::Usage`] if a
-/// file is not a report, or if the reports have no comparable rows.
+/// [`Error::System`] if printing fails; [`Error::Worse`] if a figure has regressed; [`Error::Failed`] if a variant has
+/// failed; [`Error::Usage`] if a file is not a report, or if the reports have no comparable rows.
 pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn Write) -> Result<(), Error> {
     if !(args.tolerance >= 0.0 && args.tolerance.is_finite()) {
         return Err(Error::Usage("--tolerance has to be 0 or more per cent".into()));
@@ -111,6 +114,9 @@ pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn 
     let printed = crate::report::print(&comparison.text(), page.as_slice(), out);
     crate::report::write(page.as_slice())?;
 
+    if comparison.failed > 0 {
+        return Err(Error::Failed(comparison.failed));
+    }
     match (comparison.changes().count(), comparison.count(Verdict::Worse)) {
         (0, _) => Err(Error::Usage("the files have no row in common".into())),
         (_, 0) => printed.doing("print the comparison"),
@@ -125,6 +131,8 @@ struct Comparison {
     pairs: Vec<Pair>,
     /// A line for each row that only one of the reports has.
     unmatched: Vec<String>,
+    /// How many of those the second report lacks because their variants have failed.
+    failed: usize,
 }
 
 /// A row of the first report and its counterpart in the second.
@@ -134,6 +142,7 @@ struct Pair {
     short_label: String,
     /// Why one of the two rows is invalid, if one is.
     invalid: Option<String>,
+    is_baseline: bool,
     changes: Vec<Change>,
 }
 
@@ -168,6 +177,7 @@ impl Comparison {
             notes: notes.to_vec(),
             pairs: Vec::new(),
             unmatched: Vec::new(),
+            failed: 0,
         };
         for (what, side) in sides {
             if let Some(driver) = side.conditions.get(driver::TITLE) {
@@ -180,17 +190,22 @@ impl Comparison {
                 .push("The machines or builds differ: CPU and latencies tell of both.".into());
         }
 
-        let pairs: Vec<_> = pairs(before, after).collect();
-        for (&(row, other), short_label) in pairs.iter().zip(labels::short(&before.rows)) {
-            match other {
-                Some(other) => this.pairs.push(Pair::new(row, other, short_label, tolerance)),
-                None => this.unmatched.push(format!("{}: only before", row.label())),
+        let mut paired = Vec::new();
+        for (row, short_label) in before.rows.iter().zip(labels::short(&before.rows)) {
+            let other = counterpart(row, before, after);
+            if let Some(failure) = failures::instead_of(row, other, before, after) {
+                this.unmatched
+                    .push(format!("{}: FAILED after: {failure}", row.label()));
+                this.failed += 1;
+            } else if let Some(other) = other {
+                this.pairs.push(Pair::new(row, other, short_label, tolerance));
+                paired.push(other);
+            } else {
+                this.unmatched.push(format!("{}: only before", row.label()));
             }
         }
         for row in &after.rows {
-            let is_paired = pairs
-                .iter()
-                .any(|(_, other)| other.is_some_and(|other| std::ptr::eq(other, row)));
+            let is_paired = paired.iter().any(|other| std::ptr::eq(*other, row));
             if !is_paired {
                 this.unmatched.push(format!("{}: only after", row.label()));
             }
@@ -218,8 +233,15 @@ impl Comparison {
             .changes()
             .filter(|(_, change)| change.verdict == Verdict::Worse);
         let worst = worse.max_by(|(_, a), (_, b)| a.size().total_cmp(&b.size()));
-        let answer = match worst {
+        let has_valid_results = self
+            .changes()
+            .any(|(pair, _)| !pair.is_baseline && pair.invalid.is_none());
+        let mut answer = match worst {
             _ if all == 0 => "The reports have no row in common.".to_owned(),
+            None if !has_valid_results => "The reports have no valid result in common.".to_owned(),
+            None if self.failed > 0 => {
+                format!("In the other rows, {better} of {all} figures are better, and none is worse.")
+            }
             None => format!("Nothing is worse; {better} of {all} figures are better."),
             Some((pair, Change { figure, old, new, .. })) => format!(
                 "{} of {all} figures are worse, most of all {figure} of {}: from {old:.3} to {new:.3}.",
@@ -227,6 +249,12 @@ impl Comparison {
                 pair.short_label
             ),
         };
+        if self.failed > 0 {
+            answer = format!(
+                "{} row(s) are missing, because their variants have failed. {answer}",
+                self.failed
+            );
+        }
 
         match self.pairs.iter().filter(|pair| pair.invalid.is_some()).count() {
             0 => answer,
@@ -356,6 +384,7 @@ impl Pair {
         Self {
             label,
             invalid: sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?))),
+            is_baseline: before.is_baseline(),
             short_label,
             changes: changes.collect(),
         }
@@ -394,17 +423,6 @@ fn verdict(
     }
 }
 
-/// Pairs each row of the first report with its counterpart in the second.
-fn pairs<'a>(
-    before: &'a Document,
-    after: &'a Document,
-) -> impl Iterator<Item = (&'a RowDocument, Option<&'a RowDocument>)> {
-    before
-        .rows
-        .iter()
-        .map(|row| (row, counterpart(row, before, after)))
-}
-
 /// The row of `after` to compare `row` with. If none has the same name and settings, the settings in `MAY_DIFFER` are
 /// ignored, provided that exactly one row of each report then matches.
 fn counterpart<'a>(row: &RowDocument, before: &Document, after: &'a Document) -> Option<&'a RowDocument> {
@@ -434,102 +452,4 @@ fn counterpart<'a>(row: &RowDocument, before: &Document, after: &'a Document) ->
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::report::tests::{document, media};
-
-    fn of(rows: Vec<crate::measure::Row>) -> Document {
-        let mut document = document();
-        document.rows = rows.iter().map(RowDocument::new).collect();
-        document
-    }
-
-    #[test]
-    fn worse_is_beyond_the_spread_and_the_tolerance() {
-        let verdict = |better, old: (f64, f64), new: (f64, f64)| {
-            let middle = |(least, most): (f64, f64)| (least + most) / 2.0;
-            super::verdict(better, [middle(old), middle(new)], [old, new], 0.1)
-        };
-        assert_eq!(verdict(Better::Less, (1.0, 2.0), (1.9, 9.0)), Verdict::Same);
-        assert_eq!(verdict(Better::Less, (1.0, 2.0), (2.1, 2.2)), Verdict::Same);
-        assert_eq!(verdict(Better::Less, (1.0, 2.0), (3.1, 3.2)), Verdict::Worse);
-        assert_eq!(verdict(Better::Less, (2.0, 2.0), (2.1, 2.1)), Verdict::Within);
-        assert_eq!(verdict(Better::Less, (4.0, 5.0), (1.0, 1.9)), Verdict::Better);
-        assert_eq!(verdict(Better::More, (4.0, 5.0), (1.0, 1.9)), Verdict::Worse);
-        assert_eq!(verdict(Better::More, (2.0, 2.0), (1.9, 1.9)), Verdict::Within);
-        assert_eq!(verdict(Better::More, (1.0, 1.9), (4.0, 5.0)), Verdict::Better);
-        // Nothing was lost, and now something is.
-        assert_eq!(verdict(Better::Less, (0.0, 0.0), (3.0, 3.0)), Verdict::Worse);
-    }
-
-    #[test]
-    fn a_measurement_is_not_worse_than_itself() {
-        let document = document();
-        let comparison = Comparison::new(&document, &document, 0.0);
-        assert_eq!(comparison.count(Verdict::Worse), 0, "{}", comparison.text());
-        assert!(comparison.changes().count() > 10 && comparison.unmatched.is_empty());
-    }
-
-    #[test]
-    fn pictures_are_judged_if_both_reports_have_them() {
-        let video = |figures: &[(&'static str, f64)]| {
-            let mut row = media("epoll", "ws", 1, &[3.0]);
-            row.runs[0].extra.extend(figures);
-            of(vec![row])
-        };
-        let good = video(&[("pictures_shown_percent", 100.0), ("frozen_percent", 0.0)]);
-        let bad = video(&[("pictures_shown_percent", 40.0), ("frozen_percent", 55.0)]);
-        assert_eq!(Comparison::new(&good, &bad, 0.1).count(Verdict::Worse), 2);
-        assert_eq!(Comparison::new(&bad, &good, 0.1).count(Verdict::Better), 2);
-
-        let with_earlier_release = Comparison::new(&video(&[]), &bad, 0.1);
-        assert!(with_earlier_release.answer().starts_with("Nothing is worse"));
-    }
-
-    #[test]
-    fn rows_are_compared_with_their_like() {
-        let before = of(vec![
-            media("epoll", "ws", 80, &[3.0]),
-            media("epoll", "ws", 20, &[5.0]),
-        ]);
-        let after = of(vec![
-            media("uring", "ws", 80, &[6.0]),
-            media("epoll", "ws", 7, &[5.0]),
-        ]);
-        let comparison = Comparison::new(&before, &after, 0.1);
-        assert_eq!(comparison.count(Verdict::Worse), 1, "{}", comparison.text());
-        assert!(
-            comparison.text().contains("then media uring"),
-            "{}",
-            comparison.text()
-        );
-        assert!(
-            comparison.text().contains("20 calls: only before"),
-            "{}",
-            comparison.text()
-        );
-        assert!(
-            comparison.text().contains("7 calls: only after"),
-            "{}",
-            comparison.text()
-        );
-        // Rows over TLS are paired with each other.
-        let [one, other] = ["epoll", "uring"].map(|driver| {
-            of(vec![
-                media(driver, "ws", 80, &[3.0]),
-                media(driver, "wss", 80, &[4.0]),
-            ])
-        });
-        let comparison = Comparison::new(&one, &other, 0.1);
-        assert!(comparison.changes().count() > 0 && comparison.unmatched.is_empty());
-        assert_eq!(comparison.count(Verdict::Worse), 0, "{}", comparison.text());
-        // The match is ambiguous, because there are two drivers.
-        let two = of(vec![
-            media("uring", "ws", 80, &[3.0]),
-            media("auto", "ws", 80, &[3.0]),
-        ]);
-        let one = of(vec![media("epoll", "ws", 80, &[3.0])]);
-        assert_eq!(Comparison::new(&one, &two, 0.1).changes().count(), 0);
-        assert_eq!(Comparison::new(&two, &one, 0.1).changes().count(), 0);
-    }
-}
+mod tests;

@@ -55,6 +55,9 @@ pub enum Error {
     /// `compare` found a regression.
     #[error("{0} figure(s) are worse")]
     Worse(usize),
+    /// `compare` found rows of the first report whose variants have failed in the second.
+    #[error("{0} row(s) are missing, because their variants have failed")]
+    Failed(usize),
     /// The spawned relay did not start.
     #[error("the spawned relay did not start: {0}")]
     Spawn(String),

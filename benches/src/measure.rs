@@ -321,11 +321,18 @@ impl MeasuredRun {
         args.shared.failures().push(error);
     }
 
-    /// Why the run is invalid, if it is: it was cut short, or the generator fell behind.
+    /// Why the run is invalid, if it is: it was cut short, it had no load, or the generator fell behind.
     pub(crate) fn invalid(&self) -> Option<String> {
         if let Some(error) = &self.cut_short {
             return Some(format!(
                 "the run was cut short after {:.1} s ({error})",
+                self.seconds()
+            ));
+        }
+
+        if self.extra("due") == Some(0.0) {
+            return Some(format!(
+                "nothing was sent, as no frame was due in the run's {:.1} s: raise --seconds, or check the traffic's times",
                 self.seconds()
             ));
         }

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 /// Figures that are merged by adding the generators' values.
-const SUMS: [&str; 15] = [
+const SUMS: [&str; 16] = [
+    "due",
     "expected",
     "rate_per_s",
     "offered_per_s",

@@ -2,7 +2,7 @@
 
 mod ffprobe;
 
-use crate::columns::{self, Column, Notation, Table};
+use crate::columns::{self, Column, Notation, Table, titles};
 use crate::error::Error;
 use std::path::Path;
 
@@ -178,6 +178,11 @@ fn read_table(path: &Path, text: &str) -> Result<Vec<(usize, Entry)>, Error> {
         Column::whole("size", &["size", "len", "bytes"]),
     ];
     let table = columns::parse(path, text, columns)?;
+    if let Some(title) = contrary_title(&table) {
+        let why = "does not fit: --traffic reads a time in ms and a size in bytes for each packet or picture";
+        return Err(table.refuse_column(title, why));
+    }
+
     let is_delta = DELTA_TITLES.contains(&table.titles[0].as_str());
     let unit_s = known_unit_s(&table).unwrap_or_else(|| guess_unit_s(path, &table));
     if let Some(line) = possible_total(&table) {
@@ -226,7 +231,8 @@ fn known_unit_s(table: &Table<2>) -> Option<f64> {
         return Some(1.0);
     }
     if table.titles != ["time", "length"] {
-        return Some(unit_s(title));
+        // A title without a unit means milliseconds.
+        return Some(titles::unit_s(title).unwrap_or(1e-3));
     }
 
     let has_its_columns = table
@@ -272,20 +278,19 @@ fn possible_total(table: &Table<2>) -> Option<usize> {
     (others.len() > 1 && size == sum).then_some(line)
 }
 
-/// Reads the unit from the title of a recording's time column, and returns that unit in seconds. A title without a unit
-/// means milliseconds. tshark's titles `frame.time_relative` and `frame.time_epoch` mean seconds.
-fn unit_s(title: &str) -> f64 {
-    let named = title
-        .split(|c: char| !c.is_alphabetic())
-        .rev()
-        .find_map(|word| match word {
-            "s" | "sec" | "secs" | "seconds" | "relative" | "epoch" => Some(1.0),
-            "ms" | "milliseconds" => Some(1e-3),
-            "us" | "µs" | "μs" | "microseconds" => Some(1e-6),
-            "ns" | "nanoseconds" => Some(1e-9),
-            _ => None,
-        });
-    named.unwrap_or(1e-3)
+/// The title of a column which shows that the table has something else than times and sizes. Without known titles, the
+/// columns are taken from left to right, so they could hold anything.
+fn contrary_title(table: &Table<2>) -> Option<&str> {
+    let [time, size] = &table.titles;
+    if titles::is_rate(size) || titles::is_amount_without_bytes(size) {
+        return Some(size);
+    }
+
+    let names_time = time.contains("time") || titles::unit_s(time).is_some();
+    let is_counter = titles::has_word(time, &["frame", "packet", "no", "number", "index", "seq", "id"]);
+    let is_no_time = !names_time && (is_counter || titles::is_size(time));
+    let has_unknown_unit = titles::has_word(time, &["min", "minutes", "ticks"]);
+    (is_no_time || has_unknown_unit || titles::is_rate(time)).then_some(time)
 }
 
 /// The sizes of the MEDIA frames that carry this many bytes.

@@ -57,7 +57,7 @@ fn bench_failure(error: drover_benches::Error) -> Failure {
     let message = error.to_string();
     match error.cause() {
         drover_benches::Error::Usage(_) => Failure::usage(message),
-        drover_benches::Error::Worse(_) => Failure::found(message),
+        drover_benches::Error::Worse(_) | drover_benches::Error::Failed(_) => Failure::found(message),
         drover_benches::Error::Output { .. } => Failure::output(message),
         _ => Failure::unavailable(message),
     }

@@ -115,6 +115,12 @@ fn spawned_relays_over_ws_and_wss_their_files_and_their_comparison() {
         1
     );
     bench(&format!("compare {b} {json}"), 0);
+
+    let mut failed = document.clone();
+    failed["rows"].as_array_mut().unwrap().remove(1);
+    failed["failures"] = ["media wss: connect: timed out"].as_slice().into();
+    std::fs::write(&b, failed.to_string()).unwrap();
+    bench(&format!("compare {json} {b}"), 1);
     bench(&format!("compare {json} {html}"), 64);
 }
 

@@ -184,6 +184,28 @@ fn a_videos_report_leads_with_its_pictures() {
     );
 }
 
+/// A picture of 250 KB fits the client's buffer for datagrams, and one of 3.5 MB does not.
+#[test]
+fn what_the_generator_drops_is_reported_as_its_own() {
+    let files = Files::new();
+    let json = files.shown("a.json");
+    let load = "--viewers 1 --frames 0.5 --size 25000,350000 --seconds 2 --runs 1";
+    bench(
+        &format!("media --spawn --transports quic-datagrams {load} --json {json}"),
+        0,
+    );
+
+    let report = read(json.as_ref());
+    let dropped = |row: usize| figure(&report["rows"][row], "generator_dropped");
+    assert!(dropped(0) == 0.0 && dropped(1) > 1000.0, "{report:#}");
+    assert!(
+        report["answer"]
+            .as_str()
+            .unwrap()
+            .contains("the generator itself dropped")
+    );
+}
+
 #[test]
 fn capacity_answers_in_viewers_of_one_stream() {
     let report = measured(

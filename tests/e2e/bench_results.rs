@@ -250,6 +250,36 @@ fn a_run_in_a_dead_stretch_of_a_trace_is_counted_and_the_later_ones_take_place()
 
 #[test]
 #[ignore = "needs the emulated link"]
+fn the_only_run_is_kept_as_invalid_if_a_dead_stretch_cuts_it_short() {
+    let files = Files::new();
+    let [trace, json, html] = ["trace", "a.json", "a.html"].map(|name| files.shown(name));
+    let times = (2..=4000).step_by(2).chain([600_000]);
+    std::fs::write(&trace, String::from_iter(times.map(|ms| format!("{ms}\n")))).unwrap();
+
+    let load = "--transports quic-datagrams --seconds 6 --runs 1";
+    bench(
+        &format!("{CALL} {load} --link trace={trace} --json {json} --html {html}"),
+        69,
+    );
+
+    let report = read(json.as_ref());
+    assert_kept(&report, "media");
+    assert!(
+        report["answer"]
+            .as_str()
+            .unwrap()
+            .contains("no capacity from 4.0"),
+        "{report:#}"
+    );
+    assert!(
+        std::fs::read_to_string(html)
+            .unwrap()
+            .contains("Uplink over time")
+    );
+}
+
+#[test]
+#[ignore = "needs the emulated link"]
 fn a_shared_bottleneck_shows_both_flows_and_the_senders_state_in_every_form() {
     let files = Files::new();
     let (csv, svg) = (files.shown("a.csv"), files.shown("plots"));

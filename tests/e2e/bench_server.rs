@@ -310,6 +310,24 @@ fn several_generators_give_one_report_of_all_frames() {
 }
 
 #[test]
+fn the_pictures_of_all_generators_are_scored() {
+    let relay = relay(&[("DROVER_LAB", "on")]);
+    let (_generator, address) = generator(TOKEN, "");
+    // Every picture of a video this slow is a key frame, and each stream has one in 2 s.
+    let line = format!("media --viewers 3 --calls 2 --frames 0.5 --size 200 --generators {address}");
+    let files = Files::new();
+    let json = files.shown("a.json");
+    ended(
+        &mut as_operator(&relay, &format!("{line} --seconds 2 --runs 1 --json {json}")),
+        0,
+    );
+
+    let row = &read(json.as_ref())["rows"][0];
+    let figures = ["pictures_expected", "pictures_shown_percent"].map(|name| figure(row, name));
+    assert_eq!(figures, [6.0, 100.0], "{row:#}");
+}
+
+#[test]
 fn a_search_says_at_least_if_a_further_generator_is_the_limit() {
     let relay = relay(&[("WEALD_RELAY_MAX_CONCURRENT_CALLS", "100")]);
     // The bench keeps 32 files for itself, which leaves two calls of five.

@@ -1,17 +1,12 @@
 //! The parameters of the emulated link, as `--link` states them.
 
 pub(crate) mod handover;
+mod trace;
 
 use self::handover::Handover;
-use crate::columns::{self, Column};
 use crate::error::Error;
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
-
-/// The latest time in a trace: a week.
-const TRACE_MS_MAX: f64 = 604_800_000.0;
 
 /// The most competing flows in one direction. Each has a port, a figure and a colour of its own.
 pub(crate) const COMPETITORS_MAX: usize = 8;
@@ -239,7 +234,7 @@ impl Shapes {
             };
             for shape in shapes {
                 match name {
-                    "trace" => shape.trace = Some(trace(value)?),
+                    "trace" => shape.trace = Some(trace::read(value)?),
                     "compete" => {
                         shape.competitors = Competitor::parse_all(value).map_err(|why| refuse(&why))?
                     }
@@ -445,48 +440,6 @@ pub(crate) fn describe(pair: &str) -> String {
     }
 }
 
-/// Reads a bandwidth trace in the format of the Mahimahi emulator: one time in ms on each line. The result is cached
-/// and each file is read only once, so the file may be a pipe.
-fn trace(path: &str) -> Result<Arc<[u64]>, Error> {
-    static READ: Mutex<BTreeMap<String, Arc<[u64]>>> = Mutex::new(BTreeMap::new());
-    let mut read = READ.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(times) = read.get(path) {
-        return Ok(times.clone());
-    }
-
-    let capture_advice = "each line of a trace has a time in ms at which 1500 bytes may leave";
-    let text = columns::read(Path::new(path), capture_advice)?;
-    let table = columns::parse(Path::new(path), &text, [Column::whole("time", &["time", "ms"])])?;
-    let mut last_line = 0;
-    let mut last_ms = 0.0;
-    for &(line, [ms]) in &table.lines {
-        if ms < last_ms {
-            return Err(table.refuse(
-                line,
-                format!("the time {ms} is before the previous one, {last_ms}"),
-            ));
-        }
-        if ms > TRACE_MS_MAX {
-            return Err(table.refuse(
-                line,
-                "the time is more than a week; times are ms from the trace's start",
-            ));
-        }
-        last_line = line;
-        last_ms = ms;
-    }
-    if last_ms == 0.0 {
-        return Err(table.refuse(
-            last_line,
-            "the last time is the trace's length, and has to be above 0",
-        ));
-    }
-
-    let times: Arc<[u64]> = table.lines.iter().map(|(_, [ms])| *ms as u64).collect();
-    read.insert(path.to_owned(), times.clone());
-    Ok(times)
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -501,6 +454,35 @@ pub(super) mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, content).expect("a write");
         parse(&format!("trace={},{more}", file.path().display()))
+    }
+
+    #[test]
+    fn a_trace_that_is_no_list_of_packets_is_refused_with_the_format() {
+        for text in [
+            "time_ms,kbit_per_s\n0,5000\n100,5000\n250,5000\n",
+            "time bandwidth\n1 5\n2 6\n4 7\n",
+            "ms;Wert\n0;5000\n1000;800\n2000;5000\n",
+            "time,bytes\n1,40000\n2,1500\n4,9000\n",
+            "time,packets\n1,4\n2,1\n4,9\n",
+            "kbit_per_s\n5000\n5000\n",
+            "time_s\n1\n2\n",
+            "time (us)\n1000\n2000\n",
+            "0,5000\n100,5000\n",
+            "0.5\n1.0\n",
+        ] {
+            let error = with_trace(text, "delay=1").expect_err(text);
+            assert!(error.contains("Mahimahi"), "{text:?}: {error}");
+        }
+
+        for text in [
+            "time (ms)\n1\n2\n",
+            "Drive of 3 May\n1\n2\n",
+            "No.,timestamp\n1,12\n2,24\n3,36\n",
+            "time_ms,bytes,note\n12,1500,a\n24,1500,b\n36,1500,c\n",
+            "time_ms,cell\n1,7\n1,7\n5,12\n",
+        ] {
+            with_trace(text, "delay=1").expect(text);
+        }
     }
 
     #[test]

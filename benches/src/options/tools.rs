@@ -7,7 +7,7 @@ use std::path::PathBuf;
 /// The subcommands, which mostly work on saved reports.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Tool {
-    /// Compare two --json reports. Exits 1 if the second is worse by more than the tolerance and the spread
+    /// Compare two --json reports. Exits 1 if the second is worse by more than the tolerance and the spread, or lacks a row because its variant has failed
     Compare(CompareOptions),
     /// Join the --json reports of generators that loaded one relay at the same time
     Merge(MergeArgs),

@@ -2,6 +2,7 @@
 //!
 //! A recorded cellular trace can have no capacity for minutes, which no connection survives. That is no fault of the
 //! variant, so its other runs go on. The report counts the missing runs, because its medians look better without them.
+//! As after any other error, a run that was cut short is shown only if its row has no complete one.
 
 use crate::error::Error;
 use crate::measure::Row;
@@ -19,8 +20,8 @@ pub(super) struct DeadRuns {
     stretch: String,
 }
 
-/// Finds out whether a measurement has failed because of a dead stretch. If so, it removes the errors, and the runs that
-/// were cut short. Call it while the emulated link still exists.
+/// Finds out whether a measurement has failed because of a dead stretch. If so, it removes the errors. Call it
+/// while the emulated link still exists.
 pub(super) fn take_out(args: &Options, measured: &mut Result<Vec<Row>, Error>) -> Option<DeadRuns> {
     let stretch = network::dead_stretch()?;
 
@@ -34,12 +35,8 @@ pub(super) fn take_out(args: &Options, measured: &mut Result<Vec<Row>, Error>) -
     tell!("a run has failed ({}), because {stretch}", symptoms.join("; "));
 
     failures.clear();
-    match measured {
-        Ok(rows) => rows.retain_mut(|row| {
-            row.runs.retain(|run| run.cut_short.is_none());
-            !row.runs.is_empty()
-        }),
-        Err(_) => *measured = Ok(Vec::new()),
+    if measured.is_err() {
+        *measured = Ok(Vec::new());
     }
 
     // Unless the scenario has told the link which run it was in, all its runs replay this same stretch.
@@ -69,7 +66,11 @@ pub(super) fn error(dead: &[DeadRuns], runs: usize) -> Option<Error> {
     let mut stretches = Vec::from_iter(dead.iter().map(|dead| dead.stretch.as_str()));
     stretches.dedup();
     Some(Error::System {
-        doing: "missing from the medians",
+        doing: if missing < runs {
+            "missing from the medians"
+        } else {
+            "no run is complete"
+        },
         source: io::Error::other(format!(
             "{missing} of {runs} runs could not connect or stay connected, because {}",
             stretches.join(", and ")

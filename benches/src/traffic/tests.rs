@@ -174,3 +174,33 @@ fn a_capture_is_refused_with_its_format_and_the_way_to_convert_it() {
         assert!(error.contains(format) && error.contains("tshark -r"), "{error}");
     }
 }
+
+#[test]
+fn a_table_of_something_else_than_times_and_sizes_is_refused() {
+    for header in [
+        "time_ms,kbit_per_s",
+        "time,Mbps",
+        "time,bitrate",
+        "time_s,bytes/s",
+        "time,size_kB",
+        "time,size (bits)",
+        "Interval start,All Packets",
+        "frame,size",
+        "bytes,t",
+        "time_min,size",
+    ] {
+        let error = recorded(format!("{header}\n100,5000\n200,5000\n")).expect_err(header);
+        assert!(error.contains("a size in bytes"), "{error}");
+    }
+
+    for header in [
+        "Zeit,Größe",
+        "t,packet",
+        "frame_time,packet_size",
+        "ms,payload bytes",
+    ] {
+        assert_times(&format!("{header}\n100,5000\n200,5000\n"), &[0.0, 0.1]);
+    }
+    assert_times("time,kbit_per_s,size\n0,64,160\n20,64,160\n", &[0.0, 0.02]);
+    assert_times("pts_time,size\n0.0,160\n0.5,160\n", &[0.0, 0.5]);
+}

@@ -216,6 +216,7 @@ impl Crew {
         // The deliveries that there would have been if every due frame had been sent and none had been lost.
         let offered = (run.ops as f64 + lost) / sent_share.max(1e-9);
         run.extra = vec![
+            ("due", due),
             ("expected", sum(|counts| counts.expected)),
             ("lost", lost),
             (

@@ -525,6 +525,23 @@ mod tests {
     }
 
     #[test]
+    fn a_run_in_which_nothing_was_sent_is_invalid() {
+        let line = "media --spawn --seconds 0.1 --runs 1 --calls 1 --participants 2 --frames 0.001";
+        let args = parse(line).expect("arguments");
+        let plan = Plan::all(&args).expect("a plan")[0];
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let serving = thread::spawn(move || forward::serve(&forwarding(plan, Duration::ZERO), &listener));
+
+        let process = Process::this_thread().expect("a thread");
+        let peers = forward::connect(address, plan.connections()).expect("connections");
+        let runs = load_forwarder(&args, plan, peers, Masking::Kept, &process).expect("runs");
+        serving.join().expect("no panic").expect("no error");
+        let why = runs[0].invalid().expect("a reason");
+        assert!(why.contains("nothing was sent"), "{why}");
+    }
+
+    #[test]
     fn counters_of_a_page() {
         let page =
             "# HELP x\nweald_relay_media_frames_total{result=\"shed\"} 7\nweald_relay_copied_bytes_total 9\n";

@@ -418,6 +418,9 @@ fn unmeasured(plan: Plan, load: usize) -> Step {
 
 /// Why a load failed; `None` if it passed. `cores` are those that the server and the generator compete for.
 fn failed_by(run: &MeasuredRun, bound_ms: f64, cores: Option<usize>) -> Option<&'static str> {
+    if run.extra("due") == Some(0.0) {
+        return Some("a run in which nothing was sent");
+    }
     if run.invalid().is_some() {
         return Some(GENERATOR);
     }

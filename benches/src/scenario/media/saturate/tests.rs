@@ -144,3 +144,10 @@ fn the_server_is_not_blamed_for_what_only_the_generators_machine_has_dropped() {
         Some("frames lost")
     );
 }
+
+#[test]
+fn a_load_of_which_nothing_was_sent_fails_for_that_reason() {
+    let mut run = crate::report::tests::run(0, 1, 1.0);
+    run.extra.push(("due", 0.0));
+    assert!(failed_by(&run, 20.0, None).is_some_and(|by| by.contains("nothing was sent")));
+}
