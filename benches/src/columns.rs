@@ -6,6 +6,7 @@
 
 mod clock;
 mod rows;
+pub(crate) mod titles;
 
 use crate::error::Error;
 use std::fmt::Display;
@@ -125,6 +126,15 @@ pub(crate) enum Notation {
     Clock,
 }
 
+/// A column of numbers that the header names, and that is not read.
+#[derive(Debug)]
+pub(crate) struct OtherColumn {
+    /// The title in lower case.
+    pub(crate) title: String,
+    pub(crate) least: f64,
+    pub(crate) most: f64,
+}
+
 /// The values of `N` numeric columns, parsed from the text file at `path`.
 #[derive(Debug)]
 pub(crate) struct Table<const N: usize> {
@@ -133,6 +143,7 @@ pub(crate) struct Table<const N: usize> {
     pub(crate) titles: [String; N],
     /// All titles of the header in lower case, including those of the columns that are not read.
     pub(crate) header: Vec<String>,
+    pub(crate) others: Vec<OtherColumn>,
     pub(crate) notations: [Notation; N],
     /// Each line of numbers, as its line number (from 1) and its value in each column. There is at least one such line.
     pub(crate) lines: Vec<(usize, [f64; N])>,
@@ -141,19 +152,29 @@ pub(crate) struct Table<const N: usize> {
 impl<const N: usize> Table<N> {
     /// The error for a wrong line.
     pub(crate) fn refuse(&self, line: usize, why: impl Display) -> Error {
-        Error::Usage(format!("{}: line {line}: {why}", self.path.display()))
+        refuse(&self.path, line, why)
+    }
+
+    /// The error for the column with this title.
+    pub(crate) fn refuse_column(&self, title: &str, why: impl Display) -> Error {
+        Error::Usage(format!(
+            "{}: the column {:?} {why}",
+            self.path.display(),
+            shown(title)
+        ))
     }
 }
 
-/// Reads these columns. `capture_advice` tells a user who has given a packet capture what to do.
+/// The error for a wrong line of a file.
+pub(crate) fn refuse(path: &Path, line: usize, why: impl Display) -> Error {
+    Error::Usage(format!("{}: line {line}: {why}", path.display()))
+}
+
+/// Reads a file's text. `capture_advice` tells a user who has given a packet capture what to do.
 ///
 /// # Errors
-/// [`Error::File`] if the file cannot be read, [`Error::Usage`] if it has a wrong line or no numbers.
-pub(crate) fn read<const N: usize>(
-    path: &Path,
-    columns: [Column; N],
-    capture_advice: &str,
-) -> Result<Table<N>, Error> {
+/// [`Error::File`] if the file cannot be read, [`Error::Usage`] if it is a capture or too large.
+pub(crate) fn read(path: &Path, capture_advice: &str) -> Result<String, Error> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|source| Error::File {
@@ -175,7 +196,7 @@ pub(crate) fn read<const N: usize>(
         )));
     }
 
-    parse(path, &decode(&bytes), columns)
+    Ok(decode(&bytes))
 }
 
 /// The format of a file that is a packet capture.
@@ -204,11 +225,20 @@ fn decode(bytes: &[u8]) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Result<Table<N>, Error> {
+/// Finds these columns in the text of the file at `path`.
+///
+/// # Errors
+/// [`Error::Usage`] if it has a wrong line or no numbers.
+pub(crate) fn parse<const N: usize>(
+    path: &Path,
+    text: &str,
+    columns: [Column; N],
+) -> Result<Table<N>, Error> {
     let mut table = Table {
         path: path.to_owned(),
         titles: [const { String::new() }; N],
         header: Vec::new(),
+        others: Vec::new(),
         notations: [Notation::Number { decimals: 0 }; N],
         lines: Vec::new(),
     };
@@ -260,6 +290,8 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
     // The first line has nothing to sum up. If it has such a label, the word is part of the data.
     let may_have_summaries = !is_summary(&fields(line, separator));
 
+    let mut other_ranges: Vec<Option<(f64, f64)>> = vec![None; table.header.len()];
+
     // The header may be repeated further down, as in files that were joined.
     for (number, fields) in lines.filter(|(_, fields)| *fields != header) {
         if may_have_summaries && is_summary(&fields) {
@@ -286,6 +318,21 @@ fn parse<const N: usize>(path: &Path, text: &str, columns: [Column; N]) -> Resul
             values[at] = value.map_err(|why| table.refuse(number, why))?;
         }
         table.lines.push((number, values));
+
+        for (at, (range, field)) in other_ranges.iter_mut().zip(&fields).enumerate() {
+            if !places.contains(&at)
+                && let Ok(value) = field.replace(',', ".").parse::<f64>()
+            {
+                let (least, most) = range.unwrap_or((value, value));
+                *range = Some((least.min(value), most.max(value)));
+            }
+        }
+    }
+
+    for (title, range) in table.header.iter().cloned().zip(other_ranges) {
+        table
+            .others
+            .extend(range.map(|(least, most)| OtherColumn { title, least, most }));
     }
     Ok(table)
 }
