@@ -122,7 +122,7 @@ settings! {
     BareRefresh "DROVER_BARE_REFRESH": Kind::Flag, Some("off"), Plain,
         "Lets any member refresh an invite's bundle, and answers with a bare `[4]`. Only old releases of Drover's client library need this, and other Weald clients reject it. See [invites](../protocol/invites.md).";
     Lab "DROVER_LAB": Kind::Flag, Some("off"), Plain,
-        "For [experiments](../lab/benchmarking.md) only: lifts the caps on a call's participants and on the rate of MEDIA, and lets [a video's key frames](../protocol/calls.md) queue. Any member can then overload the relay. The log warns of it.";
+        "For [experiments](../lab/benchmarking.md) only: lifts the caps on a call's participants and on the rate of MEDIA, and lets [a video's key frames](media.md#video) queue. Any member can then overload the relay. The log warns of it.";
     ReadToken "DROVER_READ_TOKEN": Kind::Text, None, Set,
         "A second bearer token, for dashboards and billing. It reads what the operator token reads on the private listener, and gets 403 for a change. It may be a list too.";
     LogLevel "WEALD_RELAY_LOG_LEVEL": Kind::Word(&["error", "warn", "info", "debug", "trace"]), Some("info"), Plain,
