@@ -21,6 +21,11 @@ use drover_storage::RealmId;
 use drover_storage::cluster::SlotSet;
 use drover_wire::weald::error::Code;
 
+/// Whether a connection has come over WebSocket, the only one of Weald's front ends that has a request's path to pass on.
+fn is_websocket(opening: &Opening) -> bool {
+    !opening.target.is_empty()
+}
+
 impl Rules for Weald {
     fn protocol(&self) -> Protocol {
         PROTOCOL
@@ -29,10 +34,10 @@ impl Rules for Weald {
     fn opened(&mut self, now: Now, conn: ConnId, opening: Opening, fx: &mut dyn Effects) {
         self.env.now = now;
         let opened_ms = now.mono_ms.saturating_sub(opening.age_ms);
+        // On every front end except WebSocket, an oversized message gets an ERROR before the connection is closed.
+        let answers_oversize = !is_websocket(&opening);
         let mut session = Session::new(opening.peer, opened_ms);
-        // On every front end except WebSocket, an oversized message gets an ERROR before the connection is closed. Of
-        // Weald's front ends, only WebSocket passes on a target, the path of its upgrade request.
-        session.answers_oversize = opening.target.is_empty();
+        session.answers_oversize = answers_oversize;
 
         self.sessions.table.insert(conn, session);
         self.sessions
