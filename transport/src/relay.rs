@@ -514,12 +514,12 @@ impl ShardThread {
         let Self {
             index,
             options,
-            front_ends,
+            mut front_ends,
             ..
         } = self;
 
         let driver = driver.and_then(|mut driver| {
-            turn::watch_front_ends(&mut driver, &front_ends)?;
+            turn::watch_front_ends(&mut driver, &mut front_ends)?;
             Ok(driver)
         });
         // Sending may fail: `start` stops listening at the first error of any shard.

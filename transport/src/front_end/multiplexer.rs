@@ -2,7 +2,16 @@
 //! over them. To the loop, each is a *channel*: an ordered byte stream that takes the place of a socket, with the same
 //! framing, outbox, scheduling and limits. A channel may also have further outbound streams, and datagrams.
 //!
-//! A multiplexer never calls the engine. The loop pulls [`Event`]s from it, and passes the engine's effects to it.
+//! A multiplexer never calls the engine. The loop pulls [`Event`]s from it, and passes the engine's effects to it. No
+//! method blocks, and those that take a channel ignore an unknown one.
+//!
+//! | Trait | Its job | QUIC | The cluster's link |
+//! | --- | --- | --- | --- |
+//! | [`Multiplexer`] | takes part in the shard's turn | yes | yes |
+//! | [`Channels`] | opens, moves, flushes and closes connections | yes | yes |
+//! | [`Streams`] | sends on further streams and in datagrams | yes | yes |
+//! | [`UdpSockets`] | reads packets | yes | no, its own threads do that |
+//! | [`Guests`] | reaches a client's socket on another node | no | yes |
 
 use super::accept::{Admitted, Context};
 use super::framing::{Failure, Framer, Item};
@@ -26,10 +35,10 @@ pub(crate) struct ChannelId(pub(super) [u32; 2]);
 
 /// An event that a multiplexer reports to the loop.
 pub(crate) enum Event {
-    /// The connection limits have admitted a new channel. The loop answers with [`Multiplexer::attach`].
+    /// The connection limits have admitted a new channel. The loop answers with [`Channels::attach`].
     Admitted(ChannelId, Admitted),
-    /// Another node has forwarded a connection to this one. The shard loop accepts it with [`Multiplexer::attach`], or
-    /// declines it with [`Multiplexer::close`].
+    /// Another node has forwarded a connection to this one. The shard loop accepts it with [`Channels::attach`], or
+    /// declines it with [`Channels::close`].
     Joined(ChannelId, Joining),
     /// Something has happened on the channel of this connection.
     Input(ConnId, Input),
@@ -62,7 +71,7 @@ pub(crate) enum Input {
     Progress,
     /// Output that was blocked may fit now.
     Writable,
-    /// [`Multiplexer::is_written`] may return `true` now, so the loop should ask again.
+    /// [`Guests::is_written`] may return `true` now, so the loop should ask again.
     Written,
     /// The peer has broken a rule of the front end.
     Violation,
@@ -76,7 +85,7 @@ pub(crate) enum Input {
     Failed,
 }
 
-/// The result of [`Multiplexer::flush`].
+/// The result of [`Channels::flush`].
 pub(crate) struct Flushed {
     /// Bytes that the channel took.
     pub(crate) bytes: usize,
@@ -89,9 +98,59 @@ pub(crate) struct Flushed {
     pub(crate) has_backlog: bool,
 }
 
+/// How [`Streams::media`] has taken a frame. `shed` counts the frames that were dropped for lack of room or time.
+pub(crate) enum TakenMedia {
+    /// The frame is on its way, as in a datagram.
+    Sent { shed: usize },
+    /// The frame waits in the queue of a stream until the next [`Channels::flush`].
+    Queued { shed: usize },
+}
+
 /// One shard's part of a front end that reads and writes its connections itself, instead of leaving that to the shard
-/// loop. No method blocks, and those that take a channel ignore an unknown one.
-pub(crate) trait Multiplexer: Any + Send {
+/// loop. These methods are its part in a turn, in the order in which the loop calls them.
+pub(crate) trait Multiplexer: Channels + Streams + Any + Send {
+    /// Handles a message from another thread. Events may follow.
+    fn posted(&mut self, message: Box<dyn Any + Send>);
+
+    /// The next event. The loop handles each one before it asks again.
+    fn next_event(&mut self, context: &Context<'_>) -> Option<Event>;
+
+    /// Sends the output that its channels have accepted. Called at least once per turn. If the driver can send packets in
+    /// batches, it offers its `sender`.
+    fn transmit(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>);
+
+    /// The multiplexer's work since the last call, in units of one message. The loop derives the batching delay from it.
+    fn take_work(&mut self) -> u64;
+
+    /// Whether work is left for the next turn.
+    fn has_pending_work(&self) -> bool;
+
+    /// When the multiplexer's next timer is due, in monotonic milliseconds.
+    fn next_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether a closed channel has yet to deliver its last bytes. A draining relay waits for that.
+    fn is_closing(&self) -> bool {
+        false
+    }
+
+    /// Called when the shard exits: tells every peer to reconnect.
+    fn shut_down(&mut self, context: &Context<'_>);
+
+    /// The multiplexer's sockets, if it has any on the shard.
+    fn udp(&mut self) -> Option<&mut dyn UdpSockets> {
+        None
+    }
+
+    /// The multiplexer's guests, if its clients are connected to other nodes.
+    fn guests(&mut self) -> Option<&mut dyn Guests> {
+        None
+    }
+}
+
+/// The input of a multiplexer's own UDP sockets.
+pub(crate) trait UdpSockets {
     /// The multiplexer's UDP sockets, for the driver to watch. Called once, before the first turn.
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>>;
 
@@ -100,63 +159,32 @@ pub(crate) trait Multiplexer: Any + Send {
 
     /// Hands over packets that the driver has itself received from the socket with this index, in place of
     /// [`Self::readable`]. [`Self::begin_turn`] follows.
-    fn received(&mut self, _index: usize, _burst: Burst) {}
-
-    /// Handles a message from another thread. Events may follow.
-    fn posted(&mut self, message: Box<dyn Any + Send>);
+    fn received(&mut self, index: usize, burst: Burst);
 
     /// Called once per turn. The multiplexer must take in only a bounded amount of new input, and run the timers that
-    /// are due. It reports the results through `next_event`.
+    /// are due. It reports the results through [`Multiplexer::next_event`].
     fn begin_turn(&mut self);
+}
 
-    /// The next event. The loop handles each one before it asks again.
-    fn next_event(&mut self, context: &Context<'_>) -> Option<Event>;
-
-    /// Sends the output that its channels have accepted. Called at least once per turn.
-    fn transmit(&mut self, context: &Context<'_>);
-
-    /// Like [`Self::transmit`], but the multiplexer may send its packets in batches through the driver's
-    /// `PacketSender`.
-    fn transmit_through(&mut self, context: &Context<'_>, _sender: &mut dyn PacketSender) {
-        self.transmit(context);
-    }
-
-    /// The multiplexer's work since the last call, in units of one message. The loop derives the batching delay from it.
-    fn take_work(&mut self) -> u64;
-
-    /// When the multiplexer's next timer is due, in monotonic milliseconds.
-    fn next_ms(&self) -> Option<u64>;
-
-    /// Whether work is left for the next turn.
-    fn has_pending_work(&self) -> bool;
-
-    /// Whether a closed channel has yet to deliver its last bytes. A draining relay waits for that.
-    fn is_closing(&self) -> bool;
-
-    /// Called when the shard exits: tells every peer to reconnect.
-    fn shut_down(&mut self, context: &Context<'_>);
-
+/// The life of a multiplexer's channels, from the first call to the last, and their ordered byte stream.
+pub(crate) trait Channels {
     /// Tells the multiplexer that the shard loop has taken a new channel, and knows it as the connection `conn`.
     fn attach(&mut self, channel: ChannelId, conn: ConnId);
 
-    /// Called when the framing's handshake on the channel is complete.
-    fn opened(&mut self, channel: ChannelId, framer: &Framer);
+    /// Called when the framing's handshake on the channel is complete. A guest has had its handshake on another node.
+    fn opened(&mut self, _channel: ChannelId, _framer: &Framer) {}
 
     /// Called when the engine has authenticated the channel's peer.
     fn authenticated(&mut self, channel: ChannelId);
-
-    /// Stops or resumes the channel's input.
-    fn set_paused(&mut self, channel: ChannelId, paused: bool);
-
-    /// Called when the channel's stream begins to carry media. From then on, the multiplexer should buffer little
-    /// unsent data, because media would have to wait behind it.
-    fn keep_unsent_short(&mut self, channel: ChannelId, now_ms: u64);
 
     /// Takes a channel off this shard and routes its input to `shard`. Returns its state for [`Self::adopt`].
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>>;
 
     /// Takes over a channel that another shard has released.
     fn adopt(&mut self, channel: ChannelId, state: Box<dyn Any + Send>, conn: ConnId);
+
+    /// Stops or resumes the channel's input.
+    fn set_paused(&mut self, channel: ChannelId, paused: bool);
 
     /// Moves as much from the connection's outbox as the channel accepts. Returns `None` if the peer is gone. Even
     /// then, `next_event` still reports the input that has already arrived.
@@ -179,7 +207,10 @@ pub(crate) trait Multiplexer: Any + Send {
     /// Called when the shard loop is done with the channel. The multiplexer finishes closing it, and holds `permit`,
     /// which counts it against the connection limit, until then.
     fn close(&mut self, channel: ChannelId, permit: Option<Permit>);
+}
 
+/// A channel's output besides its ordered byte stream: further streams, and datagrams.
+pub(crate) trait Streams {
     /// See [`drover_engine::internal::Effects::open_stream`].
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound);
 
@@ -210,34 +241,25 @@ pub(crate) trait Multiplexer: Any + Send {
     /// message cannot be sent as a datagram.
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
 
-    /// Queues a frame on the one stream that carries all of the channel's media. Returns how many frames were shed, or
-    /// `None` if there is no such stream.
-    fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
+    /// Sends a MEDIA frame outside the connection's outbox. `None` if it has to go through that outbox, in which case the
+    /// channel should from now on buffer little unsent data, because media would have to wait behind it.
+    fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia>;
+}
 
-    // The remaining methods matter only for forwarded connections, whose client's socket is on another node.
-
-    /// Passes media to the node that has the client's socket. Returns `Some(true)` if the message was dropped,
-    /// `Some(false)` if it was passed on, and `None` if the client is connected to this node.
-    fn relay_media(&mut self, _channel: ChannelId, _message: &Bytes, _now_ms: u64) -> Option<bool> {
-        None
-    }
-
+/// What the node that has a client's socket must do for a *guest*, which is a connection that it has forwarded here.
+pub(crate) trait Guests {
     /// See [`drover_engine::internal::Effects::message_limit`].
-    fn set_message_limit(&mut self, _channel: ChannelId, _bytes_max: usize) {}
+    fn set_message_limit(&mut self, channel: ChannelId, bytes_max: usize);
 
     /// See [`drover_engine::internal::Effects::watch_written`].
-    fn watch_written(&mut self, _channel: ChannelId) {}
+    fn watch_written(&mut self, channel: ChannelId);
 
     /// Whether the output that was queued before [`Self::watch_written`] has reached the client's socket. The shard
     /// loop does not ask before the channel has taken all of that output.
-    fn is_written(&mut self, _channel: ChannelId) -> bool {
-        true
-    }
+    fn is_written(&mut self, channel: ChannelId) -> bool;
 
     /// Called when the channel's input cannot be parsed. A forwarded channel carries link records, not the framing that
     /// the client speaks, such as WebSocket. Returns `true` if the node with the client's socket will close it as that
     /// framing prescribes for `failure`. With `false`, the protocol is told that the client has left.
-    fn fail(&mut self, _channel: ChannelId, _failure: Failure) -> bool {
-        false
-    }
+    fn fail(&mut self, channel: ChannelId, failure: Failure) -> bool;
 }

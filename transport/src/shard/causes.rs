@@ -4,7 +4,7 @@
 //! last frames are written, is only a consequence. If a refused request ends the connection, only the refusal is
 //! reported.
 
-use super::connection::{Conn, Phase};
+use super::connection::{Conn, Node, Phase};
 use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
@@ -82,7 +82,7 @@ impl<S> Conn<S> {
         // The end of TLS is input too, so input counts only where the client's farewell may be on its way to another
         // node. A protocol on this node has acted on a farewell already.
         let mut active_ms = self.liveness.written_ms;
-        if self.forwarded {
+        if self.serving_node == Node::Other {
             active_ms = active_ms.max(self.liveness.received_ms);
         }
 

@@ -8,7 +8,7 @@ use super::turn::Turn;
 use crate::driver::Driver;
 use crate::front_end::forwarder::ClientEvent;
 use crate::front_end::framing::Item;
-use crate::front_end::multiplexer::{ChannelId, Event as ChannelEvent, Input, Multiplexer};
+use crate::front_end::multiplexer::{ChannelId, Event as ChannelEvent, Input, Multiplexer, TakenMedia};
 use bytes::Bytes;
 use drover_engine::ConnId;
 use drover_engine::core::outbox::Outbox;
@@ -18,7 +18,9 @@ impl<D: Driver> Turn<D> {
     /// Handles this turn's input of every multiplexer.
     pub(crate) fn serve_multiplexers(&mut self) {
         for index in 0..self.io.sockets.multiplexers.len() {
-            self.io.sockets.multiplexers[index].begin_turn();
+            if let Some(udp) = self.io.sockets.multiplexers[index].udp() {
+                udp.begin_turn();
+            }
             self.serve_multiplexer(index as u8);
         }
     }
@@ -90,7 +92,7 @@ impl<D: Driver> ShardIo<D> {
     pub(crate) fn channel(&self, id: ConnId) -> Option<Channel> {
         let conn = self.conns.get(id)?;
         match conn.socket {
-            Socket::Channel(channel) if conn.is_open() && !conn.lost => Some(channel),
+            Socket::Channel(channel) if conn.is_open() && !conn.is_lost() => Some(channel),
             _ => None,
         }
     }
@@ -105,7 +107,7 @@ impl<D: Driver> ShardIo<D> {
         let conn = self
             .conns
             .get_mut(id)
-            .filter(|conn| conn.is_open() && !conn.lost)?;
+            .filter(|conn| conn.is_open() && !conn.is_lost())?;
         let Socket::Channel(channel) = conn.socket else {
             return None;
         };
@@ -115,7 +117,7 @@ impl<D: Driver> ShardIo<D> {
         Some(result)
     }
 
-    /// See [`Multiplexer::datagram`].
+    /// See [`Streams::datagram`](crate::front_end::multiplexer::Streams::datagram).
     pub(crate) fn channel_datagram(
         &mut self,
         channel: Channel,
@@ -134,27 +136,21 @@ impl<D: Driver> ShardIo<D> {
     /// Sends media as a datagram or on a stream of its own. Returns how many frames were shed, or `None` if it has to go
     /// through the connection's outbox.
     pub(crate) fn channel_media(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<usize> {
-        if let Some(dropped) = self
-            .sockets
-            .of(channel)
-            .relay_media(channel.id, message, self.now.mono_ms)
-        {
-            self.meters.sent(id, message.len(), self.now.mono_ms);
-            self.metrics.messages_out.add(1);
-            return Some(dropped.into());
-        }
-
-        if let Some(dropped) = self.channel_datagram(channel, id, message) {
-            return Some(dropped);
-        }
-
-        let shed = self
-            .sockets
-            .of(channel)
-            .queue_media(channel.id, message, self.now.mono_ms)?;
-        self.mark_dirty(id);
+        let now_ms = self.now.mono_ms;
+        let taken = self.sockets.of(channel).media(channel.id, message, now_ms)?;
         self.metrics.messages_out.add(1);
-        Some(shed)
+
+        match taken {
+            TakenMedia::Sent { shed } => {
+                self.meters.sent(id, message.len(), now_ms);
+                Some(shed)
+            }
+            // The flush meters the frame.
+            TakenMedia::Queued { shed } => {
+                self.mark_dirty(id);
+                Some(shed)
+            }
+        }
     }
 
     /// Moves as much of the connection's queued output to its channel as the channel accepts.

@@ -3,7 +3,7 @@
 //! A graceful close writes what is queued, shuts down the write side and briefly discards input, each under a deadline. An
 //! eviction drops the queue and does not wait. A failed write does not close the connection: see [`ShardIo::lose`].
 
-use super::connection::{Conn, Phase};
+use super::connection::{Conn, Peer, Phase};
 use super::io::ShardIo;
 use super::sockets::Socket;
 use super::timers::Deadline;
@@ -26,11 +26,12 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
 
-        let is_new = !mem::replace(&mut conn.lost, true);
+        let peer_before = mem::replace(&mut conn.peer, Peer::Lost);
+        let is_new = peer_before != Peer::Lost;
         if is_new && !conn.discards_input() {
             self.metrics.peer_lost.add(1);
         }
-        if conn.left || conn.discards_input() {
+        if peer_before == Peer::Left || conn.discards_input() {
             self.end_after_peer(id);
             return;
         }
@@ -67,8 +68,7 @@ impl<D: Driver> ShardIo<D> {
         }
         self.sockets.driver.end_write(socket);
 
-        let has_peer_closed = conn.ended;
-        if has_peer_closed {
+        if conn.has_eof {
             self.finish_closing(id);
         } else {
             self.timers

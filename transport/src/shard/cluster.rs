@@ -6,6 +6,7 @@
 //! the start of every turn, against a clock that also runs while the machine is suspended. A *survey* asks all shards
 //! which slots are in use.
 
+use super::connection::Node;
 use super::mailbox::ShardEvent;
 use super::shared::Shared;
 use super::turn::Turn;
@@ -212,10 +213,7 @@ impl<D: Driver> Turn<D> {
                 if self.io.refuses_clients {
                     // `place` may have queued events and effects for the connections. Handle those while they are open.
                     self.run_deferred();
-                    // Close the clients that are connected directly to this node, and tell them to reconnect. Only
-                    // their connections hold a permit from a connection limit here. A connection that another node has
-                    // forwarded holds its permit on that node.
-                    self.close_all_for_retry(|conn| conn.permit.is_some());
+                    self.close_all_for_retry(|conn| conn.client_node == Node::This);
                 }
             }
             (ClusterEvent::Renew(until_boot_ms), Some(cluster)) => {

@@ -1,4 +1,16 @@
 //! One connection's state. Most are idle, so rare fields are boxed and empty buffers are freed.
+//!
+//! The relay takes a connection through its [`Phase`]s, while [`Peer`] follows what the other end does:
+//!
+//! ```text
+//! Handshake --> Open --> Closing --> Lingering --> removed
+//!     |           |
+//!     |           +--> Migrating --> Open, on another shard
+//!     +--> Detaching --> a thread for file transfers
+//! ```
+//!
+//! A refused handshake goes straight to `Closing`. A connection that cannot be closed gracefully, as after a reset or a
+//! missed deadline, is removed from any phase.
 
 use super::causes::Reporting;
 use crate::front_end::accept::{Handshaker, TakeOver};
@@ -36,6 +48,24 @@ pub(crate) enum Phase {
     Lingering,
 }
 
+/// What the other end of a connection still does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Peer {
+    /// The peer sends and reads, as far as the engine knows.
+    Present,
+    /// The engine has been told that the peer sends no more. The peer may still read its outstanding replies.
+    Left,
+    /// The peer cannot be written to. Output is discarded, and the connection ends once all its input has been handled.
+    Lost,
+}
+
+/// A node of the cluster, as this one sees it. A relay without a cluster knows only `This`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Node {
+    This,
+    Other,
+}
+
 /// The state of a handshake in progress.
 pub(crate) struct PendingHandshake {
     pub(crate) handshaker: Arc<dyn Handshaker>,
@@ -68,16 +98,16 @@ pub(crate) struct Conn<S> {
     /// The socket's permit from the limit on half-open sockets, held until the handshake completes or the connection
     /// closes.
     pub(crate) half_open: Option<HalfOpenPermit>,
-    /// The connection's permit from a connection limit. A connection that another node has forwarded here has none,
-    /// because it holds its permit on that node.
+    /// The connection's permit from a connection limit. Only the node with the client's socket holds one.
     pub(crate) permit: Option<Permit>,
     pub(crate) phase: Phase,
-    /// The peer has shut down its write side. This takes effect once all its input has been handled.
-    pub(crate) ended: bool,
-    /// The engine has been told that the peer sends no more.
-    pub(crate) left: bool,
-    /// The peer is gone. Output is discarded, and the connection ends once all its input has been handled.
-    pub(crate) lost: bool,
+    pub(crate) peer: Peer,
+    /// The node that has the client's socket. If that is another node, it has forwarded the connection to this one.
+    pub(crate) client_node: Node,
+    /// The node whose engine serves the connection. If that is another node, the shard's forwarder carries the traffic.
+    pub(crate) serving_node: Node,
+    /// The peer's stream has ended. The engine is told so only when the input before that has been handled.
+    pub(crate) has_eof: bool,
     /// The last write was short: the socket's send buffer is full.
     pub(crate) blocked: bool,
     /// The connection is in the list of those to flush in this turn.
@@ -99,8 +129,6 @@ pub(crate) struct Conn<S> {
     pub(crate) awaits_written: bool,
     /// The engine has authenticated the peer.
     pub(crate) authenticated: bool,
-    /// Another node serves the connection, through the shard's forwarder.
-    pub(crate) forwarded: bool,
     /// The bytes that this connection contributes to the shard's total of input buffered before authentication. See
     /// [`ShardIo::count_preauth_bytes`](crate::shard::io::ShardIo::count_preauth_bytes).
     pub(crate) preauth_bytes: usize,
@@ -118,9 +146,10 @@ impl<S> Conn<S> {
             half_open: None,
             permit: None,
             phase,
-            ended: false,
-            left: false,
-            lost: false,
+            peer: Peer::Present,
+            client_node: Node::This,
+            serving_node: Node::This,
+            has_eof: false,
             blocked: false,
             dirty: false,
             paused: false,
@@ -133,7 +162,6 @@ impl<S> Conn<S> {
             awaits_room: false,
             awaits_written: false,
             authenticated: false,
-            forwarded: false,
             preauth_bytes: 0,
             reporting,
         }
@@ -147,8 +175,7 @@ impl<S> Conn<S> {
         }
     }
 
-    /// Describes the transport by which the client is connected. It is meaningful only if the client is connected to
-    /// this node, and not forwarded from another.
+    /// Describes the transport by which the client is connected. It is meaningful only on the `client_node`.
     pub(crate) fn client(&self) -> Client {
         Client {
             is_channel: matches!(self.socket, Socket::Channel(_)),
@@ -169,6 +196,10 @@ impl<S> Conn<S> {
 
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open)
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.peer == Peer::Lost
     }
 
     /// Whether the connection is closing and discards its input.

@@ -141,22 +141,24 @@ impl<D: Driver> Effects for ShardIo<D> {
     fn watch_written(&mut self, id: ConnId) {
         if let Some(conn) = self.open(id) {
             conn.awaits_written = true;
-            if let Socket::Channel(channel) = conn.socket {
-                self.sockets.of(channel).watch_written(channel.id);
+            let socket = conn.socket;
+            if let Some((guests, channel)) = self.sockets.guest(socket) {
+                guests.watch_written(channel);
             }
             self.mark_dirty(id);
         }
     }
 
     fn is_lost(&self, id: ConnId) -> bool {
-        self.conns.get(id).is_none_or(|conn| conn.lost)
+        self.conns.get(id).is_none_or(|conn| conn.is_lost())
     }
 
     fn message_limit(&mut self, id: ConnId, bytes_max: usize) {
         if let Some(conn) = self.open(id) {
             conn.framer.set_limit(bytes_max);
-            if let Socket::Channel(channel) = conn.socket {
-                self.sockets.of(channel).set_message_limit(channel.id, bytes_max);
+            let socket = conn.socket;
+            if let Some((guests, channel)) = self.sockets.guest(socket) {
+                guests.set_message_limit(channel, bytes_max);
             }
         }
     }

@@ -3,7 +3,7 @@
 //! Sending only queues a message and marks the connection *dirty*. Dirty connections are flushed together at the end of
 //! the turn, though one whose outbox is over half full is flushed as soon as the engine asks for its room.
 
-use super::connection::Phase;
+use super::connection::{Node, Phase};
 use super::io::ShardIo;
 use super::sockets::Socket;
 use super::write::{self, Flush};
@@ -58,7 +58,7 @@ impl<D: Driver> ShardIo<D> {
     fn begin_flush(&mut self, id: ConnId) -> Option<Flush> {
         let conn = self.conns.get_mut(id)?;
 
-        if conn.lost {
+        if conn.is_lost() {
             self.lose(id);
             return None;
         }
@@ -168,7 +168,7 @@ impl<D: Driver> ShardIo<D> {
             conn.awaits_room = false;
             self.has_room.push_back(id);
         }
-        if conn.forwarded {
+        if conn.serving_node == Node::Other {
             self.flushed_forwarded.push(id);
         }
         if conn.awaits_written && conn.is_open() && !conn.has_output() && self.sockets.is_written(conn.socket)

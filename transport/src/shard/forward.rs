@@ -9,7 +9,7 @@
 
 use super::causes::Reporting;
 use super::cluster::ClusterEvent;
-use super::connection::{Conn, Phase};
+use super::connection::{Conn, Node, Phase};
 use super::io::ShardIo;
 use super::mailbox::ShardEvent;
 use super::sockets::{Channel, Socket};
@@ -106,7 +106,7 @@ impl<D: Driver> Turn<D> {
                 let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
                     return;
                 };
-                conn.forwarded = true;
+                conn.serving_node = Node::Other;
                 // The other node serves the connection from now on. The protocol here needs no more notices about its
                 // output, and that node meters its traffic.
                 conn.awaits_room = false;
@@ -190,7 +190,7 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id).filter(|conn| conn.is_open()) else {
             return;
         };
-        let was_forwarded = mem::take(&mut conn.forwarded);
+        let was_forwarded = mem::replace(&mut conn.serving_node, Node::This) == Node::Other;
 
         // The cause log keeps only a connection's first cause. Report the true one before the protocol, which does not
         // know it, closes the connection with another.
@@ -221,6 +221,7 @@ impl<D: Driver> Turn<D> {
 
         let reporting = Reporting::new(self.io.metrics.causes.new_conn(Some(joining.protocol)));
         let id = self.io.conns.insert(Conn {
+            client_node: Node::Other,
             paused: joining.is_paused,
             ..Conn::new(Socket::Channel(channel), joining.framer, Phase::Open, reporting)
         });
@@ -247,7 +248,7 @@ impl<D: Driver> Clients for ShardIo<D> {
     }
 
     fn offer(&mut self, id: ConnId, stream: StreamNumber, lane: Lane, out: &Outbound) -> bool {
-        if self.conns.get(id).is_some_and(|conn| conn.lost) {
+        if self.conns.get(id).is_some_and(|conn| conn.is_lost()) {
             // The peer is gone, so the message is discarded. The connection is still flushed, because a flush opens the
             // owning node's send window. That node must not wait for room while it handles the peer's last input.
             self.mark_dirty(id);
@@ -284,7 +285,7 @@ impl<D: Driver> Clients for ShardIo<D> {
         let conn = self.conns.get(id).filter(|conn| conn.is_open())?;
         Some(Backlog {
             cost: conn.queued(),
-            is_written: !conn.has_output() && !conn.lost,
+            is_written: !conn.has_output() && !conn.is_lost(),
             is_memory_short: self.shared.outbound_limit.is_short(),
         })
     }

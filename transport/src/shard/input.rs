@@ -10,7 +10,7 @@ use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
 use crate::front_end::tls::{Failed, Step};
 use crate::front_end::{is_between_servers, is_media};
-use crate::shard::connection::Phase;
+use crate::shard::connection::{Conn, Peer, Phase};
 use crate::shard::schedule::{Class, Job};
 use crate::shard::turn::Turn;
 use bytes::BytesMut;
@@ -39,6 +39,31 @@ enum Origin {
     Buffered,
 }
 
+/// Buffers the input that has not been parsed. What has come from the framer's buffer goes back without a copy.
+fn keep_unparsed(framer: &mut Framer, mut data: BytesMut, origin: Origin) {
+    if matches!(origin, Origin::Buffered) && !data.is_empty() && framer.buffered().is_empty() {
+        *framer.buffered() = data;
+    } else {
+        framer.keep(&mut data);
+    }
+}
+
+impl<S> Conn<S> {
+    /// Counts bytes that a closing connection discards, and returns whether they are within its limit.
+    fn may_discard(&mut self, bytes: usize) -> bool {
+        // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
+        let has_upgraded = self.permit.is_some();
+        let default_bytes_max = if has_upgraded {
+            DISCARD_AFTER_UPGRADE_BYTES_MAX
+        } else {
+            DISCARD_BEFORE_UPGRADE_BYTES_MAX
+        };
+
+        self.dropped_bytes += bytes;
+        self.dropped_bytes <= self.framer.linger_bytes().unwrap_or(default_bytes_max)
+    }
+}
+
 impl<D: Driver> Turn<D> {
     /// Handles bytes received on a connection.
     pub(crate) fn received(&mut self, conn_index: u32, data: BytesMut) {
@@ -50,26 +75,14 @@ impl<D: Driver> Turn<D> {
         self.input(id, data);
     }
 
-    /// Handles received bytes now if the connection's share (its allowance of work in this turn) permits, and otherwise
-    /// buffers them.
-    fn input(&mut self, id: ConnId, mut data: BytesMut) {
-        let turn = self.io.metrics.turns.get();
+    /// Handles received bytes as the connection's phase requires.
+    fn input(&mut self, id: ConnId, data: BytesMut) {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
 
         if conn.discards_input() {
-            // Unread input would reset the socket, and the peer might miss the close's reason. Reading takes
-            // time from other connections, so less is read from one that has not upgraded.
-            conn.dropped_bytes += data.len();
-            // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
-            let default_bytes_max = if conn.permit.is_some() {
-                DISCARD_AFTER_UPGRADE_BYTES_MAX
-            } else {
-                DISCARD_BEFORE_UPGRADE_BYTES_MAX
-            };
-            // A custom framing may set a limit of its own.
-            if conn.dropped_bytes > conn.framer.linger_bytes().unwrap_or(default_bytes_max) {
+            if !conn.may_discard(data.len()) {
                 self.io.finish_closing(id);
             }
             return;
@@ -83,32 +96,45 @@ impl<D: Driver> Turn<D> {
 
         conn.liveness.on_receive(self.io.now.mono_ms);
         // Every receive counts against the share, even one that is only buffered.
-        let is_within_share = conn.account.receive(turn);
-        if is_within_share && conn.is_open() && !conn.paused {
-            if conn.tls.is_some() {
-                self.charged(id, |turn| turn.records(id, data, Origin::JustRead));
-            } else {
-                self.charged(id, |turn| turn.messages(id, data, Origin::JustRead));
-            }
+        let is_within_share = conn.account.receive(self.io.metrics.turns.get());
+        if !is_within_share || !conn.is_open() || conn.paused {
+            self.buffer(id, data);
+        } else if conn.tls.is_some() {
+            self.charged(id, |turn| turn.records(id, data, Origin::JustRead));
         } else {
-            let bytes = data.len();
-            conn.keep(&mut data);
-            if matches!(conn.phase, Phase::Handshake(_)) {
-                self.queue_handshake(id, bytes);
-            } else if !conn.account.backlogged && conn.accepts_input() {
-                // A connection that is already postponed, paused or migrating is served when that state ends.
-                self.io.sockets.pause(conn.socket);
-                self.schedule.postpone(id, &mut conn.account);
-            }
+            self.charged(id, |turn| turn.messages(id, data, Origin::JustRead));
         }
 
-        // If the connection has buffered much of an incomplete message, stop reading its socket and put it in the fair
-        // queue of `Class::Long`. The rest is read when that queue gets to it. This applies only to a connection that
-        // is open, is not paused by the engine, and is not in a queue already.
-        if let Some(conn) = self.io.conns.get_mut(id)
-            && conn.is_open()
-            && !conn.paused
-            && conn.account.is_long(conn.framer.buffered_bytes())
+        self.note_incomplete_message(id);
+        self.io.count_preauth_bytes(id);
+    }
+
+    /// Keeps input that cannot be handled now, and sees to it that the connection is served later.
+    fn buffer(&mut self, id: ConnId, mut data: BytesMut) {
+        let Some(conn) = self.io.conns.get_mut(id) else {
+            return;
+        };
+        let bytes = data.len();
+        conn.keep(&mut data);
+
+        if matches!(conn.phase, Phase::Handshake(_)) {
+            self.queue_handshake(id, bytes);
+        } else if !conn.account.backlogged && conn.accepts_input() {
+            // A connection that is already postponed, paused or migrating is served when that state ends.
+            self.io.sockets.pause(conn.socket);
+            self.schedule.postpone(id, &mut conn.account);
+        }
+    }
+
+    /// Acts on a message of which only a part has arrived, if there is one.
+    fn note_incomplete_message(&mut self, id: ConnId) {
+        let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.paused) else {
+            return;
+        };
+
+        // The rest of a long message is read only when the fair queue of `Class::Long` gets to the connection.
+        let is_long = conn.is_open() && conn.account.is_long(conn.framer.buffered_bytes());
+        if is_long
             && self
                 .schedule
                 .enqueue(Class::Long, conn.tenant(), id, &mut conn.account)
@@ -117,17 +143,10 @@ impl<D: Driver> Turn<D> {
             Class::Long.deferred(&self.io.metrics).add(1);
         }
 
-        // If only part of a message has arrived, report the connection to the engine as active, although the engine has
-        // no message to see yet. Connections that are unauthenticated or paused are not reported.
-        if self
-            .io
-            .conns
-            .get(id)
-            .is_some_and(|conn| conn.authenticated && !conn.paused && conn.is_mid_message())
-        {
+        // The engine has no message to see yet, but must not take the connection for idle.
+        if conn.authenticated && conn.is_mid_message() {
             self.io.progressed.push_back(id);
         }
-        self.io.count_preauth_bytes(id);
     }
 
     /// Handles EOF from the peer.
@@ -153,7 +172,7 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        conn.ended = true;
+        conn.has_eof = true;
         if conn.has_given_up(self.io.now.mono_ms) {
             self.io.end(id, Cause::RelayOverloaded);
             return;
@@ -177,12 +196,12 @@ impl<D: Driver> Turn<D> {
     /// are sent before the connection closes. If the peer is known to be gone, the connection is closed at once
     /// instead.
     fn report_peer_left(&mut self, id: ConnId) {
-        let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.lost) else {
+        let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.is_lost()) else {
             self.io.end_after_peer(id);
             return;
         };
 
-        conn.left = true;
+        conn.peer = Peer::Left;
         if conn.was_cut_while_idle(self.io.now.mono_ms) {
             self.io.report_end(id, Cause::ConnectionLost);
         }
@@ -261,7 +280,7 @@ impl<D: Driver> Turn<D> {
         let Some(conn) = self.io.conns.get_mut(id) else {
             return;
         };
-        self.used = conn.account.share(self.io.metrics.turns.get());
+        self.used = conn.account.usage_in(self.io.metrics.turns.get());
         let requests_before = self.io.turn_requests();
         let began = Instant::now();
         work(self);
@@ -285,9 +304,9 @@ impl<D: Driver> Turn<D> {
         }
     }
 
-    /// Passes one message to the engine. Returns whether the engine refused it.
+    /// Passes one message to the engine.
     #[inline(always)]
-    fn message(&mut self, id: ConnId, message: ClientEvent) -> bool {
+    fn message(&mut self, id: ConnId, message: ClientEvent) {
         self.io.turn_messages += 1;
         self.io.metrics.messages_in.add(1);
         if let ClientEvent::Message(inbound) | ClientEvent::Datagram(inbound) = &message
@@ -298,7 +317,10 @@ impl<D: Driver> Turn<D> {
 
         let flow = self.deliver(id, message);
         self.apply_flow(id, flow);
-        flow == Flow::Refused
+        if flow == Flow::Refused {
+            // Many refusals put the connection in the queue of `Class::Unproductive`.
+            self.used.refused();
+        }
     }
 
     /// If the engine asked for a pause, stops reading the connection until the engine resumes it.
@@ -350,7 +372,7 @@ impl<D: Driver> Turn<D> {
             return;
         };
         if conn.accepts_input() && !conn.account.backlogged {
-            if conn.ended {
+            if conn.has_eof {
                 self.peer_ended(id);
             } else {
                 self.io.sockets.resume(conn.socket);
@@ -382,17 +404,19 @@ impl<D: Driver> Turn<D> {
             Failure::Protocol => self.io.metrics.transport_failures.add(1),
         }
 
-        match self.io.channel(id) {
-            // `fail` returns `true` if the multiplexer passes the failure on to the node that has the client's socket.
-            // That node sends the close frame.
-            Some(channel) if self.io.sockets.of(channel).fail(channel.id, failure) => {
-                let close_frame = None;
-                self.io.close_after_flush(id, close_frame, cause);
-            }
+        let Some(channel) = self.io.channel(id) else {
+            self.io.fail(id, failure, cause);
+            return;
+        };
+        let guests = self.io.sockets.of(channel).guests();
+        if guests.is_some_and(|guests| guests.fail(channel.id, failure)) {
+            // The node that has the client's socket sends the close frame.
+            let close_frame = None;
+            self.io.close_after_flush(id, close_frame, cause);
+        } else {
             // Any other channel is treated as if its peer had stopped sending. The protocol then sends its outstanding
             // replies and closes the connection.
-            Some(_) => self.report_peer_left(id),
-            None => self.io.fail(id, failure, cause),
+            self.report_peer_left(id);
         }
     }
 
@@ -406,10 +430,8 @@ impl<D: Driver> Turn<D> {
 
         self.charged(id, |turn| {
             turn.used.count(&item);
-            if let Item::Message(message) = item
-                && turn.message(id, ClientEvent::Datagram(message))
-            {
-                turn.used.refused();
+            if let Item::Message(message) = item {
+                turn.message(id, ClientEvent::Datagram(message));
             }
         });
 
@@ -476,46 +498,28 @@ impl<D: Driver> Turn<D> {
     /// Handles plaintext: first the handshake, then each message, until the connection pauses or has used its allowance
     /// for this turn.
     fn messages(&mut self, id: ConnId, mut data: BytesMut, origin: Origin) {
-        // The number of messages at the front of `data` that were already considered for a preview to the engine.
-        let mut previewed = 0_usize;
-        loop {
-            let Some(conn) = self.io.conns.get_mut(id) else {
+        let phase = self.io.conns.get(id).map(|conn| &conn.phase);
+        if matches!(phase, Some(Phase::Handshake(_))) {
+            let Some(rest) = self.handshake(id, data) else {
                 return;
             };
+            data = rest;
+        }
 
+        // The number of messages at the front of `data` that were already considered for a preview to the engine.
+        let mut previewed = 0_usize;
+        // Each message may close, pause or move the connection, so it is looked up anew.
+        while let Some(conn) = self.io.conns.get_mut(id).filter(|conn| !conn.discards_input()) {
+            if !conn.is_open() || conn.paused {
+                keep_unparsed(&mut conn.framer, data, origin);
+                return;
+            }
             let has_had_share = self.used.is_exhausted() || self.used.is_overdue(self.share_deadline);
-            match conn.phase {
-                Phase::Open if !conn.paused && has_had_share && !data.is_empty() => {
-                    // The rest waits for the next turn. If it came from the framer's buffer, it goes back uncopied.
-                    match origin {
-                        Origin::Buffered => *conn.framer.buffered() = data,
-                        Origin::JustRead => conn.framer.keep(&mut data),
-                    }
-                    self.io.sockets.pause(conn.socket);
-                    self.schedule.postpone(id, &mut conn.account);
-                    return;
-                }
-                Phase::Open if !conn.paused => {}
-                Phase::Open
-                    if matches!(origin, Origin::Buffered)
-                        && !data.is_empty()
-                        && conn.framer.buffered().is_empty() =>
-                {
-                    *conn.framer.buffered() = data;
-                    return;
-                }
-                Phase::Open | Phase::Migrating(_) | Phase::Detaching(_) => {
-                    conn.framer.keep(&mut data);
-                    return;
-                }
-                Phase::Handshake(_) => match self.handshake(id, data) {
-                    Some(rest) => {
-                        data = rest;
-                        continue;
-                    }
-                    None => return,
-                },
-                Phase::Closing | Phase::Lingering => return,
+            if has_had_share && !data.is_empty() {
+                keep_unparsed(&mut conn.framer, data, origin);
+                self.io.sockets.pause(conn.socket);
+                self.schedule.postpone(id, &mut conn.account);
+                return;
             }
 
             // Let the engine hash the envelopes of the next messages together with SIMD, which pays only for several at
@@ -529,8 +533,14 @@ impl<D: Driver> Turn<D> {
             }
             previewed = previewed.saturating_sub(1);
 
-            let item = match conn.framer.next(&mut data) {
-                Ok(Some(item)) => item,
+            match conn.framer.next(&mut data) {
+                Ok(Some(item)) => {
+                    let is_last = matches!(item, Item::Close(_));
+                    self.item(id, item);
+                    if is_last {
+                        return;
+                    }
+                }
                 Ok(None) => {
                     // This sends a TCP acknowledgement at once if the peer may be holding the rest back for one.
                     self.io.sockets.await_rest(conn.socket, &conn.framer);
@@ -540,50 +550,53 @@ impl<D: Driver> Turn<D> {
                     self.framing_failed(id, failure);
                     return;
                 }
-            };
-            self.used.count(&item);
-
-            match item {
-                Item::Message(message) => {
-                    let is_refused = self.message(id, ClientEvent::Message(message));
-                    if is_refused {
-                        // Many refusals put the connection in the queue of `Class::Unproductive`.
-                        self.used.refused();
-                    }
-                }
-                // The framer keeps this piece of an unfinished message, and reports it only to have it counted.
-                Item::Part(_) => {}
-                Item::Text => {
-                    let flow = self.deliver(id, ClientEvent::Text);
-                    self.apply_flow(id, flow);
-                }
-                Item::Ping(payload) => {
-                    let flow = self.deliver(id, ClientEvent::Ping(payload));
-                    self.apply_flow(id, flow);
-                }
-                // A pong needs no reply, so the protocol never pauses the connection for one.
-                Item::Pong => {
-                    if let Some(number) = conn.framer.take_pong_number() {
-                        // Output that was waiting for this pong may now be written.
-                        self.io.confirm_media(id, number);
-                        // A numbered ping, which checks that output has arrived during a call, is sent ahead of the
-                        // queued messages. `Activity` would tell the engine that the peer has read those messages, so
-                        // it gets `Progress`, which says only that the peer is alive.
-                        self.deliver(id, ClientEvent::Progress);
-                    } else if !std::mem::take(&mut conn.liveness.own_ping) {
-                        // The pong answers the protocol's ping, and not a keep-alive or probe of the transport.
-                        self.deliver(id, ClientEvent::Activity);
-                    }
-                }
-                Item::Close(echo) => {
-                    if let Some(conn) = self.io.conns.get_mut(id) {
-                        conn.close_reply = Some(Box::new(Framer::close_reply(&echo)));
-                        conn.reporting.has_closed_cleanly = true;
-                    }
-                    self.report_peer_left(id);
-                    return;
-                }
             }
+        }
+    }
+
+    /// Counts one item of input against the connection's share, and acts on it.
+    #[inline(always)]
+    fn item(&mut self, id: ConnId, item: Item) {
+        self.used.count(&item);
+        match item {
+            Item::Message(message) => self.message(id, ClientEvent::Message(message)),
+            // The framer keeps this piece of an unfinished message, and reports it only to have it counted.
+            Item::Part(_) => {}
+            Item::Text => {
+                let flow = self.deliver(id, ClientEvent::Text);
+                self.apply_flow(id, flow);
+            }
+            Item::Ping(payload) => {
+                let flow = self.deliver(id, ClientEvent::Ping(payload));
+                self.apply_flow(id, flow);
+            }
+            Item::Pong => self.pong(id),
+            Item::Close(echo) => {
+                if let Some(conn) = self.io.conns.get_mut(id) {
+                    conn.close_reply = Some(Box::new(Framer::close_reply(&echo)));
+                    conn.reporting.has_closed_cleanly = true;
+                }
+                self.report_peer_left(id);
+            }
+        }
+    }
+
+    /// Handles a pong. It needs no reply, so the protocol never pauses the connection for one.
+    fn pong(&mut self, id: ConnId) {
+        let Some(conn) = self.io.conns.get_mut(id) else {
+            return;
+        };
+
+        if let Some(number) = conn.framer.take_pong_number() {
+            // Output that was waiting for this pong may now be written.
+            self.io.confirm_media(id, number);
+            // A numbered ping, which checks that output has arrived during a call, is sent ahead of the queued messages.
+            // `Activity` would tell the engine that the peer has read those messages, so it gets `Progress`, which says
+            // only that the peer is alive.
+            self.deliver(id, ClientEvent::Progress);
+        } else if !std::mem::take(&mut conn.liveness.own_ping) {
+            // The pong answers the protocol's ping, and not a keep-alive or probe of the transport.
+            self.deliver(id, ClientEvent::Activity);
         }
     }
 }

@@ -95,7 +95,7 @@ impl<S> Conn<S> {
     /// served all the same, since it may have closed only its own direction, and await an answer.
     pub(crate) fn has_given_up(&self, now_ms: u64) -> bool {
         let waits_since_ms = self.opening_waits_since_ms();
-        self.ended && waits_since_ms.is_some_and(|since_ms| now_ms >= since_ms + OVERLOADED_AFTER_MS)
+        self.has_eof && waits_since_ms.is_some_and(|since_ms| now_ms >= since_ms + OVERLOADED_AFTER_MS)
     }
 }
 

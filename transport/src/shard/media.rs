@@ -4,6 +4,7 @@
 //!
 //! With hundreds of recipients, the state of each has left the CPU cache before its next frame. So it is prefetched.
 
+use super::connection::Node;
 use super::io::ShardIo;
 use super::sockets::Socket;
 use crate::driver::Driver;
@@ -26,10 +27,8 @@ impl<D: Driver> ShardIo<D> {
             return;
         }
 
-        // The only open connections without a permit are those that another node has forwarded here. That node holds
-        // the frames back to batch them, so this node does not.
-        let is_from_other_node = conn.permit.is_none();
-        if !is_from_other_node && self.hold.offer(id, message, self.now.mono_ms) {
+        // Only the node with the client's socket holds frames back, or they would wait twice.
+        if conn.client_node == Node::This && self.hold.offer(id, message, self.now.mono_ms) {
             self.metrics.media_held.add(1);
         } else {
             self.release_media(id);
@@ -99,9 +98,9 @@ impl<D: Driver> ShardIo<D> {
             conn.outbox.limit_media(self.shared.lane_limit);
             // From its first MEDIA frame on, the connection hands only a little output to the network at a time,
             // because a frame that has been handed over can no longer be dropped when it grows stale.
-            self.sockets.keep_unsent_short(conn.socket, self.now.mono_ms);
-            // The shard sizes the writes to a stream socket, such as TCP. For a channel, the multiplexer does that.
-            if let Socket::Stream(_) = conn.socket {
+            // For a channel, the multiplexer sees to that.
+            if let Socket::Stream(socket) = conn.socket {
+                self.sockets.driver.keep_unsent_short(socket);
                 conn.unsent_limit = Some(Box::new(UnsentLimit::new(self.now.mono_ms)));
             }
         }

@@ -12,9 +12,9 @@ use crate::front_end::framing::Framer;
 use crate::front_end::tls::TlsSession;
 use crate::limits::connections::Permit;
 use crate::metrics::connections::Meter;
-use crate::shard::connection::{Conn, Phase};
+use crate::shard::connection::{Conn, Node, Phase};
 use crate::shard::mailbox::ShardEvent;
-use crate::shard::schedule::Share;
+use crate::shard::schedule::InputUsage;
 use crate::shard::sockets::Released;
 use crate::shard::turn::Turn;
 use drover_engine::core::Migration;
@@ -34,9 +34,9 @@ pub(crate) struct MigratingConn {
     session: Box<Migration>,
     /// A paused connection stays paused on the new shard, until the engine resumes it.
     paused: bool,
-    /// Whether the peer's input has ended. A multiplexer reports that only once, so the new shard can
-    /// learn it only from this flag.
-    ended: bool,
+    /// A multiplexer reports the end of the input only once, so the new shard can learn it only from this flag.
+    has_eof: bool,
+    client_node: Node,
 }
 
 impl<D: Driver> Turn<D> {
@@ -105,7 +105,8 @@ impl<D: Driver> Turn<D> {
             reporting: conn.reporting,
             session: migrating.session,
             paused: conn.paused,
-            ended: conn.ended,
+            has_eof: conn.has_eof,
+            client_node: conn.client_node,
         };
         self.io.shared.mailboxes[migrating.shard].post(ShardEvent::MigratingConn(Box::new(migrant)));
     }
@@ -134,7 +135,8 @@ impl<D: Driver> Turn<D> {
             outbox: migrant.outbox,
             permit: migrant.permit,
             paused: migrant.paused,
-            ended: migrant.ended,
+            has_eof: migrant.has_eof,
+            client_node: migrant.client_node,
             ..Conn::new(socket, migrant.framer, Phase::Open, migrant.reporting)
         });
         self.io.meters.insert(id, migrant.meter);
@@ -146,14 +148,13 @@ impl<D: Driver> Turn<D> {
             session: migrant.session,
         };
         self.shard.handle(self.io.now, arrived, &mut self.io);
-        // The node may have stopped taking clients while this one was between shards. As in `cluster_event`, that
-        // affects only those that are connected directly, which are the ones that hold a permit here.
-        if self.io.refuses_clients && self.io.conns.get(id).is_some_and(|conn| conn.permit.is_some()) {
+        // The node may have stopped taking clients while this one was between shards.
+        if self.io.refuses_clients && migrant.client_node == Node::This {
             self.close_for_retry(id, Cause::NodeNotServing);
         }
 
         // `used` still counts the input of the connection that was served last. This one starts with a full allowance.
-        self.used = Share::default();
+        self.used = InputUsage::default();
         self.resume(id);
     }
 }

@@ -56,7 +56,7 @@ impl<S> Conn<S> {
         self.queued() > SMALL_BYTES_MAX
             && self.is_open()
             && !self.blocked
-            && !self.lost
+            && !self.is_lost()
             && self.unsent_limit.is_none()
             && matches!(self.socket, Socket::Stream(_))
     }

@@ -104,7 +104,7 @@ impl Class {
 
 /// How much a connection has used of its *share*: the frames and bytes of input that it may have handled in one turn.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Share {
+pub(crate) struct InputUsage {
     frames: usize,
     bytes: usize,
     unproductive_frames: usize,
@@ -112,7 +112,7 @@ pub(crate) struct Share {
     last_bytes: usize,
 }
 
-impl Share {
+impl InputUsage {
     pub(crate) fn is_exhausted(&self) -> bool {
         self.frames >= FRAMES_MAX || self.bytes >= BYTES_MAX
     }
@@ -162,7 +162,7 @@ pub(crate) struct Account {
     /// The number of the turn in which `receives` and `used` were counted. Both are reset in a new turn.
     turn: u64,
     receives: u32,
-    used: Share,
+    used: InputUsage,
     slow_shares: u8,
     unproductive: bool,
 }
@@ -170,10 +170,10 @@ pub(crate) struct Account {
 impl Account {
     /// Returns how much the connection has used of its allowance of input in `turn`. The counts are reset if that is a
     /// new turn.
-    pub(crate) fn share(&mut self, turn: u64) -> Share {
+    pub(crate) fn usage_in(&mut self, turn: u64) -> InputUsage {
         if mem::replace(&mut self.turn, turn) != turn {
             self.receives = 0;
-            self.used = Share::default();
+            self.used = InputUsage::default();
         }
         self.used
     }
@@ -181,7 +181,7 @@ impl Account {
     /// Counts a receive against `RECEIVES_MAX` for this turn. Returns whether its bytes may be handled now instead of
     /// being buffered.
     pub(crate) fn receive(&mut self, turn: u64) -> bool {
-        self.share(turn);
+        self.usage_in(turn);
         self.receives += 1;
         self.receives <= RECEIVES_MAX && !self.backlogged && self.class().is_none()
     }
@@ -189,7 +189,7 @@ impl Account {
     /// Records `used`, the connection's updated usage in this turn, and the time that the work took. Then decides anew
     /// whether the connection's input takes too long to handle (`Class::Slow`), or has too many frames such as pings
     /// and refused messages (`Class::Unproductive`).
-    pub(crate) fn charge(&mut self, used: Share, elapsed: Duration) {
+    pub(crate) fn charge(&mut self, used: InputUsage, elapsed: Duration) {
         let before = mem::replace(&mut self.used, used);
 
         // Decide anew whether the connection is slow or unproductive only if a frame was completed. A piece of a long
@@ -302,7 +302,7 @@ mod tests {
 
     /// Serves up to `count` frames in `turn`; returns how many the share allowed.
     fn serve(account: &mut Account, turn: u64, item: &Item, count: usize, elapsed_us: u64) -> usize {
-        let (mut share, mut served) = (account.share(turn), 0);
+        let (mut share, mut served) = (account.usage_in(turn), 0);
         while served < count && !share.is_exhausted() {
             share.count(item);
             served += 1;
@@ -364,7 +364,7 @@ mod tests {
     fn one_large_refused_message_is_unproductive() {
         for (bytes, class) in [(2_000, None), (100_000, Some(Class::Unproductive))] {
             let mut account = Account::default();
-            let mut share = account.share(1);
+            let mut share = account.usage_in(1);
             share.count(&Item::Part(bytes));
             share.refused();
             account.charge(share, Duration::ZERO);

@@ -3,7 +3,7 @@
 
 use crate::driver::{Driver, tcp_state};
 use crate::front_end::framing::Framer;
-use crate::front_end::multiplexer::{ChannelId, Multiplexer};
+use crate::front_end::multiplexer::{ChannelId, Guests, Multiplexer};
 use bytes::BytesMut;
 use drover_engine::ConnId;
 use std::any::Any;
@@ -64,22 +64,21 @@ impl<D: Driver> Sockets<D> {
         }
     }
 
-    /// See [`Multiplexer::is_written`].
+    /// The interface for guests, if this socket is the channel of one.
+    pub(crate) fn guest(&mut self, socket: Socket<D::Socket>) -> Option<(&mut dyn Guests, ChannelId)> {
+        let Socket::Channel(channel) = socket else {
+            return None;
+        };
+        Some((self.of(channel).guests()?, channel.id))
+    }
+
+    /// Whether the output that has left the outbox has reached the client's socket. Only a guest's may not have.
     pub(crate) fn is_written(&mut self, socket: Socket<D::Socket>) -> bool {
-        match socket {
-            Socket::Stream(_) => true,
-            Socket::Channel(channel) => self.of(channel).is_written(channel.id),
-        }
+        self.guest(socket)
+            .is_none_or(|(guests, id)| guests.is_written(id))
     }
 
-    pub(crate) fn keep_unsent_short(&mut self, socket: Socket<D::Socket>, now_ms: u64) {
-        match socket {
-            Socket::Stream(socket) => self.driver.keep_unsent_short(socket),
-            Socket::Channel(channel) => self.of(channel).keep_unsent_short(channel.id, now_ms),
-        }
-    }
-
-    /// Undoes `keep_unsent_short` for a stream socket by raising its `TCP_NOTSENT_LOWAT`. A closing connection needs
+    /// Undoes [`Driver::keep_unsent_short`] for a stream socket by raising its `TCP_NOTSENT_LOWAT`. A closing connection needs
     /// this so that the kernel accepts its last frames while earlier bytes are still unsent.
     pub(crate) fn allow_unsent(&mut self, socket: Socket<D::Socket>) {
         if let Socket::Stream(socket) = socket {

@@ -17,14 +17,15 @@ use crate::front_end::accept::Listener;
 use crate::front_end::bound::FrontEnds;
 use crate::front_end::forwarder::{ClientEvent, Forwarder};
 use crate::front_end::listen::SpareDescriptor;
+use crate::front_end::multiplexer::UdpSockets;
 use crate::metrics::{LONG_TURN_SCALE, TURN_SCALE};
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterState;
-use crate::shard::connection::Phase;
+use crate::shard::connection::{Node, Phase};
 use crate::shard::io::ShardIo;
 use crate::shard::mailbox::{Mailbox, ShardEvent};
 use crate::shard::pressure::{Pressure, Work};
-use crate::shard::schedule::{Class, Schedule, Share};
+use crate::shard::schedule::{Class, InputUsage, Schedule};
 use crate::shard::stop::Stop;
 use crate::shard::timers::Deadline;
 use drover_engine::Event;
@@ -52,7 +53,7 @@ const DEADLINES_MAX: usize = 256;
 const TOKENS_PER_BLOCK: u32 = 1 << 10;
 
 /// Registers the listeners and the multiplexers' sockets with the driver.
-pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &FrontEnds) -> io::Result<()> {
+pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &mut FrontEnds) -> io::Result<()> {
     if front_ends.listeners.len() > TOKENS_PER_BLOCK as usize {
         return Err(io::Error::other("too many listeners"));
     }
@@ -62,8 +63,9 @@ pub(crate) fn watch_front_ends(driver: &mut impl Driver, front_ends: &FrontEnds)
             driver.watch_readable(acceptor.as_fd().try_clone_to_owned()?, token)?;
         }
     }
-    for (block, multiplexer) in (1..).zip(&front_ends.multiplexers) {
-        for (token, descriptor) in (block * TOKENS_PER_BLOCK..).zip(multiplexer.descriptors()?) {
+    for (block, multiplexer) in (1..).zip(&mut front_ends.multiplexers) {
+        let Some(udp) = multiplexer.udp() else { continue };
+        for (token, descriptor) in (block * TOKENS_PER_BLOCK..).zip(udp.descriptors()?) {
             driver.watch_packets(descriptor, token)?;
         }
     }
@@ -83,7 +85,7 @@ pub(crate) struct Turn<D: Driver> {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) schedule: Schedule,
     /// The frames and bytes that the connection being served has used of its allowance of input in this turn.
-    pub(crate) used: Share,
+    pub(crate) used: InputUsage,
     /// When that connection's share ends, if it is a slow one. Its full share could take many milliseconds.
     pub(crate) share_deadline: Option<Instant>,
     /// Events that were taken from the mailbox and are not handled yet, the oldest last.
@@ -125,7 +127,7 @@ impl<D: Driver> Turn<D> {
             stop,
             listeners,
             schedule: Schedule::new(),
-            used: Share::default(),
+            used: InputUsage::default(),
             share_deadline: None,
             events: Vec::new(),
             batching: Batching::new(turn_max),
@@ -337,10 +339,9 @@ impl<D: Driver> Turn<D> {
                 }
                 Ready::Readable { token } => self.readable(token),
                 Ready::Packets { token, burst } => {
-                    // The first block of tokens belongs to the listeners, and the multiplexers' blocks follow.
-                    let block = token / TOKENS_PER_BLOCK;
-                    let index = token % TOKENS_PER_BLOCK;
-                    self.io.sockets.multiplexers[block as usize - 1].received(index as usize, burst);
+                    if let Some((udp, index)) = self.udp_socket(token) {
+                        udp.received(index, burst);
+                    }
                 }
                 Ready::Received { conn_index, data } => self.received(conn_index, data),
                 Ready::Ended { conn_index } => self.ended(conn_index),
@@ -413,10 +414,7 @@ impl<D: Driver> Turn<D> {
 
         let (context, sockets, _) = self.io.split();
         for multiplexer in &mut sockets.multiplexers {
-            match sockets.driver.packet_sender() {
-                Some(sender) => multiplexer.transmit_through(&context, sender),
-                None => multiplexer.transmit(&context),
-            }
+            multiplexer.transmit(&context, sockets.driver.packet_sender());
         }
     }
 
@@ -457,7 +455,7 @@ impl<D: Driver> Turn<D> {
                         self.shard.handle(now, Event::Drain, &mut self.io);
                         // The engine closes only the connections that it serves. Those that another node serves are
                         // closed here, and their clients are told to reconnect.
-                        self.close_all_for_retry(|conn| conn.forwarded);
+                        self.close_all_for_retry(|conn| conn.serving_node == Node::Other);
                     }
                 }
                 ShardEvent::Multiplexer(index, message) => {
@@ -484,11 +482,17 @@ impl<D: Driver> Turn<D> {
     }
 
     fn readable(&mut self, token: u32) {
-        let index = (token % TOKENS_PER_BLOCK) as usize;
-        match (token / TOKENS_PER_BLOCK) as usize {
-            0 => self.listeners[index].ready = true,
-            block => self.io.sockets.multiplexers[block - 1].readable(index),
+        match self.udp_socket(token) {
+            Some((udp, index)) => udp.readable(index),
+            None => self.listeners[token as usize].ready = true,
         }
+    }
+
+    /// The multiplexer's sockets to which a token belongs, and its index among them. `None` for a listener's token.
+    fn udp_socket(&mut self, token: u32) -> Option<(&mut dyn UdpSockets, usize)> {
+        let multiplexer = (token / TOKENS_PER_BLOCK).checked_sub(1)?;
+        let udp = self.io.sockets.multiplexers[multiplexer as usize].udp()?;
+        Some((udp, (token % TOKENS_PER_BLOCK) as usize))
     }
 
     fn writable(&mut self, conn_index: u32) {

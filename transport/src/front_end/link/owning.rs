@@ -9,10 +9,13 @@ mod output;
 use super::pipe::Pipe;
 use super::record::{self, Frames, NO_PONG, Record};
 use super::state::{Command, State};
+use crate::driver::PacketSender;
 use crate::front_end::accept::Context;
 use crate::front_end::forwarder::Client;
 use crate::front_end::framing::{Failure, Framer, payload};
-use crate::front_end::multiplexer::{ChannelId, Event, Flushed, Joining, Multiplexer};
+use crate::front_end::multiplexer::{
+    ChannelId, Channels, Event, Flushed, Guests, Joining, Multiplexer, Streams, TakenMedia,
+};
 use crate::limits::connections::Permit;
 use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
@@ -25,9 +28,8 @@ use input::{Incoming, RecordFraming};
 use output::{Amount, Outgoing};
 use std::any::Any;
 use std::collections::VecDeque;
-use std::os::fd::OwnedFd;
+use std::mem;
 use std::sync::Arc;
-use std::{io, mem};
 
 /// What the link's thread tells a shard's [`Owning`].
 pub(super) enum GuestNotice {
@@ -234,12 +236,6 @@ impl Owning {
 }
 
 impl Multiplexer for Owning {
-    fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
-        Ok(Vec::new())
-    }
-
-    fn readable(&mut self, _: usize) {}
-
     fn posted(&mut self, message: Box<dyn Any + Send>) {
         self.work += 1;
         let notices = message.downcast::<Vec<GuestNotice>>().map(|notices| *notices);
@@ -254,8 +250,6 @@ impl Multiplexer for Owning {
         }
     }
 
-    fn begin_turn(&mut self) {}
-
     fn next_event(&mut self, _: &Context<'_>) -> Option<Event> {
         // Return one event at a time, since handling it may pause the connection or move it to another shard.
         while let Some(&key) = self.ready.front() {
@@ -269,7 +263,7 @@ impl Multiplexer for Owning {
         Some(self.join(*opened))
     }
 
-    fn transmit(&mut self, _: &Context<'_>) {
+    fn transmit(&mut self, _: &Context<'_>, _: Option<&mut dyn PacketSender>) {
         for key in self.dirty.drain(..) {
             if let Some(guest) = self.guests.get_mut(&key) {
                 guest.is_dirty = false;
@@ -286,44 +280,30 @@ impl Multiplexer for Owning {
         mem::take(&mut self.work)
     }
 
-    fn next_ms(&self) -> Option<u64> {
-        None
-    }
-
     fn has_pending_work(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    fn is_closing(&self) -> bool {
-        // The shard need not wait for closed channels: the link thread outlives the shards, and delivers their last
-        // records.
-        false
-    }
-
     fn shut_down(&mut self, context: &Context<'_>) {
-        self.transmit(context);
+        // The shard need not wait for its last records, because the link's thread outlives it and delivers them.
+        self.transmit(context, None);
     }
 
+    fn guests(&mut self) -> Option<&mut dyn Guests> {
+        Some(self)
+    }
+}
+
+impl Channels for Owning {
     fn attach(&mut self, channel: ChannelId, conn: ConnId) {
         self.with(channel, |guest| guest.conn = Some(conn));
         self.put(channel, Record::Accepted);
         self.ready.push_back(channel.into());
     }
 
-    fn opened(&mut self, _: ChannelId, _: &Framer) {}
-
     fn authenticated(&mut self, channel: ChannelId) {
         self.put(channel, Record::Authenticated);
     }
-
-    fn set_paused(&mut self, channel: ChannelId, paused: bool) {
-        let has_input = self.with(channel, |guest| guest.input.set_paused(paused));
-        if has_input == Some(true) {
-            self.ready.push_back(channel.into());
-        }
-    }
-
-    fn keep_unsent_short(&mut self, _: ChannelId, _: u64) {}
 
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>> {
         let mut guest = self.guests.remove(&u64::from(channel))?;
@@ -337,6 +317,13 @@ impl Multiplexer for Owning {
             guest.conn = Some(conn);
             self.guests.insert(channel.into(), guest);
             self.with(channel, Guest::receive);
+            self.ready.push_back(channel.into());
+        }
+    }
+
+    fn set_paused(&mut self, channel: ChannelId, paused: bool) {
+        let has_input = self.with(channel, |guest| guest.input.set_paused(paused));
+        if has_input == Some(true) {
             self.ready.push_back(channel.into());
         }
     }
@@ -404,7 +391,9 @@ impl Multiplexer for Owning {
         }
         guest.pipe.finish(&mut self.commands);
     }
+}
 
+impl Streams for Owning {
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound) {
         self.with(channel, |guest| {
             if guest.client.features.contains(Features::GROUP_STREAMS) {
@@ -454,15 +443,16 @@ impl Multiplexer for Owning {
         Some(if is_dropped { 1 } else { 0 })
     }
 
-    fn queue_media(&mut self, _: ChannelId, _: &Bytes, _: u64) -> Option<usize> {
-        None
-    }
-
-    fn relay_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<bool> {
+    fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {
         let frames = Frames(message);
-        self.put_unreliable(channel, Record::Media { frames }, message.len(), now_ms)
+        let is_dropped = self.put_unreliable(channel, Record::Media { frames }, message.len(), now_ms)?;
+        Some(TakenMedia::Sent {
+            shed: is_dropped.into(),
+        })
     }
+}
 
+impl Guests for Owning {
     fn set_message_limit(&mut self, channel: ChannelId, bytes_max: usize) {
         let bytes = u32::try_from(bytes_max).unwrap_or(u32::MAX);
         self.put(channel, Record::MessageLimit { bytes });

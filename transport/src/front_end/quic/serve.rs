@@ -12,7 +12,9 @@ use crate::front_end::accept::Context;
 use crate::front_end::copies::SharedCopies;
 use crate::front_end::framing::{Framer, Item, payload};
 use crate::front_end::is_media;
-use crate::front_end::multiplexer::{ChannelId, Event, Flushed, Input, Multiplexer};
+use crate::front_end::multiplexer::{
+    ChannelId, Channels, Event, Flushed, Input, Multiplexer, Streams, TakenMedia, UdpSockets,
+};
 use crate::limits::connections::Permit;
 use crate::limits::source;
 use crate::limits::timeouts::LINGER_MS;
@@ -135,22 +137,6 @@ impl Quic {
 
     fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut QuicConnection) -> R) -> Option<R> {
         self.connections.with(channel.into(), work)
-    }
-
-    /// Sends the turn's packets, posts its messages to other shards, and reports the handshakes that have failed.
-    fn send(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
-        self.copies.clear();
-        self.connections.transmit(sender, |shard, messages| {
-            context
-                .shards
-                .post(shard, self.index, Box::new(Posted::Messages(messages)))
-        });
-
-        for port in &mut self.connections.ports {
-            while let Some(cause) = port.failed_handshakes.pop() {
-                context.metrics.causes.turned_away(ConnPhase::Tls, cause);
-            }
-        }
     }
 
     /// Does the next step of this turn's input work. For each port in order, the steps receive and route packets, and
@@ -303,6 +289,70 @@ impl Quic {
 }
 
 impl Multiplexer for Quic {
+    fn posted(&mut self, message: Box<dyn Any + Send>) {
+        match message.downcast::<Posted>().map(|posted| *posted) {
+            Ok(Posted::Messages(messages)) => self.messages = messages.into_iter(),
+            Ok(Posted::Paths(reply)) => self.listings.push_back(Listing::new(&self.connections, reply)),
+            Err(_) => debug_assert!(false, "a message for another multiplexer"),
+        }
+    }
+
+    fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
+        self.connections.now_ms = context.now_ms;
+        loop {
+            if let Some(event) = self.connection_event(context) {
+                return Some(event);
+            } else if let Some(message) = self.messages.next() {
+                self.connections.posted(message);
+            } else if !self.read(context.now_ms) {
+                return None;
+            }
+        }
+    }
+
+    /// Sends the turn's packets, posts its messages to other shards, and reports the handshakes that have failed.
+    fn transmit(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
+        self.copies.clear();
+        self.connections.transmit(sender, |shard, messages| {
+            context
+                .shards
+                .post(shard, self.index, Box::new(Posted::Messages(messages)))
+        });
+
+        for port in &mut self.connections.ports {
+            while let Some(cause) = port.failed_handshakes.pop() {
+                context.metrics.causes.turned_away(ConnPhase::Tls, cause);
+            }
+        }
+    }
+
+    fn take_work(&mut self) -> u64 {
+        mem::take(&mut self.work)
+    }
+
+    fn has_pending_work(&self) -> bool {
+        self.connections.has_pending_work() || !self.listings.is_empty()
+    }
+
+    fn next_ms(&self) -> Option<u64> {
+        self.connections.next_ms()
+    }
+
+    fn is_closing(&self) -> bool {
+        self.connections.is_closing()
+    }
+
+    fn shut_down(&mut self, context: &Context<'_>) {
+        self.connections.close_all();
+        self.transmit(context, None);
+    }
+
+    fn udp(&mut self) -> Option<&mut dyn UdpSockets> {
+        Some(self)
+    }
+}
+
+impl UdpSockets for Quic {
     fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
         self.connections
             .ports
@@ -319,14 +369,6 @@ impl Multiplexer for Quic {
         self.connections.ports[index].take_burst(&burst);
     }
 
-    fn posted(&mut self, message: Box<dyn Any + Send>) {
-        match message.downcast::<Posted>().map(|posted| *posted) {
-            Ok(Posted::Messages(messages)) => self.messages = messages.into_iter(),
-            Ok(Posted::Paths(reply)) => self.listings.push_back(Listing::new(&self.connections, reply)),
-            Err(_) => debug_assert!(false, "a message for another multiplexer"),
-        }
-    }
-
     fn begin_turn(&mut self) {
         if let Some(listing) = self.listings.pop_front()
             && let Some(unfinished) = listing.advance(&mut self.connections)
@@ -335,49 +377,9 @@ impl Multiplexer for Quic {
         }
         self.reading = Some(Reading::new(0));
     }
+}
 
-    fn next_event(&mut self, context: &Context<'_>) -> Option<Event> {
-        self.connections.now_ms = context.now_ms;
-        loop {
-            if let Some(event) = self.connection_event(context) {
-                return Some(event);
-            } else if let Some(message) = self.messages.next() {
-                self.connections.posted(message);
-            } else if !self.read(context.now_ms) {
-                return None;
-            }
-        }
-    }
-
-    fn transmit(&mut self, context: &Context<'_>) {
-        self.send(context, None);
-    }
-
-    fn transmit_through(&mut self, context: &Context<'_>, sender: &mut dyn PacketSender) {
-        self.send(context, Some(sender));
-    }
-
-    fn take_work(&mut self) -> u64 {
-        mem::take(&mut self.work)
-    }
-
-    fn next_ms(&self) -> Option<u64> {
-        self.connections.next_ms()
-    }
-
-    fn has_pending_work(&self) -> bool {
-        self.connections.has_pending_work() || !self.listings.is_empty()
-    }
-
-    fn is_closing(&self) -> bool {
-        self.connections.is_closing()
-    }
-
-    fn shut_down(&mut self, context: &Context<'_>) {
-        self.connections.close_all();
-        self.transmit(context);
-    }
-
+impl Channels for Quic {
     fn attach(&mut self, channel: ChannelId, conn: ConnId) {
         if let Some(connection) = self.connections.get(channel.into()) {
             connection.conn = Some(conn);
@@ -397,19 +399,6 @@ impl Multiplexer for Quic {
         self.connections.settle(channel.into());
     }
 
-    fn set_paused(&mut self, channel: ChannelId, paused: bool) {
-        self.with(channel, |connection| connection.paused = paused);
-        if !paused {
-            self.connections.ready.push_back(channel.into());
-        }
-    }
-
-    fn keep_unsent_short(&mut self, channel: ChannelId, now_ms: u64) {
-        self.with(channel, |connection| {
-            connection.output.carry_media(&mut connection.quic, now_ms)
-        });
-    }
-
     fn release(&mut self, channel: ChannelId, shard: usize) -> Option<Box<dyn Any + Send>> {
         let connection = self.connections.release(channel.into())?;
         self.connections.moved(channel.into(), &connection, shard);
@@ -420,6 +409,13 @@ impl Multiplexer for Quic {
         if let Ok(connection) = state.downcast() {
             self.connections.insert(channel.into(), connection);
             self.attach(channel, conn);
+        }
+    }
+
+    fn set_paused(&mut self, channel: ChannelId, paused: bool) {
+        self.with(channel, |connection| connection.paused = paused);
+        if !paused {
+            self.connections.ready.push_back(channel.into());
         }
     }
 
@@ -486,7 +482,9 @@ impl Multiplexer for Quic {
             connection.permit = if connection.is_closing() { permit } else { None };
         });
     }
+}
 
+impl Streams for Quic {
     fn open_stream(&mut self, channel: ChannelId, stream: StreamNumber, name: [u8; 32], first: Outbound) {
         self.with(channel, |connection| {
             connection.output.open(&mut connection.quic, stream, name, first)
@@ -544,12 +542,19 @@ impl Multiplexer for Quic {
         Some(dropped)
     }
 
-    fn queue_media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
+    fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {
+        if let Some(shed) = self.datagram(channel, message, now_ms) {
+            return Some(TakenMedia::Sent { shed });
+        }
+
         self.connections.with(channel.into(), |connection| {
-            let queue = connection
-                .output
-                .media_queue(&mut connection.quic, self.lane_limit, now_ms)?;
-            Some(queue.push_media(now_ms, self.copies.verbatim(message)))
+            let QuicConnection { output, quic, .. } = connection;
+            let Some(queue) = output.media_queue(quic, self.lane_limit, now_ms) else {
+                output.carry_media(quic, now_ms);
+                return None;
+            };
+            let shed = queue.push_media(now_ms, self.copies.verbatim(message));
+            Some(TakenMedia::Queued { shed })
         })?
     }
 }
