@@ -571,3 +571,6 @@ impl Conn {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
