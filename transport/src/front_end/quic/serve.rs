@@ -135,6 +135,13 @@ impl Quic {
         self.connections.ports[usize::from(id.port)].stats()
     }
 
+    /// Counts a datagram that was queued, and the earlier ones that were dropped.
+    fn count_datagram(&self, channel: ChannelId, shed: usize) {
+        let stats = self.stats(channel.into());
+        stats[Count::DatagramsSent].add(1);
+        stats[Count::DatagramsShed].add(shed as u64);
+    }
+
     fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut QuicConnection) -> R) -> Option<R> {
         self.connections.with(channel.into(), work)
     }
@@ -528,33 +535,37 @@ impl Streams for Quic {
 
     fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
         self.connections.prefetch(channel.into());
-        let dropped = self.connections.with(channel.into(), |connection| {
-            connection
-                .output
-                .datagram(&mut connection.quic, message, &mut self.copies, now_ms)
+        let shed = self.connections.with(channel.into(), |connection| {
+            let QuicConnection { output, quic, .. } = connection;
+            output.datagram(quic, message, &mut self.copies, now_ms)
         })??;
-        let stats = self.stats(channel.into());
-        stats[Count::DatagramsSent].add(1);
-        stats[Count::DatagramsShed].add(dropped as u64);
+
+        self.count_datagram(channel, shed);
         if !is_media(payload(message)) {
             self.work += DATAGRAM_WEIGHT;
         }
-        Some(dropped)
+        Some(shed)
     }
 
     fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {
-        if let Some(shed) = self.datagram(channel, message, now_ms) {
-            return Some(TakenMedia::Sent { shed });
-        }
-
-        self.connections.with(channel.into(), |connection| {
+        self.connections.prefetch(channel.into());
+        let taken = self.connections.with(channel.into(), |connection| {
             let QuicConnection { output, quic, .. } = connection;
-            let Some(queue) = output.media_queue(quic, self.lane_limit, now_ms) else {
-                output.carry_media(quic, now_ms);
-                return None;
-            };
-            let shed = queue.push_media(now_ms, self.copies.verbatim(message));
-            Some(TakenMedia::Queued { shed })
-        })?
+            if let Some(shed) = output.datagram(quic, message, &mut self.copies, now_ms) {
+                return Some(TakenMedia::Sent { shed });
+            }
+            if let Some(queue) = output.media_queue(quic, self.lane_limit, now_ms) {
+                let shed = queue.push_media(now_ms, self.copies.verbatim(message));
+                return Some(TakenMedia::Queued { shed });
+            }
+
+            output.carry_media(quic, now_ms);
+            None
+        })??;
+
+        if let TakenMedia::Sent { shed } = taken {
+            self.count_datagram(channel, shed);
+        }
+        Some(taken)
     }
 }
