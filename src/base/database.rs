@@ -204,6 +204,7 @@ fn with_identity<T>(
     make_private(Key::DataDir, &config.data_dir())?;
     let path = store_lock::keyspace_path(config, &options.keyspace);
     options.set_shards(config.shards());
+    options.set_memory_bytes(config.memory_bytes());
     // The witness file records how far the database had advanced, so that a restore from a snapshot is noticed.
     options.set_witness(path.with_extension("seen"));
 

@@ -8,18 +8,22 @@ use drover_storage::internal::resources::Resources;
 const POD_REQUEST: &str = "POD_MEMORY_REQUEST_BYTES";
 
 impl Config {
-    /// The limit on the indexes of all shards together, which is half of the memory.
-    pub(crate) fn all_index_bytes(&self) -> Option<usize> {
-        if self.is_stated(Key::IndexBytes) {
-            return None;
-        }
-
+    /// The memory that caches may count on: that of the process, or its pod's request if that is lower.
+    pub(crate) fn memory_bytes(&self) -> usize {
         // Kubernetes passes 0 for a pod that requests nothing.
         let requested = match self.variable(POD_REQUEST).map(str::parse) {
             Some(Ok(bytes)) if bytes > 0 => bytes,
             _ => usize::MAX,
         };
-        Some(Resources::of_process().memory_bytes.min(requested) / 2)
+        Resources::of_process().memory_bytes.min(requested)
+    }
+
+    /// The limit on the indexes of all shards together, which is half of the memory.
+    pub(crate) fn all_index_bytes(&self) -> Option<usize> {
+        if self.is_stated(Key::IndexBytes) {
+            return None;
+        }
+        Some(self.memory_bytes() / 2)
     }
 
     /// The limit on the messages that are queued for all clients together. It is at most a quarter of the memory.

@@ -4,6 +4,7 @@ use super::environment::Environment;
 use super::replication::Replication;
 use drover_storage::internal::formats::{Formats, PLAIN_COUNTS};
 use drover_storage::internal::pools::Pools;
+use drover_storage::internal::resources::Resources;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +52,8 @@ pub struct Options {
     pub(crate) witness: Option<PathBuf>,
     /// How many threads run requests.
     pub(crate) threads: usize,
+    /// The memory of the whole process. A part of it holds the layouts of the streams that this node serves.
+    pub(crate) memory_bytes: usize,
     /// Whether the database was restored from a snapshot. Before it joins, a writer must then raise sequence numbers,
     /// generations and write timestamps above all that were used before the restore.
     pub(crate) is_restored: bool,
@@ -79,6 +82,7 @@ impl Options {
             raise_after: Duration::MAX,
             witness: None,
             threads: 1,
+            memory_bytes: Resources::of_process().memory_bytes,
             is_restored: false,
             needs_all_replicas: false,
             simulated: None,
@@ -99,6 +103,9 @@ pub trait OptionsExt {
 
     /// Sets the number of database threads to what this many shards can keep busy.
     fn set_shards(&mut self, shards: usize);
+
+    /// Says how much memory the process has, where that is less than the kernel reports.
+    fn set_memory_bytes(&mut self, bytes: usize);
 }
 
 impl OptionsExt for Options {
@@ -108,6 +115,10 @@ impl OptionsExt for Options {
 
     fn set_shards(&mut self, shards: usize) {
         self.threads = Pools::for_shards(shards).database_threads;
+    }
+
+    fn set_memory_bytes(&mut self, bytes: usize) {
+        self.memory_bytes = bytes;
     }
 }
 

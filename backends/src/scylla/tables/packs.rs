@@ -14,7 +14,7 @@ use drover_wire::id::Hash;
 pub(super) const PACK_RECORDS: i32 = 64;
 /// The length of one entry of a pack: the record's id, its size, and the bytes that it adds to the realm's usage.
 pub(super) const ENTRY_BYTES: usize = Hash::LEN + 8;
-pub(super) const PACK_BYTES: usize = PACK_RECORDS as usize * ENTRY_BYTES;
+pub(crate) const PACK_BYTES: usize = PACK_RECORDS as usize * ENTRY_BYTES;
 
 /// The position in the bucket of the row that holds the pack for the record at `position`. It is negative, because the
 /// bucket's rows from 0 on hold the records themselves.
@@ -54,6 +54,8 @@ impl OpenPack {
             self.entries.clear();
         }
 
+        // A capacity that doubles from one entry ends at exactly `PACK_BYTES`, which is what the cache of layouts allows for.
+        self.entries.reserve(ENTRY_BYTES);
         self.entries.put_slice(&record.id.0);
         self.entries.put_u32(record.bytes.len() as u32);
         self.entries.put_u32(record.budget_bytes);

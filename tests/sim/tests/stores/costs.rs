@@ -26,6 +26,13 @@ impl Workspace {
         ask(|done| append_part(&*self.store, part, done)).await;
     }
 
+    /// Appends one record to a stream, and leaves the usage as it is.
+    async fn append(&self, stream: u32, seq: u64) {
+        let mut part = Part::new(self.id.clone(), self.generation);
+        part.appends = vec![sample(self.stream(stream), seq, RECORD_BYTES)];
+        ask(|done| append_part(&*self.store, part, done)).await;
+    }
+
     async fn delete(&self, seqs: RangeInclusive<u64>) {
         let mut part = Part::new(self.id.clone(), self.generation);
         part.deletes = vec![Delete::Range(self.stream(0), seqs)];
@@ -180,6 +187,34 @@ async fn a_message_after_a_pause_costs_what_any_other_does() {
         let save = relay.cost(ws.set_totals(Some("more"))).await;
         assert_eq!(send.requests.len() + save.requests.len(), 4, "{send:?} {save:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_streams_layout_is_kept_within_its_workspaces_share_of_the_memory() {
+    const BUSY_STREAMS: u32 = 400;
+    let relay = Relay::start().await;
+    let quiet = relay.workspace("quiet");
+    let busy = relay.workspace("busy");
+    quiet.send(1..=1).await;
+    for number in 0..BUSY_STREAMS {
+        busy.append(number, 1).await;
+    }
+
+    // These cause two sweeps of the cache, after which none of the streams above counts as in use.
+    for number in BUSY_STREAMS..66_000 {
+        ask(|done| busy.store.head(busy.stream(number), done)).await;
+    }
+
+    let send = relay.cost(quiet.send(2..=2)).await;
+    assert_eq!(send.requests, ["InsertFirst", "IsFenced"]);
+
+    // An eighth of the node's memory holds about 160 layouts. The other streams are sealed again.
+    let mut kept = 0;
+    for number in 0..BUSY_STREAMS {
+        let append = relay.cost(busy.append(number, 2)).await;
+        kept += usize::from(append.requests == send.requests);
+    }
+    assert!((140..180).contains(&kept), "{kept}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -56,7 +56,7 @@ impl Relay {
 }
 
 impl Workspace {
-    fn group(&self, number: u16) -> DirectoryKey {
+    fn group(&self, number: u32) -> DirectoryKey {
         DirectoryKey {
             kind: DirectoryKind::Group,
             name: self.stream(number).key.to_vec(),
@@ -64,7 +64,7 @@ impl Workspace {
     }
 
     /// The first record of each of this many streams.
-    fn records(&self, streams: u16) -> Part {
+    fn records(&self, streams: u32) -> Part {
         let mut part = Part::new(self.id.clone(), self.generation);
         part.appends = Vec::from_iter((0..streams).map(|number| sample(self.stream(number), 1, 20)));
         part
@@ -85,7 +85,7 @@ impl Workspace {
     /// Asks for more reads than run at once, of each kind that sessions, loads and the collector make.
     fn flood_with_reads(&self) {
         let store = &self.store;
-        for number in 1000..1000 + READERS as u16 / 4 {
+        for number in 1000..1000 + READERS as u32 / 4 {
             let stream = self.stream(number);
             store.take(
                 self.id.clone(),
@@ -106,7 +106,7 @@ impl Workspace {
 
     /// Writes to more streams than there may be requests in flight.
     fn flood_with_writes(&self, done: Done<()>) {
-        append_part(&*self.store, self.records(2 * IN_FLIGHT as u16), done);
+        append_part(&*self.store, self.records(2 * IN_FLIGHT as u32), done);
     }
 }
 

@@ -1,6 +1,7 @@
 //! A node of the real CQL store, on a model of the database that has a fixed latency and records its requests.
 
 use bytes::Bytes;
+use drover_backends::internal::OptionsExt as _;
 use drover_backends::scylla::simulated::{self, Columns, Environment, Request, Response};
 use drover_backends::scylla::{Node, NodeOptions, Scylla};
 use drover_sim::database::{self, Database};
@@ -20,6 +21,8 @@ use tokio::time::{Instant, sleep};
 pub(crate) const HANGS: &str = "hangs";
 /// How long any other request takes.
 const LATENCY: Duration = Duration::from_millis(5);
+/// The node's memory, which is so small that a test can fill the cache of layouts.
+const MEMORY_BYTES: usize = 4 << 20;
 
 struct PartlySilent {
     database: Mutex<Database>,
@@ -123,7 +126,8 @@ impl Relay {
     }
 
     async fn join(database: Arc<PartlySilent>) -> Self {
-        let options = simulated::options(database.clone());
+        let mut options = simulated::options(database.clone());
+        options.set_memory_bytes(MEMORY_BYTES);
         let (store, node) = simulated::open_node(options, NodeOptions::default())
             .await
             .unwrap();
@@ -193,10 +197,10 @@ impl Workspace {
         Partition::main(self.id.clone())
     }
 
-    pub(crate) fn stream(&self, number: u16) -> Stream {
+    pub(crate) fn stream(&self, number: u32) -> Stream {
         let mut key = [0; 32];
         key[..self.id.0.len()].copy_from_slice(self.id.0.as_bytes());
-        key[30..].copy_from_slice(&number.to_be_bytes());
+        key[28..].copy_from_slice(&number.to_be_bytes());
         Stream {
             kind: Kind::ENVELOPES,
             key,

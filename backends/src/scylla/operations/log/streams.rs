@@ -7,11 +7,12 @@
 
 use crate::scylla::connection::{Bound, Cql, Query};
 use crate::scylla::error::Result;
-use crate::scylla::operations::cache::Cache;
+use crate::scylla::operations::cache::{Allowance, Cache, Claim};
 use crate::scylla::operations::owner::Ownership;
 use crate::scylla::tables::ATTEMPTS;
 use crate::scylla::tables::bucket::{self, Bucket, Name};
 use crate::scylla::tables::layout::{self, Fill, Layout};
+use crate::scylla::tables::packs::PACK_BYTES;
 use crate::scylla::tables::rounds::BUCKETS_AT_ONCE;
 use crate::scylla::tables::stamp::Stamp;
 use drover_storage::cluster::Slot;
@@ -20,9 +21,19 @@ use drover_storage::{Generation, RealmId, StoreError};
 use futures_util::future::{join, try_join_all};
 use scylla::value::Row;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Mutex, OwnedRwLockReadGuard, RwLock};
+
+/// The process's memory is divided by this for the cached layouts. Losing a layout costs the stream's next write nine
+/// more requests and a new bucket, so a node keeps as many as it can. The relay's indexes and its queues for slow clients may
+/// take three quarters of the memory, and this is half of the rest.
+const MEMORY_DIVISOR: usize = 8;
+/// The most memory for cached layouts, which is enough for ten million. It also applies if the process's memory is unknown.
+const LAYOUTS_BYTES_MAX: usize = 32 << 30;
+/// The memory of a cached stream, apart from its sealed buckets. The first term covers its place in the cache and its small
+/// allocations. Its open pack counts as full, because that can fill between two sweeps of the cache.
+const CACHED_STREAM_BYTES: usize = 384 + size_of::<CachedStream>() + PACK_BYTES;
 
 /// What is cached of a stream.
 #[derive(Default)]
@@ -35,6 +46,26 @@ pub(crate) struct CachedStream {
     pub(crate) deleting: Arc<RwLock<()>>,
     /// The mean size of the records read last.
     pub(crate) record_bytes: AtomicUsize,
+    /// The realm that has taken the stream or written to it. A read does not name one.
+    realm: OnceLock<RealmId>,
+}
+
+impl CachedStream {
+    /// What it takes to keep the stream's layout while the stream is idle. `None` if the layout is missing or outdated, or if
+    /// the stream does not exist, which one read finds out again.
+    fn claim(&self, ownership: &Ownership) -> Option<Claim> {
+        // A locked layout is in use, and so is kept anyway.
+        let cached = self.layout.try_lock().ok()?;
+        let layout = cached.as_ref()?;
+        if layout.version.is_none() || ownership.has_ended(layout.stamp) {
+            return None;
+        }
+
+        Some(Claim {
+            realm: self.realm.get()?.clone(),
+            bytes: CACHED_STREAM_BYTES + layout.sealed.capacity() * size_of::<Bucket>(),
+        })
+    }
 }
 
 /// A stream's layout at one moment. No deletion runs on the stream while the view exists.
@@ -53,11 +84,23 @@ pub(crate) struct Streams {
 
 impl Streams {
     pub(super) fn new(cql: Arc<Cql>, ownership: Arc<Ownership>) -> Self {
+        let owner = ownership.clone();
+        let allowance = Allowance {
+            bytes: (cql.options.memory_bytes / MEMORY_DIVISOR).min(LAYOUTS_BYTES_MAX),
+            claim_of: Box::new(move |state: &CachedStream| state.claim(&owner)),
+        };
         Self {
-            cache: Cache::new(cql.options.threads),
+            cache: Cache::with_allowance(cql.options.threads, allowance),
             cql,
             ownership,
         }
+    }
+
+    /// What is cached of a stream that this node serves for `realm`. Its layout is kept within that realm's share of the cache.
+    pub(super) fn served(&self, realm: &RealmId, stream: Stream) -> Arc<CachedStream> {
+        let state = self.cache.get(stream);
+        state.realm.get_or_init(|| realm.clone());
+        state
     }
 
     /// Carries out [`drover_storage::Store::take`]. A cached layout can include a write after which this node's
@@ -69,7 +112,7 @@ impl Streams {
         generation: Generation,
     ) -> Result<Option<u64>> {
         let stamp = self.ownership.writing(realm, Some(generation))?;
-        let own = self.owned_view(stream, stamp).await?.layout.head;
+        let own = self.owned_view(realm, stream, stamp).await?.layout.head;
         let (head, confirmed) = join(self.above_floor(stream, own), self.ownership.confirm(stamp)).await;
         confirmed.and(head)
     }
@@ -146,8 +189,9 @@ impl Streams {
 
     /// Returns the stream's layout for this node as its owner. If necessary, this first takes the stream over from its
     /// previous owner, so that no delayed write of that owner can extend the stream afterwards.
-    pub(crate) async fn owned_view(&self, stream: Stream, stamp: Stamp) -> Result<View> {
-        self.view_of(stream, self.cache.get(stream), Some(stamp)).await
+    pub(crate) async fn owned_view(&self, realm: &RealmId, stream: Stream, stamp: Stamp) -> Result<View> {
+        self.view_of(stream, self.served(realm, stream), Some(stamp))
+            .await
     }
 
     /// Returns the stream's layout for a listing of many streams. Unlike `view`, this never takes the stream over from

@@ -179,7 +179,7 @@ impl Usage {
         let (bytes, marks) = decode(&checkpoint).ok_or(StoreError::Damaged)?;
         let added = marks.iter().map(|&(stream, next)| async move {
             let view = match takes {
-                Some(stamp) => self.streams.owned_view(stream, stamp).await?,
+                Some(stamp) => self.streams.owned_view(realm, stream, stamp).await?,
                 None => self.streams.observe(stream).await?,
             };
             self.budget_from(&view, next).await
@@ -311,7 +311,7 @@ impl Usage {
     async fn add_marks(&self, realm: &RealmId, count: &mut Count, streams: Vec<Stream>) -> Result<()> {
         let stamp = count.stamp;
         let marks = streams.into_iter().map(|stream| async move {
-            let head = self.streams.owned_view(stream, stamp).await?.layout.head;
+            let head = self.streams.owned_view(realm, stream, stamp).await?.layout.head;
             Ok::<_, StoreError>(Mark {
                 stream,
                 next: head.map_or(0, |head| head.saturating_add(1)),

@@ -42,7 +42,7 @@ pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> 
             appends: part.appends.iter().collect(),
             deletes: Vec::new(),
         };
-        return change_stream(streams, first.stream, stamp, part.generation, &change).await;
+        return change_stream(streams, part, first.stream, stamp, &change).await;
     }
 
     let mut changes = BTreeMap::<Stream, Change<'_>>::new();
@@ -67,13 +67,13 @@ pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> 
         if has_failed.load(Relaxed) {
             return Err(StoreError::NotCommitted);
         }
-        let changed = change_stream(streams, *stream, stamp, part.generation, change).await;
+        let changed = change_stream(streams, part, *stream, stamp, change).await;
         changed.inspect_err(|_| has_failed.store(true, Relaxed))
     }));
     all_or_unknown(writes.await).map(drop)
 }
 
-/// Applies a change to one stream. After a failure, the stream's layout is not cached any more.
+/// Applies `part`'s change to one stream. After a failure, the stream's layout is not cached any more.
 ///
 /// `NotCommitted` promises that nothing has changed. So a failure becomes `Unknown` once a batch is written, and also
 /// in a deletion or the raising of a floor, which may have taken effect whatever error they return.
@@ -81,9 +81,9 @@ pub(super) async fn write_part(streams: &Streams, part: &Part, stamp: Stamp) -> 
 /// Those two steps are boxed, which keeps the future of a plain append small.
 async fn change_stream(
     streams: &Streams,
+    part: &Part,
     stream: Stream,
     stamp: Stamp,
-    generation: Generation,
     change: &Change<'_>,
 ) -> Result<()> {
     // A floor stream only remembers the highest sequence number in the removed streams of a kind. Callers raise it by a
@@ -95,7 +95,7 @@ async fn change_stream(
             .or(Err(StoreError::Unknown));
     }
 
-    let state = streams.cache.get(stream);
+    let state = streams.served(&part.realm, stream);
     // A deletion takes several requests, so it locks readers out until it is complete.
     let _deleting = if change.deletes.is_empty() {
         None
@@ -111,7 +111,7 @@ async fn change_stream(
     let generation = if streams.cql.has_host {
         layout.generation
     } else {
-        generation
+        part.generation
     };
     let ascends = layout
         .head
