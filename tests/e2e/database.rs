@@ -1,17 +1,15 @@
 //! The program on a CQL database: its commands, and crashes of the database.
 
+mod one_node;
+
 use crate::crash::{Failure, crash_under_load};
 use drover_client::wire::error::Code;
 use drover_client::wire::frame::Frame;
 use drover_client::{Connection, Hello, SealedEnvelope};
 use drover_test_support::relay::{CASSANDRA, Process, Relay, free_address, program, settings, test_database};
-use drover_test_support::wait::{TIMEOUT, until};
-use scylla::client::session::Session;
-use scylla::client::session_builder::SessionBuilder;
-use scylla::errors::NewSessionError;
+use drover_test_support::wait::until;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 const URL: &str = "WEALD_RELAY_DATABASE_URL";
 
@@ -246,7 +244,7 @@ async fn three_nodes_a_relay_starts_while_one_is_silent() {
     relay.restart();
     println!("started in {:?}", began.elapsed());
     assert!(relay.has_said("a database node does not answer"));
-    assert!(!relay.has_said("commit log is periodic"));
+    assert!(relay.has_said(one_node::UNCHECKED) && !relay.has_said(one_node::IS_PERIODIC));
     await_readiness(&relay, "200");
     relay.found(&[]).await;
 }
@@ -329,195 +327,4 @@ async fn one_node_a_stalled_database_pushes_back_on_the_socket() {
     println!("the relay read {taken} envelopes of 256 KiB and gained {gained_mib} MiB");
     assert!((1..OFFERED).contains(&taken) && gained_mib < 200);
     await_readiness(&relay, "200");
-}
-
-/// A Cassandra node of one test, which requires a login. Its superuser is `cassandra`, and each role's password is its name.
-struct OwnNode {
-    /// Also the data folder of the commands that run on this node.
-    folder: TempDir,
-    address: String,
-}
-
-impl OwnNode {
-    /// Starts the node in `folder`, with `yaml` added to its settings.
-    async fn start(folder: TempDir, yaml: &str) -> Self {
-        let address = String::new();
-        let mut node = Self { folder, address };
-        let yaml = format!("authenticator: PasswordAuthenticator\nauthorizer: CassandraAuthorizer\n{yaml}");
-        let started = node
-            .script("start")
-            .env("DROVER_TEST_CASSANDRA_YAML", yaml)
-            .output()
-            .unwrap();
-        assert!(
-            started.status.success(),
-            "{}",
-            String::from_utf8_lossy(&started.stderr)
-        );
-        node.address = String::from_utf8_lossy(&started.stdout).trim().into();
-
-        // The node creates its first role in the background.
-        let began = Instant::now();
-        while let Err(error) = node.log_in().await {
-            assert!(began.elapsed() < TIMEOUT, "{error}");
-        }
-        node
-    }
-
-    fn script(&self, action: &str) -> Command {
-        let mut command = Command::new(CASSANDRA);
-        command
-            .arg(action)
-            .env("DROVER_TEST_CASSANDRA_DIR", self.folder.path().join("node"));
-        command
-    }
-
-    async fn log_in(&self) -> Result<Session, NewSessionError> {
-        let builder = SessionBuilder::new().known_node(&self.address);
-        builder.user("cassandra", "cassandra").build().await
-    }
-
-    /// Runs statements as the superuser.
-    async fn execute(&self, statements: &[&str]) {
-        let session = self.log_in().await.unwrap();
-        for statement in statements {
-            session.query_unpaged(*statement, ()).await.unwrap();
-        }
-    }
-
-    /// Prepares a command of the program, which logs in as `role`.
-    fn drover(&self, role: &str, keyspace: &str, arguments: &str) -> Command {
-        let env = [
-            (URL, &*format!("scylla://{}/{keyspace}", self.address)),
-            ("DROVER_SCYLLA_USER", role),
-            ("DROVER_SCYLLA_PASSWORD", role),
-        ]
-        .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let mut command = Command::new(program());
-        settings(
-            &mut command,
-            self.folder.path(),
-            &free_address(),
-            &free_address(),
-            &env,
-        );
-        command.args(arguments.split(' '));
-        command
-    }
-
-    /// Runs `serve` until the relay listens, and returns its log.
-    fn log_of_start(&self, mut serve: Command) -> String {
-        let path = self.folder.path().join("relay.log");
-        serve.stdout(std::fs::File::create(&path).unwrap());
-        let _relay = Process(serve.spawn().unwrap());
-        until(|| {
-            let log = std::fs::read_to_string(&path).unwrap();
-            log.contains("wealdrelay listening").then_some(log)
-        })
-    }
-}
-
-impl Drop for OwnNode {
-    fn drop(&mut self) {
-        let _ = self.script("stop").status();
-    }
-}
-
-/// The node's settings for a periodic commit log.
-const PERIODIC: &str = "commitlog_sync: periodic\ncommitlog_sync_period: 10s";
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "starts a database of its own: run by tests/services/cql-tests"]
-async fn one_node_with_tls_a_password_and_a_periodic_commit_log() {
-    let folder = tempfile::tempdir().unwrap();
-    for name in ["node.pem", "other.pem"] {
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).unwrap();
-        std::fs::write(
-            folder.path().join(name),
-            made.signing_key.serialize_pem() + &made.cert.pem(),
-        )
-        .unwrap();
-    }
-    let yaml = format!(
-        "{PERIODIC}\nclient_encryption_options: {{enabled: true, optional: true, keystore: {:?}, \
-         ssl_context_factory: {{class_name: org.apache.cassandra.security.PEMBasedSslContextFactory}}}}",
-        folder.path().join("node.pem")
-    );
-    let node = OwnNode::start(folder, &yaml).await;
-
-    let drover = |verb, password, trusted| {
-        let mut command = node.drover("cassandra", "relay", verb);
-        let values = [
-            ("PASSWORD", password),
-            ("TLS", "on"),
-            ("CA_FILE", trusted),
-            ("CONSISTENCY", "quorum"),
-        ];
-        command.envs(values.map(|(name, value)| (format!("DROVER_SCYLLA_{name}"), value)));
-        command
-    };
-    assert_fails(drover("migrate", "cassandra", "other.pem"), 69, "certificate");
-    assert_fails(drover("migrate", "wrong", "node.pem"), 69, "password");
-    stderr_of(drover("migrate", "cassandra", "node.pem"));
-
-    let log = node.log_of_start(drover("serve", "cassandra", "node.pem"));
-    assert!(log.contains("commit log is periodic"), "{log}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "starts a database of its own: run by tests/services/cql-tests"]
-async fn one_node_a_role_that_may_not_check_the_commit_log_is_told_its_grant() {
-    const UNCHECKED: &str = "commit log could not be checked";
-    const GRANT: &str = "GRANT SELECT ON system_views.settings TO 'relay'";
-    // Without its cache of permissions, the node applies a grant at once.
-    let yaml = format!("{PERIODIC}\npermissions_validity: 0ms");
-    let node = OwnNode::start(tempfile::tempdir().unwrap(), &yaml).await;
-    stderr_of(node.drover("cassandra", "drover", "migrate"));
-    node.execute(&[
-        "CREATE ROLE relay WITH PASSWORD = 'relay' AND LOGIN = true",
-        "GRANT SELECT ON KEYSPACE drover TO relay",
-        "GRANT MODIFY ON KEYSPACE drover TO relay",
-    ])
-    .await;
-
-    let log = node.log_of_start(node.drover("relay", "drover", "serve"));
-    assert!(
-        log.matches(UNCHECKED).count() == 1 && log.contains(GRANT),
-        "{log}"
-    );
-
-    node.execute(&[GRANT]).await;
-    let log = node.log_of_start(node.drover("relay", "drover", "serve"));
-    assert!(
-        log.contains("commit log is periodic") && !log.contains(UNCHECKED),
-        "{log}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "starts a database of its own: run by tests/services/cql-tests"]
-async fn one_node_migrate_and_import_warn_of_tables_without_the_options_that_erase() {
-    let guardrail = "table_properties_disallowed: [compaction]";
-    let node = OwnNode::start(tempfile::tempdir().unwrap(), guardrail).await;
-    node.execute(&[
-        "CREATE ROLE owner WITH PASSWORD = 'owner' AND LOGIN = true",
-        "GRANT ALL ON ALL KEYSPACES TO owner",
-    ])
-    .await;
-
-    // A guardrail does not apply to a superuser, so these keyspaces are healthy.
-    for (keyspace, arguments) in [
-        ("source", "migrate"),
-        ("source", "export source.tar"),
-        ("copy", "import source.tar"),
-    ] {
-        let said = stderr_of(node.drover("cassandra", keyspace, arguments));
-        assert!(!said.contains("warning"), "{arguments}: {said}");
-    }
-
-    for (keyspace, arguments) in [("migrated", "migrate"), ("imported", "import source.tar")] {
-        let said = stderr_of(node.drover("owner", keyspace, arguments));
-        let warning = "drover: warning: the database has refused the compaction options of table records";
-        assert!(said.contains(warning), "{arguments}: {said}");
-    }
 }

@@ -13,8 +13,10 @@ use scylla::statement::{Consistency, Statement};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The tables in which ScyllaDB and Cassandra show a node's settings. Each database has only its own.
-const SETTINGS_TABLES: [&str; 2] = ["system.config", "system_views.settings"];
+/// The table in which ScyllaDB shows a node's settings, including its secrets. Cassandra lacks it.
+const SCYLLA_SETTINGS: &str = "system.config";
+/// The table in which Cassandra shows a node's settings. ScyllaDB lacks it.
+const CASSANDRA_SETTINGS: &str = "system_views.settings";
 /// How long a database node may take to report its `commitlog_sync`. The limit is short, because the relay's start
 /// waits for the answer, which can only lead to a warning.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,34 +29,34 @@ enum Answer {
     Periodic,
     /// The role may not read this table of settings.
     Refused(&'static str),
-    /// The node has not answered in time, has failed, or shows no such setting.
+    /// The node is down, has not answered in time, has failed, or shows no such setting.
     Unknown,
 }
 
 impl Answer {
-    /// Interprets a value of `commitlog_sync`. ScyllaDB shows its settings as JSON, and so in quotes.
-    fn of(mode: &str) -> Self {
-        match mode.trim_matches('"') {
-            "batch" | "group" => Self::Synced,
-            "periodic" => Self::Periodic,
+    /// Interprets a value of `commitlog_sync` from this table. ScyllaDB shows its settings as JSON, and so in quotes.
+    fn of(table: &str, mode: &str) -> Self {
+        match (table, mode.trim_matches('"')) {
+            (_, "batch") | (CASSANDRA_SETTINGS, "group") => Self::Synced,
+            // ScyllaDB accepts any value, and treats all but `batch` as `periodic`.
+            (_, "periodic") | (SCYLLA_SETTINGS, _) => Self::Periodic,
             _ => Self::Unknown,
         }
     }
 }
 
-/// Logs one warning if any connected database node has `commitlog_sync` set to `periodic`, and one if any does not tell
-/// that setting.
+/// Logs one warning if any database node syncs its commit log only periodically, and one if any does not tell its setting.
 pub(super) async fn check(session: &Session, options: &Options) {
     let cluster = session.get_cluster_state();
-    let connected = cluster.get_nodes_info().iter().filter(|node| node.is_connected());
-    let answers = join_all(connected.map(|node| ask_node(session, node))).await;
+    let all_nodes = cluster.get_nodes_info().iter();
+    let answers = join_all(all_nodes.map(|node| ask_node(session, node))).await;
 
     let nodes = answers.iter().filter(|it| **it == Answer::Periodic).count();
     if nodes > 0 {
         tracing::warn!(
             nodes,
             "the database's commit log is periodic, so a crash of the database can lose acknowledged messages: set \
-             commitlog_sync to batch on every node (see docs/operating/scylladb.md)"
+             commitlog_sync to batch on every node. ScyllaDB treats any other value as periodic (see docs/operating/scylladb.md)"
         );
     }
 
@@ -71,23 +73,35 @@ pub(super) async fn check(session: &Session, options: &Options) {
     }
 }
 
-/// If a node has refused to tell its setting, a sentence with the statement that lets `role` read it.
+/// If a node has refused to tell its setting, sentences with the statement that lets `role` read it, and with the
+/// other way to make the check.
 fn grant_advice(answers: &[Answer], role: Option<&str>) -> Option<String> {
     let table = answers.iter().find_map(|answer| match answer {
-        Answer::Refused(table) => Some(table),
+        Answer::Refused(table) => Some(*table),
         _ => None,
     })?;
 
     // With a client certificate and no user, only the database knows the role's name.
     let role = role.unwrap_or("ROLE").replace('\'', "''");
+    let risk = if table == SCYLLA_SETTINGS {
+        ", which also lets that role read the database's own secrets, such as an LDAP password or KMS keys"
+    } else {
+        ""
+    };
     Some(format!(
-        ". To allow the check, run GRANT SELECT ON {table} TO '{role}'"
+        ". To allow the check, run GRANT SELECT ON {table} TO '{role}'{risk}. Or run drover migrate with an \
+         administrator's login, which makes the same check"
     ))
 }
 
 /// Asks a node for its setting in both tables, one of which it lacks.
 async fn ask_node(session: &Session, node: &Arc<Node>) -> Answer {
-    let answers = join_all(SETTINGS_TABLES.map(|table| ask_table(session, node, table))).await;
+    if !node.is_connected() {
+        return Answer::Unknown;
+    }
+
+    let tables = [SCYLLA_SETTINGS, CASSANDRA_SETTINGS];
+    let answers = join_all(tables.map(|table| ask_table(session, node, table))).await;
     let known = answers.into_iter().find(|answer| *answer != Answer::Unknown);
     known.unwrap_or(Answer::Unknown)
 }
@@ -101,7 +115,7 @@ async fn ask_table(session: &Session, node: &Arc<Node>, table: &'static str) -> 
 
     match session.query_unpaged(statement, ()).await {
         Ok(result) => match decode::<(String,)>(result).as_deref() {
-            Ok([(mode,)]) => Answer::of(mode),
+            Ok([(mode,)]) => Answer::of(table, mode),
             _ => Answer::Unknown,
         },
         // Both databases call a missing table invalid, whatever the role. So a refusal is about the table that exists.
@@ -115,16 +129,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mode_is_understood_as_either_database_shows_it() {
-        for (mode, answer) in [
-            ("periodic", Answer::Periodic),
-            ("\"periodic\"", Answer::Periodic),
-            ("batch", Answer::Synced),
-            ("\"batch\"", Answer::Synced),
-            ("group", Answer::Synced),
-            ("", Answer::Unknown),
+    fn the_mode_is_understood_as_each_database_understands_it() {
+        for (table, mode, answer) in [
+            (CASSANDRA_SETTINGS, "periodic", Answer::Periodic),
+            (CASSANDRA_SETTINGS, "batch", Answer::Synced),
+            (CASSANDRA_SETTINGS, "group", Answer::Synced),
+            (CASSANDRA_SETTINGS, "", Answer::Unknown),
+            (SCYLLA_SETTINGS, "\"periodic\"", Answer::Periodic),
+            (SCYLLA_SETTINGS, "\"batch\"", Answer::Synced),
+            (SCYLLA_SETTINGS, "\"group\"", Answer::Periodic),
+            (SCYLLA_SETTINGS, "\"Batch\"", Answer::Periodic),
         ] {
-            assert_eq!(Answer::of(mode), answer, "{mode}");
+            assert_eq!(Answer::of(table, mode), answer, "{table}: {mode}");
         }
     }
 
@@ -133,7 +149,7 @@ mod tests {
         let answers = [Answer::Synced, Answer::Unknown, Answer::Refused("system.config")];
         let advice = grant_advice(&answers, Some("Team's relay")).expect("a node has refused");
         assert!(
-            advice.ends_with("GRANT SELECT ON system.config TO 'Team''s relay'"),
+            advice.contains("GRANT SELECT ON system.config TO 'Team''s relay'"),
             "{advice}"
         );
         assert_eq!(grant_advice(&answers[..2], Some("relay")), None);
