@@ -176,17 +176,17 @@ fn a_keyspace_full_of_the_tombstones_of_earlier_releases_opens_whole() {
 fn new_tables_have_the_options_that_the_manual_gives_to_old_ones() {
     let keyspace = Keyspace::new();
     drop(keyspace.open());
-    let options_of = |table: &str| -> (i32, BTreeMap<String, String>) {
+    let options_of = |table: &str| -> (i32, BTreeMap<String, String>, BTreeMap<String, String>) {
         keyspace.row(&format!(
-            "SELECT memtable_flush_period_in_ms, compaction FROM system_schema.tables \
+            "SELECT memtable_flush_period_in_ms, compaction, compression FROM system_schema.tables \
              WHERE keyspace_name = '$' AND table_name = '{table}'"
         ))
     };
 
     // The manual has one `ALTER TABLE` statement for ScyllaDB and one for Cassandra. Each database accepts only its
-    // own.
+    // own. The warnings about a table without the options lead to this page.
     assert!(keyspace.execute("CREATE TABLE $.old (id int PRIMARY KEY)"));
-    let manual = include_str!("../../../docs/reference/old-upgrades.md");
+    let manual = include_str!("../../../docs/operating/scylladb.md");
     let mut accepted = 0;
     for rest in manual.split("ALTER TABLE drover.records").skip(1) {
         let (options, _) = rest.split_once(';').unwrap();

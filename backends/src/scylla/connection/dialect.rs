@@ -30,14 +30,18 @@ pub(crate) const WITHOUT_TABLETS: &str = " AND tablets = {'enabled': false}";
 ///
 /// On ScyllaDB they also keep tombstones for a fixed time, as Cassandra always does, since a tombstone has to outlive
 /// delayed writes. In the other mode, `repair`, a keyspace with one replica drops tombstones at once.
+///
+/// ScyllaDB's default compression trains a dictionary on samples of a table's rows, and that dictionary outlives the rows. So
+/// its sets name a compression without dictionaries.
 pub(crate) const TABLE_OPTIONS: [&str; 4] = [
     // ScyllaDB merges an old file that reaches the threshold with the next tier of files. With
     // `unchecked_tombstone_compaction` it would do so every hour.
     " WITH tombstone_gc = {'mode': 'timeout'} AND memtable_flush_period_in_ms = 86400000 \
      AND compaction = {'class': 'IncrementalCompactionStrategy', 'tombstone_threshold': '0', \
-     'tombstone_compaction_interval': '604800'}",
+     'tombstone_compaction_interval': '604800'} \
+     AND compression = {'sstable_compression': 'LZ4Compressor'}",
     // This set is for ScyllaDB's open-source releases, up to 6.2, which lack `IncrementalCompactionStrategy`.
-    " WITH tombstone_gc = {'mode': 'timeout'}",
+    " WITH tombstone_gc = {'mode': 'timeout'} AND compression = {'sstable_compression': 'LZ4Compressor'}",
     // Cassandra rewrites an old file alone, and applies the other files' tombstones and newer values to it. It skips a
     // file whose share of tombstones is at most the threshold, and refuses a negative threshold. So only NaN, with which
     // every comparison fails, makes it rewrite a file that has no tombstone.
@@ -181,6 +185,19 @@ mod tests {
     fn a_batch_is_bounded_in_rows_and_bytes() {
         for (size, rows) in [(0, BATCH_ROWS), (BATCH_BYTES / 4, 4), (BATCH_BYTES + 1, 1)] {
             assert_eq!(batch_len(std::iter::repeat(size)), rows);
+        }
+    }
+
+    /// Only ScyllaDB knows `tombstone_gc`.
+    #[test]
+    fn no_table_on_scylladb_gets_a_compression_dictionary() {
+        const OPTION: &str = "compression = {'sstable_compression': 'LZ4Compressor'}";
+        for options in TABLE_OPTIONS {
+            assert_eq!(
+                options.contains(OPTION),
+                options.contains("tombstone_gc"),
+                "{options}"
+            );
         }
     }
 
