@@ -30,6 +30,8 @@ services:
     depends_on:
       scylla:
         condition: service_healthy
+    # Closing the clients and leaving the keyspace can take longer than the default of 10 s.
+    stop_grace_period: 30s
     restart: unless-stopped
 volumes:
   scylla:

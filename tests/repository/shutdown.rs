@@ -1,4 +1,4 @@
-//! The files in `deploy/` let a stopping relay finish before its supervisor kills it.
+//! The files in `deploy/` and the manual's commands let a stopping relay finish before its supervisor kills it.
 
 use crate::ROOT;
 use std::path::Path;
@@ -45,12 +45,16 @@ fn every_supervisor_allows_a_node_s_longest_shutdown() {
     for (file, prefix) in [
         ("deploy/drover.service", "TimeoutStopSec="),
         ("deploy/compose.cluster.yaml", "stop_grace_period: "),
+        ("deploy/compose.scylla.yaml", "stop_grace_period: "),
+        ("deploy/Containerfile", "--stop-timeout "),
+        ("docs/operating/install.md", "--stop-timeout "),
         (
             "deploy/helm/drover/templates/statefulset.yaml",
             "add .Values.drainDelaySeconds ",
         ),
     ] {
-        let allowed = Duration::from_secs(number_after(file, prefix).unwrap());
+        let seconds = number_after(file, prefix).unwrap_or_else(|| panic!("{file} has no {prefix}"));
+        let allowed = Duration::from_secs(seconds);
         assert!(allowed > longest, "{file} allows {allowed:?} of {longest:?}");
     }
 }
