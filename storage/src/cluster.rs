@@ -212,13 +212,13 @@ pub(crate) mod internal {
     /// The methods of a [`Host`] that are not promised.
     pub trait HostExt {
         /// Like [`Host::survey`], but collects the slots of the realms in which clients have a realtime call.
-        fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>);
+        fn realtime_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>);
     }
 
     impl HostExt for dyn Host + '_ {
-        fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+        fn realtime_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
             match self.as_internal() {
-                Some(own) => own.call_slots(done),
+                Some(own) => own.realtime_slots(done),
                 None => done(SlotSet::default()),
             }
         }

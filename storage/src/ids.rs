@@ -18,23 +18,23 @@
 //! | `filter` | the filter in memory that spares most searches |
 //! | `disk` | the file system, which the simulator replaces |
 //! | `eraser` | erasing the ids of deleted records |
-//! | `share` | keeping the files to a share of their disk |
+//! | `budget` | keeping the files to a share of their disk |
 
+mod budget;
 mod disk;
 mod eraser;
 mod filter;
 mod jobs;
 mod run;
-mod share;
 mod summary;
 #[cfg(test)]
 mod tests;
 
+pub use budget::IsForeign;
 pub use disk::{Disk, Folder, Readable};
 pub use eraser::{Erasure, Housekeeping, Inspection, ReadBarrier};
 pub use filter::Filter;
 pub use jobs::{Added, Addition, Fault, Job, Output};
-pub use share::IsForeign;
 pub use summary::{Probe, Summary};
 
 use crate::internal::pools::Pools;

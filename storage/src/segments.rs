@@ -50,7 +50,7 @@ use self::state::Core;
 pub(crate) use self::state::Options;
 use self::state::agenda::{Agenda, Waiters};
 use self::state::clients::Clients;
-use self::state::holds::Holds;
+use self::state::pins::Pins;
 use self::upkeep::compactor;
 pub(crate) use self::upkeep::erase::LogEraser;
 use self::write::Writing;
@@ -127,7 +127,7 @@ impl SegmentLog {
             control,
             reader: Reader::new(view.clone(), recovered.catalog),
             view,
-            holds: Arc::new(Holds::new(agenda.clone())),
+            pins: Arc::new(Pins::new(agenda.clone())),
             refusals: Default::default(),
             agenda,
             clients: Clients::default(),
@@ -218,7 +218,7 @@ impl SegmentLog {
         self.core.first_seq
     }
 
-    /// How long the syncs of commits took.
+    /// How long the fsyncs of commits took.
     pub(crate) fn syncs(&self) -> &Durations {
         &self.writing.syncs
     }
@@ -250,7 +250,7 @@ impl SegmentLog {
         page.gauge(
             "drover_store_held_bytes",
             "Bytes that the embedded store cannot free until the running exports and snapshots have ended.",
-            self.core.holds.bytes(&sealed) as f64,
+            self.core.pins.bytes(&sealed) as f64,
         );
     }
 
@@ -285,7 +285,7 @@ impl SegmentLog {
         core.reader.is_damaged().then_some("a record is damaged")
     }
 
-    /// Whether the log refuses writes until a restart: a sync or a write of `SYNCED` failed, and only recovery can tell
+    /// Whether the log refuses writes until a restart: an fsync or a write of `SYNCED` failed, and only recovery can tell
     /// what reached the disk. A full disk does not cause this.
     pub(crate) fn has_failed(&self) -> bool {
         self.writing.health.has_failed()

@@ -419,10 +419,10 @@ impl Node {
     }
 
     /// The slots in which a realm has a call in progress. Waits for every shard, as [`Self::survey`] does.
-    async fn call_slots(&self) -> Option<SlotSet> {
+    async fn realtime_slots(&self) -> Option<SlotSet> {
         let (done, slots) = oneshot::channel();
         let host = self.host.get()?;
-        host.call_slots(Box::new(move |slots| _ = done.send(slots)));
+        host.realtime_slots(Box::new(move |slots| _ = done.send(slots)));
         slots.await.ok()
     }
 }

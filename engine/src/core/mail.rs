@@ -19,7 +19,7 @@ pub type Held = Box<dyn FnOnce(bool) + Send>;
 
 /// Mail that can be sent to any protocol. With a `reply` callback, it asks to keep `realm` out of memory so that
 /// another thread can write to the realm in the store. Without one, it ends that hold.
-pub(crate) struct Hold {
+pub(crate) struct HoldRequest {
     pub(crate) realm: RealmId,
     pub(crate) reply: Option<Held>,
 }
@@ -28,16 +28,16 @@ impl Mail {
     /// Asks for [`super::Rules::hold`]. If the shard does not serve the protocol, `reply` is dropped without a call.
     pub fn hold(protocol: Protocol, realm: RealmId, reply: Held) -> Self {
         let reply = Some(reply);
-        Self::new(protocol, Hold { realm, reply })
+        Self::new(protocol, HoldRequest { realm, reply })
     }
 
     /// Asks for [`super::Rules::release`].
     pub fn release(protocol: Protocol, realm: RealmId) -> Self {
-        Self::new(protocol, Hold { realm, reply: None })
+        Self::new(protocol, HoldRequest { realm, reply: None })
     }
 
-    /// Returns the [`Hold`] that this mail contains, or else the mail itself.
-    pub(crate) fn into_hold(self) -> Result<Box<Hold>, Self> {
+    /// Returns the [`HoldRequest`] that this mail contains, or else the mail itself.
+    pub(crate) fn into_hold_request(self) -> Result<Box<HoldRequest>, Self> {
         let protocol = self.protocol;
         self.body.downcast().map_err(|body| Self { protocol, body })
     }

@@ -116,7 +116,7 @@ impl Rules for Weald {
         slots.extend(self.tenants.slots_with_handovers());
     }
 
-    fn call_slots(&self, now: Now, slots: &mut SlotSet) {
+    fn realtime_slots(&self, now: Now, slots: &mut SlotSet) {
         let calls = &self.realtime.calls;
         let has_call = |realm| self.tenants.has_call(realm, calls, now.mono_ms);
         let calling = self.loads.io.iter().filter(|(realm, _)| has_call(*realm));

@@ -32,7 +32,7 @@ fn a_stopped_workspace_ends_its_commit_and_its_connections_and_then_settles() {
     w.say(caller, call(CallId([1; 16]), group(1), 1, b"sdp"));
     assert_eq!((w.busy_slots(0).len(), w.busy_slots(1).len()), (2, 0));
     assert_eq!(w.directory.calls().open(), 1);
-    assert_eq!(w.call_slots(0), [Slot::of(realm)]);
+    assert_eq!(w.realtime_slots(0), [Slot::of(realm)]);
 
     w.hold(Kind::Append);
     w.say(writer, send(group(1), b"in flight"));

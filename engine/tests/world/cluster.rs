@@ -382,10 +382,10 @@ impl World {
         busy.iter().collect()
     }
 
-    pub fn call_slots(&self, node: usize) -> Vec<Slot> {
+    pub fn realtime_slots(&self, node: usize) -> Vec<Slot> {
         let shards = self.shards[self.shards_of(node)].iter();
         shards
-            .flat_map(|shard| Vec::from_iter(shard.call_slots(self.now).iter()))
+            .flat_map(|shard| Vec::from_iter(shard.realtime_slots(self.now).iter()))
             .collect()
     }
 

@@ -145,7 +145,7 @@ enum Verdict {
     Unregistered,
 }
 
-/// The HTTP clients, the callback and the counters that all push services (`Lane`s) share.
+/// The HTTP clients, the callback and the counters that all push services share.
 #[derive(Default)]
 struct Shared {
     /// The HTTP clients. `None` if notifications are only logged.
@@ -158,7 +158,7 @@ struct Shared {
 }
 
 pub(super) struct Pusher {
-    lanes: Vec<Arc<Lane>>,
+    services: Vec<Arc<Service>>,
     shared: Arc<Shared>,
     content_max: usize,
     /// One task for each push service, which starts queued notifications when they become due. Dropping this set ends
@@ -199,10 +199,10 @@ impl Pusher {
 
         let capacity = config.number(Key::SkaldPushQueue) as usize;
         let mut timers = JoinSet::new();
-        let mut lanes = Vec::new();
+        let mut services = Vec::new();
         for backend in backends {
             let waits_out_outages = backend.pauses().is_some();
-            let lane = Arc::new(Lane {
+            let service = Arc::new(Service {
                 queue: Mutex::new(Queue::new(capacity, waits_out_outages)),
                 backend,
                 shared: shared.clone(),
@@ -212,12 +212,12 @@ impl Pusher {
                 failure_log: Mutex::default(),
                 started: Instant::now(),
             });
-            timers.spawn(needed_task("skald-push", lane.clone().run()));
-            lanes.push(lane);
+            timers.spawn(needed_task("skald-push", service.clone().run()));
+            services.push(service);
         }
 
         Ok(Arc::new(Self {
-            lanes,
+            services,
             shared,
             content_max,
             _timers: timers,
@@ -231,17 +231,17 @@ impl Pusher {
 
     /// The callback through which the shards queue notifications.
     pub(super) fn sink(self: &Arc<Self>) -> PushSink {
-        if self.lanes.is_empty() {
+        if self.services.is_empty() {
             return Arc::new(|_| {});
         }
         let pusher = self.clone();
         Arc::new(move |push| {
             let notification = Notification::new(&push, pusher.content_max);
-            if let Some(lane) = pusher.lanes.iter().find(|lane| lane.backend.takes(&notification)) {
-                lane.queue().push(notification, Instant::now());
+            if let Some(service) = pusher.services.iter().find(|it| it.backend.takes(&notification)) {
+                service.queue().push(notification, Instant::now());
                 // Start the request now instead of leaving that to the push service's timer task. Otherwise this
                 // notification would wait in the queue needlessly, and a newer one for the same phone could replace it.
-                lane.start_due();
+                service.start_due();
             }
         })
     }
@@ -250,14 +250,14 @@ impl Pusher {
     /// so it does not delay a shutdown.
     pub(super) fn is_busy(&self) -> bool {
         let soon = Instant::now() + RETRY_AWAITED;
-        self.lanes.iter().any(|lane| lane.queue().has_work_before(soon))
+        self.services.iter().any(|it| it.queue().has_work_before(soon))
     }
 
     pub(super) fn metrics(&self, page: &mut Page) {
-        let by_service = |value: fn(&Lane) -> u64| {
-            Vec::from_iter(self.lanes.iter().map(|lane| (lane.backend.name(), value(lane))))
+        let by_service = |value: fn(&Service) -> u64| {
+            Vec::from_iter(self.services.iter().map(|it| (it.backend.name(), value(it))))
         };
-        let sum = |value: fn(&Lane) -> u64| self.lanes.iter().map(|lane| value(lane)).sum::<u64>();
+        let sum = |value: fn(&Service) -> u64| self.services.iter().map(|it| value(it)).sum::<u64>();
 
         for (name, help, value) in [
             (
@@ -278,12 +278,12 @@ impl Pusher {
             (
                 "dropped",
                 "Notifications dropped by a full queue.",
-                sum(|lane| lane.queue().dropped),
+                sum(|service| service.queue().dropped),
             ),
             (
                 "replaced",
                 "Notifications that a newer one to the same phone replaced.",
-                sum(|lane| lane.queue().replaced),
+                sum(|service| service.queue().replaced),
             ),
         ] {
             page.counter(&format!("drover_skald_pushes_{name}_total"), help, value as f64);
@@ -294,14 +294,14 @@ impl Pusher {
             "counter",
             "Notifications that still failed at their last retry.",
             "service",
-            by_service(|lane| lane.given_up.load(Relaxed)),
+            by_service(|service| service.given_up.load(Relaxed)),
         );
         page.by(
             "drover_skald_pushes_waiting",
             "gauge",
             "Notifications that wait for a retry or for their turn.",
             "service",
-            by_service(|lane| lane.queue().waiting() as u64),
+            by_service(|service| service.queue().waiting() as u64),
         );
     }
 }
@@ -311,7 +311,7 @@ impl Pusher {
 type LogKey = (&'static str, &'static str, bool);
 
 /// One push service with its queue.
-struct Lane {
+struct Service {
     backend: Backend,
     queue: Mutex<Queue>,
     shared: Arc<Shared>,
@@ -324,7 +324,7 @@ struct Lane {
     started: Instant,
 }
 
-impl Lane {
+impl Service {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

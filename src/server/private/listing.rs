@@ -232,7 +232,7 @@ pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) 
 }
 
 /// A node's answer at [`RANKING_PATH`]: the slots that it serves, and the ranking of their workspaces.
-type Share = (Vec<usize>, Ranking);
+type NodeRanking = (Vec<usize>, Ranking);
 
 /// Asks every node that owns slots to rank its workspaces, and merges the results. Fails unless the answers cover each
 /// slot exactly once.
@@ -240,7 +240,7 @@ async fn rank_cluster(link: &Link, query: &str) -> anyhow::Result<Ranking> {
     let view = link.view().ok_or(NoAnswer)?;
     let owners = BTreeSet::from_iter(view.map.slots.iter().filter_map(|slot| slot.node));
     let target = format!("{RANKING_PATH}?{query}");
-    let asked = Vec::from_iter(owners.into_iter().map(|node| share_of(link, node, &target)));
+    let asked = Vec::from_iter(owners.into_iter().map(|node| ranking_of(link, node, &target)));
 
     let mut covered = Vec::new();
     let mut all = Ranking::default();
@@ -254,7 +254,7 @@ async fn rank_cluster(link: &Link, query: &str) -> anyhow::Result<Ranking> {
     Ok(all)
 }
 
-async fn share_of(link: &Link, node: NodeId, target: &str) -> anyhow::Result<Share> {
+async fn ranking_of(link: &Link, node: NodeId, target: &str) -> anyhow::Result<NodeRanking> {
     for _ in 0..RANKING_CALLS_MAX {
         let response = peers::ask(link, Destination::Node(node), &Method::GET, target, b"").await;
         match response.status() {
@@ -270,10 +270,10 @@ async fn share_of(link: &Link, node: NodeId, target: &str) -> anyhow::Result<Sha
 /// Answers at [`RANKING_PATH`] with the slots that this node serves and the ranking of their workspaces. If reading the
 /// workspaces' figures from the store takes too long, status 202 tells the caller to ask again. The figures that were
 /// read so far stay cached.
-async fn own_share(
+async fn own_ranking(
     State(surface): State<Arc<Surface>>,
     RawQuery(query): RawQuery,
-) -> Result<Json<Share>, Refusal> {
+) -> Result<Json<NodeRanking>, Refusal> {
     let running = &surface.running;
     let selection = Selection::parse(&query.unwrap_or_default())?;
     let rank = async {
@@ -284,8 +284,8 @@ async fn own_share(
         let ranking = selection.rank(running, Some(&slots)).await?;
         anyhow::Ok((slots.iter().map(Slot::index).collect(), ranking))
     };
-    let share = tokio::time::timeout(RANKING_CALL, rank).await;
-    share
+    let ranked = tokio::time::timeout(RANKING_CALL, rank).await;
+    ranked
         .map_err(|_| (StatusCode::ACCEPTED, String::new()))?
         .map(Json)
         .map_err(refusal)
@@ -336,7 +336,7 @@ pub(super) fn peer_routes() -> Router<Arc<Surface>> {
     let version = async |State(surface): State<Arc<Surface>>| own_version(&surface.running);
     Router::new()
         .route(VERSION_PATH, get(version))
-        .route(RANKING_PATH, get(own_share))
+        .route(RANKING_PATH, get(own_ranking))
         .route(Summary::PATH, post(for_peer::<Summary>))
         .route(Value::PATH, post(for_peer::<Value>))
 }

@@ -5,8 +5,8 @@
 //! have been deleted. The eraser lists what is left below it, and *trims* the files to that. An id is thus removed only
 //! if the store lacks its record, whatever the barrier says. Files that differ from the store otherwise are erased whole.
 
+use super::budget::{DiskBudget, IsForeign};
 use super::jobs::Files;
-use super::share::{IsForeign, Share};
 use super::summary::Remainder;
 use super::{Folder, IdFiles, Summary};
 use crate::internal::pace::Pace;
@@ -81,7 +81,7 @@ impl IdFiles {
         let store = Arc::downgrade(store);
         let interval = housekeeping.interval;
         let soon = interval.min(ERASE_RETRY);
-        let mut share = Share::new(housekeeping.folder, housekeeping.is_foreign);
+        let mut budget = DiskBudget::new(housekeeping.folder, housekeeping.is_foreign);
 
         let passes = move || {
             let mut pause = soon;
@@ -89,12 +89,12 @@ impl IdFiles {
                 let step = pause.min(SHARE_INTERVAL);
                 thread::sleep(step);
                 pause -= step;
-                share.enforce(&ids.files, &store);
+                budget.enforce(&ids.files, &store);
                 if !pause.is_zero() {
                     continue;
                 }
 
-                let mut after_each = || share.enforce(&ids.files, &store);
+                let mut after_each = || budget.enforce(&ids.files, &store);
                 let failures = ids.pass(&store, housekeeping.read_barrier, &mut after_each);
                 pause = interval;
                 if failures > 0 {

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::share::Share;
+use super::budget::DiskBudget;
 use super::*;
 use crate::folder::Space;
 use crate::memory::Memory;
@@ -246,8 +246,8 @@ fn files_keep_to_their_share_and_those_of_other_nodes_go_first() {
             total_bytes: total_kib << 10,
             free_bytes: free_kib << 10,
         };
-        let mut share = Share::new(disk, Box::new(|_, stream| Ok(stream.key[0] % 2 == 1)));
-        share.enforce_within(space, &ids.files, &Arc::downgrade(&store));
+        let mut budget = DiskBudget::new(disk, Box::new(|_, stream| Ok(stream.key[0] % 2 == 1)));
+        budget.enforce_within(space, &ids.files, &Arc::downgrade(&store));
         Vec::from_iter(ids.files.streams().map(|stream| stream.key[0]))
     };
 

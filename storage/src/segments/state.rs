@@ -4,18 +4,18 @@
 //! | --- | --- |
 //! | `options` | the settings of a log |
 //! | `agenda` | the messages to the compactor |
-//! | `holds` | the segments that backups are reading |
+//! | `pins` | the segments that backups are reading |
 //! | `clients` | whether clients are being served |
 
 pub(crate) mod agenda;
 pub(crate) mod clients;
-pub(crate) mod holds;
 mod options;
+pub(crate) mod pins;
 
 use self::agenda::Agenda;
 use self::clients::Clients;
-use self::holds::Holds;
 pub(crate) use self::options::Options;
+use self::pins::Pins;
 use super::layout::files::Files;
 use super::layout::manifest_store::ManifestStore;
 use super::read::reader::Reader;
@@ -36,7 +36,7 @@ pub(crate) struct Core {
     pub(crate) view: Arc<Shared>,
     pub(crate) reader: Reader,
     pub(crate) agenda: Arc<Agenda>,
-    pub(crate) holds: Arc<Holds>,
+    pub(crate) pins: Arc<Pins>,
     pub(crate) refusals: Refusals,
     pub(crate) clients: Clients,
     /// Whether an import is filling the log, which then saves memory.

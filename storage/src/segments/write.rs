@@ -4,15 +4,15 @@
 //! | --- | --- |
 //! | `writers` | the writers' queues |
 //! | `assignments` | the choice of a writer for each batch |
-//! | `gathering` | the wait for further requests before a commit |
+//! | `commit_delay` | the wait for further requests to join a group commit |
 //! | `open` | the segment that is being written, and its preallocation |
 //! | `committer` | the writer threads: group commit |
 //! | `maintenance` | the threads that prepare and seal segments |
 //! | `seal` | sealing one segment |
 
 mod assignments;
+mod commit_delay;
 pub(crate) mod committer;
-mod gathering;
 pub(crate) mod maintenance;
 mod open;
 mod seal;

@@ -116,7 +116,7 @@ impl Host for ShardsHost {
 }
 
 impl HostExt for ShardsHost {
-    fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+    fn realtime_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
         let Some(shared) = self.0.upgrade() else { return };
         let answers = Answers::new(shared.mailboxes.len(), done);
         post_to_all(&shared, || ClusterEvent::Calls(answers.clone()));
@@ -226,7 +226,7 @@ impl<D: Driver> Turn<D> {
             (ClusterEvent::Survey(answers), _) => answers.add(self.shard.busy_slots().iter()),
             // The membership asks for the slots with voice or video calls so that it can avoid moving them.
             (ClusterEvent::Calls(answers), _) => {
-                let slots_with_media_calls = self.shard.call_slots(self.io.now);
+                let slots_with_media_calls = self.shard.realtime_slots(self.io.now);
                 answers.add(slots_with_media_calls.iter())
             }
             (ClusterEvent::Forwarder(message), _) => self.post_to_forwarder(message),

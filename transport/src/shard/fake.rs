@@ -341,7 +341,7 @@ impl Shard {
         true
     }
 
-    pub(crate) fn call_slots(&self, _: Now) -> SlotSet {
+    pub(crate) fn realtime_slots(&self, _: Now) -> SlotSet {
         SlotSet::default()
     }
 

@@ -51,35 +51,35 @@ fn fields(envelope: &Envelope<'_>) -> Fields {
 
 /// The hash input of one envelope that is hashed ahead of its use. Each occupies one SIMD lane.
 #[derive(Default)]
-struct Lane {
+struct HashInput {
     /// The bytes to hash, padded with zeros to the end of their last BLAKE3 block.
-    input: Vec<u8>,
-    /// Where the envelope's ciphertext lies in `input`. The end of this range is also the length of the bytes to hash.
+    bytes: Vec<u8>,
+    /// Where the envelope's ciphertext lies in `bytes`. The end of this range is also the length of the bytes to hash.
     ct: Range<usize>,
     fields: Option<Fields>,
 }
 
-impl Lane {
-    /// Copies the input of the envelope's hash into this lane. Returns `false` if it is longer than one BLAKE3 chunk.
+impl HashInput {
+    /// Copies the input of the envelope's hash. Returns `false` if it is longer than one BLAKE3 chunk.
     fn fill(&mut self, envelope: &Envelope<'_>) -> bool {
-        self.input.clear();
-        envelope.write_hashed_heads(Appender(&mut self.input));
-        self.ct = self.input.len()..self.input.len() + envelope.ct.len();
+        self.bytes.clear();
+        envelope.write_hashed_heads(Appender(&mut self.bytes));
+        self.ct = self.bytes.len()..self.bytes.len() + envelope.ct.len();
         if self.ct.end > CHUNK_LEN {
             return false;
         }
 
-        self.input.extend_from_slice(envelope.ct);
-        self.input.resize(self.ct.end.next_multiple_of(BLOCK_LEN), 0);
+        self.bytes.extend_from_slice(envelope.ct);
+        self.bytes.resize(self.ct.end.next_multiple_of(BLOCK_LEN), 0);
         self.fields = Some(fields(envelope));
         true
     }
 
-    /// Hashes the rest of this lane's input. On entry, `value` is BLAKE3's chaining value after the first `done`
+    /// Hashes the rest of this input. On entry, `value` is BLAKE3's chaining value after the first `done`
     /// blocks; on return, it is the finished hash.
     fn finish(&self, platform: Platform, done: usize, value: &mut [u8; OUT_LEN]) {
         let mut words = words_from_le_bytes_32(value);
-        let (blocks, _) = self.input.as_chunks();
+        let (blocks, _) = self.bytes.as_chunks();
         for (number, block) in blocks.iter().enumerate().skip(done) {
             let start = if number == 0 { CHUNK_START } else { 0 };
             let (bytes, flags) = match self.ct.end - number * BLOCK_LEN {
@@ -97,10 +97,10 @@ impl Lane {
 /// for exactly the bytes that it was computed from.
 pub struct EnvelopeHashes {
     platform: Platform,
-    lanes: Box<[Lane; LANES]>,
+    inputs: Box<[HashInput; LANES]>,
     hashes: [[u8; OUT_LEN]; LANES],
-    /// The envelopes that the caller is still expected to pass to [`Self::take`], as indices into `lanes` (their hash
-    /// inputs) and `hashes`.
+    /// The envelopes that the caller is still expected to pass to [`Self::take`], as indices into `inputs` and
+    /// `hashes`.
     expected: Range<usize>,
 }
 
@@ -108,7 +108,7 @@ impl Default for EnvelopeHashes {
     fn default() -> Self {
         Self {
             platform: Platform::detect(),
-            lanes: Box::default(),
+            inputs: Box::default(),
             hashes: [[0; OUT_LEN]; LANES],
             expected: 0..0,
         }
@@ -120,19 +120,19 @@ impl EnvelopeHashes {
     /// stops before the first envelope whose hash input exceeds one BLAKE3 chunk of 1 KiB.
     pub fn expect(&mut self, envelopes: &[Envelope<'_>]) {
         let mut filled = 0;
-        for (lane, envelope) in self.lanes.iter_mut().zip(envelopes) {
-            if !lane.fill(envelope) {
+        for (input, envelope) in self.inputs.iter_mut().zip(envelopes) {
+            if !input.fill(envelope) {
                 break;
             }
             filled += 1;
         }
         self.expected = 0..filled;
-        let lanes = &self.lanes[..filled];
+        let inputs = &self.inputs[..filled];
 
         // The leading blocks that all inputs have are hashed side by side. An input's last block is never among them,
         // because it has its own length and flags. `ct.end` is an input's length, since the ciphertext comes last, and
         // is never 0, since the other fields precede it.
-        let parallel_blocks = lanes.iter().map(|lane| (lane.ct.end - 1) / BLOCK_LEN).min();
+        let parallel_blocks = inputs.iter().map(|input| (input.ct.end - 1) / BLOCK_LEN).min();
         let parallel_blocks = parallel_blocks.unwrap_or_default();
 
         // `hash_many` takes the inputs' length as a constant, so each value of `parallel_blocks` needs its own call.
@@ -143,14 +143,14 @@ impl EnvelopeHashes {
                     $($blocks => {
                         // Only a lane that is not in use can be shorter.
                         let unused = &[0; $blocks * BLOCK_LEN];
-                        let inputs = self.lanes.each_ref().map(|lane| lane.input.first_chunk().unwrap_or(unused));
-                        let inputs = &inputs[..lanes.len()];
+                        let prefixes = self.inputs.each_ref().map(|input| input.bytes.first_chunk().unwrap_or(unused));
+                        let prefixes = &prefixes[..inputs.len()];
                         let out = self.hashes.as_flattened_mut();
                         let chunk_counter = 0;
                         let flags = 0;
                         let last_block_flags = 0;
                         self.platform.hash_many(
-                            inputs, &IV, chunk_counter, IncrementCounter::No, flags, CHUNK_START, last_block_flags, out,
+                            prefixes, &IV, chunk_counter, IncrementCounter::No, flags, CHUNK_START, last_block_flags, out,
                         );
                     })*
                     _ => self.hashes.fill(le_bytes_from_words_32(&IV)),
@@ -160,8 +160,8 @@ impl EnvelopeHashes {
         side_by_side!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
 
         // The blocks after the first `parallel_blocks` are hashed one envelope at a time.
-        for (lane, value) in lanes.iter().zip(&mut self.hashes) {
-            lane.finish(self.platform, parallel_blocks, value);
+        for (input, value) in inputs.iter().zip(&mut self.hashes) {
+            input.finish(self.platform, parallel_blocks, value);
         }
     }
 
@@ -170,8 +170,8 @@ impl EnvelopeHashes {
     #[inline]
     pub fn take(&mut self, envelope: &Envelope<'_>) -> Option<Hash> {
         let number = self.expected.next()?;
-        let lane = &self.lanes[number];
-        let is_same = lane.fields == Some(fields(envelope)) && lane.input[lane.ct.clone()] == *envelope.ct;
+        let input = &self.inputs[number];
+        let is_same = input.fields == Some(fields(envelope)) && input.bytes[input.ct.clone()] == *envelope.ct;
         is_same.then_some(Hash(self.hashes[number]))
     }
 }

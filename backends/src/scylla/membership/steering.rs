@@ -471,7 +471,7 @@ impl<'a> Steering<'a> {
         // A slot in which clients have a voice or video call is spared unless the move is urgent. The other paces are
         // those of a drain, a balance, or a node that is cut off or read-only. Without a pace, no busy slot moves.
         let spared = match pace {
-            Some(UNASKED) => self.node.call_slots().await?,
+            Some(UNASKED) => self.node.realtime_slots().await?,
             _ => SlotSet::default(),
         };
 

@@ -98,7 +98,7 @@ impl<R: Rules + ?Sized> internal::Rules for ReleasedRules<R> {
         self.activity(now, conn, fx);
     }
 
-    fn call_slots(&self, _: Now, _: &mut SlotSet) {}
+    fn realtime_slots(&self, _: Now, _: &mut SlotSet) {}
 }
 
 /// Implements the promised [`Rules`] for protocols that implement [`internal::Rules`].

@@ -124,7 +124,7 @@ pub trait Rules: Send {
     fn busy_slots(&self, slots: &mut SlotSet) {}
 
     /// Adds to `slots` the cluster slots of the realms in which clients have a realtime call.
-    fn call_slots(&self, now: Now, slots: &mut SlotSet) {}
+    fn realtime_slots(&self, now: Now, slots: &mut SlotSet) {}
 
     /// The realm of a connection, if it has one that the operator may see.
     fn realm_of(&self, conn: ConnId) -> Option<RealmId> {
@@ -156,7 +156,7 @@ pub trait Rules: Send {
         );
     }
 
-    /// A [call](Effects::call) from another node, to be answered once with [`Effects::reply`]. A call for a slot
+    /// An RPC from another node ([`Effects::call`]), to be answered once with [`Effects::reply`]. One for a slot
     /// arrives only while that is served here. `request` may be malformed.
     fn called(&mut self, now: Now, caller: Caller, request: Bytes, fx: &mut dyn Effects) {
         fx.reply(caller, Bytes::new());

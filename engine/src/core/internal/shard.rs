@@ -126,10 +126,10 @@ impl Shard {
     }
 
     /// The cluster slots of the realms in which clients are in a realtime media call, such as a voice call.
-    pub fn call_slots(&self, now: Now) -> SlotSet {
+    pub fn realtime_slots(&self, now: Now) -> SlotSet {
         let mut slots = SlotSet::default();
         for rules in self.all() {
-            rules.call_slots(now, &mut slots);
+            rules.realtime_slots(now, &mut slots);
         }
         slots
     }
@@ -220,14 +220,14 @@ impl Shard {
             Event::Offloaded { ticket, matches } => {
                 self.with(ticket.protocol(), |r| r.offloaded(now, ticket, matches, fx));
             }
-            Event::Posted(mail) => self.with(mail.protocol(), |r| match mail.into_hold() {
+            Event::Posted(mail) => self.with(mail.protocol(), |r| match mail.into_hold_request() {
                 // This is not a failure: all other mail is the protocol's own.
                 Err(mail) => r.posted(now, mail, fx),
                 // A hold keeps a realm out of memory while another thread writes to it. `Mail::hold` carries a reply
                 // callback, and `Mail::release` does not.
-                Ok(hold) => match hold.reply {
-                    Some(reply) => r.hold(now, hold.realm, reply, fx),
-                    None => r.release(now, hold.realm, fx),
+                Ok(request) => match request.reply {
+                    Some(reply) => r.hold(now, request.realm, reply, fx),
+                    None => r.release(now, request.realm, fx),
                 },
             }),
             Event::Tick => {

@@ -38,7 +38,7 @@ use drover_storage::cluster::{Owner, Slot};
 use orders::{Asker, Progress};
 use std::sync::Arc;
 
-/// A shard's collector: the schedule of passes, and the shard's share of the pass in progress.
+/// A shard's collector: the schedule of passes, and the shard's part of the pass in progress.
 #[derive(Default)]
 pub(crate) struct Collector {
     /// Monotonic time of the next pass. Set only on shard 0, from its first turn.
@@ -49,7 +49,7 @@ pub(crate) struct Collector {
     pass: Option<Pass>,
     /// Requests that arrived during a pass, each with whether it asks for a listing pass. They share the next pass.
     queued: Vec<(bool, Reply<Collected>)>,
-    share: Option<Share>,
+    shard_pass: Option<ShardPass>,
     orders: orders::Orders,
     pub(crate) tallies: tally::Tallies,
 }
@@ -66,7 +66,7 @@ struct Pass {
 
 /// The work that one shard does for a collector pass. On a single node it covers all realms of the shard. In a cluster
 /// it covers one workspace, which the leader of the pass has ordered the shard to sweep.
-struct Share {
+struct ShardPass {
     depth: Depth,
     /// Realms still to be swept.
     realms: Vec<RealmId>,
@@ -81,7 +81,7 @@ struct Share {
 
 impl Collector {
     pub(crate) fn lists_objects(&self) -> bool {
-        self.share.as_ref().is_some_and(|share| share.depth.lists_objects)
+        self.shard_pass.as_ref().is_some_and(|it| it.depth.lists_objects)
     }
 
     /// Monotonic time at which [`Collector::collect_if_due`] has work.
@@ -98,20 +98,21 @@ impl Collector {
 
     /// Marks `realm` to be unloaded when its sweep ends. Returns `false` if the collector is not sweeping it.
     pub(crate) fn unload_after_sweep(&mut self, realm: &RealmId) -> bool {
-        let Some(share) = &mut self.share else {
+        let Some(shard_pass) = &mut self.shard_pass else {
             return false;
         };
 
-        let is_being_swept = self.orders.current() == Some(realm) || share.current.as_ref() == Some(realm);
+        let is_being_swept =
+            self.orders.current() == Some(realm) || shard_pass.current.as_ref() == Some(realm);
         if is_being_swept {
-            share.unload_when_done = Some(realm.clone());
+            shard_pass.unload_when_done = Some(realm.clone());
         }
         is_being_swept
     }
 
     pub(crate) fn tally(&mut self, found: &Collected) {
-        if let Some(share) = &mut self.share {
-            share.sum += *found;
+        if let Some(shard_pass) = &mut self.shard_pass {
+            shard_pass.sum += *found;
         }
     }
 
@@ -127,9 +128,9 @@ impl Collector {
     pub(crate) fn on_note(&mut self, note: Note, cx: &mut Context<'_, Self>) {
         match note {
             Note::Request { listing, reply } => self.collect_now(listing, reply, cx),
-            Note::Share(depth) => self.begin_share(depth, cx),
-            Note::Continue => self.continue_share(cx),
-            Note::Done(sum) => self.share_done(&sum, cx),
+            Note::Begin(depth) => self.begin_shard_pass(depth, cx),
+            Note::Continue => self.continue_shard_pass(cx),
+            Note::Done(sum) => self.shard_done(&sum, cx),
             Note::Order(realm, depth) => self.take_order(realm, depth, Asker::ThisNode, cx),
             Note::Answer(realm, progress) => self.order_answered(realm, &progress, cx),
         }
@@ -196,7 +197,7 @@ impl Collector {
                 listing,
                 lists_objects: false,
             };
-            self.post_shares(depth, cx);
+            self.post_to_shards(depth, cx);
             return;
         }
 
@@ -211,32 +212,32 @@ impl Collector {
                 listing: true,
                 lists_objects: !was_set,
             };
-            collector.post_shares(depth, cx);
+            collector.post_to_shards(depth, cx);
         });
     }
 
     /// Hands out the work of a pass: to this node's shards, or in a cluster to the workspaces' owners.
-    fn post_shares(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
+    fn post_to_shards(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
         if cx.placement.is_shared() {
             self.lead_pass(depth, cx);
             return;
         }
         for shard in 0..cx.config.shards {
-            cx.post(shard, Note::Share(depth));
+            cx.post(shard, Note::Begin(depth));
         }
     }
 
-    /// Starts this shard's share of a collector pass, which is to sweep each of its realms.
-    fn begin_share(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
-        self.open_share(depth, realms_of_shard(cx), cx);
-        self.continue_share(cx);
+    /// Starts this shard's part of a collector pass, which is to sweep each of its realms.
+    fn begin_shard_pass(&mut self, depth: Depth, cx: &mut Context<'_, Self>) {
+        self.open_shard_pass(depth, realms_of_shard(cx), cx);
+        self.continue_shard_pass(cx);
     }
 
-    fn open_share(&mut self, depth: Depth, mut realms: Vec<RealmId>, env: &Env) {
+    fn open_shard_pass(&mut self, depth: Depth, mut realms: Vec<RealmId>, env: &Env) {
         if env.config.read_only {
             realms.clear(); // a read-only relay sweeps nothing and only counts overdue envelopes
         }
-        self.share = Some(Share {
+        self.shard_pass = Some(ShardPass {
             depth,
             realms,
             current: None,
@@ -246,46 +247,43 @@ impl Collector {
         });
     }
 
-    /// Sweeps the next realm of this shard's share of the pass. After the last one, counts the envelopes that are older
+    /// Sweeps the next realm of this shard's part of the pass. After the last one, counts the envelopes that are older
     /// than the retention window.
-    fn continue_share(&mut self, cx: &mut Context<'_, Self>) {
+    fn continue_shard_pass(&mut self, cx: &mut Context<'_, Self>) {
         self.unload_temporary(cx);
         let draining = cx.draining;
-        let Some(share) = &mut self.share else {
+        let Some(shard_pass) = &mut self.shard_pass else {
             return;
         };
 
-        let next = share.realms.pop();
-        share.current = if draining { None } else { next };
-        match share.current.clone() {
+        let next = shard_pass.realms.pop();
+        shard_pass.current = if draining { None } else { next };
+        match shard_pass.current.clone() {
             Some(realm) => cx.tell(Notice::Load(realm)),
-            None if draining => self.end_share(cx),
+            None if draining => self.end_shard_pass(cx),
             None => self.count_overdue(cx),
         }
     }
 
     /// Unloads a realm that was loaded only for the sweep, unless it has been used since.
     fn unload_temporary(&mut self, cx: &mut Context<'_, Self>) {
-        let temporary = self
-            .share
-            .as_mut()
-            .and_then(|share| share.unload_when_done.take());
+        let temporary = self.shard_pass.as_mut().and_then(|it| it.unload_when_done.take());
         if let Some(realm) = temporary {
             cx.tell(Notice::Unload(realm));
         }
     }
 
-    fn end_share(&mut self, cx: &mut Context<'_, Self>) {
+    fn end_shard_pass(&mut self, cx: &mut Context<'_, Self>) {
         self.unload_temporary(cx);
-        match self.share.take() {
-            Some(share) if self.orders.current().is_some() => self.end_order(share.sum, cx),
-            Some(share) => cx.post(0, Note::Done(Box::new(share.sum))),
+        match self.shard_pass.take() {
+            Some(shard_pass) if self.orders.current().is_some() => self.end_order(shard_pass.sum, cx),
+            Some(shard_pass) => cx.post(0, Note::Done(Box::new(shard_pass.sum))),
             None => {}
         }
     }
 
     /// Adds a shard's results to the pass, and ends the pass after the last shard.
-    fn share_done(&mut self, sum: &Collected, cx: &mut Context<'_, Self>) {
+    fn shard_done(&mut self, sum: &Collected, cx: &mut Context<'_, Self>) {
         let Some(pass) = &mut self.pass else {
             return;
         };
@@ -358,11 +356,11 @@ fn log(sum: &Collected) {
 pub(crate) enum Note {
     /// To shard 0: start a pass now.
     Request { listing: bool, reply: Reply<Collected> },
-    /// To each shard: run your share of a pass.
-    Share(Depth),
+    /// To each shard: run your part of a pass.
+    Begin(Depth),
     /// From a shard to itself: continue this shard's part of the pass.
     Continue,
-    /// To shard 0: a shard has finished its share, with these counts.
+    /// To shard 0: a shard has finished its part, with these counts.
     Done(Box<Collected>),
     /// In a cluster, from the shard that leads the pass to the workspace's shard: sweep this workspace.
     Order(RealmId, Depth),

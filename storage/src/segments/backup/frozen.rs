@@ -1,7 +1,7 @@
 //! Reads a log that is in use as it was at one moment, without copying it.
 //!
 //! Written bytes never change, so a second reader on clones of the view and the catalog is enough. Their
-//! segments are held until that reader is dropped.
+//! segments are pinned until that reader is dropped.
 
 use crate::log::internal::Outline;
 use crate::log::{IndexEntry, Record};
@@ -10,7 +10,7 @@ use crate::segments::read::catalog::Catalog;
 use crate::segments::read::reader::Reader;
 use crate::segments::read::view::{HotSegment, Shared, View};
 use crate::segments::state::Core;
-use crate::segments::state::holds::{self, Hold};
+use crate::segments::state::pins::{self, PinGuard};
 use crate::stream::{Kind, Listed, Stream};
 use crate::{RealmId, Records, StoreError};
 use drover_wire::id::Hash;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub(crate) struct FrozenLog {
     reader: Reader,
     origin: Hash,
-    hold: Hold,
+    pin: PinGuard,
 }
 
 impl FrozenLog {
@@ -39,18 +39,18 @@ impl FrozenLog {
         let frozen = Self {
             reader: Reader::new(Arc::new(Shared::new(copy)), catalog),
             origin: core.origin(),
-            hold: core.holds.hold(&view),
+            pin: core.pins.pin(&view),
         };
         (frozen, also())
     }
 
     /// Why reads fail, if the log has ended this backup. The caller should then drop it.
     pub(crate) fn problem(&self) -> Option<&'static str> {
-        self.hold.is_ended().then_some(holds::ENDED)
+        self.pin.is_ended().then_some(pins::ENDED)
     }
 
     fn ask<T>(&self, read: impl Fn(&Reader) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if self.hold.is_ended() {
+        if self.pin.is_ended() {
             return Err(StoreError::NotCommitted);
         }
         self.reader.ask(read)

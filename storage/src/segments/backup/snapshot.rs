@@ -1,6 +1,6 @@
 //! Point-in-time copies of a log in use.
 //!
-//! Written bytes never change, so a snapshot is the sealed segments and a prefix of each open one. They are held
+//! Written bytes never change, so a snapshot is the sealed segments and a prefix of each open one. They are pinned
 //! until the snapshot is dropped.
 //!
 //! Clients may have seen higher numbers from the original than the copy holds, so the copy skips past them.
@@ -18,7 +18,7 @@ use crate::segments::layout::parse::io_error;
 use crate::segments::layout::synced::Synced;
 use crate::segments::read::view::Sealed;
 use crate::segments::state::Core;
-use crate::segments::state::holds::{self, Hold};
+use crate::segments::state::pins::{self, PinGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// Bytes copied in one step.
 const STEP_BYTES: usize = 256 << 10;
-/// Bytes copied between two syncs, so that no sync occupies the disk for long.
+/// Bytes copied between two fsyncs, so that no fsync occupies the disk for long.
 const SYNC_BYTES: usize = 2 << 20;
 
 /// A point-in-time view of a log.
@@ -37,7 +37,7 @@ pub(crate) struct LogSnapshot {
     prefixes: Vec<Prefix>,
     /// The usages that are not yet saved in the manifest.
     usage: BTreeMap<RealmId, Usage>,
-    hold: Hold,
+    pin: PinGuard,
 }
 
 /// The committed prefix of an unsealed segment.
@@ -67,7 +67,7 @@ impl LogSnapshot {
                 })
                 .collect(),
             usage: unsealed.usages(None).collect(),
-            hold: core.holds.hold(&view),
+            pin: core.pins.pin(&view),
         };
         (snapshot, also())
     }
@@ -180,7 +180,7 @@ impl LogSnapshot {
         change.commit(control).map_err(store_failed)
     }
 
-    /// Copies the first `bytes` of a file into a new file, and syncs it.
+    /// Copies the first `bytes` of a file into a new file, and fsyncs it.
     fn copy_file(
         &self,
         disk: &dyn Disk,
@@ -195,8 +195,8 @@ impl LogSnapshot {
 
         let mut buffer = vec![0; STEP_BYTES];
         for at in (0..bytes).step_by(STEP_BYTES) {
-            if self.hold.is_ended() {
-                return Err(failed(io::Error::other(holds::ENDED)));
+            if self.pin.is_ended() {
+                return Err(failed(io::Error::other(pins::ENDED)));
             }
             let piece = &mut buffer[..(bytes - at).min(STEP_BYTES as u64) as usize];
             from.read_at(piece, at).map_err(failed)?;

@@ -94,7 +94,7 @@ fn on_a_tight_disk_a_backup_is_left_alone_and_newer_segments_are_freed() {
     }
     assert_eq!(host.erase(), Err(StoreError::NotCommitted));
     assert!(sealed_numbers(&host).starts_with(&held));
-    assert!(host.log.core.holds.bytes(&host.log.core.sealed()) > 6 * 40 * RECORD_BYTES as u64 * 3 / 4);
+    assert!(host.log.core.pins.bytes(&host.log.core.sealed()) > 6 * 40 * RECORD_BYTES as u64 * 3 / 4);
     host.check_backup(&backup, &tenants, "held")
         .expect("the backup can be read");
 
@@ -137,7 +137,7 @@ fn copies_of_held_segments_take_a_small_part_of_the_room() {
         host.delete(0);
     }
     host.settle();
-    assert!((1..=3 * SEGMENT_BYTES).contains(&host.log.core.holds.copied_bytes()));
+    assert!((1..=3 * SEGMENT_BYTES).contains(&host.log.core.pins.copied_bytes()));
 }
 
 #[test]

@@ -28,16 +28,16 @@ const FREEING_SEGMENTS_MAX: u64 = 2;
 const SORTING_SEGMENTS_MAX: u64 = 8;
 /// A node's capacity is 1/`CAPACITY_DIVISOR` of the log's size, within limits.
 const CAPACITY_DIVISOR: u64 = 256;
-/// The copies of records that backups still hold may take 1/`HELD_DIVISOR` of the room for optional work. The rest is
+/// The copies of records that backups still pin may take 1/`PINNED_DIVISOR` of the room for optional work. The rest is
 /// left for the clients, and for archives that are written to the same disk.
-const HELD_DIVISOR: u64 = 16;
+const PINNED_DIVISOR: u64 = 16;
 
 /// The segments that one compaction rewrites. Empty if there is nothing to do.
 pub(super) type Inputs = Vec<Arc<Sealed>>;
 
 /// Chooses the inputs of a compaction that frees space. Segments that are [mostly dead](is_mostly_dead) come first.
 /// Failing that, it chooses the one that frees most per byte copied if the disk is short of space, or else small
-/// segments to merge. Those that a backup holds are chosen only while there is [room for that](waits_for_backups).
+/// segments to merge. Those that a backup pins are chosen only while there is [room for that](waits_for_backups).
 pub(super) fn to_free(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped> {
     // An import runs without compactions to save memory.
     if core.is_importing.load(Relaxed) {
@@ -50,10 +50,10 @@ pub(super) fn to_free(core: &Core, steps: &Steps<'_>) -> Result<Inputs, Stopped>
     let is_small = |segment: &Sealed| {
         segment.live_bytes() * SMALL_DIVISOR < segment_bytes && segment.of.length < segment_bytes
     };
-    let spares_held = waits_for_backups(core);
+    let spares_pinned = waits_for_backups(core);
     let is_candidate = |segment: &Sealed| {
         // Replacing a segment without live records takes no room, and keeps later backups from holding it.
-        let is_spared = || spares_held && segment.live_bytes() > 0 && core.holds.contains(segment);
+        let is_spared = || spares_pinned && segment.live_bytes() > 0 && core.pins.contains(segment);
         let is_to_merge = is_small(segment) && !is_kept_apart(segment);
         (is_mostly_dead(segment) || is_to_merge) && !is_spared()
     };
@@ -107,7 +107,7 @@ fn deadest(core: &Core, room: u64) -> Option<Arc<Sealed>> {
     let mut segments = core.sealed().to_vec();
     segments.retain(|segment| {
         let is_usable = !segment.is_passed_over.load(Relaxed) && segment.live_bytes() <= room;
-        is_usable && segment.freeable_bytes() > 0 && !core.holds.contains(segment)
+        is_usable && segment.freeable_bytes() > 0 && !core.pins.contains(segment)
     });
 
     let freeable_bytes: u64 = segments.iter().map(|segment| segment.freeable_bytes()).sum();
@@ -199,7 +199,7 @@ fn sorting_room(core: &Core) -> u64 {
         .min(bytes_max)
 }
 
-/// Whether the disk has too little room to rewrite another segment that a backup holds.
+/// Whether the disk has too little room to rewrite another segment that a backup pins.
 pub(super) fn waits_for_backups(core: &Core) -> bool {
     room_beside_backups(core) < core.options.segment_bytes
 }
@@ -209,12 +209,12 @@ pub(super) fn sorting_waits_for_backups(core: &Core) -> bool {
     room_beside_backups(core) < SORTING_SEGMENTS_MAX * core.options.segment_bytes
 }
 
-/// The bytes of live records that may still be copied out of held segments. There is no such limit without a backup.
+/// The bytes of live records that may still be copied out of pinned segments. There is no such limit without a backup.
 fn room_beside_backups(core: &Core) -> u64 {
-    if core.holds.is_empty() {
+    if core.pins.is_empty() {
         return u64::MAX;
     }
-    (core.gauge().room(Purpose::Optional) / HELD_DIVISOR).saturating_sub(core.holds.copied_bytes())
+    (core.gauge().room(Purpose::Optional) / PINNED_DIVISOR).saturating_sub(core.pins.copied_bytes())
 }
 
 /// Half of the disk's room for this purpose, because the new segments' indexes need space too.

@@ -92,7 +92,7 @@ pub(super) fn compact(
     for segment in inputs {
         segment.remove();
     }
-    core.holds.note_replaced(inputs);
+    core.pins.note_replaced(inputs);
     Ok(())
 }
 
@@ -147,7 +147,7 @@ fn streams_of(core: &Core, steps: &Steps<'_>, segments: &[Arc<Sealed>]) -> Resul
 }
 
 /// One part of a compaction's output: the streams that are written to the same segments, and which ages of their records.
-struct Share {
+struct Subcompaction {
     cohort: Cohort,
     output: Output,
 }
@@ -164,16 +164,16 @@ struct Compaction<'a> {
 }
 
 impl Compaction<'_> {
-    /// Writes and syncs the new segments.
+    /// Writes and fsyncs the new segments.
     fn write(&mut self, streams: &[Stream]) -> Result<(), Stopped> {
         let mut met = HashSet::new();
-        for Share { cohort, mut output } in self.plan(streams)? {
+        for Subcompaction { cohort, mut output } in self.plan(streams)? {
             let first = self.finished.len();
             for stream in &output.streams {
                 self.copy_records(*stream, &cohort.ages)?;
             }
-            // A stream can be in several shares, one for each age of its records. Its deletions are copied only with
-            // the first of them.
+            // A stream can be in several subcompactions, one for each age of its records. Its deletions are copied
+            // only with the first of them.
             output.streams.retain(|stream| met.insert(*stream));
             self.copy_deletions(&output.streams)?;
             self.finished.extend(self.rewriter.finish()?);
@@ -188,8 +188,8 @@ impl Compaction<'_> {
         Ok(self.core.files.disk.sync_folder(&self.core.files.folder)?)
     }
 
-    /// Decides which records share the new segments. Each live record is in exactly one share.
-    fn plan(&self, streams: &[Stream]) -> Result<Vec<Share>, Stopped> {
+    /// Decides which records share the new segments. Each live record is in exactly one subcompaction.
+    fn plan(&self, streams: &[Stream]) -> Result<Vec<Subcompaction>, Stopped> {
         let mut paths = Paths::new(self.core);
         let mut owned = Vec::new();
         let mut unowned = Vec::new();
@@ -217,7 +217,7 @@ impl Compaction<'_> {
             unowned.extend(owned.drain(..).map(|(stream, ..)| stream));
         }
 
-        let mut shares = Vec::new();
+        let mut subcompactions = Vec::new();
         for cohort in ages::cohorts(total_bytes, bytes_min) {
             let mut pieces = Vec::new();
             for &(stream, leaf, by_age) in &owned {
@@ -228,17 +228,17 @@ impl Compaction<'_> {
             }
             for output in placement::divide(pieces, capacity, segment_bytes) {
                 let cohort = cohort.clone();
-                shares.push(Share { cohort, output });
+                subcompactions.push(Subcompaction { cohort, output });
             }
         }
-        shares.push(Share {
+        subcompactions.push(Subcompaction {
             cohort: Cohort::everything(),
             output: Output::unowned(unowned),
         });
 
         // Only deletions are left of these streams, and they may lie in any segment.
-        shares[0].output.streams.extend(emptied);
-        Ok(shares)
+        subcompactions[0].output.streams.extend(emptied);
+        Ok(subcompactions)
     }
 
     /// The weight of a stream's live records in the inputs, in the order of [`Age::ALL`].

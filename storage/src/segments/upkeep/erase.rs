@@ -63,7 +63,7 @@ impl LogEraser {
 
     /// Whether an export or a snapshot is reading the log.
     pub(crate) fn has_backup(&self) -> bool {
-        !self.0.core.holds.is_empty()
+        !self.0.core.pins.is_empty()
     }
 
     /// Whether the disk has too little room to erase beside the running backups.

@@ -1,5 +1,5 @@
 //! What gives space back on a disk that is short of it, besides the rewriting of sealed segments. Deleted records may
-//! also lie in the segments that are still being written, and in those that a backup holds.
+//! also lie in the segments that are still being written, and in those that a backup pins.
 
 use super::candidates;
 use crate::internal::space::Purpose;
@@ -49,17 +49,17 @@ pub(super) fn end_backups(core: &Core) {
     };
 
     let sealed = core.sealed();
-    let held_bytes = core.holds.bytes(&sealed);
+    let pinned_bytes = core.pins.bytes(&sealed);
     let lacking_bytes = core.gauge().lacks(needed_bytes);
-    if held_bytes < lacking_bytes.max(candidates::tolerated_bytes(core)) || lacking_bytes == 0 {
+    if pinned_bytes < lacking_bytes.max(candidates::tolerated_bytes(core)) || lacking_bytes == 0 {
         return;
     }
 
-    let backups = core.holds.end_beyond(held_bytes - lacking_bytes, &sealed);
+    let backups = core.pins.end_beyond(pinned_bytes - lacking_bytes, &sealed);
     if backups > 0 {
         tracing::warn!(
             backups,
-            held_mib = held_bytes >> 20,
+            held_mib = pinned_bytes >> 20,
             "ending the running backups: the deleted data that they keep on the disk makes the relay refuse writes"
         );
     }

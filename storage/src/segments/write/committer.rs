@@ -1,15 +1,15 @@
-//! A writer thread. It does group commit: the requests that arrived during the last sync become one commit, of up to
-//! [`COMMIT_BYTES_MAX`], with one sync. It may first wait a moment for more ([`Gathering`]). It moves on to a new segment
-//! when the open one is full, or must be rewritten. On a [full disk](crate::internal::space) it refuses the batches that
+//! A writer thread. It does group commit: the requests that arrived during the last fsync become one commit, of up to
+//! [`COMMIT_BYTES_MAX`], with one fsync. It may first wait a moment for more ([`CommitDelay`]). It moves on to a new
+//! segment when the open one is full, or must be rewritten. On a [full disk](crate::internal::space) it refuses the batches that
 //! append records, and in the end all others too. After a failed write the requests are not
-//! committed and the next commit may succeed. After a failed sync their outcome is unknown, and all writes are refused
+//! committed and the next commit may succeed. After a failed fsync their outcome is unknown, and all writes are refused
 //! until a restart.
 //!
 //! A commit becomes visible only once it is durable, and starts only after the previous one is. So only a segment's
 //! last commit can be torn.
 
 use super::Writing;
-use super::gathering::{Commit, Gathering};
+use super::commit_delay::{Commit, CommitDelay};
 use super::maintenance::{self, Ended, Task};
 use super::open::Open;
 use super::writers::{Request, refuse};
@@ -52,7 +52,7 @@ pub(crate) struct Committer {
     /// The number of this writer's last commit.
     last_lsn: u64,
     encoder: Encoder,
-    /// When the current commit's sync began and ended, if it has come that far.
+    /// When the current commit's fsync began and ended, if it has come that far.
     last_sync: Option<Range<Instant>>,
 }
 
@@ -93,10 +93,10 @@ impl Committer {
         // This thread is the queue's only consumer.
         let consumer = 0;
         queue.requests.waker(consumer).register();
-        let mut gathering = Gathering::default();
+        let mut delay = CommitDelay::default();
         while let Some(first) = queue.requests.pop_wait(consumer, || writing.core.closed()) {
             if let Some(realm) = first.realms.first() {
-                let begin = gathering.begin_at(realm, first.queued);
+                let begin = delay.begin_at(realm, first.queued);
                 thread::sleep(begin.saturating_duration_since(Instant::now()));
             }
 
@@ -116,7 +116,7 @@ impl Committer {
             self.commit(taken);
             writing.answered(self.writer, bytes, &realms);
             if let Some(sync) = self.last_sync.take() {
-                gathering.note(Commit {
+                delay.note(Commit {
                     began,
                     synced: sync.end,
                     sync_time: sync.end - sync.start,
@@ -129,7 +129,7 @@ impl Committer {
     }
 
     /// Writes the requests as one commit, and answers each. It refuses oversized batches, appends on a full disk, and
-    /// everything after a failed sync.
+    /// everything after a failed fsync.
     fn commit(&mut self, requests: Vec<Request>) {
         let mut batches = Vec::with_capacity(requests.len());
         let mut answers = Vec::with_capacity(requests.len());
@@ -206,7 +206,7 @@ impl Committer {
         })
     }
 
-    /// Writes and syncs one commit of at most `bytes`, then makes it visible. If the `gauge` shows a full disk, the
+    /// Writes and fsyncs one commit of at most `bytes`, then makes it visible. If the `gauge` shows a full disk, the
     /// caller has already removed the batches that append.
     fn write(&mut self, batches: &[Batch], bytes: usize, gauge: Gauge) -> Result<(), StoreError> {
         let writing = self.writing.clone();
@@ -420,7 +420,7 @@ impl Committer {
         }
     }
 
-    /// Clean shutdown: releases the unused preallocated space and syncs `SYNCED`.
+    /// Clean shutdown: releases the unused preallocated space and fsyncs `SYNCED`.
     fn close(&mut self) {
         if let Some(mut open) = self.open.take()
             && !self.writing.health.has_failed()

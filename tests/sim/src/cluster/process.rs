@@ -157,7 +157,7 @@ impl Host for Boundary {
 }
 
 impl HostExt for Boundary {
-    fn call_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
+    fn realtime_slots(&self, done: Box<dyn FnOnce(SlotSet) + Send>) {
         self.output(Output::Calls(done));
     }
 }

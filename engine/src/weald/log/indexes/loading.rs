@@ -8,7 +8,7 @@
 
 use super::filing::Occasion;
 use super::page_items;
-use super::turns::{Lane, Turn};
+use super::turns::{LoadClass, Turn};
 use crate::core::index::Index;
 use crate::core::internal::Effects;
 use crate::core::{Answer, Request, Ticket};
@@ -169,8 +169,8 @@ impl Loading<'_> {
                     .read_entries(self.group, self.read.kind, beyond, 1, self.fx);
                 Progress::Asked(ticket)
             }
-            (LoadStep::Measure { from }, None) => self.queue(Lane::Short, from),
-            (LoadStep::Measure { from }, Some(_)) => self.queue(Lane::Long, from),
+            (LoadStep::Measure { from }, None) => self.queue(LoadClass::Short, from),
+            (LoadStep::Measure { from }, Some(_)) => self.queue(LoadClass::Long, from),
             _ if self.read.need == Need::Older => self.add_older(entries),
             _ => self.add_page(entries),
         }
@@ -181,11 +181,11 @@ impl Loading<'_> {
     fn yield_turn(&mut self, from: u64) -> Option<Progress> {
         let turn = self.turn.take_if(|turn| self.log.turns.is_over(turn))?;
         self.log.end_turn(Some(turn), self.env, self.fx);
-        Some(self.queue(turn.lane, from))
+        Some(self.queue(turn.class, from))
     }
 
     /// Asks for the page at `from` in the load's next turn.
-    fn queue(&mut self, lane: Lane, from: u64) -> Progress {
+    fn queue(&mut self, class: LoadClass, from: u64) -> Progress {
         if !self.keeps_pages()
             && let Some(index) = &mut self.read.partial
         {
@@ -203,7 +203,7 @@ impl Loading<'_> {
         };
         let ticket = self.log.tickets.issue(Pending::Index { group: self.group });
         self.log
-            .await_turn(realm, lane, ticket, request, self.env, self.fx);
+            .await_turn(realm, class, ticket, request, self.env, self.fx);
         Progress::Asked(ticket)
     }
 

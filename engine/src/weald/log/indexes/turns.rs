@@ -16,18 +16,18 @@ use hashbrown::HashMap;
 /// The most memory that a load takes during its turn, divided by the records in a page. It allows for five pages at 40
 /// bytes a record, and for the ids of six pages.
 const TURN_BYTES_PER_PAGE_ITEM: usize = 320;
-/// The fewest turns in a lane. With one, a workspace whose reads hang would stop the loads of its neighbour.
+/// The fewest turns for a class of loads. With one, a workspace whose reads hang would stop the loads of its neighbour.
 const TURNS_MIN: usize = 2;
-/// The most turns in a lane. More would not make the shard's thread any faster.
+/// The most turns for a class of loads. More would not make the shard's thread any faster.
 const TURNS_MAX: usize = 32;
 
 /// A load may read at least this many pages before it has to pass its turn on. Loads that need no more thus finish one
 /// after the other. If they alternated page by page, all of them would finish late.
 const PAGES_PER_TURN: usize = 8;
 
-/// The two queues of loads.
+/// The classes of loads. Each has its own queue and its own turns.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lane {
+pub(super) enum LoadClass {
     /// For loads that have about a page to read.
     Short,
     Long,
@@ -37,16 +37,16 @@ pub(super) enum Lane {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Turn {
     realm: RealmIdx,
-    pub(super) lane: Lane,
+    pub(super) class: LoadClass,
     /// The pages that have been read in this turn.
     pub(super) pages: usize,
 }
 
 impl Turn {
-    fn new(realm: RealmIdx, lane: Lane) -> Self {
+    fn new(realm: RealmIdx, class: LoadClass) -> Self {
         Self {
             realm,
-            lane,
+            class,
             pages: 0,
         }
     }
@@ -55,8 +55,8 @@ impl Turn {
 /// A shard's turns.
 #[derive(Default)]
 pub(crate) struct Turns {
-    /// For each lane, the turns that each workspace holds, and the next request of each load that waits.
-    lanes: [Shares<RealmIdx, (Ticket, Request)>; 2],
+    /// For each class, the turns that each workspace holds, and the next request of each load that waits.
+    queues: [Shares<RealmIdx, (Ticket, Request)>; 2],
     /// The turn of each load, under the ticket of its request in flight. Every request is answered, so a turn ends even
     /// if its load has been forgotten.
     held: HashMap<Ticket, Turn>,
@@ -77,7 +77,7 @@ impl Turns {
 
     /// Whether a turn has lasted long enough, and another load waits for it.
     pub(super) fn is_over(&self, turn: &Turn) -> bool {
-        turn.pages >= PAGES_PER_TURN && !self.lanes[turn.lane as usize].is_empty()
+        turn.pages >= PAGES_PER_TURN && !self.queues[turn.class as usize].is_empty()
     }
 }
 
@@ -85,44 +85,44 @@ impl Log {
     /// Takes a turn for a load of unknown length, if one is free.
     pub(super) fn begin_turn(&mut self, realm: RealmIdx, env: &Env) -> Option<Turn> {
         let bounds = self.turn_bounds(env);
-        let lane = Lane::Long;
-        let shares = &mut self.turns.lanes[lane as usize];
-        (shares.is_empty() && shares.try_take(&realm, 1, bounds)).then_some(Turn::new(realm, lane))
+        let class = LoadClass::Long;
+        let shares = &mut self.turns.queues[class as usize];
+        (shares.is_empty() && shares.try_take(&realm, 1, bounds)).then_some(Turn::new(realm, class))
     }
 
-    /// Submits a load's request once the load gets a turn in this lane.
+    /// Submits a load's request once the load gets a turn of this class.
     pub(super) fn await_turn(
         &mut self,
         realm: RealmIdx,
-        lane: Lane,
+        class: LoadClass,
         ticket: Ticket,
         request: Request,
         env: &Env,
         fx: &mut dyn Effects,
     ) {
-        self.turns.lanes[lane as usize].push(realm, (ticket, request));
-        self.give_turns(lane, env, fx);
+        self.turns.queues[class as usize].push(realm, (ticket, request));
+        self.give_turns(class, env, fx);
     }
 
     /// Passes a load's turn on, if it has one.
     pub(super) fn end_turn(&mut self, turn: Option<Turn>, env: &Env, fx: &mut dyn Effects) {
-        if let Some(Turn { realm, lane, .. }) = turn {
-            self.turns.lanes[lane as usize].release(&realm, 1);
-            self.give_turns(lane, env, fx);
+        if let Some(Turn { realm, class, .. }) = turn {
+            self.turns.queues[class as usize].release(&realm, 1);
+            self.give_turns(class, env, fx);
         }
     }
 
-    fn give_turns(&mut self, lane: Lane, env: &Env, fx: &mut dyn Effects) {
+    fn give_turns(&mut self, class: LoadClass, env: &Env, fx: &mut dyn Effects) {
         let bounds = self.turn_bounds(env);
-        let shares = &mut self.turns.lanes[lane as usize];
+        let shares = &mut self.turns.queues[class as usize];
         while let Some((realm, (ticket, request))) = shares.pop_within(bounds) {
             shares.take(&realm, 1);
-            self.turns.held.insert(ticket, Turn::new(realm, lane));
+            self.turns.held.insert(ticket, Turn::new(realm, class));
             self.store_queue.submit(realm, ticket, request, fx);
         }
     }
 
-    /// How many turns one lane has: as many as fit into a quarter of the memory for indexes. The bound is elastic, so
+    /// How many turns one class has: as many as fit into a quarter of the memory for indexes. The bound is elastic, so
     /// that other workspaces still get their share of turns while one workspace's reads hang.
     fn turn_bounds(&self, env: &Env) -> Bounds {
         let fitting = self.index_memory.budget(env) / 4 / (TURN_BYTES_PER_PAGE_ITEM * page_items(env));

@@ -153,7 +153,7 @@ impl Collector {
             let realm = realm.clone();
             let depth = *depth;
             self.orders.generation = cx.serving(&realm);
-            self.open_share(depth, vec![realm], cx);
+            self.open_shard_pass(depth, vec![realm], cx);
             collect_later(cx);
         }
     }

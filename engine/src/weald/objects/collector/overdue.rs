@@ -42,23 +42,23 @@ impl RealmCount {
 }
 
 impl Collector {
-    /// Counts the overdue envelopes of the next workspace. This is the last task in the shard's share of a pass, which
+    /// Counts the overdue envelopes of the next workspace. This is the last task in the shard's part of a pass, which
     /// ends when no workspace is left.
     pub(super) fn count_overdue(&mut self, cx: &mut Context<'_, Self>) {
-        let (Some(days), Some(share)) = (cx.config.retention_days, &mut self.share) else {
-            self.end_share(cx);
+        let (Some(days), Some(shard_pass)) = (cx.config.retention_days, &mut self.shard_pass) else {
+            self.end_shard_pass(cx);
             return;
         };
 
-        // In a cluster the share covers the one workspace that the leader of the pass has ordered to be swept.
+        // In a cluster that part covers the one workspace that the leader of the pass has ordered to be swept.
         let ordered = self.orders.current();
-        let all = share.overdue.get_or_insert_with(|| Count {
+        let all = shard_pass.overdue.get_or_insert_with(|| Count {
             realms: ordered.map_or_else(|| realms_of_shard(cx), |realm| vec![realm.clone()]),
             sum: Overdue::default(),
         });
         let Some(realm) = all.realms.pop() else {
-            share.sum.retention_overdue = all.sum;
-            self.end_share(cx);
+            shard_pass.sum.retention_overdue = all.sum;
+            self.end_shard_pass(cx);
             return;
         };
 
@@ -81,7 +81,7 @@ impl Collector {
             move |collector, answer, cx| {
                 let Answer::Names(Ok(entries)) = answer else {
                     collector.step_failed();
-                    collector.end_share(cx);
+                    collector.end_shard_pass(cx);
                     return;
                 };
                 let groups = entries
@@ -120,7 +120,7 @@ impl Collector {
             return;
         }
 
-        if let Some(all) = self.share.as_mut().and_then(|share| share.overdue.as_mut()) {
+        if let Some(all) = self.shard_pass.as_mut().and_then(|it| it.overdue.as_mut()) {
             all.sum += count.sum;
         }
         collect_later(cx);
@@ -137,7 +137,7 @@ impl Collector {
     ) {
         let has_moved = self.orders.current().is_some() && !self.is_order_served(cx);
         if has_moved || cx.draining {
-            self.end_share(cx);
+            self.end_shard_pass(cx);
             return;
         }
 
@@ -157,10 +157,10 @@ impl Collector {
         );
     }
 
-    /// Ends the share without a count, since a partial one would mislead.
+    /// Ends the shard's part without a count, since a partial one would mislead.
     fn count_failed(&mut self, error: StoreError, cx: &mut Context<'_, Self>) {
         tracing::warn!(%error, "envelopes past the retention window could not be counted");
         self.step_failed();
-        self.end_share(cx);
+        self.end_shard_pass(cx);
     }
 }

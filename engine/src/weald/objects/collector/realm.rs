@@ -199,7 +199,7 @@ impl Operation for Sweep {
         let first = *self;
         let wall_ms = cx.now.wall_ms;
         // Only the infrequent listing passes run the steps that read a whole partition.
-        let is_listing_pass = collector.share.as_ref().is_some_and(|s| s.depth.listing);
+        let is_listing_pass = collector.shard_pass.as_ref().is_some_and(|s| s.depth.listing);
 
         let mut next = if cx.draining { None } else { Some(first) };
         while let Some(step) = next {

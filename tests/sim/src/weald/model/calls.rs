@@ -1,14 +1,14 @@
 //! The model of calls (docs/protocol/calls.md): who is in each, the rate limits, and each connection's media lane. For
 //! every CALL and MEDIA it predicts the refusal or the recipients, and compares that with the frames that the relay
 //! queues and with the change in the relay's counters. `ring` holds the rules for CALL, `budget` the rate limits, and
-//! `lane` the queue of media. A `Line` identifies a connection.
+//! `media_queue` the lane. A `Line` identifies a connection.
 //!
 //! The relay can end a session without the model noticing, because the close waits behind the session's last answers in
 //! a full queue. So the model tolerates missing recipients, but only while the relay counts fewer sessions than the
 //! model does (see [`Calls::is_sure`]).
 
 mod budget;
-mod lane;
+mod media_queue;
 mod ring;
 
 use super::Violation;
@@ -18,7 +18,7 @@ use budget::{MediaBudget, Minute};
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
-use lane::Lane;
+use media_queue::MediaQueue;
 use ring::Ring;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +68,7 @@ struct Connection {
     subs_acked: BTreeSet<GroupId>,
     call_budget: Minute,
     media_budget: MediaBudget,
-    lane: Lane,
+    media_queue: MediaQueue,
 }
 
 /// A CALL or MEDIA that the relay is handling.
@@ -446,8 +446,8 @@ impl Calls {
     /// Adds a MEDIA message to the model of the connection's media lane. `shed` is the number of older frames that the
     /// real lane dropped at this point, if known, and must match the model's number.
     pub(crate) fn queues(&mut self, line: Line, mono_ms: u64, message: &[u8], shed: Option<usize>) {
-        let lane = &mut self.connections.entry(line).or_default().lane;
-        let expected = lane.push(mono_ms, message);
+        let queue = &mut self.connections.entry(line).or_default().media_queue;
+        let expected = queue.push(mono_ms, message);
         self.shed(line, expected, shed.unwrap_or(expected));
     }
 
@@ -455,7 +455,7 @@ impl Calls {
     /// the model's number.
     pub(crate) fn expires(&mut self, line: Line, mono_ms: u64, shed: usize) {
         if let Some(talker) = self.connections.get_mut(&line) {
-            let expected = talker.lane.expire(mono_ms);
+            let expected = talker.media_queue.expire(mono_ms);
             self.shed(line, expected, shed);
         }
     }
@@ -472,7 +472,7 @@ impl Calls {
     /// Drops the media that waits for an evicted connection.
     pub(crate) fn clears(&mut self, line: Line) {
         if let Some(talker) = self.connections.get_mut(&line) {
-            talker.lane.clear();
+            talker.media_queue.clear();
         }
     }
 
@@ -483,10 +483,10 @@ impl Calls {
         let Some(talker) = self.connections.get_mut(&line) else {
             return;
         };
-        if !is_media && talker.lane.is_empty() {
+        if !is_media && talker.media_queue.is_empty() {
             return;
         }
-        if let Err((rule, what)) = talker.lane.start(mono_ms, is_media.then_some(message)) {
+        if let Err((rule, what)) = talker.media_queue.start(mono_ms, is_media.then_some(message)) {
             self.fail(rule, || format!("line {line}: {what}"));
         }
     }
@@ -494,7 +494,7 @@ impl Calls {
     /// The last byte of the message that was started on this connection is written.
     pub(crate) fn finishes(&mut self, line: Line) {
         if let Some(talker) = self.connections.get_mut(&line) {
-            talker.lane.finish();
+            talker.media_queue.finish();
         }
     }
 

@@ -1,9 +1,9 @@
-//! Decides when a writer begins a commit. It waits a moment only if more requests are likely to join, and a lone writer
-//! never waits. Requests are expected from two sides:
+//! Decides when a writer begins a group commit. It waits a moment only if more requests are likely to join, and a lone
+//! writer never waits. Requests are expected from two sides:
 //!
 //! - The shards that the last commit has just answered. Each has been filling its next batch meanwhile. If that missed
-//!   this commit, the shards would take turns, and a SEND would wait for four syncs instead of two.
-//! - Many realms that each write a little. A sync costs more CPU time than all else that a small record needs, and a
+//!   this commit, the shards would take turns, and a SEND would wait for four fsyncs instead of two.
+//! - Many realms that each write a little. An fsync costs more CPU time than all else that a small record needs, and a
 //!   fast disk would otherwise get thousands a second, with one or two records in each.
 
 use crate::RealmId;
@@ -18,11 +18,11 @@ const INTERVAL: Duration = Duration::from_millis(1);
 /// noticeably.
 const BUSY_FOR: Duration = Duration::from_millis(5);
 
-/// After a commit, the writer waits 1/`RETURN_DIVISOR` of its sync's time for the next batches of the shards that it
+/// After a commit, the writer waits 1/`RETURN_DIVISOR` of its fsync's time for the next batches of the shards that it
 /// has just answered.
 const RETURN_DIVISOR: u32 = 8;
-/// The writer waits for the shards that it has just answered only if the last sync took at least this long. A thread
-/// cannot sleep for as little as an eighth of a shorter sync.
+/// The writer waits for the shards that it has just answered only if the last fsync took at least this long. A thread
+/// cannot sleep for as little as an eighth of a shorter fsync.
 const SLOW_SYNC: Duration = Duration::from_millis(1);
 /// The longest wait for the answered shards.
 const RETURN_MAX: Duration = Duration::from_millis(5);
@@ -32,7 +32,7 @@ pub(crate) struct Commit {
     pub(crate) began: Instant,
     /// When it became durable, before any of its requests was answered.
     pub(crate) synced: Instant,
-    /// How long its sync took.
+    /// How long its fsync took.
     pub(crate) sync_time: Duration,
     /// The number of its requests. A shard has one at a time.
     pub(crate) requests: usize,
@@ -41,12 +41,12 @@ pub(crate) struct Commit {
 
 /// What a writer remembers of its last commits.
 #[derive(Default)]
-pub(crate) struct Gathering {
+pub(crate) struct CommitDelay {
     /// The last commit, and those that began less than [`BUSY_FOR`] before it. The newest is first.
     recent: VecDeque<Commit>,
 }
 
-impl Gathering {
+impl CommitDelay {
     /// Notes the writer's latest commit.
     pub(crate) fn note(&mut self, latest: Commit) {
         let kept = self
@@ -87,10 +87,10 @@ mod tests {
     /// The delay for the realm `next`, one step after the last of these commits. A letter is a realm.
     fn delay_after(commits: &[&str], next: &str) -> Duration {
         let mut now = Instant::now();
-        let mut gathering = Gathering::default();
+        let mut delay = CommitDelay::default();
         for commit in commits {
             let realms = commit.chars().map(|name| realm(&name.to_string()));
-            gathering.note(Commit {
+            delay.note(Commit {
                 began: now,
                 synced: now + STEP,
                 sync_time: STEP,
@@ -99,7 +99,7 @@ mod tests {
             });
             now += STEP;
         }
-        gathering.begin_at(&realm(next), now) - now
+        delay.begin_at(&realm(next), now) - now
     }
 
     #[test]
@@ -108,15 +108,15 @@ mod tests {
         let began = Instant::now();
         let synced = began + sync_time;
         let begin_at = |requests, queued| {
-            let mut gathering = Gathering::default();
-            gathering.note(Commit {
+            let mut delay = CommitDelay::default();
+            delay.note(Commit {
                 began,
                 synced,
                 sync_time,
                 requests,
                 realms: vec![realm("a")],
             });
-            gathering.begin_at(&realm("a"), queued)
+            delay.begin_at(&realm("a"), queued)
         };
 
         let returned = synced + Duration::from_micros(500);

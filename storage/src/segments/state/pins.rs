@@ -1,4 +1,4 @@
-//! The segments that backups are reading. The files of such a *held* segment stay until those backups have ended, so a
+//! The segments that backups are reading. The files of such a *pinned* segment stay until those backups have ended, so a
 //! rewrite takes space at first, and frees it only then.
 
 use super::agenda::{Agenda, Waiters};
@@ -12,16 +12,16 @@ pub(crate) const ENDED: &str = "the relay has ended this backup, because the del
                                 the relay refuse writes. Run it again, to a faster destination or with more free space";
 
 /// The segments of one backup.
-struct Held {
+struct Pinned {
     sealed: Arc<Vec<Arc<Sealed>>>,
     /// The numbers of the segments that were hot when the backup began.
     hot: Vec<u64>,
-    /// The held segments that compactions have replaced since. These references keep the files of those that were hot.
+    /// The pinned segments that compactions have replaced since. These references keep the files of those that were hot.
     replaced: Mutex<Vec<Arc<Sealed>>>,
     is_ended: AtomicBool,
 }
 
-impl Held {
+impl Pinned {
     fn contains(&self, number: u64) -> bool {
         let sealed = self
             .sealed
@@ -31,10 +31,10 @@ impl Held {
 }
 
 /// The replaced segments that these backups keep on the disk, each once.
-fn replaced(backups: &[Arc<Held>]) -> impl Iterator<Item = Arc<Sealed>> {
+fn replaced(backups: &[Arc<Pinned>]) -> impl Iterator<Item = Arc<Sealed>> {
     let mut by_number = HashMap::new();
-    for held in backups {
-        for segment in lock(&held.replaced).iter() {
+    for pinned in backups {
+        for segment in lock(&pinned.replaced).iter() {
             by_number.insert(segment.of.number, segment.clone());
         }
     }
@@ -42,11 +42,11 @@ fn replaced(backups: &[Arc<Held>]) -> impl Iterator<Item = Arc<Sealed>> {
 }
 
 /// The bytes that these backups keep from being freed. `sealed` are the log's segments now.
-fn bytes_of(backups: &[Arc<Held>], sealed: &[Arc<Sealed>]) -> u64 {
-    let is_held = |segment: &&Arc<Sealed>| backups.iter().any(|held| held.contains(segment.of.number));
+fn bytes_of(backups: &[Arc<Pinned>], sealed: &[Arc<Sealed>]) -> u64 {
+    let is_pinned = |segment: &&Arc<Sealed>| backups.iter().any(|pinned| pinned.contains(segment.of.number));
     let dead = sealed
         .iter()
-        .filter(is_held)
+        .filter(is_pinned)
         .map(|segment| segment.freeable_bytes());
     dead.chain(replaced(backups).map(|segment| segment.of.length))
         .sum()
@@ -57,12 +57,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The running backups, oldest first.
-pub(crate) struct Holds {
-    all: Mutex<Vec<Arc<Held>>>,
+pub(crate) struct Pins {
+    all: Mutex<Vec<Arc<Pinned>>>,
     agenda: Arc<Agenda>,
 }
 
-impl Holds {
+impl Pins {
     pub(crate) fn new(agenda: Arc<Agenda>) -> Self {
         Self {
             all: Mutex::default(),
@@ -70,18 +70,18 @@ impl Holds {
         }
     }
 
-    /// Holds all segments of the view, until the result is dropped.
-    pub(crate) fn hold(self: &Arc<Self>, view: &View) -> Hold {
-        let held = Arc::new(Held {
+    /// Pins all segments of the view, until the result is dropped.
+    pub(crate) fn pin(self: &Arc<Self>, view: &View) -> PinGuard {
+        let pinned = Arc::new(Pinned {
             sealed: view.sealed.clone(),
             hot: view.hot.iter().map(|hot| hot.number).collect(),
             replaced: Mutex::default(),
             is_ended: AtomicBool::new(false),
         });
-        lock(&self.all).push(held.clone());
-        Hold {
-            held,
-            holds: self.clone(),
+        lock(&self.all).push(pinned.clone());
+        PinGuard {
+            pinned,
+            pins: self.clone(),
         }
     }
 
@@ -92,14 +92,14 @@ impl Holds {
     pub(crate) fn contains(&self, segment: &Sealed) -> bool {
         lock(&self.all)
             .iter()
-            .any(|held| held.contains(segment.of.number))
+            .any(|pinned| pinned.contains(segment.of.number))
     }
 
     /// Notes that a compaction has taken these segments out of the view.
     pub(crate) fn note_replaced(&self, segments: &[Arc<Sealed>]) {
-        for held in self.running() {
-            let own = segments.iter().filter(|segment| held.contains(segment.of.number));
-            lock(&held.replaced).extend(own.cloned());
+        for pinned in self.running() {
+            let own = segments.iter().filter(|it| pinned.contains(it.of.number));
+            lock(&pinned.replaced).extend(own.cloned());
         }
     }
 
@@ -115,15 +115,15 @@ impl Holds {
         bytes_of(&self.running(), sealed)
     }
 
-    /// Makes backups fail, so that the others hold at most `bytes_max` together. Returns how many it has ended.
+    /// Makes backups fail, so that the others pin at most `bytes_max` together. Returns how many it has ended.
     pub(crate) fn end_beyond(&self, bytes_max: u64, sealed: &[Arc<Sealed>]) -> usize {
         let mut spared = Vec::new();
         let mut ended = 0;
-        for held in self.running().iter().filter(|held| !held.is_ended.load(Relaxed)) {
-            spared.push(held.clone());
+        for pinned in self.running().iter().filter(|it| !it.is_ended.load(Relaxed)) {
+            spared.push(pinned.clone());
             if bytes_of(&spared, sealed) > bytes_max {
                 spared.pop();
-                held.is_ended.store(true, Relaxed);
+                pinned.is_ended.store(true, Relaxed);
                 ended += 1;
             }
         }
@@ -131,27 +131,27 @@ impl Holds {
     }
 
     /// A copy of the list. A backup begins under the view's lock, and must not wait there while segments are counted.
-    fn running(&self) -> Vec<Arc<Held>> {
+    fn running(&self) -> Vec<Arc<Pinned>> {
         lock(&self.all).clone()
     }
 }
 
-/// One backup's hold on its segments.
-pub(crate) struct Hold {
-    held: Arc<Held>,
-    holds: Arc<Holds>,
+/// One backup's pin on its segments.
+pub(crate) struct PinGuard {
+    pinned: Arc<Pinned>,
+    pins: Arc<Pins>,
 }
 
-impl Hold {
-    /// Whether the log needs the space back. The backup must then fail with [`ENDED`], and drop this hold.
+impl PinGuard {
+    /// Whether the log needs the space back. The backup must then fail with [`ENDED`], and drop this guard.
     pub(crate) fn is_ended(&self) -> bool {
-        self.held.is_ended.load(Relaxed)
+        self.pinned.is_ended.load(Relaxed)
     }
 }
 
-impl Drop for Hold {
+impl Drop for PinGuard {
     fn drop(&mut self) {
-        lock(&self.holds.all).retain(|held| !Arc::ptr_eq(held, &self.held));
-        self.holds.agenda.wake(Waiters::default());
+        lock(&self.pins.all).retain(|pinned| !Arc::ptr_eq(pinned, &self.pinned));
+        self.pins.agenda.wake(Waiters::default());
     }
 }

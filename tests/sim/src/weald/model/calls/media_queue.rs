@@ -8,7 +8,7 @@ const AGE_MS_MAX: u64 = 200;
 
 /// The expected media queue of one connection.
 #[derive(Default)]
-pub(super) struct Lane {
+pub(super) struct MediaQueue {
     /// The frames with their times, oldest first.
     frames: VecDeque<(u64, Vec<u8>)>,
     /// Whether the first frame is partly written, so that it cannot be dropped.
@@ -18,7 +18,7 @@ pub(super) struct Lane {
 /// A broken rule, and what was observed.
 type Broken = (&'static str, String);
 
-impl Lane {
+impl MediaQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }

@@ -26,8 +26,8 @@ const BLOCK_BYTES: u64 = 4096;
 /// Tells whether another node serves a stream. It may block.
 pub type IsForeign = Box<dyn Fn(&dyn Store, Stream) -> Result<bool, StoreError> + Send>;
 
-/// What is known of the files' use of their disk.
-pub(super) struct Share {
+/// The files' limit on disk space, and what is known of their use of it.
+pub(super) struct DiskBudget {
     folder: Folder,
     is_foreign: IsForeign,
     /// An upper bound of the files' size: the last count, and all that has been written since.
@@ -42,7 +42,7 @@ struct Usage {
     written_at: SystemTime,
 }
 
-impl Share {
+impl DiskBudget {
     pub(super) fn new(folder: Folder, is_foreign: IsForeign) -> Self {
         Self {
             folder,
@@ -99,6 +99,7 @@ impl Share {
 
         if self.bytes_max > target {
             tracing::warn!(
+                target: "drover_storage::ids::share",
                 "the folder ids in DROVER_DATA_DIR has reached a quarter of its disk, so SENDs to long groups may be slow"
             );
         }
