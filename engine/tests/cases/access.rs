@@ -10,10 +10,10 @@ use drover_wire::weald::error::Code;
 
 /// Writes a grant as a redeemed invite would, with this expiry and optionally a reason why it is void.
 pub fn give_grant(w: &mut World, ws: &Workspace, device: &Device, expires_ms: u64, voided: Option<u8>) {
-    let mut value = vec![0x83, 0x1b];
+    let mut value = vec![ARRAY | 3, U64];
     value.extend_from_slice(&expires_ms.to_be_bytes());
-    value.push(0xf6);
-    value.push(voided.unwrap_or(0xf6));
+    value.push(NULL);
+    value.push(voided.unwrap_or(NULL));
     w.commit_behind(
         &ws.minted.realm,
         ControlBatch {
@@ -41,7 +41,7 @@ fn query_answers_salt_and_head() {
     };
     assert_eq!(
         (body.len(), &body[..3], body[35]),
-        (36, &[0x82, 0x58, 0x20][..], 0xf6)
+        (36, &[ARRAY | 2, LONG_BYTES, 32][..], NULL)
     );
     let salt = w.state(c).salt;
     let set = Draft::genesis(&salt, &[&founder], &[&Device::new(2)], &[]).by(&founder);

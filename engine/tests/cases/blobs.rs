@@ -202,19 +202,8 @@ impl Media {
         self
     }
 
-    fn begin_pass(&mut self, listing: bool) -> Receiver<Collected> {
-        let (sender, receiver) = channel();
-        let (shard, mail) = Mail::collect(
-            listing,
-            Box::new(move |collected| sender.send(collected).unwrap()),
-        );
-        self.w.post(shard, mail);
-        self.w.pump();
-        receiver
-    }
-
-    fn pass(&mut self, listing: bool) -> Collected {
-        let collected = self.begin_pass(listing);
+    fn run_pass(&mut self, pass: Pass) -> Collected {
+        let collected = self.w.begin_pass(pass);
         self.run();
         collected.try_recv().unwrap()
     }
@@ -312,7 +301,7 @@ fn the_parts_of_an_aborted_upload_count_until_they_are_collected() {
     m.expect(part(id, 1, 5), "PartUpload");
     m.expect(abort(id), "Aborted");
     m.refuses(put(3, 1 << 30), StorageExhausted);
-    m.later(16 * MINUTE_MS).pass(false);
+    m.later(16 * MINUTE_MS).run_pass(Pass::Ordinary);
     m.session(3, 1 << 30);
     m.expect(abort(id), "Aborted");
 }
@@ -419,8 +408,8 @@ fn an_outage_is_never_taken_for_absence() {
         for request in [put(1, 100), get(1), list(), m.manifest(&[2])] {
             m.refuses(request, Backpressure);
         }
-        for listing in [false, true] {
-            let pass = m.pass(listing);
+        for kind in [Pass::Ordinary, Pass::Listing] {
+            let pass = m.run_pass(kind);
             assert_eq!((pass.blobs_deleted, pass.steps_failed), (0, 1));
         }
     });
@@ -431,7 +420,7 @@ fn an_outage_is_never_taken_for_absence() {
     fs::remove_file(m.path(&m.name(1))).unwrap();
     m.store(1, 100);
     m.uses(0, 110);
-    assert_eq!(m.later(2 * DAY_MS).pass(true).bytes_released, 10);
+    assert_eq!(m.later(2 * DAY_MS).run_pass(Pass::Listing).bytes_released, 10);
 }
 
 #[test]
@@ -442,11 +431,11 @@ fn an_upload_in_use_stays_alive() {
     assert_eq!(m.session(1, PART_BYTES + 1), id);
     for _ in 0..110 {
         m.expect(part(id, 2, 1), "PartUpload");
-        let pass = m.later(14 * MINUTE_MS).pass(false);
+        let pass = m.later(14 * MINUTE_MS).run_pass(Pass::Ordinary);
         assert_eq!((pass.multipart_aborted, pass.blobs_deleted), (0, 0));
     }
     // One part that takes longer than the lifetime.
-    let pass = m.later(16 * MINUTE_MS).begin_pass(false);
+    let pass = m.later(16 * MINUTE_MS).w.begin_pass(Pass::Ordinary);
     let (job, completion) = m.jobs.try_recv().unwrap();
     let receiving = m.objects.as_directory().unwrap().upload(&id.part(2), 0, 1);
     let (shard, mail) = completion.mail(m.objects.run(job));
@@ -455,10 +444,13 @@ fn an_upload_in_use_stays_alive() {
     m.run();
     assert_eq!(pass.try_recv().unwrap().multipart_aborted, 0);
 
-    assert_eq!(m.later(16 * MINUTE_MS).pass(false).multipart_aborted, 1);
+    assert_eq!(
+        m.later(16 * MINUTE_MS).run_pass(Pass::Ordinary).multipart_aborted,
+        1
+    );
     m.uses(0, 0);
     m.expect(abort(id), "Aborted");
-    m.later(DAY_MS).pass(false);
+    m.later(DAY_MS).run_pass(Pass::Ordinary);
     m.refuses(abort(id), MalformedHeader);
 }
 
@@ -471,7 +463,7 @@ fn a_manifest_and_its_claims_are_one_commit() {
         m.plant(2, 11);
         m.refuses(m.manifest(&[1, 2]), HashMismatch);
         m.plant(2, 10);
-        m.w.store.fail_write(skip, Fault::NotCommitted, false);
+        m.w.store.fail_write(skip, Fault::NotCommitted, Process::Survives);
         m.refuses(m.manifest(&[1, 2]), Backpressure);
         m.restart();
         m.uses(0, 110);
@@ -496,14 +488,17 @@ fn the_collector_deletes_only_what_is_due() {
     let due_s = (m.w.now.wall_ms + 8 * DAY_MS) / 1000;
     m.expect(policy(&a_policy(group(1), 1, due_s, &[&m.ws.founder])), "Ack");
     for (days, n) in [(1, unclaimed), (1, stray), (28, omitted)] {
-        assert_eq!(m.later(days * DAY_MS - 1).pass(true).blobs_deleted, 0);
-        assert_eq!(m.later(1).pass(true).blobs_deleted, 1);
+        assert_eq!(
+            m.later(days * DAY_MS - 1).run_pass(Pass::Listing).blobs_deleted,
+            0
+        );
+        assert_eq!(m.later(1).run_pass(Pass::Listing).blobs_deleted, 1);
         assert!(!m.has(n));
     }
     m.uses(named, 0);
     m.claim(&[]);
     m.w.freeze(m.c, &mut m.chain);
-    m.pass(true);
+    m.run_pass(Pass::Listing);
     assert!(m.has(named), "a frozen group keeps its objects");
 }
 
@@ -519,19 +514,19 @@ fn the_restore_marker_suppresses_listings() {
         .store
         .fail_next(Kind::Get, Fault::NotCommitted);
     assert!(
-        m.pass(true).storage_listing_suppressed,
+        m.run_pass(Pass::Listing).storage_listing_suppressed,
         "unreadable counts as set"
     );
     mark(&m, 9);
     mark(&m, 4);
     for _ in 0..4 {
-        assert!(!m.pass(false).storage_listing_suppressed);
-        assert!(m.pass(true).storage_listing_suppressed && m.has(2));
+        assert!(!m.run_pass(Pass::Ordinary).storage_listing_suppressed);
+        assert!(m.run_pass(Pass::Listing).storage_listing_suppressed && m.has(2));
     }
-    assert_eq!(m.pass(true).blobs_deleted, 1);
+    assert_eq!(m.run_pass(Pass::Listing).blobs_deleted, 1);
     mark(&m, 4);
     mark(&m, 0);
-    assert_eq!(m.pass(true).storage_listings, 1);
+    assert_eq!(m.run_pass(Pass::Listing).storage_listings, 1);
 }
 
 #[test]
@@ -546,7 +541,11 @@ fn a_destruction_waits_seven_days() {
     m.store(1, 100);
     m.claim(&[1]);
     m.claim(&[]);
-    assert_eq!(m.later(400 * DAY_MS).pass(true).blobs_deleted, 0, "no policy");
+    assert_eq!(
+        m.later(400 * DAY_MS).run_pass(Pass::Listing).blobs_deleted,
+        0,
+        "no policy"
+    );
     m.expect(
         destruction(&a_destruction(
             group(1),
@@ -557,9 +556,9 @@ fn a_destruction_waits_seven_days() {
         )),
         "Ack",
     );
-    m.later(7 * DAY_MS - 1).pass(false);
+    m.later(7 * DAY_MS - 1).run_pass(Pass::Ordinary);
     m.expect(get(1), "Download");
-    m.later(1).pass(false);
+    m.later(1).run_pass(Pass::Ordinary);
     m.expect(get(1), "NotFound");
     m.uses(0, 0);
 }
@@ -575,9 +574,9 @@ fn each_put_restarts_the_grace() {
     m.expect(put(2, 10), "Exists");
     m.session(3, PART_BYTES + 1);
     m.restart();
-    assert_eq!(m.later(DAY_MS - 1).pass(true).blobs_deleted, 0);
+    assert_eq!(m.later(DAY_MS - 1).run_pass(Pass::Listing).blobs_deleted, 0);
     m.uses(0, PART_BYTES + 111);
-    assert_eq!(m.later(1).pass(true).blobs_deleted, 3);
+    assert_eq!(m.later(1).run_pass(Pass::Listing).blobs_deleted, 3);
     m.uses(0, 0);
 }
 
@@ -588,13 +587,13 @@ fn a_claim_and_a_deletion_of_one_object_take_turns() {
     m.later(2 * DAY_MS);
     m.w.push(m.c, m.manifest(&[1]));
     m.w.pump();
-    let pass = m.begin_pass(false);
+    let pass = m.w.begin_pass(Pass::Ordinary);
     m.run();
     assert_eq!(only(m.w.got(m.c)).code(), None);
     assert_eq!((pass.try_recv().unwrap().blobs_deleted, m.has(1)), (0, true));
 
     m.store(2, 10);
-    let _pass = m.later(2 * DAY_MS).begin_pass(false);
+    let _pass = m.later(2 * DAY_MS).w.begin_pass(Pass::Ordinary);
     let deletion = m.jobs.try_recv().unwrap();
     // Other requests do not wait for the object store.
     m.uses(100, 10);
@@ -616,7 +615,7 @@ fn many_objects_are_loaded_and_collected_in_pages() {
     m.claim(&[5, 700]);
     m.restart();
     m.uses(2, 1198);
-    assert_eq!(m.later(DAY_MS).pass(true).bytes_released, 1198);
+    assert_eq!(m.later(DAY_MS).run_pass(Pass::Listing).bytes_released, 1198);
     m.restart();
     m.uses(2, 0);
 }

@@ -3,7 +3,6 @@
 use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
-use drover_engine::core::Mail;
 use drover_engine::weald::code;
 use drover_engine::weald::collector::{Collected, Overdue};
 use drover_engine::weald::config::Push;
@@ -16,7 +15,7 @@ use drover_wire::weald::invite::Record;
 use drover_wire::weald::invite_admin;
 use drover_wire::weald::join;
 use drover_wire::weald::wrap::Wrap;
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::TryRecvError;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
@@ -59,27 +58,6 @@ fn founded(members: &[&Device]) -> (World, Workspace, C) {
     let ws = w.found("ws:one", members, &[group(1)]);
     let c = w.login(&ws.founder.clone(), &[group(1)]);
     (w, ws, c)
-}
-
-/// Asks for a pass without waiting for its end.
-fn asked(w: &mut World, listing: bool) -> Arc<Mutex<Option<Collected>>> {
-    let told = Arc::new(Mutex::new(None));
-    let tell = told.clone();
-    let (shard, message) = Mail::collect(
-        listing,
-        Box::new(move |collected| *tell.lock().unwrap() = Some(collected)),
-    );
-    w.post(shard, message);
-    told
-}
-
-/// One pass, now.
-#[track_caller]
-pub(super) fn pass(w: &mut World, listing: bool) -> Collected {
-    let told = asked(w, listing);
-    w.pump();
-    let collected = told.lock().unwrap().take();
-    collected.expect("a pass ends")
 }
 
 /// Advances to a later time, by which idle sockets have closed.
@@ -200,17 +178,15 @@ fn passes_keep_their_interval() {
 fn a_requested_pass_is_complete() {
     let (mut w, ..) = founded(&[]);
     w.hold(Kind::Load);
-    let first = asked(&mut w, true);
-    w.pump();
-    let (second, third) = (asked(&mut w, false), asked(&mut w, false));
-    w.pump();
-    assert!(first.lock().unwrap().is_none());
+    let first = w.begin_pass(Pass::Listing);
+    let (second, third) = (w.begin_pass(Pass::Ordinary), w.begin_pass(Pass::Ordinary));
+    assert!(first.try_recv().is_err());
     w.release_one(Kind::Load);
-    assert!(first.lock().unwrap().is_none());
+    assert!(first.try_recv().is_err());
     w.release_one(Kind::Load);
-    assert_eq!(*first.lock().unwrap(), Some(NOTHING));
-    assert_eq!(*second.lock().unwrap(), Some(NOTHING));
-    assert_eq!(*third.lock().unwrap(), Some(NOTHING));
+    assert_eq!(first.try_recv(), Ok(NOTHING));
+    assert_eq!(second.try_recv(), Ok(NOTHING));
+    assert_eq!(third.try_recv(), Ok(NOTHING));
     w.release(Kind::Load);
 }
 
@@ -221,17 +197,16 @@ fn a_pass_does_not_delay_shutdown() {
     register(&mut w, c, 1, 1);
     later(&mut w, 1);
     w.hold(Kind::Commit);
-    let told = asked(&mut w, true);
-    w.pump();
+    let told = w.begin_pass(Pass::Listing);
     w.drain();
     assert!(!w.drained(), "a commit is in flight");
     w.release(Kind::Commit);
     assert!(w.drained());
-    assert_eq!(told.lock().unwrap().map(|c| c.push_handles_dropped), Some(1));
-    let late = asked(&mut w, true);
-    w.pump();
-    assert!(
-        late.lock().unwrap().is_none() && Arc::strong_count(&late) == 1,
+    assert_eq!(told.try_recv().unwrap().push_handles_dropped, 1);
+    let late = w.begin_pass(Pass::Listing);
+    assert_eq!(
+        late.try_recv(),
+        Err(TryRecvError::Disconnected),
         "nobody answers any more"
     );
 }
@@ -248,17 +223,17 @@ fn expired_registrations_are_deleted() {
     register(&mut w, m, 2, 20_000);
     w.restart_with(|config| config.push = None);
     later(&mut w, 9_999);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     later(&mut w, 1);
     let one = Collected {
         push_handles_dropped: 1,
         ..NOTHING
     };
-    assert_eq!(pass(&mut w, false), one);
+    assert_eq!(w.run_pass(Pass::Ordinary), one);
     assert_eq!(keys(&w, "ws:one", b"wake/"), 1);
     let handles = w.store.inner.directory(DirectoryKind::WakeHandle).unwrap();
     assert_eq!(only(handles).key.name, [2; 16]);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     assert_eq!(w.metrics[0].collected_handles.get(), 1);
     w.restart_with(|config| *config = quiet());
     let c = w.login(&ws.founder, &[group(1)]);
@@ -274,7 +249,7 @@ fn a_large_sweep_takes_several_commits() {
         let rows = (0..500_u32).map(|n| {
             let name = Hash::of(&[&part.to_be_bytes(), &n.to_be_bytes()]);
             // [handle, categories, expires, updated]
-            let value = [&[0x84, 0x50][..], &name.0[..16], &[1, 1, 1]].concat();
+            let value = [&[ARRAY | 4, BYTES | 16][..], &name.0[..16], &[1, 1, 1]].concat();
             Write {
                 key: [&b"wake/"[..], &name.0].concat(),
                 value: Some(value.into()),
@@ -288,7 +263,7 @@ fn a_large_sweep_takes_several_commits() {
     }
     w.restart();
     let commits = w.store.calls(Kind::Commit);
-    assert_eq!(pass(&mut w, false).push_handles_dropped, 1_500);
+    assert_eq!(w.run_pass(Pass::Ordinary).push_handles_dropped, 1_500);
     assert!(w.store.calls(Kind::Commit) - commits >= 3);
     assert_eq!(keys(&w, "ws:one", b"wake/"), 0);
 }
@@ -309,19 +284,19 @@ fn lapsed_reservations_give_their_seats_back() {
     }
     assert_eq!(remaining(&mut w, c), [(1, 0), (2, 0)]);
     later(&mut w, 2 * MINUTE_MS - 1);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     later(&mut w, 1);
-    let got = pass(&mut w, false);
+    let got = w.run_pass(Pass::Ordinary);
     assert_eq!(
         (got.invite_seats_released, got.invites_expired),
         (1, 1),
         "it lapsed with its invite"
     );
     later(&mut w, 8 * MINUTE_MS);
-    let got = pass(&mut w, false);
+    let got = w.run_pass(Pass::Ordinary);
     assert_eq!((got.invite_seats_released, got.invites_expired), (2, 0));
     assert_eq!(remaining(&mut w, c), [(1, 2)]);
-    assert_eq!(pass(&mut w, false), NOTHING, "each seat comes back once");
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING, "each seat comes back once");
     w.restart();
     let c = w.login(&ws.founder, &[group(1)]);
     assert_eq!(remaining(&mut w, c), [(1, 2)]);
@@ -346,16 +321,16 @@ fn a_founders_lapsed_seat_comes_back() {
     let (c, late, next) = (w.open(), Device::new(1), Device::new(2));
     assert!(matches!(w.reserve(c, &m, &m.code, [1; 16], &late), Got::Join(_)));
     later(&mut w, 10 * MINUTE_MS);
-    assert_eq!(pass(&mut w, false).invite_seats_released, 1);
+    assert_eq!(w.run_pass(Pass::Ordinary).invite_seats_released, 1);
     assert!(!w.admits(&late, &[]));
     assert!(matches!(w.reserve(c, &m, &m.code, [2; 16], &next), Got::Join(_)));
     assert!(w.admits(&next, &[]));
     // An unused bootstrap invite stays spent, and no new one is minted.
     later(&mut w, 2 * DAY_MS);
-    assert_eq!(pass(&mut w, false).invites_expired, 1);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary).invites_expired, 1);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     assert_eq!(keys(&w, "ws:one", b"invite/"), 1);
-    assert!(w.try_mint("ws:one", true).is_none());
+    assert!(w.try_mint("ws:one", Mint::First).is_none());
 }
 
 /// The sealed bootstrap invite is deleted when its day is over.
@@ -366,7 +341,7 @@ fn an_expired_handoff_is_deleted() {
     // [link, code, fingerprint, expires, recipient]
     let mut value = b"\x85\x61l\x61c\x61f\x1b".to_vec();
     value.extend_from_slice(&(w.now.wall_ms + DAY_MS).to_be_bytes());
-    value.extend_from_slice(&[0x58, 0x20]);
+    value.extend_from_slice(&[LONG_BYTES, 32]);
     value.extend_from_slice(&[9; 32]);
     let batch = ControlBatch {
         writes: vec![Write {
@@ -380,13 +355,13 @@ fn an_expired_handoff_is_deleted() {
     w.pump();
     assert!(w.directory.handoff(&m.realm).is_some());
     later(&mut w, DAY_MS - 1);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     later(&mut w, 1);
-    let got = pass(&mut w, false);
+    let got = w.run_pass(Pass::Ordinary);
     assert_eq!((got.handoffs_dropped, got.invites_expired), (1, 1));
     assert!(w.directory.handoff(&m.realm).is_none());
     assert_eq!(keys(&w, "ws:one", b"handoff"), 0);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
 }
 
 /// In maintenance mode a pass writes nothing, but still counts.
@@ -398,7 +373,7 @@ fn under_maintenance_a_pass_only_counts() {
     later(&mut w, 3 * DAY_MS);
     w.restart_with(|config| (config.read_only, config.retention_days) = (true, Some(2)));
     let commits = w.store.calls(Kind::Commit);
-    let got = pass(&mut w, true);
+    let got = w.run_pass(Pass::Listing);
     let overdue = got.retention_overdue;
     assert_eq!(
         (overdue.envelopes, overdue.workspaces, overdue.oldest_days),
@@ -413,7 +388,7 @@ fn under_maintenance_a_pass_only_counts() {
     );
     assert_eq!(w.store.calls(Kind::Commit), commits);
     w.restart_with(|config| config.read_only = false);
-    assert_eq!(pass(&mut w, false).push_handles_dropped, 1);
+    assert_eq!(w.run_pass(Pass::Ordinary).push_handles_dropped, 1);
 }
 
 /// An expired invite answers nothing; the sweep ends it and deletes its record and bundles.
@@ -433,12 +408,12 @@ fn expired_invites_end() {
     w.reserve(j, &m, CODE, [1; 16], &Device::new(21));
     later(&mut w, 60 * MINUTE_MS);
     let record = join::Request::Record { token: &m.token.0 };
-    assert_eq!(w.ask1(j, join(&record)), Got::Join(vec![0x82, 3, 0x40]));
+    assert_eq!(w.ask1(j, join(&record)), no_record());
     let bundles = join::Request::Bundles {
         token: &m.token.0,
         group: &group(1).0,
     };
-    assert_eq!(w.ask1(j, join(&bundles)), Got::Join(vec![0x82, 1, 0x80]));
+    assert_eq!(w.ask1(j, join(&bundles)), no_bundles());
     let commit = join::Request::Commit {
         token: &m.token.0,
         nonce: &[1; 16],
@@ -446,7 +421,7 @@ fn expired_invites_end() {
         group: &group(1).0,
     };
     assert_eq!(w.ask1(j, join(&commit)), refused(Code::SeatsExhausted));
-    let got = pass(&mut w, false);
+    let got = w.run_pass(Pass::Ordinary);
     assert_eq!((got.invites_expired, got.invite_seats_released), (1, 1));
     assert_eq!(keys(&w, "ws:one/invites", b""), 0);
     assert_eq!(w.metrics[0].collected_invites.get(), 1);
@@ -487,11 +462,11 @@ fn tombstones_are_deleted_once_they_have_no_effect() {
     let live = |w: &World| keys(w, "ws:one", b"invite/") - 1; // but for the relay's own
     let seats_of = |token: u8| [&b"seat/"[..], &[token; 16]].concat();
     later(&mut w, 60 * MINUTE_MS - 1);
-    pass(&mut w, false);
+    w.run_pass(Pass::Ordinary);
     assert_eq!((live(&w), tokens(&w).len()), (3, 4));
     assert_eq!(keys(&w, "ws:one", b"attempt/"), 0, "idle ones have gone");
     later(&mut w, 1);
-    pass(&mut w, false);
+    w.run_pass(Pass::Ordinary);
     assert_eq!(
         (live(&w), keys(&w, "ws:one", &seats_of(1))),
         (2, 0),
@@ -500,7 +475,7 @@ fn tombstones_are_deleted_once_they_have_no_effect() {
     assert_eq!(tokens(&w).len(), 3);
     // The spent invite's device has a grant from the longer invite, which revoking the spent one would still void.
     later(&mut w, 60 * MINUTE_MS);
-    pass(&mut w, false);
+    w.run_pass(Pass::Ordinary);
     assert_eq!((live(&w), tokens(&w).len()), (0, 1));
     for prefix in [&seats_of(2)[..], &seats_of(3)[..], b"commit/", b"attempt/"] {
         assert_eq!(keys(&w, "ws:one", prefix), 0);
@@ -532,7 +507,7 @@ fn idle_attempt_counters_are_deleted() {
         w.reserve(j, &m, "0000-0000-0000", [n; 16], &Device::new(21));
     }
     later(&mut w, 15 * MINUTE_MS - 1);
-    pass(&mut w, false);
+    w.run_pass(Pass::Ordinary);
     assert_eq!(keys(&w, "ws:one", b"attempt/\x01"), 1);
     assert_eq!(
         w.reserve(j, &m, CODE, [9; 16], &Device::new(21)),
@@ -540,7 +515,7 @@ fn idle_attempt_counters_are_deleted() {
         "cooling down"
     );
     later(&mut w, 1);
-    pass(&mut w, false);
+    w.run_pass(Pass::Ordinary);
     assert_eq!(keys(&w, "ws:one", b"attempt/\x01"), 0);
     assert!(matches!(
         w.reserve(j, &m, CODE, [9; 16], &Device::new(21)),
@@ -571,19 +546,19 @@ fn expired_key_packages_are_deleted() {
     later(&mut w, DAY_MS);
     w.ask(c, publish(&[b"c"]));
     later(&mut w, 89 * DAY_MS - 1);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     later(&mut w, 1);
     let two = Collected {
         key_packages_expired: 2,
         ..NOTHING
     };
-    assert_eq!(pass(&mut w, false), two);
+    assert_eq!(w.run_pass(Pass::Ordinary), two);
     assert_eq!(keys(&w, "ws:one/packages", b""), 1);
     w.restart();
     let c = w.login(&ws.founder, &[group(1)]);
     w.say(c, keys_fetch(ws.founder.public(), 8));
     assert_eq!(fetched(&only(w.take_all(c))), [b"c"]);
-    assert_eq!(pass(&mut w, true), NOTHING);
+    assert_eq!(w.run_pass(Pass::Listing), NOTHING);
 }
 
 /// A listing pass deletes packages that are on no list, except those of a fetch in progress, which may be put back.
@@ -606,7 +581,7 @@ fn orphaned_packages_are_deleted_and_fetched_ones_stay() {
     let m = w.login(&member, &[group(1)]);
     w.hold(Kind::Get);
     w.say(m, keys_fetch(ws.founder.public(), 2));
-    assert_eq!(pass(&mut w, true), NOTHING);
+    assert_eq!(w.run_pass(Pass::Listing), NOTHING);
     assert_eq!(keys(&w, "ws:one/packages", b""), 3, "the orphaned one is deleted");
     w.hang_up(m);
     w.release(Kind::Get);
@@ -616,7 +591,7 @@ fn orphaned_packages_are_deleted_and_fetched_ones_stay() {
     let mut got = fetched(&only(w.take_all(m)));
     got.sort();
     assert_eq!(got, [b"a", b"b", b"c"]);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     assert_eq!(keys(&w, "ws:one/packages", b""), 0);
 }
 
@@ -644,17 +619,21 @@ fn prior_wraps_are_deleted_after_30_days() {
             .any(|(_, value)| value.windows(what.len()).any(|part| part == what))
     };
     later(&mut w, 30 * DAY_MS - 1);
-    assert_eq!(pass(&mut w, true), NOTHING);
+    assert_eq!(w.run_pass(Pass::Listing), NOTHING);
     assert!(held(&w, b"old-secret-one"));
     later(&mut w, 1);
-    assert_eq!(pass(&mut w, false), NOTHING, "only a listing looks at them");
+    assert_eq!(
+        w.run_pass(Pass::Ordinary),
+        NOTHING,
+        "only a listing looks at them"
+    );
     let one = Collected {
         recovery_wraps_dropped: 1,
         ..NOTHING
     };
-    assert_eq!(pass(&mut w, true), one);
+    assert_eq!(w.run_pass(Pass::Listing), one);
     assert!(!held(&w, b"old-secret-one") && held(&w, b"new-secret-one") && held(&w, b"only-secret-two"));
-    assert_eq!(pass(&mut w, true), NOTHING);
+    assert_eq!(w.run_pass(Pass::Listing), NOTHING);
     let c = w.login(&Device::new(1), &[group(1)]);
     assert_eq!(w.ask1(c, wrap(1, 2, b"x")), limited(Code::WrapNotNewer, 0, 2));
 }
@@ -675,7 +654,7 @@ fn each_step_fails_alone() {
     // The first commit is that of the registrations.
     w.store.fail_next(Kind::Commit, Fault::NotCommitted);
     w.store.fail_next(Kind::Load, Fault::NotCommitted);
-    let got = pass(&mut w, true);
+    let got = w.run_pass(Pass::Listing);
     let expected = Collected {
         key_packages_expired: 1,
         invite_seats_released: 1,
@@ -685,7 +664,7 @@ fn each_step_fails_alone() {
     };
     assert_eq!(got, expected);
     assert_eq!(w.metrics[0].collector_passed_ms.get(), 0, "no success");
-    let got = pass(&mut w, true);
+    let got = w.run_pass(Pass::Listing);
     let expected = Collected {
         push_handles_dropped: 1,
         ..NOTHING
@@ -708,17 +687,17 @@ fn an_unknown_outcome_ends_one_realm_only() {
     }
     later(&mut w, 1);
     w.store.fail_next(Kind::Commit, Fault::UnknownKept);
-    let got = pass(&mut w, false);
+    let got = w.run_pass(Pass::Ordinary);
     assert_eq!((got.push_handles_dropped, got.steps_failed), (2, 1));
     let open = realms.iter().filter(|(_, c)| w.is_open(*c)).count();
     assert_eq!(open, 2, "clients of the dropped realm must reconnect");
-    assert_eq!(pass(&mut w, false), NOTHING, "the commit was applied");
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING, "the commit was applied");
     w.store.down(&[Kind::Load], Fault::NotCommitted);
     w.restart();
-    let got = pass(&mut w, false);
+    let got = w.run_pass(Pass::Ordinary);
     assert_eq!(got.steps_failed, 3, "none of them can be read");
     w.store.up();
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
 }
 
 /// The pass continues if a failed append unloads a realm while its sweep waits for the store.
@@ -730,19 +709,18 @@ fn a_dropped_realm_does_not_stop_the_pass() {
         later(&mut w, 1);
         w.hold(kind);
         w.hold(Kind::Append);
-        let told = asked(&mut w, true);
-        w.pump();
+        let told = w.begin_pass(Pass::Listing);
         if kind == Kind::Load {
             assert_eq!(w.waiting(kind), 1);
         }
         w.say(c, send(group(1), b"x"));
         w.fail_one(Kind::Append, Fault::UnknownLost);
         w.release(Kind::Append);
-        assert!(told.lock().unwrap().is_none());
+        assert!(told.try_recv().is_err());
         w.release(kind);
-        let got = told.lock().unwrap().take().expect("the pass ends");
+        let got = told.try_recv().expect("the pass ends");
         assert_eq!(got.steps_failed, 1);
-        let got = pass(&mut w, true);
+        let got = w.run_pass(Pass::Listing);
         assert_eq!(got.steps_failed, 0);
         assert_eq!(keys(&w, "ws:one", b"wake/"), 0);
     }
@@ -775,11 +753,11 @@ fn unloaded_realms_are_swept_and_unloaded_again() {
         let stays = w.login(&Device::new(40), &[group(0)]);
         later(&mut w, 1);
         let loads = w.store.calls(Kind::Usage);
-        assert_eq!(pass(&mut w, false).push_handles_dropped, 6);
+        assert_eq!(w.run_pass(Pass::Ordinary).push_handles_dropped, 6);
         assert_eq!(w.store.calls(Kind::Usage) - loads, 5, "each is loaded once");
         assert!(w.is_open(stays));
         let loads = w.store.calls(Kind::Usage);
-        assert_eq!(pass(&mut w, false), NOTHING);
+        assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
         assert_eq!(
             w.store.calls(Kind::Usage) - loads,
             5,
@@ -788,18 +766,17 @@ fn unloaded_realms_are_swept_and_unloaded_again() {
         w.stored(stays, group(0), b"x");
         // A realm that is requested during its sweep stays loaded and keeps its changes.
         w.hold(Kind::Usage);
-        let told = asked(&mut w, false);
-        w.pump();
+        let told = w.begin_pass(Pass::Ordinary);
         let c = w.open();
         let challenge = w.connect(c, 4, &[group(1)]);
         w.push(c, Device::new(41).auth(&challenge));
         w.release(Kind::Usage);
-        assert_eq!(*told.lock().unwrap(), Some(NOTHING));
+        assert_eq!(told.try_recv(), Ok(NOTHING));
         assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
         assert_eq!(w.stored(c, group(1), b"y"), 1);
         let used: u64 = w.metrics.iter().map(|m| m.log_bytes.get()).sum();
         assert_eq!(used, 2, "bytes are counted for what is in memory");
-        pass(&mut w, false);
+        w.run_pass(Pass::Ordinary);
         assert_eq!(w.stored(c, group(1), b"z"), 2);
     }
 }
@@ -829,22 +806,22 @@ fn overdue_envelopes_are_counted_and_kept() {
             w.stored(c, group(1), &distinct(n));
         }
         later(&mut w, DAY_MS);
-        assert_eq!(pass(&mut w, false), NOTHING, "two days to the millisecond");
+        assert_eq!(w.run_pass(Pass::Ordinary), NOTHING, "two days to the millisecond");
         later(&mut w, 1);
         let overdue = |envelopes, workspaces, oldest_days| Overdue {
             envelopes,
             workspaces,
             oldest_days,
         };
-        assert_eq!(pass(&mut w, false).retention_overdue, overdue(37, 1, 2));
+        assert_eq!(w.run_pass(Pass::Ordinary).retention_overdue, overdue(37, 1, 2));
         later(&mut w, DAY_MS);
         w.fill(d, group(4), 9); // one of them new
         assert_eq!(
-            pass(&mut w, false).retention_overdue,
+            w.run_pass(Pass::Ordinary).retention_overdue,
             overdue(37 + 20 + 1 + 8, 2, 3)
         );
         assert_eq!(
-            pass(&mut w, false).retention_overdue.envelopes,
+            w.run_pass(Pass::Ordinary).retention_overdue.envelopes,
             66,
             "nothing is deleted"
         );
@@ -860,18 +837,18 @@ fn no_window_and_no_answer_count_nothing() {
     let (mut w, ws, c) = founded(&[]);
     w.stored(c, group(1), b"x");
     later(&mut w, 3_000 * DAY_MS);
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     w.restart_with(|config| config.retention_days = Some(30_000));
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     w.restart_with(|config| config.retention_days = Some(u64::MAX));
-    assert_eq!(pass(&mut w, false), NOTHING);
+    assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     w.restart_with(|config| config.retention_days = Some(1));
     let overdue = Overdue {
         envelopes: 1,
         workspaces: 1,
         oldest_days: 3_000,
     };
-    assert_eq!(pass(&mut w, false).retention_overdue, overdue);
+    assert_eq!(w.run_pass(Pass::Ordinary).retention_overdue, overdue);
     for kind in [Kind::Read, Kind::Index] {
         w.restart();
         w.store.fail_next(kind, Fault::NotCommitted);
@@ -879,7 +856,7 @@ fn no_window_and_no_answer_count_nothing() {
             steps_failed: 1,
             ..NOTHING
         };
-        assert_eq!(pass(&mut w, false), failed);
+        assert_eq!(w.run_pass(Pass::Ordinary), failed);
     }
     let c = w.login(&ws.founder, &[group(1)]);
     assert_eq!(w.stored(c, group(1), b"x"), 1, "it is all there");

@@ -65,7 +65,7 @@ fn nothing_is_sent_before_it_is_durable() {
     w.restart();
     let c = w.login(&ws.founder, &[group(1)]);
     assert_eq!(w.stored(c, group(1), b"other"), 2);
-    assert_eq!(w.shaken(c, group(1), b"other"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"other"), 0);
     w.restart();
     let c = w.login(&ws.founder, &[group(1)]);
     assert_eq!(
@@ -73,7 +73,7 @@ fn nothing_is_sent_before_it_is_durable() {
         2,
         "an acknowledged SEND survives"
     );
-    assert_eq!(w.shaken(c, group(1), b"other"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"other"), 0);
 }
 
 /// A SUB and a RECON behind pipelined SENDs see all of them.
@@ -131,7 +131,7 @@ fn a_known_failure_is_rolled_back() {
     assert_eq!(w.metrics[0].log_bytes.get(), bytes);
     assert_eq!(w.stored(b, group(2), b"two"), 1);
     assert_eq!(w.stored(b, group(1), b"one"), 2);
-    assert_eq!(w.shaken(a, group(1), b"hs"), 0);
+    assert_eq!(w.stored_handshake(a, group(1), b"hs"), 0);
     assert_eq!(w.stored(a, group(1), b"one"), 2);
     let got = w.got(reader);
     assert!(
@@ -320,7 +320,7 @@ fn idle_indexes_are_evicted_and_read_again() {
         for m in 0..=n {
             w.stored(c, g, &distinct(m));
         }
-        w.shaken(c, g, b"hs");
+        w.stored_handshake(c, g, b"hs");
     }
     w.subscribe(c, group(1), 0);
     let indexes = w.store.calls(Kind::Index);
@@ -329,8 +329,8 @@ fn idle_indexes_are_evicted_and_read_again() {
     for (n, &g) in groups.iter().enumerate().skip(1) {
         assert_eq!(w.stored(c, g, &distinct(0)), 1);
         assert_eq!(w.stored(c, g, b"new"), n as u64 + 2);
-        assert_eq!(w.shaken(c, g, b"hs"), 0);
-        assert_eq!(w.shaken(c, g, b"hs 2"), 1);
+        assert_eq!(w.stored_handshake(c, g, b"hs"), 0);
+        assert_eq!(w.stored_handshake(c, g, b"hs 2"), 1);
     }
     assert_eq!(w.store.calls(Kind::Index), indexes + 6);
     w.hold(Kind::Append);

@@ -239,7 +239,7 @@ fn a_drop_with_its_erasure_and_the_next_sends_reads_little_more_than_it_deletes(
         let mut read = 0;
         let request = chain.drop(invented_id(barrier), &snapshot);
         let kept = if barrier == 171 { 70 } else { 71 };
-        assert_eq!(s.w.ask1(c, drop_frame(&request)), ran(deleted, 0, kept));
+        assert_eq!(s.w.ask1(c, drop_frame(&request)), drop_ran(deleted, 0, kept));
 
         for step in 0..4 {
             match step {
@@ -286,7 +286,7 @@ fn a_recon_and_a_drop_of_a_long_history_keep_to_the_memory_for_indexes() {
     s.w.hold(Kind::Index);
     s.w.say(c, drop_frame(&chain.drop(invented_id(101), &[])));
     let most = s.read_indexes(|_| {});
-    assert_eq!(only(s.w.got(c)), ran(100, 0, 0));
+    assert_eq!(only(s.w.got(c)), drop_ran(100, 0, 0));
     assert!(most <= 2 * budget, "the DROP takes {most} bytes");
 }
 

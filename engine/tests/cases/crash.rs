@@ -291,29 +291,29 @@ struct Flow {
 fn run(flow: &Flow) {
     let mut points = 0;
     // A process that crashes never learns the outcome, so known and unknown failures are the same case.
-    for (fault, dies) in [
-        (Fault::NotCommitted, false),
-        (Fault::UnknownLost, false),
-        (Fault::UnknownLost, true),
-        (Fault::UnknownKept, false),
-        (Fault::UnknownKept, true),
+    for (fault, process) in [
+        (Fault::NotCommitted, Process::Survives),
+        (Fault::UnknownLost, Process::Survives),
+        (Fault::UnknownLost, Process::Dies),
+        (Fault::UnknownKept, Process::Survives),
+        (Fault::UnknownKept, Process::Dies),
     ] {
         for skip in 0.. {
             assert!(skip < 40, "{} never ends", flow.name);
             reuse_invites();
             let mut case = (flow.prepare)();
-            case.w.store.fail_write(skip, fault, dies);
+            case.w.store.fail_write(skip, fault, process);
             (flow.act)(&mut case);
             let hit = case.w.store.has_failed();
             case.w.store.up();
-            let what = format!("{}, write {skip}, {fault:?}, dies: {dies}", flow.name);
+            let what = format!("{}, write {skip}, {fault:?}, {process:?}", flow.name);
             if !hit {
                 assert!((flow.done)(&mut case), "{what}: the flow works at all");
                 break;
             }
             points += 1;
             check(&case.w, &case.realm, &what);
-            if dies {
+            if process == Process::Dies {
                 case.w.restart();
             }
             let again = |case: &mut Case, what: &str| {
@@ -431,17 +431,17 @@ fn genesis() {
 /// Minting stores a workspace with its invite, or nothing. The code of a failed mint admits nobody.
 #[test]
 fn mint() {
-    for (fault, dies) in [
-        (Fault::NotCommitted, false),
-        (Fault::UnknownLost, true),
-        (Fault::UnknownKept, true),
+    for (fault, process) in [
+        (Fault::NotCommitted, Process::Survives),
+        (Fault::UnknownLost, Process::Dies),
+        (Fault::UnknownKept, Process::Dies),
     ] {
         let mut w = World::new();
-        w.store.fail_write(0, fault, dies);
-        assert!(w.try_mint("ws:one", true).is_none());
+        w.store.fail_write(0, fault, process);
+        assert!(w.try_mint("ws:one", Mint::First).is_none());
         w.store.up();
         w.restart();
-        let minted = w.try_mint("ws:one", true);
+        let minted = w.try_mint("ws:one", Mint::First);
         assert_eq!(minted.is_none(), fault == Fault::UnknownKept);
         check(&w, &RealmId("ws:one".into()), "mint");
         let invites = facts(&w, &RealmId("ws:one".into())).invites.len();

@@ -33,10 +33,16 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        Self::with(World::new(), true)
+        Self::with(World::new())
     }
 
-    fn with(mut w: World, has_policy: bool) -> Self {
+    fn with(w: World) -> Self {
+        let mut scene = Self::without_policy(w);
+        scene.policy(1, 0);
+        scene
+    }
+
+    fn without_policy(mut w: World) -> Self {
         let second = Device::new(6);
         w.found_by("ws:two", &Device::new(3), &Device::new(4), &[], &[group(9)]);
         let mut ws = w.found("ws:one", &[&second, &Device::new(5)], &[group(1), group(2)]);
@@ -47,17 +53,13 @@ impl Scene {
             .by(&ws.founder);
         w.accept(c, &mut ws, set);
         let chain = w.begin_chain(c, group(1), key(1));
-        let mut scene = Self {
+        Self {
             w,
             ws,
             second,
             c,
             chain,
-        };
-        if has_policy {
-            scene.policy(1, 0);
         }
-        scene
     }
 
     /// A policy of both authorizers.
@@ -167,7 +169,7 @@ fn envelopes_below_a_checkpoint_are_deleted() {
     s.fill();
     let before = s.counted();
     let bytes = (10..20).sum::<u64>();
-    assert_eq!(s.drop(&s.below_checkpoint()), ran(10, bytes, 1));
+    assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, bytes, 1));
     assert_eq!(s.counted(), before - bytes);
     let kept = [
         (6, &b"snapshot"[..]),
@@ -198,7 +200,7 @@ fn numbers_are_never_used_again() {
         }
         s.w.stored(s.c, group(1), b"checkpoint");
         let request = s.chain.drop(hash_of(group(1), b"checkpoint"), &[]);
-        assert_eq!(s.drop(&request), ran(5, 5, 0));
+        assert_eq!(s.drop(&request), drop_ran(5, 5, 0));
         if restart {
             s.w.restart();
             s.c = s.w.login(&s.ws.founder, &[group(1)]);
@@ -217,10 +219,10 @@ fn numbers_are_never_used_again() {
 fn anchors_are_permanent() {
     let mut s = Scene::new();
     s.fill();
-    assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+    assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, 145, 1));
     let appends = s.w.store.calls(Kind::Append);
     for _ in 0..2 {
-        assert_eq!(s.drop(&s.below_checkpoint()), ran(0, 0, 1));
+        assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(0, 0, 1));
     }
     assert_eq!(s.w.store.calls(Kind::Append), appends);
     s.w.restart();
@@ -228,20 +230,20 @@ fn anchors_are_permanent() {
     s.w.stored(s.c, group(1), b"second"); // 15
     // The first DROP's snapshot and checkpoint stay, and envelopes 13 and 14 are deleted.
     let second = s.chain.drop(hash_of(group(1), b"second"), &[]);
-    assert_eq!(s.drop(&second), ran(2, 11, 2));
+    assert_eq!(s.drop(&second), drop_ran(2, 11, 2));
     assert_eq!(s.seqs(), [6, 12, 15]);
-    assert_eq!(s.drop(&second), ran(0, 0, 2));
-    assert_eq!(s.drop(&s.below_checkpoint()), ran(0, 0, 1));
+    assert_eq!(s.drop(&second), drop_ran(0, 0, 2));
+    assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(0, 0, 1));
     // A snapshot above the barrier is an anchor too.
     s.w.stored(s.c, group(1), b"third");
     s.w.stored(s.c, group(1), b"above");
     let third = s
         .chain
         .drop(hash_of(group(1), b"third"), &[hash_of(group(1), b"above")]);
-    assert_eq!(s.drop(&third), ran(0, 0, 3));
+    assert_eq!(s.drop(&third), drop_ran(0, 0, 3));
     s.w.stored(s.c, group(1), b"fourth");
     let fourth = s.chain.drop(hash_of(group(1), b"fourth"), &[]);
-    assert_eq!(s.drop(&fourth), ran(0, 0, 5));
+    assert_eq!(s.drop(&fourth), drop_ran(0, 0, 5));
     assert_eq!(s.seqs(), [6, 12, 15, 16, 17, 18]);
 }
 
@@ -249,7 +251,7 @@ fn anchors_are_permanent() {
 /// checks. No refusal deletes anything or closes the socket.
 #[test]
 fn verdicts_come_in_order() {
-    let mut s = Scene::with(World::new(), false);
+    let mut s = Scene::without_policy(World::new());
     let g = group(2);
     let by = [s.ws.founder.clone(), s.second.clone()];
     for n in 0..3_u8 {
@@ -257,7 +259,7 @@ fn verdicts_come_in_order() {
     }
     let mut chain = Chain::new(g, key(10));
     let ask = |s: &mut Scene, request: &Request, verdict: Verdict| {
-        assert_eq!(s.drop(request), against(verdict));
+        assert_eq!(s.drop(request), drop_refused(verdict));
         assert_eq!(s.w.stored(s.c, g, &[0]), 1, "still held, and the socket works");
         assert!(!matches!(s.drop(request), Got::Drop(Response::Ran { .. })));
     };
@@ -274,7 +276,7 @@ fn verdicts_come_in_order() {
     chain = s.w.begin_chain(s.c, g, key(10));
     let loser = s.w.freeze(s.c, &mut chain);
     let request = wrong(&chain, 7);
-    assert_eq!(s.drop(&request), against(Verdict::GroupFrozen));
+    assert_eq!(s.drop(&request), drop_refused(Verdict::GroupFrozen));
     assert_eq!(s.w.ask1(s.c, resolution(g, 1, &loser)), resolved());
     ask(&mut s, &request, Verdict::StaleEpoch(1));
     ask(&mut s, &wrong(&chain, 0), Verdict::StaleEpoch(1));
@@ -291,14 +293,14 @@ fn verdicts_come_in_order() {
     s.w.advance(1_000);
     ask(&mut s, &request, Verdict::IncompleteManifest(2));
     let good = chain.drop(hash_of(g, &[2]), &[hash_of(g, &[1])]);
-    assert_eq!(s.drop(&good), ran(1, 1, 1));
+    assert_eq!(s.drop(&good), drop_ran(1, 1, 1));
 }
 
 /// A DROP that names a policy is authorized only by exactly that version. Any other needs a due destruction of kind
 /// `drop_before` for this group.
 #[test]
 fn authorization_is_a_policys_or_a_destructions() {
-    let mut s = Scene::with(World::new(), false);
+    let mut s = Scene::without_policy(World::new());
     let now = s.w.now.wall_ms / 1000;
     s.fill();
     let target = |n| Hash([n; 32]);
@@ -325,28 +327,32 @@ fn authorization_is_a_policys_or_a_destructions() {
         (None, Some(vec![])),
     ] {
         let request = request(&s, version, digest);
-        assert_eq!(s.drop(&request), against(Verdict::NoAuthorization), "{request:?}");
+        assert_eq!(
+            s.drop(&request),
+            drop_refused(Verdict::NoAuthorization),
+            "{request:?}"
+        );
     }
     let early = request(&s, None, bytes(2));
-    assert_eq!(s.drop(&early), against(Verdict::AuthorizationNotDue));
+    assert_eq!(s.drop(&early), drop_refused(Verdict::AuthorizationNotDue));
     s.policy(1, now + 50);
     for version in [0, 2] {
         let request = request(&s, Some(version), bytes(1));
-        assert_eq!(s.drop(&request), against(Verdict::NoAuthorization));
+        assert_eq!(s.drop(&request), drop_refused(Verdict::NoAuthorization));
     }
     let both = request(&s, Some(1), bytes(1));
-    assert_eq!(s.drop(&both), against(Verdict::AuthorizationNotDue));
+    assert_eq!(s.drop(&both), drop_refused(Verdict::AuthorizationNotDue));
     assert_eq!(s.seqs().len(), 14);
     let due = request(&s, None, bytes(1));
-    assert_eq!(s.drop(&due), ran(11, 153, 0));
+    assert_eq!(s.drop(&due), drop_ran(11, 153, 0));
     s.w.advance(50_000);
     for request in [both, early] {
-        assert_eq!(s.drop(&request), ran(0, 0, 0));
+        assert_eq!(s.drop(&request), drop_ran(0, 0, 0));
     }
     // A newer policy takes the place of the one before.
     s.policy(2, 0);
     let old = request(&s, Some(1), None);
-    assert_eq!(s.drop(&old), against(Verdict::NoAuthorization));
+    assert_eq!(s.drop(&old), drop_refused(Verdict::NoAuthorization));
 }
 
 /// Each missing envelope is counted once, the checkpoint included. An envelope of another group counts as missing, as
@@ -370,15 +376,18 @@ fn missing_envelopes_are_counted() {
         (foreign, vec![], 1),
     ] {
         let request = s.chain.drop(checkpoint, &snapshots);
-        assert_eq!(s.drop(&request), against(Verdict::IncompleteManifest(missing)));
+        assert_eq!(
+            s.drop(&request),
+            drop_refused(Verdict::IncompleteManifest(missing))
+        );
     }
     let other = s.w.login(&Device::new(5), &[group(1)]);
     s.w.hold(Kind::Append);
     s.w.say(other, send(group(1), b"on its way"));
     let request = s.chain.drop(checkpoint, &[hash_of(group(1), b"on its way")]);
-    assert_eq!(s.drop(&request), against(Verdict::IncompleteManifest(1)));
+    assert_eq!(s.drop(&request), drop_refused(Verdict::IncompleteManifest(1)));
     s.w.release(Kind::Append);
-    assert_eq!(s.drop(&request), ran(11, 153, 0));
+    assert_eq!(s.drop(&request), drop_ran(11, 153, 0));
 }
 
 /// A checkpoint sent just before its DROP, without waiting for the acknowledgement, counts as held.
@@ -391,7 +400,7 @@ fn a_drop_sees_what_was_sent_before_it() {
     s.w.push(s.c, drop_frame(&request));
     let got = s.w.got(s.c);
     assert_eq!(got.len(), 3);
-    assert_eq!(got[2], ran(1, 3, 0));
+    assert_eq!(got[2], drop_ran(1, 3, 0));
 }
 
 /// An undecodable payload or one with 4097 snapshots is refused first, then an unknown or foreign group, all with an
@@ -404,7 +413,7 @@ fn errors_come_before_verdicts() {
         assert_eq!(s.drop(&request), refused(code));
     }
     let good = s.below_checkpoint().encode();
-    let other_number = [&[0x82, 2], &good[2..]].concat();
+    let other_number = [&[ARRAY | 2, 2], &good[2..]].concat();
     let trailing = [&good[..], &[0]].concat();
     for payload in [
         &b""[..],
@@ -420,7 +429,7 @@ fn errors_come_before_verdicts() {
     let request = s.chain.drop(Hash([1; 32]), &many);
     assert_eq!(s.drop(&request), refused(Code::MalformedHeader));
     let request = s.chain.drop(Hash([1; 32]), &many[1..]);
-    assert_eq!(s.drop(&request), against(Verdict::IncompleteManifest(4097)));
+    assert_eq!(s.drop(&request), drop_refused(Verdict::IncompleteManifest(4097)));
 }
 
 /// A DROP before Ready closes the socket.
@@ -477,19 +486,19 @@ fn drops_have_a_budget() {
     assert_eq!(s.w.ask1(s.c, message.clone()), full);
     s.w.stored(s.c, group(1), b"goes on");
     let again = s.w.login(&s.ws.founder, &[group(1)]);
-    assert_eq!(s.w.ask1(again, message.clone()), ran(0, 0, 1));
+    assert_eq!(s.w.ask1(again, message.clone()), drop_ran(0, 0, 1));
     s.w.advance(60_000);
-    assert_eq!(s.w.ask1(s.c, message), ran(0, 0, 1));
+    assert_eq!(s.w.ask1(s.c, message), drop_ran(0, 0, 1));
 }
 
 /// A full log refuses, a duplicate is acknowledged, another workspace is untouched; a DROP makes exactly the room it
 /// says, for envelopes and handshakes.
 #[test]
 fn a_drop_makes_room_in_the_log() {
-    let mut s = Scene::with(World::with(config(|c| c.max_log_bytes = Some(200))), true);
+    let mut s = Scene::with(World::with(config(|c| c.max_log_bytes = Some(200))));
     s.fill(); // 145 + 8 + 10 + 5 + 6
     assert_eq!(s.counted(), 174);
-    assert_eq!(s.w.shaken(s.c, group(1), &[7; 20]), 0);
+    assert_eq!(s.w.stored_handshake(s.c, group(1), &[7; 20]), 0);
     assert_eq!(s.w.stored(s.c, group(2), &[1; 6]), 1); // exactly full
     let full = limited(Code::LogBudgetExhausted, 0, 200);
     let big = send(group(1), &[2; 145]);
@@ -500,7 +509,7 @@ fn a_drop_makes_room_in_the_log() {
     let elsewhere = s.w.login(&Device::new(3), &[group(9)]);
     s.w.stored(elsewhere, group(9), &[1; 150]);
     assert_eq!(s.counted(), 200);
-    assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+    assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, 145, 1));
     assert_eq!(s.counted(), 55);
     let one_more = send(group(1), &[2; 146]);
     assert_eq!(s.w.ask1(s.c, one_more), full);
@@ -571,7 +580,7 @@ fn a_large_drop_delays_no_other_request() {
         assert!(commits < 10);
     }
     assert!(commits >= 3, "{commits}");
-    assert_eq!(only(s.w.got(s.c)), ran(MANY as u64, MANY as u64 * 8, 0));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(MANY as u64, MANY as u64 * 8, 0));
     s.w.release(Kind::Append);
     assert_eq!(s.counted(), 10 + 8 * sent as u64);
     assert_eq!(s.seqs().len(), 1 + sent);
@@ -593,7 +602,7 @@ fn a_crash_between_parts_is_finished_by_a_repeat() {
         s.c = s.w.login(&s.ws.founder, &[group(1)]);
         let left = (s.counted() - 10) / 8;
         assert_eq!(left as usize, MANY.saturating_sub(parts * 2048));
-        assert_eq!(s.drop(&request), ran(left, left * 8, 0));
+        assert_eq!(s.drop(&request), drop_ran(left, left * 8, 0));
         assert_eq!(s.counted(), 10);
         assert_eq!(s.seqs(), [MANY as u64 + 1]);
     }
@@ -629,7 +638,7 @@ fn a_failed_part_ends_the_drop() {
             let seq = s.w.stored(s.c, group(1), &distinct(0));
             let fresh = gone > 0;
             assert_eq!(seq, if fresh { MANY as u64 + 2 } else { 1 }, "{fault:?} {parts}");
-            assert_eq!(s.drop(&request), ran(left, left * 8, 0));
+            assert_eq!(s.drop(&request), drop_ran(left, left * 8, 0));
             assert_eq!(s.counted(), 10 + 8 * u64::from(fresh));
         }
     }
@@ -660,7 +669,7 @@ fn a_part_of_a_failed_batch_is_retried_alone() {
     }
     assert!(refused > 0);
     s.w.release(Kind::Append);
-    assert_eq!(only(s.w.got(s.c)), ran(MANY as u64, MANY as u64 * 8, 0));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(MANY as u64, MANY as u64 * 8, 0));
     assert_eq!(s.seqs()[0], MANY as u64 + 1);
 }
 
@@ -673,7 +682,7 @@ fn a_failed_anchor_commit_deletes_nothing() {
         s.w.store.fail_next(kind, Fault::NotCommitted);
         assert_retry(&s.drop(&s.below_checkpoint()), Code::Backpressure);
         assert_eq!(s.seqs().len(), 14);
-        assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+        assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, 145, 1));
     }
     // A completed deletion is reported even if recording it fails.
     let mut s = Scene::new();
@@ -682,7 +691,7 @@ fn a_failed_anchor_commit_deletes_nothing() {
     s.w.say(s.c, drop_frame(&s.below_checkpoint()));
     s.w.store.fail_next(Kind::Commit, Fault::NotCommitted);
     s.w.release(Kind::Append);
-    assert_eq!(only(s.w.got(s.c)), ran(10, 145, 1));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
 }
 
 /// Anchors are durable before anything is deleted, so a DROP that stops right after writing them still constrains the
@@ -698,7 +707,7 @@ fn anchors_come_before_the_deletion() {
     s.c = s.w.login(&s.ws.founder, &[group(1)]);
     assert_eq!(s.seqs().len(), 14);
     let later = s.chain.drop(hash_of(group(1), b"newest"), &[]);
-    assert_eq!(s.drop(&later), ran(11, 150, 2));
+    assert_eq!(s.drop(&later), drop_ran(11, 150, 2));
     assert_eq!(s.seqs(), [6, 12, 14]);
 }
 
@@ -718,8 +727,8 @@ fn a_group_has_one_drop_at_a_time() {
     let next = s.chain.successor(&key(2));
     assert_eq!(s.w.ask1(third, control(&next)), acked(next.digest()));
     s.w.release(Kind::Append);
-    assert_eq!(only(s.w.got(s.c)), ran(10, 145, 1));
-    assert_eq!(only(s.w.got(other)), against(Verdict::StaleEpoch(1)));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
+    assert_eq!(only(s.w.got(other)), drop_refused(Verdict::StaleEpoch(1)));
 }
 
 /// If the workspace is unloaded while a DROP stores its anchors, the group's next DROP waits for that commit and sees
@@ -741,7 +750,7 @@ fn anchors_in_flight_bind_the_next_drop() {
     s.w.say(s.c, drop_frame(&later));
     assert_eq!(s.w.got(s.c), []);
     s.w.release(Kind::Commit);
-    assert_eq!(only(s.w.got(s.c)), ran(11, 150, 2));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(11, 150, 2));
     assert_eq!(s.seqs(), [6, 12, 14]);
 }
 
@@ -763,7 +772,7 @@ fn a_drop_races_a_reconciliation() {
         s.w.release_one(Kind::Append);
         if finished {
             s.w.release(Kind::Append);
-            assert_eq!(only(s.w.got(s.c)), ran(MANY as u64, 8 * MANY as u64, 0));
+            assert_eq!(only(s.w.got(s.c)), drop_ran(MANY as u64, 8 * MANY as u64, 0));
         }
         s.w.release(Kind::ReadSeqs);
         let mut got = s.w.got(reader);
@@ -812,9 +821,9 @@ fn a_drop_races_a_replay() {
             s.w.hold(Kind::Append);
             s.w.say(s.c, drop_frame(&s.below_checkpoint()));
             s.w.release(Kind::Append);
-            assert_eq!(only(s.w.got(s.c)), ran(10, 145, 1));
+            assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
         } else {
-            assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+            assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, 145, 1));
         }
         s.w.stored(s.c, group(1), b"live");
         s.w.release(Kind::Read);
@@ -830,13 +839,13 @@ fn a_drop_races_a_replay() {
 /// Dropped envelopes no longer count towards their writer's backlog.
 #[test]
 fn dropped_envelopes_are_no_backlog() {
-    let mut s = Scene::with(World::with(config(|c| c.group_backlog_bytes = Some(100))), true);
+    let mut s = Scene::with(World::with(config(|c| c.group_backlog_bytes = Some(100))));
     s.w.stored(s.c, group(1), &[1; 90]);
     s.w.stored(s.c, group(1), b"checkpoint");
     let over = limited(Code::GroupIngressLimited, 5, 100);
     assert_eq!(s.w.ask1(s.c, send(group(1), &[2; 90])), over);
     let request = s.chain.drop(hash_of(group(1), b"checkpoint"), &[]);
-    assert_eq!(s.drop(&request), ran(1, 90, 0));
+    assert_eq!(s.drop(&request), drop_ran(1, 90, 0));
     s.w.stored(s.c, group(1), &[2; 90]);
 }
 
@@ -855,21 +864,21 @@ fn a_stopping_relay_ends_a_drop_between_parts() {
     s.w.restart();
     s.c = s.w.login(&s.ws.founder, &[group(1)]);
     let left = MANY as u64 - 2048;
-    assert_eq!(s.drop(&request), ran(left, left * 8, 0));
+    assert_eq!(s.drop(&request), drop_ran(left, left * 8, 0));
 }
 
 /// A group's index is not evicted during a DROP, because a reloaded index could list envelopes that are deleted
 /// afterwards.
 #[test]
 fn a_running_drop_pins_the_index() {
-    let mut s = Scene::with(World::with(config(|c| c.index_bytes_max = 1)), true);
+    let mut s = Scene::with(World::with(config(|c| c.index_bytes_max = 1)));
     s.fill();
     s.w.hold(Kind::Append);
     s.w.say(s.c, drop_frame(&s.below_checkpoint()));
     let read = s.w.store.calls(Kind::Index);
     s.w.advance(40_000);
     s.w.release(Kind::Append);
-    assert_eq!(only(s.w.got(s.c)), ran(10, 145, 1));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
     assert_eq!(s.w.stored(s.c, group(1), &[0; 10]), 15, "fresh");
     assert_eq!(s.w.store.calls(Kind::Index), read);
     s.w.advance(40_000);
@@ -882,11 +891,11 @@ fn a_drop_finds_its_anchors_among_filed_records_and_keeps_the_files() {
     let folder = tempfile::tempdir().unwrap();
     let w = World::with(config(|c| c.recon_piece_items = 4));
     w.keep_ids_in(folder.path());
-    let mut s = Scene::with(w, true);
+    let mut s = Scene::with(w);
     s.fill();
     s.w.advance(11_000);
 
-    assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+    assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, 145, 1));
     assert_eq!(s.w.store.calls(Kind::IdWrite), 1);
     assert_eq!(s.w.stored(s.c, group(1), &[0; 10]), 15, "fresh");
     assert_eq!(s.w.stored(s.c, group(1), b"snapshot"), 6);
@@ -898,12 +907,12 @@ fn a_drop_has_lost_id_files_rebuilt() {
     let folder = tempfile::tempdir().unwrap();
     let w = World::with(config(|c| (c.recon_piece_items, c.index_bytes_max) = (4, 0)));
     w.keep_ids_in(&folder.path().join("ids"));
-    let mut s = Scene::with(w, true);
+    let mut s = Scene::with(w);
     s.fill();
     s.w.advance(11_000);
 
     std::fs::remove_dir_all(folder.path().join("ids")).unwrap();
-    assert_eq!(s.drop(&s.below_checkpoint()), ran(10, 145, 1));
+    assert_eq!(s.drop(&s.below_checkpoint()), drop_ran(10, 145, 1));
     assert_eq!(s.seqs(), [6, 12, 13, 14]);
 }
 
@@ -914,7 +923,7 @@ fn a_drop_and_a_recon_of_an_index_from_id_files_take_turns() {
         let folder = tempfile::tempdir().unwrap();
         let w = World::with(config(|c| c.recon_piece_items = 4));
         w.keep_ids_in(folder.path());
-        let mut s = Scene::with(w, true);
+        let mut s = Scene::with(w);
         s.fill();
         s.w.fill(s.c, group(1), 40);
         s.w.advance(11_000);
@@ -942,7 +951,7 @@ fn a_drop_and_a_recon_of_an_index_from_id_files_take_turns() {
             }
             s.w.release(Kind::Index);
         }
-        assert_eq!(only(s.w.got(s.c)), ran(10, 145, 1));
+        assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
         assert_eq!(s.seqs(), Vec::from_iter([6].into_iter().chain(12..=54)));
     }
 }
@@ -957,15 +966,15 @@ fn a_duplicate_is_found_in_an_evicted_page_whose_deletion_is_in_flight() {
     s.w.hold(Kind::Append);
     s.w.say(s.c, drop_frame(&s.below_checkpoint()));
     s.w.answer_append_after(|w| assert_eq!(w.stored(other, group(1), b"newer"), 13));
-    assert_eq!(only(s.w.got(s.c)), ran(10, 145, 1));
+    assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
 }
 
 #[test]
 fn what_a_drop_has_deleted_is_no_longer_overdue() {
-    let mut s = Scene::with(World::with(config(|c| c.retention_days = Some(1))), true);
+    let mut s = Scene::with(World::with(config(|c| c.retention_days = Some(1))));
     s.fill();
     s.w.set_wall(s.w.now.wall_ms + 2 * DAY_MS);
-    let overdue = |w: &mut World| super::collector::pass(w, false).retention_overdue.envelopes;
+    let overdue = |w: &mut World| w.run_pass(Pass::Ordinary).retention_overdue.envelopes;
     assert_eq!(overdue(&mut s.w), 14);
 
     s.drop(&s.below_checkpoint());

@@ -93,17 +93,26 @@ fn a_slot_that_returns_brings_back_nothing_of_its_former_generation() {
     let (mut w, mut ws) = founded();
     let (realm, removed) = (ws.minted.realm.clone(), Device::new(3));
     let c = w.login(&removed, &[group(1)]);
-    assert_eq!((w.stored(c, group(1), b"a"), w.shaken(c, group(1), b"a")), (1, 0));
+    assert_eq!(
+        (w.stored(c, group(1), b"a"), w.stored_handshake(c, group(1), b"a")),
+        (1, 0)
+    );
     w.assign(&realm, 1);
     let c = w.login(&ws.founder, &[group(1), group(2)]);
-    assert_eq!((w.stored(c, group(1), b"b"), w.shaken(c, group(1), b"b")), (2, 1));
+    assert_eq!(
+        (w.stored(c, group(1), b"b"), w.stored_handshake(c, group(1), b"b")),
+        (2, 1)
+    );
     let set = ws.removing(&[&removed]).by(&ws.founder);
     w.accept(c, &mut ws, set);
     w.assign(&realm, 0);
     assert_eq!(auth_on(&mut w, 0, &removed, &[group(1)]), refused(DENIED));
     assert_eq!(w.report(&realm).unwrap().groups, 2);
     let c = w.login(&ws.founder, &[group(1)]);
-    assert_eq!((w.stored(c, group(1), b"c"), w.shaken(c, group(1), b"c")), (3, 2));
+    assert_eq!(
+        (w.stored(c, group(1), b"c"), w.stored_handshake(c, group(1), b"c")),
+        (3, 2)
+    );
 
     // The same node under a new generation, as after a handover whose write of the map has failed.
     w.assign(&realm, 0);
@@ -233,14 +242,14 @@ fn the_directory_and_the_operator_follow_a_workspace() {
         expires_ms: u64::MAX,
         recipient: [0; 32],
     };
-    let realm = w.mint_with("ws:new", true, Some(handoff)).unwrap().realm;
+    let realm = w.mint_with("ws:new", Mint::First, Some(handoff)).unwrap().realm;
     w.assign(&realm, 1);
     assert!(w.directory.handoff(&realm).is_none());
     let commits = w.store.calls(Kind::Commit);
     assert!(w.report(&realm).is_none() && w.log(&realm).is_none());
     let (shard, mail) = Mail::forget_handle(realm.clone(), WakeHandle([1; 16]), 2);
     w.post(shard, mail);
-    assert!(w.on_node(2).try_mint("ws:other", false).is_none());
+    assert!(w.on_node(2).try_mint("ws:other", Mint::Later).is_none());
     assert_eq!(w.store.calls(Kind::Commit), commits);
 
     assert!(w.on_node(1).report(&realm).is_some() && w.log(&realm).is_some());
@@ -351,7 +360,7 @@ fn a_lapsed_node_admits_and_relays_nothing_and_then_recovers() {
     w.got(sender);
     w.stored(sender, group(1), b"before");
     w.got(listener);
-    w.set_lapsed(0, true);
+    w.lapse_lease(0);
     for message in [
         send(group(1), b"before"),
         send(group(1), b"new"),
@@ -376,7 +385,7 @@ fn a_lapsed_node_admits_and_relays_nothing_and_then_recovers() {
     }
     assert_retry(&auth_on(&mut w, 1, &Device::new(9), &[]), Code::Failover);
 
-    w.set_lapsed(0, false);
+    w.renew_lease(0);
     w.say(sender, media(id, 1, 3, b"x"));
     assert_eq!(w.got(listener), [Got::Media(id, 3, b"x".to_vec())]);
     assert_eq!(w.stored(sender, group(1), b"new"), 2);
@@ -397,7 +406,7 @@ fn what_the_store_answers_during_a_lapse_is_not_delivered() {
     w.subscribe(replaying, group(1), 0);
     w.say(writer, send(group(1), b"new"));
     w.auth(admitting, &ws.founder, &[group(1), group(2)]);
-    w.set_lapsed(0, true);
+    w.lapse_lease(0);
     for (kind, c) in [(Kind::Read, replaying), (Kind::Claim, admitting)] {
         w.release(kind);
         assert_retry(&only(w.got(c)), Code::Backpressure);

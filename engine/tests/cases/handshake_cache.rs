@@ -43,10 +43,10 @@ fn short_and_long(index_bytes_max: usize) -> (World, Workspace, C) {
     let ws = w.found("ws:one", &[], &[group(1), group(2)]);
     let c = w.login(&ws.founder, &[group(1)]);
     for n in 0..3 {
-        w.shaken(c, group(1), &[n; 600]);
+        w.stored_handshake(c, group(1), &[n; 600]);
     }
     for n in 0..40 {
-        w.shaken(c, group(2), &[n; 10_000]);
+        w.stored_handshake(c, group(2), &[n; 10_000]);
     }
     (w, ws, c)
 }
@@ -55,7 +55,7 @@ fn short_and_long(index_bytes_max: usize) -> (World, Workspace, C) {
 fn handshakes_are_read_once_and_counted_until_they_have_long_been_unused() {
     let (mut w, ws, c) = short_and_long(256 << 20);
     assert_eq!([(); 2].map(|()| reads_of_a_wake(&mut w, &ws, group(2))), [1, 0]);
-    w.shaken(c, group(2), b"new");
+    w.stored_handshake(c, group(2), b"new");
     assert_eq!(reads_of_a_wake(&mut w, &ws, group(2)), 0);
 
     w.advance(20_000);
@@ -173,7 +173,7 @@ fn replays_equal_the_store_after_failed_commits_moves_deletions_and_imports() {
         w.start_nodes(2);
         let ws = w.found("ws:one", &[], &[group(1)]);
         let c = w.login(&ws.founder, &[group(1)]);
-        w.shaken(c, group(1), b"first");
+        w.stored_handshake(c, group(1), b"first");
         let mut archives = vec![export(&w)];
 
         for step in 0..80 {

@@ -169,7 +169,7 @@ fn envelopes_and_handshakes_keep_their_numbers_and_recon_sees_them_all() {
     let mut s = Scene::new(HISTORY, 0);
     for _ in 0..2 {
         for n in 0..40 {
-            assert_eq!(s.w.shaken(s.c, group(1), &distinct(n)), n as u64);
+            assert_eq!(s.w.stored_handshake(s.c, group(1), &distinct(n)), n as u64);
         }
         s.send_all(0..HISTORY + 10);
         s.w.advance(SWEEP_MS);

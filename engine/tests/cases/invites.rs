@@ -43,7 +43,7 @@ fn one_seat_from_reserve_to_receipt() {
     w.set_wall(EPOCH_MS + 1_000);
     assert_eq!(w.reserve(c, &m, CODE, [1; 16], &joiner), first);
     assert_eq!(w.invites(admin)[0].remaining, 0);
-    assert_eq!(w.reserve(c, &m, CODE, [2; 16], &Device::new(8)), generic());
+    assert_eq!(w.reserve(c, &m, CODE, [2; 16], &Device::new(8)), join_refused());
     assert_eq!(w.bundles(&m.token, group(1)), [(1, b"sealed".to_vec())]);
     assert_eq!(w.bundles(&m.token, group(2)), [], "a group that is no scope");
     let receipt = receipt(&m, [1; 16], group(1));
@@ -64,9 +64,12 @@ fn one_seat_from_reserve_to_receipt() {
         );
     }
     let late = w.open();
-    assert_eq!(w.reserve(late, &m, CODE, [3; 16], &Device::new(7)), generic());
+    assert_eq!(
+        w.reserve(late, &m, CODE, [3; 16], &Device::new(7)),
+        join_refused()
+    );
     w.set_wall(EPOCH_MS + 7 * DAY_MS);
-    assert_eq!(w.commit(&m, 1, &joiner, group(1)), generic());
+    assert_eq!(w.commit(&m, 1, &joiner, group(1)), join_refused());
     assert!(!w.admits(&joiner, &[group(1)]));
     let _ = ws;
 }
@@ -104,7 +107,7 @@ fn two_scopes_take_two_commits() {
         let expected = if finish {
             receipt(&m, [1; 16], group(2))
         } else {
-            generic()
+            join_refused()
         };
         assert_eq!(again, expected);
         w.set_wall(EPOCH_MS + 7 * DAY_MS - 1);
@@ -158,12 +161,12 @@ fn revocation_ends_what_the_invite_gave() {
         if restart {
             w.restart();
         }
-        assert_eq!(w.commit(&m, 1, &joiner, group(1)), generic());
+        assert_eq!(w.commit(&m, 1, &joiner, group(1)), join_refused());
         assert!(!w.admits(&joiner, &[group(1)]));
         assert!(w.admits(&member, &[group(1)]), "the set admits it still");
         let c = w.open();
         let got = w.reserve(c, &other, CODE, [7; 16], &joiner);
-        assert_eq!(got, generic(), "a voided grant stays void");
+        assert_eq!(got, join_refused(), "a voided grant stays void");
         assert_eq!(w.bundles(&m.token, group(1)), []);
         assert_eq!(w.record_of(&m.token), b"");
     }
@@ -193,16 +196,16 @@ fn an_expired_invite_serves_nothing() {
         w.say_refresh(admin, &m.token, group(1), 5, b"newer"),
         RefreshAnswer::Accepted
     );
-    assert_eq!(w.beside(&ws, "invites").len(), 2);
+    assert_eq!(w.records_in(&ws, "invites").len(), 2);
     w.set_wall(EPOCH_MS + 7 * DAY_MS);
     assert_eq!(w.record_of(&m.token), b"");
     assert_eq!(w.bundles(&m.token, group(1)), []);
-    assert_eq!(w.commit(&m, 1, &joiner, group(1)), generic());
+    assert_eq!(w.commit(&m, 1, &joiner, group(1)), join_refused());
     let c = w.open();
-    assert_eq!(w.reserve(c, &m, CODE, [2; 16], &Device::new(8)), generic());
+    assert_eq!(w.reserve(c, &m, CODE, [2; 16], &Device::new(8)), join_refused());
     assert!(w.admits(&joiner, &[group(1)]), "by the longer one");
     w.sweep();
-    assert_eq!(w.beside(&ws, "invites").len(), 0);
+    assert_eq!(w.records_in(&ws, "invites").len(), 0);
     assert!(w.admits(&joiner, &[group(1)]));
     assert_eq!(w.bundles(&other.token, group(1)).len(), 1);
 }
@@ -226,10 +229,10 @@ fn the_sweep_returns_lapsed_seats() {
     w.seat(&m, 4, &Device::new(14));
     w.seat(&m, 5, &Device::new(15));
     let c = w.open();
-    assert_eq!(w.reserve(c, &m, CODE, [6; 16], &Device::new(16)), generic());
+    assert_eq!(w.reserve(c, &m, CODE, [6; 16], &Device::new(16)), join_refused());
     assert_eq!(
         w.commit(&m, 1, &Device::new(11), group(1)),
-        generic(),
+        join_refused(),
         "it was given back"
     );
 }
@@ -260,7 +263,7 @@ fn records_are_served_unchanged() {
         w.take_all(c)
     };
     assert_eq!(ask(&mut w, &large.token), ask(&mut w, &Token([99; 16])));
-    assert_eq!(w.beside(&ws, "invites").len(), 0);
+    assert_eq!(w.records_in(&ws, "invites").len(), 0);
 }
 
 /// The three newest refreshed bundles of a group are kept beside the issued one, which nothing evicts or overwrites;
@@ -290,7 +293,7 @@ fn refresh_keeps_three_and_the_issued_one() {
         [(1, b"sealed".to_vec())],
         "per group"
     );
-    assert_eq!(w.beside(&ws, "invites").len(), 3, "pruned ones are deleted");
+    assert_eq!(w.records_in(&ws, "invites").len(), 3, "pruned ones are deleted");
     // Refused: the issued epoch, a group outside the scopes, an empty or over-long ciphertext, and an invalid token.
     let w_ = &mut w;
     assert_eq!(
@@ -337,7 +340,7 @@ fn refresh_keeps_three_and_the_issued_one() {
         RefreshAnswer::Refused
     );
     assert_eq!(w.bundles(&m.token, group(1)), []);
-    assert_eq!(w.beside(&ws, "invites").len(), 0);
+    assert_eq!(w.records_in(&ws, "invites").len(), 0);
 }
 
 #[test]
@@ -375,17 +378,17 @@ fn a_parked_seat_lasts_as_long_as_its_invite() {
     let (joiner, end) = (Device::new(9), EPOCH_MS + 7 * DAY_MS);
     w.seat(&m, 1, &joiner);
     let c = w.open();
-    assert_eq!(w.ask1(c, park(&m, [1; 16], &Device::new(8))), generic());
+    assert_eq!(w.ask1(c, park(&m, [1; 16], &Device::new(8))), join_refused());
     assert_eq!(w.ask1(c, park(&m, [1; 16], &joiner)), parked_until(end));
     assert_eq!(w.ask1(c, park(&m, [1; 16], &joiner)), parked_until(end));
     w.seat(&m, 2, &Device::new(7)); // lapses
     w.seat(&m, 3, &Device::new(6)); // is used
     w.commit(&m, 3, &Device::new(6), group(1));
-    assert_eq!(w.ask1(c, park(&m, [3; 16], &Device::new(6))), generic());
+    assert_eq!(w.ask1(c, park(&m, [3; 16], &Device::new(6))), join_refused());
     w.restart();
     w.set_wall(end - 1);
     let c = w.open();
-    assert_eq!(w.ask1(c, park(&m, [2; 16], &Device::new(7))), generic());
+    assert_eq!(w.ask1(c, park(&m, [2; 16], &Device::new(7))), join_refused());
     assert!(w.admits(&joiner, &[group(1)]));
     assert_eq!(w.commit(&m, 1, &joiner, group(1)), receipt(&m, [1; 16], group(1)));
     let _ = admin;
@@ -582,12 +585,12 @@ fn record_rules() {
         assert!(w.is_open(admin));
     }
     for (body, code) in [
-        (&[0xff][..], Code::NoncanonicalCbor),
-        (&[0x82, 1, 0x40], Code::NoncanonicalCbor),
-        (&[0x81, 9], Code::MalformedHeader),
-        (&[0x82, 2, 0], Code::MalformedHeader),
-        (&[0x80], Code::MalformedHeader),
-        (&[0x81, 0, 0], Code::NoncanonicalCbor),
+        (&[NOT_CBOR][..], Code::NoncanonicalCbor),
+        (&[ARRAY | 2, 1, EMPTY_BYTES], Code::NoncanonicalCbor),
+        (&[ARRAY | 1, 9], Code::MalformedHeader),
+        (&[ARRAY | 2, 2, 0], Code::MalformedHeader),
+        (&[EMPTY_ARRAY], Code::MalformedHeader),
+        (&[ARRAY | 1, 0, 0], Code::NoncanonicalCbor),
     ] {
         assert_eq!(
             w.ask1(admin, frame(&Frame::Invite { body })),
@@ -620,7 +623,7 @@ fn invite_needs_a_session() {
 fn invite_budget_is_thirty() {
     let (mut w, _, admin) = founded(&[]);
     for n in 0..30 {
-        let body: &[u8] = if n % 2 == 0 { &[0xff] } else { &[0x81, 2] };
+        let body: &[u8] = if n % 2 == 0 { &[NOT_CBOR] } else { &[ARRAY | 1, 2] };
         assert_ne!(
             w.ask1(admin, frame(&Frame::Invite { body })).code(),
             Some(Code::RateLimited)
@@ -782,7 +785,7 @@ fn all_refusals_of_a_scoped_invite_are_identical() {
     for (n, (name, message)) in refusals.into_iter().enumerate() {
         let c = w.open_on(0, &format!("source {n}"));
         w.say(c, message);
-        assert_eq!(w.take_all(c), [GENERIC], "{name}");
+        assert_eq!(w.take_all(c), [JOIN_REFUSED], "{name}");
         assert!(w.is_open(c));
     }
     assert_eq!(not_attempts(w.records(&ws.minted.realm)), before);
@@ -823,7 +826,10 @@ fn sixty_four_racing_joins() {
         let got: Vec<Got> = conns.iter().map(|&c| only(w.got(c))).collect();
         let won = got.iter().filter(|g| matches!(g, Got::Join(_))).count();
         assert_eq!(won, usize::from(uses));
-        assert!(got.iter().all(|g| matches!(g, Got::Join(_)) || *g == generic()));
+        assert!(
+            got.iter()
+                .all(|g| matches!(g, Got::Join(_)) || *g == join_refused())
+        );
         let admitted = (0..64)
             .filter(|n| w.admits(&Device::new(100 + n), &[group(1)]))
             .count();

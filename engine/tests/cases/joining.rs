@@ -7,11 +7,6 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::join::{Request, Response};
 
-const GENERIC: &[u8] = &[
-    0x82, 0x0f, 0x84, 0x45, b'q', b'u', b'o', b't', b'a', 0x4f, b's', b'e', b'a', b't', b's', b'_', b'e',
-    b'x', b'h', b'a', b'u', b's', b't', b'e', b'd', 0, 0x40,
-];
-
 fn minted() -> (World, Minted) {
     let mut w = World::new();
     let minted = w.mint("ws:one");
@@ -56,7 +51,7 @@ fn reserve_is_idempotent_per_nonce() {
         token: &m.token.0,
         group: &group(1).0,
     };
-    assert_eq!(w.ask1(c, join(&bundles)), Got::Join(vec![0x82, 1, 0x80]));
+    assert_eq!(w.ask1(c, join(&bundles)), no_bundles());
     let commit = Request::Commit {
         token: &m.token.0,
         nonce: &[1; 16],
@@ -125,10 +120,10 @@ fn all_refusals_are_identical() {
         ("nonce of 15", reserve(token, code, &nonce[..15], &device)),
         ("device of 31", reserve(token, code, nonce, &device[..31])),
         ("commit without reservation", commit(token, nonce, &device)),
-        ("undecodable", vec![0xff]),
+        ("undecodable", vec![NOT_CBOR]),
         ("empty", Vec::new()),
-        ("unknown step", vec![0x82, 5, 0x40]),
-        ("wrong count", vec![0x82, 0, 0x40]),
+        ("unknown step", vec![ARRAY | 2, 5, EMPTY_BYTES]),
+        ("wrong count", vec![ARRAY | 2, 0, EMPTY_BYTES]),
         ("not UTF-8", bad_utf8),
         ("trailing byte", [&good[..], &[0]].concat()),
         (
@@ -145,7 +140,7 @@ fn all_refusals_are_identical() {
         let c = w.open_on(0, &format!("source {n}"));
         let message = frame(&drover_wire::weald::frame::Frame::Join { body });
         w.say(c, message);
-        assert_eq!(w.take_all(c), [GENERIC], "{name}");
+        assert_eq!(w.take_all(c), [JOIN_REFUSED], "{name}");
         assert!(w.is_open(c));
     }
     let c = w.open();
@@ -158,14 +153,14 @@ fn all_refusals_are_identical() {
     let other = Device::new(2);
     for nonce in [[1; 16], [2; 16]] {
         w.say(c, crate::world::reserve(&m, code, nonce, &other));
-        assert_eq!(w.take_all(c), [GENERIC]);
+        assert_eq!(w.take_all(c), [JOIN_REFUSED]);
     }
     // An expired invite gets the same answer.
     let (mut w, m) = minted();
     w.set_wall(EPOCH_MS + 86_400_000);
     let c = w.open();
     w.say(c, crate::world::reserve(&m, &m.code, [1; 16], &other));
-    assert_eq!(w.take_all(c), [GENERIC]);
+    assert_eq!(w.take_all(c), [JOIN_REFUSED]);
 }
 
 /// Five wrong codes block a source for this token for 15 minutes, even with the right code or a new device. Other sources
@@ -352,7 +347,7 @@ fn record_without_a_store_is_empty() {
     w.store.down(&[Kind::Load], Fault::NotCommitted);
     let c = w.open();
     let record = Request::Record { token: &m.token.0 };
-    assert_eq!(w.ask1(c, join(&record)), Got::Join(vec![0x82, 3, 0x40]));
+    assert_eq!(w.ask1(c, join(&record)), no_record());
     let bundles = Request::Bundles {
         token: &m.token.0,
         group: &[0; 32],
@@ -404,7 +399,7 @@ fn record_is_served_while_the_invite_lives() {
     };
     let decoded = Record::decode(record).unwrap();
     assert_eq!(decoded.encode(), record);
-    let empty = Got::Join(vec![0x82, 3, 0x40]);
+    let empty = no_record();
     for token in [&[9; 16][..], &[9; 3], &ws.minted.token.0] {
         assert_eq!(ask(&mut w, token), empty);
     }
@@ -418,9 +413,9 @@ fn record_is_served_while_the_invite_lives() {
 fn bootstrap_invite_is_made_once() {
     let mut w = World::new();
     let m = w.mint("ws:one");
-    assert!(w.try_mint("ws:one", true).is_none());
+    assert!(w.try_mint("ws:one", Mint::First).is_none());
     w.restart();
-    assert!(w.try_mint("ws:one", true).is_none());
+    assert!(w.try_mint("ws:one", Mint::First).is_none());
     let c = w.open();
     let Got::Join(body) = w.ask1(c, join(&Request::Record { token: &m.token.0 })) else {
         panic!()
@@ -449,8 +444,8 @@ fn bootstrap_invite_is_made_once() {
     );
     // Two mints in one turn.
     w.hold(Kind::Commit);
-    w.try_mint("ws:two", false);
-    w.try_mint("ws:two", false);
+    w.try_mint("ws:two", Mint::Later);
+    w.try_mint("ws:two", Mint::Later);
     w.release(Kind::Commit);
     let invites = w
         .records(&drover_storage::RealmId("ws:two".into()))
@@ -506,15 +501,18 @@ fn sealed_handoff_lives_from_mint_to_genesis() {
     };
     let mut w = World::new();
     w.store.fail_next(Kind::Commit, Fault::NotCommitted);
-    assert!(w.mint_with("ws:one", true, Some(sealed("lost"))).is_none());
+    assert!(w.mint_with("ws:one", Mint::First, Some(sealed("lost"))).is_none());
     let realm = drover_storage::RealmId("ws:one".into());
     assert_eq!(
         (w.directory.handoff(&realm), w.directory.first()),
         (None, None),
         "minted and sealed together, or neither"
     );
-    let m = w.mint_with("ws:one", true, Some(sealed("blob"))).unwrap();
-    assert!(w.mint_with("ws:one", true, Some(sealed("again"))).is_none());
+    let m = w.mint_with("ws:one", Mint::First, Some(sealed("blob"))).unwrap();
+    assert!(
+        w.mint_with("ws:one", Mint::First, Some(sealed("again")))
+            .is_none()
+    );
     let handoff = |w: &World| w.directory.handoff(&m.realm).map(|handoff| handoff.blob.clone());
     assert_eq!(handoff(&w).as_deref(), Some("blob"));
     w.restart();
@@ -565,7 +563,7 @@ fn join_budget_is_twenty() {
         let message = if n % 2 == 0 {
             record.clone()
         } else {
-            frame(&drover_wire::weald::frame::Frame::Join { body: &[0xff] })
+            frame(&drover_wire::weald::frame::Frame::Join { body: &[NOT_CBOR] })
         };
         assert_ne!(w.ask1(c, message).code(), Some(Code::RateLimited));
     }
@@ -586,7 +584,7 @@ fn unknown_token_has_no_bundles() {
             token,
             group: &group(1).0,
         };
-        assert_eq!(w.ask1(c, join(&bundles)), Got::Join(vec![0x82, 1, 0x80]));
+        assert_eq!(w.ask1(c, join(&bundles)), no_bundles());
     }
 }
 

@@ -61,14 +61,14 @@ fn packages_are_served_once_oldest_first() {
     assert_eq!(w.ask1(o, keys_publish(&[])), Got::Published(0));
     assert_eq!(w.ask1(o, keys_publish(&[b"kp1", b"kp2"])), Got::Published(2));
     assert_eq!(w.ask1(o, keys_publish(&[])), Got::Published(2));
-    assert_eq!(w.beside(&ws, "packages").len(), 2);
+    assert_eq!(w.records_in(&ws, "packages").len(), 2);
     let fetch = || keys_fetch(owner.public(), 1);
     assert_eq!(w.ask1(p, fetch()), bundles(&[b"kp1"]));
     w.restart();
     let p = w.login(&Device::new(6), &[group(1)]);
     assert_eq!(w.ask1(p, fetch()), bundles(&[b"kp2"]));
     assert_eq!(w.ask1(p, fetch()), Got::NoBundles);
-    assert_eq!(w.beside(&ws, "packages").len(), 0);
+    assert_eq!(w.records_in(&ws, "packages").len(), 0);
     // A device may fetch from its own list, and identical packages are not de-duplicated.
     let o = w.login(&owner, &[group(1)]);
     assert_eq!(w.ask1(o, keys_publish(&[b"same", b"same"])), Got::Published(2));
@@ -140,7 +140,7 @@ fn package_size() {
     let (largest, over) = (vec![7; 131_072], vec![7; 131_073]);
     let got = w.ask1(o, keys_publish(&[b"sibling", &over]));
     assert_eq!(got, limited(Code::EnvelopeTooLarge, 0, 131_072));
-    assert_eq!(w.beside(&ws, "packages").len(), 0);
+    assert_eq!(w.records_in(&ws, "packages").len(), 0);
     assert_eq!(w.ask1(p, keys_fetch(owner.public(), 1)), Got::NoBundles);
     for n in 1..=2 {
         assert_eq!(
@@ -263,11 +263,11 @@ fn packages_live_ninety_days() {
     let o = w.login(&owner, &[group(1)]);
     assert_eq!(w.ask1(o, keys_publish(&[b"last"])), Got::Published(1));
     w.sweep();
-    assert_eq!(w.beside(&ws, "packages").len(), 1);
+    assert_eq!(w.records_in(&ws, "packages").len(), 1);
     w.set_wall(EPOCH_MS + 3 * LIFE_MS + 1);
     let o = w.login(&owner, &[group(1)]);
     w.sweep();
-    assert_eq!(w.beside(&ws, "packages").len(), 0);
+    assert_eq!(w.records_in(&ws, "packages").len(), 0);
     let _ = o;
 }
 
@@ -342,10 +342,18 @@ fn keys_budget_and_direction() {
     assert_eq!(w.stored(p, group(1), b"x"), 1);
     w.set_wall(EPOCH_MS + 60_000);
     assert_eq!(w.ask1(p, fetch.clone()), Got::NoBundles);
+    // An unknown form, a fetch with a key of one byte, and a fetch without its fields.
+    const KEYS: u8 = 22;
     for (bytes, code) in [
-        (&[0x82, 22, 0x82, 9, 0x80][..], Code::MalformedHeader),
-        (&[0x82, 22, 0x82, 3, 0x82, 0x41, 0, 1], Code::NoncanonicalCbor),
-        (&[0x82, 22, 0x81, 3], Code::NoncanonicalCbor),
+        (
+            &[ARRAY | 2, KEYS, ARRAY | 2, 9, EMPTY_ARRAY][..],
+            Code::MalformedHeader,
+        ),
+        (
+            &[ARRAY | 2, KEYS, ARRAY | 2, 3, ARRAY | 2, BYTES | 1, 0, 1],
+            Code::NoncanonicalCbor,
+        ),
+        (&[ARRAY | 2, KEYS, ARRAY | 1, 3], Code::NoncanonicalCbor),
     ] {
         assert_eq!(w.ask1(o, bytes.to_vec().into()), refused(code), "{bytes:x?}");
     }
@@ -395,7 +403,7 @@ fn a_lapsed_device_publishes_nothing() {
     w.set_wall(EPOCH_MS + 600_000);
     assert_eq!(w.ask(j, keys_publish(&[b"late"])), []);
     assert_eq!(w.closed(j).unwrap().1, CloseReason::Evicted);
-    assert_eq!(w.beside(&ws, "packages").len(), 0);
+    assert_eq!(w.records_in(&ws, "packages").len(), 0);
 }
 
 /// The fetch that is under way when the loss shows is undone, and the later ones are not served. A SEND behind them is.

@@ -100,7 +100,7 @@ impl World {
         assert_eq!(messages.len(), 2, "{messages:x?}");
         assert_eq!(
             &messages[0][..],
-            [0xa3, 0, 1, 1, 4, 2, 0x80],
+            [MAP | 3, 0, 1, 1, 4, 2, EMPTY_ARRAY],
             "the version selected, no group"
         );
         let Ok(MapFrame::Auth { key, state }) = MapFrame::decode(&messages[1]) else {
@@ -256,7 +256,7 @@ fn one_sub_for_several_groups() {
         for n in 1..=3u8 {
             w.stored(writer, g, &[n]);
         }
-        w.shaken(writer, g, b"a commit");
+        w.stored_handshake(writer, g, b"a commit");
     }
     w.restart(); // every index is cold: the SUB is parked for each in turn
     let (writer, c) = (w.login(&device, &groups), w.login_in(Form::Map, &device, &groups));
@@ -270,8 +270,8 @@ fn one_sub_for_several_groups() {
             .count(),
         1
     );
-    let shakes = got.iter().filter(|g| g.handshake_seq() == Some(0)).count();
-    assert_eq!(shakes, 3, "handshakes come as arrays, and always all of them");
+    let handshakes = got.iter().filter(|g| g.handshake_seq() == Some(0)).count();
+    assert_eq!(handshakes, 3, "handshakes come as arrays, and always all of them");
     for g in groups {
         w.stored(writer, g, b"live");
     }
@@ -424,7 +424,7 @@ fn reconciled_by_lists(mut w: World) {
             spans: settled,
         }),
     );
-    assert_eq!(&w.take(c).unwrap()[..3], [0xa3, 0, 4]);
+    assert_eq!(&w.take(c).unwrap()[..3], [MAP | 3, 0, 4]);
     assert_eq!(w.take(c), None);
 }
 
@@ -547,12 +547,12 @@ fn map_refusals() {
         Bytes::from(bytes)
     };
     // a2 00 06 01 a8 01 01 02 01 03 58 20 …
-    assert_eq!(&good[..9], [0xa2, 0, 6, 1, 0xa8, 1, 1, 2, 1]);
+    assert_eq!(&good[..9], [MAP | 2, 0, 6, 1, MAP | 8, 1, 1, 2, 1]);
     let cases: Vec<(&str, Bytes, Code)> = vec![
         (
             "a ninth key",
             edit(&|b| {
-                b[4] = 0xa9;
+                b[4] = MAP | 9;
                 b.extend([9, 0]);
             }),
             Code::UnknownRequiredField,
@@ -560,7 +560,7 @@ fn map_refusals() {
         (
             "seven keys",
             edit(&|b| {
-                b[4] = 0xa7;
+                b[4] = MAP | 7;
                 b.truncate(b.len() - 7);
             }),
             Code::UnknownRequiredField,
@@ -574,7 +574,7 @@ fn map_refusals() {
         (
             "a long head",
             edit(&|b| {
-                b.splice(6..7, [0x18, 1]);
+                b.splice(6..7, [U8, 1]);
             }),
             Code::NoncanonicalCbor,
         ),
@@ -595,22 +595,22 @@ fn map_refusals() {
         ),
         (
             "an access set",
-            Bytes::from_static(&[0xa2, 0, 9, 1, 0xa0]),
+            Bytes::from_static(&[MAP | 2, 0, 9, 1, EMPTY_MAP]),
             Code::MalformedHeader,
         ),
         (
             "a ticket",
-            Bytes::from_static(&[0xa2, 0, 7, 1, 0xa0]),
+            Bytes::from_static(&[MAP | 2, 0, 7, 1, EMPTY_MAP]),
             Code::MalformedHeader,
         ),
         (
             "an unknown tag",
-            Bytes::from_static(&[0xa2, 0, 0x18, 40, 1, 0]),
+            Bytes::from_static(&[MAP | 2, 0, U8, 40, 1, 0]),
             Code::MalformedHeader,
         ),
         (
             "no group",
-            Bytes::from_static(&[0xa2, 0, 3, 1, 0x80]),
+            Bytes::from_static(&[MAP | 2, 0, 3, 1, EMPTY_ARRAY]),
             Code::MalformedHeader,
         ),
     ];
@@ -630,7 +630,7 @@ fn map_refusals() {
     );
     assert!(!w.is_open(c));
     let c = w.open();
-    let none = Bytes::from_static(&[0xa3, 0, 1, 1, 0, 2, 0x80]);
+    let none = Bytes::from_static(&[MAP | 3, 0, 1, 1, 0, 2, EMPTY_ARRAY]);
     assert_eq!(only(w.asked(c, none)).code(), Some(Code::ProtocolUnsupported));
     assert!(!w.is_open(c));
 }

@@ -115,7 +115,7 @@ fn a_forwarded_session_keeps_its_form_version_groups_budget_and_pipelined_frames
     for _ in 0..20 {
         assert_eq!(
             w.ask1(old, reserve(&ws.minted, CODE, [9; 16], &Device::new(9))),
-            generic()
+            join_refused()
         );
     }
     let challenge = w.connect(old, 1, &[group(1), group(2)]);
@@ -158,10 +158,10 @@ fn guesses_count_against_the_clients_source_on_all_nodes_together() {
         w.reserve(c, &invite, CODE, [node as u8; 16], &Device::new(10 + node as u64))
     };
     for node in 0..5 {
-        assert_eq!(guess(node, "192.0.2.1", false), generic());
+        assert_eq!(guess(node, "192.0.2.1", false), join_refused());
     }
     for node in 0..3 {
-        assert_eq!(guess(node, "192.0.2.1", true), generic());
+        assert_eq!(guess(node, "192.0.2.1", true), join_refused());
         assert!(matches!(guess(node, "192.0.2.2", true), Got::Join(_)));
     }
 }
@@ -368,7 +368,12 @@ fn malformed_calls_and_sessions_are_refused() {
         w.hang_up(c);
     }
     // A later release's session has one more field. It follows the optional one, which is then encoded as null.
-    let later = [&[session[0], session[1] + 2], &session[2..], &[0xf6, 0x41, 7]].concat();
+    let later = [
+        &[session[0], session[1] + 2],
+        &session[2..],
+        &[NULL, BYTES | 1, 7],
+    ]
+    .concat();
     let c = w.forward_to_shard(shard, later.into());
     assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
 }

@@ -10,13 +10,13 @@ use drover_wire::weald::frame::Frame;
 /// The request `[100]`.
 fn revoke_orphans() -> Bytes {
     frame(&Frame::Invite {
-        body: &[0x81, 0x18, 100],
+        body: &[ARRAY | 1, U8, 100],
     })
 }
 
 /// The answer `[100, count]`, for a count below 24.
 fn left(count: u8) -> Got {
-    Got::Invite(vec![0x82, 0x18, 100, count])
+    Got::Invite(vec![ARRAY | 2, U8, 100, count])
 }
 
 /// A workspace, and an authorizer besides its founder.
@@ -107,7 +107,7 @@ fn an_invite_without_a_stored_issuer_is_revoked_if_it_lasts_unusually_long() {
     let lasting = guest(&mut w, &ws, 2, 36_500);
 
     // Earlier releases store the same array without its last element.
-    let issuer = [&[0x58, 32][..], &ws.founder.public().0].concat();
+    let issuer = [&[LONG_BYTES, 32][..], &ws.founder.public().0].concat();
     let mut batch = ControlBatch::default();
     for (key, value) in w.records(&ws.minted.realm) {
         if key.starts_with(b"invite/") && value.ends_with(&issuer) {

@@ -1,6 +1,5 @@
 //! Counting the envelopes past the retention window costs what has changed since the last pass, however much is stored.
 
-use super::collector::pass;
 use crate::world::*;
 use drover_engine::weald::removal;
 
@@ -19,7 +18,10 @@ fn count_at(w: &mut World, wall_ms: u64, expected: usize) -> Cost {
     let entries_before = w.store.index_entries();
 
     w.set_wall(wall_ms);
-    assert_eq!(pass(w, false).retention_overdue.envelopes, expected as u64);
+    assert_eq!(
+        w.run_pass(Pass::Ordinary).retention_overdue.envelopes,
+        expected as u64
+    );
     Cost {
         requests: requests(w) - requests_before,
         index_entries: w.store.index_entries() - entries_before,

@@ -109,7 +109,7 @@ fn control_records_may_take_as_much_as_the_log_and_at_least_a_megabyte() {
         let tags = s.w.store.inner.directory(DirectoryKind::WrapTag).unwrap();
         assert_eq!(
             tags.len(),
-            s.w.beside(&s.ws, "wraps").len(),
+            s.w.records_in(&s.ws, "wraps").len(),
             "a refused wrap claims no tag"
         );
         assert_eq!(
@@ -141,7 +141,7 @@ fn the_count_follows_deletions_and_is_found_again_after_a_restart() {
     s.w.stored(s.c, group(1), b"old");
     s.w.stored(s.c, group(1), b"checkpoint");
     let request = chain.drop(envelope(group(1), b"checkpoint").1, &[]);
-    assert_eq!(s.ask(drop_frame(&request)), ran(1, 3, 0));
+    assert_eq!(s.ask(drop_frame(&request)), drop_ran(1, 3, 0));
     let counted = s.control_bytes();
     assert!((250_000..253_000).contains(&(counted - before)), "{counted}");
     s.w.restart();
@@ -179,7 +179,7 @@ fn every_frame_that_stores_counts_against_the_ingress_limit() {
     s.w.advance(60_000);
     s.set(Limit::IngressBytesPerMinute, 10_000);
     assert_eq!(s.wrap(4_000).code(), None);
-    s.w.shaken(s.c, group(1), &[1; 4_000]);
+    s.w.stored_handshake(s.c, group(1), &[1; 4_000]);
     let large = [2; 4_000];
     for frame in [
         send(group(1), &large),
@@ -205,7 +205,7 @@ fn at_its_limits_a_workspace_removes_a_device_and_revokes_an_invite() {
     s.remove(4);
     assert!(!s.w.is_open(stolen));
     assert_eq!(s.w.ask1(member, handshake(group(1), b"commit")), full);
-    assert_eq!(s.w.shaken(s.c, group(1), b"commit"), 0);
+    assert_eq!(s.w.stored_handshake(s.c, group(1), b"commit"), 0);
     assert_eq!(s.ask(revoke(&invite.token)).code(), None);
     assert_eq!(s.w.invites(s.c), []);
 }
@@ -269,7 +269,7 @@ fn at_the_log_limit_an_authorizer_writes_a_checkpoint() {
     let member = s.w.login(&Device::new(3), &[group(1)]);
     assert_eq!(s.w.ask1(member, checkpoint.clone()), full);
     assert_eq!(s.ask(checkpoint).ack_seq(), Some(2));
-    assert_eq!(s.ask(drop_frame(&chain.drop(hash, &[]))), ran(1, 1000, 0));
+    assert_eq!(s.ask(drop_frame(&chain.drop(hash, &[]))), drop_ran(1, 1000, 0));
     s.w.stored(member, group(1), b"room again");
 }
 
@@ -304,10 +304,13 @@ fn a_checkpoint_that_a_drop_has_named_fits_after_chat_took_the_allowance() {
     }
     s.c = s.w.login(&Device::new(3), &[group(1)]);
     let request = drop_frame(&chain.drop(envelope(group(1), b"checkpoint").1, &[]));
-    assert_eq!(s.ask(request.clone()), against(Verdict::IncompleteManifest(1)));
+    assert_eq!(
+        s.ask(request.clone()),
+        drop_refused(Verdict::IncompleteManifest(1))
+    );
     assert_eq!(s.ask(send(group(1), b"x")), full);
     s.w.stored(s.c, group(1), b"checkpoint");
-    assert_eq!(s.ask(request), ran(2, 101_000, 0));
+    assert_eq!(s.ask(request), drop_ran(2, 101_000, 0));
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn a_dropped_joiner_does_not_come_back() {
     w.restart();
     assert!(!w.admits(&carried, &[group(1)]) && w.admits(&never, &[group(1)]));
     let c = w.open();
-    assert_eq!(w.reserve(c, &m, CODE, [3; 16], &carried), generic());
+    assert_eq!(w.reserve(c, &m, CODE, [3; 16], &carried), join_refused());
     let admin = w.login(&ws.founder, &[group(1)]);
     let set = ws.adding(&[&carried]).by(&ws.founder);
     w.accept(admin, &mut ws, set);

@@ -296,7 +296,7 @@ fn a_frozen_group_takes_no_new_envelopes() {
     assert_eq!(w.stored(c, group(1), b"one"), 1, "a duplicate");
     assert_eq!(w.stored(c, group(2), b"elsewhere"), 1);
     assert_eq!(w.got(reader), []);
-    assert_eq!(w.shaken(c, group(1), b"commit"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"commit"), 0);
     assert_eq!(w.got(reader).len(), 1);
     w.say(c, live(group(1), b"beat"));
     assert!(matches!(only(w.got(reader)), Got::Live(..)));

@@ -22,14 +22,19 @@ fn founded(config: Config) -> (World, Workspace, C) {
     (w, ws, c)
 }
 
-/// An envelope changed after hashing, or before it if `rehash` is set.
-fn odd(change: impl FnOnce(&mut Envelope<'_>), rehash: bool) -> Vec<u8> {
+/// An envelope that was changed before hashing, so that its hash is right.
+fn odd(change: impl FnOnce(&mut Envelope<'_>)) -> Vec<u8> {
     let (bytes, _) = envelope(group(1), b"odd");
     let mut e = Envelope::decode(&bytes).unwrap();
     change(&mut e);
-    if rehash {
-        return envelope_of(e).0;
-    }
+    envelope_of(e).0
+}
+
+/// An envelope that was changed after hashing.
+fn tampered(change: impl FnOnce(&mut Envelope<'_>)) -> Vec<u8> {
+    let (bytes, _) = envelope(group(1), b"odd");
+    let mut e = Envelope::decode(&bytes).unwrap();
+    change(&mut e);
     let mut out = Vec::new();
     e.encode(&mut out);
     out
@@ -46,14 +51,14 @@ fn each_send_row_has_its_code() {
     broken.push(0);
     let rows: Vec<(Vec<u8>, Code)> = vec![
         (broken, Code::NoncanonicalCbor),
-        (odd(|e| e.enc = 2, true), Code::MalformedHeader),
-        (odd(|e| e.group = group(9), true), Code::WriterNotInAccessSet),
-        (odd(|e| e.group = group(8), true), Code::GroupUnknown),
-        (odd(|e| e.v = 2, true), Code::ProtocolUnsupported),
-        (odd(|e| e.enc = 0, true), Code::PlaintextRefused),
+        (odd(|e| e.enc = 2), Code::MalformedHeader),
+        (odd(|e| e.group = group(9)), Code::WriterNotInAccessSet),
+        (odd(|e| e.group = group(8)), Code::GroupUnknown),
+        (odd(|e| e.v = 2), Code::ProtocolUnsupported),
+        (odd(|e| e.enc = 0), Code::PlaintextRefused),
         (envelope(group(1), &large).0, Code::EnvelopeTooLarge),
-        (odd(|e| e.ct = b"", true), Code::MalformedHeader),
-        (odd(bad_hash, false), Code::HashMismatch),
+        (odd(|e| e.ct = b""), Code::MalformedHeader),
+        (tampered(bad_hash), Code::HashMismatch),
     ];
     for (bytes, code) in rows {
         assert_eq!(w.ask1(c, send_envelope(&bytes)), refused(code));
@@ -78,10 +83,10 @@ fn each_send_of_a_burst_is_checked_against_its_own_hash() {
     let ct = |number: u8| vec![number; 200 + 30 * usize::from(number)];
     let mut burst = Vec::from_iter((0..30).map(|number| (send(group(1), &ct(number)), None)));
     for (at, envelope, code) in [
-        (2, odd(|e| e.ct = b"Odd", false), Code::HashMismatch),
+        (2, tampered(|e| e.ct = b"Odd"), Code::HashMismatch),
         (9, unsupported, Code::ProtocolUnsupported),
-        (10, odd(|e| e.hash = its_hash, false), Code::HashMismatch),
-        (23, odd(|e| e.epoch = 1, false), Code::HashMismatch),
+        (10, tampered(|e| e.hash = its_hash), Code::HashMismatch),
+        (23, tampered(|e| e.epoch = 1), Code::HashMismatch),
     ] {
         burst[at] = (send_envelope(&envelope), Some(code));
     }
@@ -104,19 +109,16 @@ fn send_rows_are_checked_in_order() {
     w.found_by("ws:two", &Device::new(3), &Device::new(4), &[], &[group(9)]);
     let large = vec![7; CT_BYTES_MAX + 1];
     let rows: Vec<(Vec<u8>, Code)> = vec![
+        (odd(|e| (e.enc, e.group) = (2, group(8))), Code::MalformedHeader),
         (
-            odd(|e| (e.enc, e.group) = (2, group(8)), true),
-            Code::MalformedHeader,
-        ),
-        (
-            odd(|e| (e.hash, e.group) = (Hash([1; 32]), group(8)), false),
+            tampered(|e| (e.hash, e.group) = (Hash([1; 32]), group(8))),
             Code::GroupUnknown,
         ),
         (
-            odd(|e| (e.v, e.group) = (2, group(9)), true),
+            odd(|e| (e.v, e.group) = (2, group(9))),
             Code::WriterNotInAccessSet,
         ),
-        (odd(|e| (e.v, e.enc) = (2, 0), true), Code::ProtocolUnsupported),
+        (odd(|e| (e.v, e.enc) = (2, 0)), Code::ProtocolUnsupported),
         (
             envelope_of(Envelope {
                 enc: 0,
@@ -125,9 +127,9 @@ fn send_rows_are_checked_in_order() {
             .0,
             Code::PlaintextRefused,
         ),
-        (odd(|e| (e.enc, e.ct) = (0, b""), true), Code::PlaintextRefused),
+        (odd(|e| (e.enc, e.ct) = (0, b"")), Code::PlaintextRefused),
         (
-            odd(|e| (e.hash, e.ct) = (Hash([1; 32]), b""), false),
+            tampered(|e| (e.hash, e.ct) = (Hash([1; 32]), b"")),
             Code::MalformedHeader,
         ),
     ];
@@ -147,7 +149,7 @@ fn empty_ct_is_the_operators_choice() {
 #[test]
 fn relay_assigns_seq_and_time() {
     let (mut w, _, c) = founded(Config::default());
-    let bytes = odd(|e| (e.seq, e.ts_ms) = (77, 88), true);
+    let bytes = odd(|e| (e.seq, e.ts_ms) = (77, 88));
     let hash = Envelope::decode(&bytes).unwrap().hash;
     w.set_wall(EPOCH_MS + 5);
     assert_eq!(w.ask1(c, send_envelope(&bytes)), Got::Ack(hash, 1));
@@ -354,7 +356,10 @@ fn subscribers_see_one_rising_order() {
 fn device_frame_budget_outlives_connections() {
     let (mut w, ws, c) = founded(config(|c| c.send_frames_per_minute = 5));
     // An undecodable SEND costs a frame.
-    assert_eq!(w.ask1(c, send_envelope(b"\xff")), refused(Code::NoncanonicalCbor));
+    assert_eq!(
+        w.ask1(c, send_envelope(&[NOT_CBOR])),
+        refused(Code::NoncanonicalCbor)
+    );
     for n in 0..4 {
         w.stored(c, group(1), &distinct(n));
     }
@@ -363,7 +368,7 @@ fn device_frame_budget_outlives_connections() {
     }
     // Even what would not decode: the budget comes first.
     assert_eq!(
-        w.ask1(c, send_envelope(b"\xff")),
+        w.ask1(c, send_envelope(&[NOT_CBOR])),
         limited(Code::RateLimited, 60, 5)
     );
     w.hang_up(c);
@@ -623,7 +628,7 @@ fn store_outage_leaves_the_socket() {
     w.store.up();
     assert_eq!(w.stored(c, group(1), b"x"), 2);
     assert_eq!(w.stored(c, group(2), b"cold"), 1);
-    assert_eq!(w.shaken(c, group(1), b"x"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"x"), 0);
     assert_eq!(w.subscribe(c, group(2), 0).len(), 2);
 }
 

@@ -365,7 +365,7 @@ fn a_workspace_that_stores_most_of_a_disk_can_still_remove_a_device() {
     w.directory.set_disk_room(Some(1_000), None);
     let without_device = n.busy.removing(&[&stolen]).by(&n.busy.founder);
     w.accept(busy, &mut n.busy, without_device);
-    w.shaken(busy, group(1), b"the new keys");
+    w.stored_handshake(busy, group(1), b"the new keys");
 }
 
 #[test]

@@ -174,7 +174,7 @@ fn handshake_to_a_full_queue_closes() {
     w.stop_reading(slow, 0);
     w.fill(writer, group(1), 256);
     assert!(w.is_open(slow));
-    assert_eq!(w.shaken(writer, group(1), b"commit"), 0);
+    assert_eq!(w.stored_handshake(writer, group(1), b"commit"), 0);
     assert_eq!(w.closed(slow), Some((CloseHow::Flush, CloseReason::SlowReader)));
     w.read_again(slow);
     let got = w.got(slow);
@@ -190,7 +190,7 @@ fn handshake_to_a_full_queue_closes() {
     w.read_again(again);
     w.got(again);
     w.got(writer);
-    assert_eq!(w.shaken(writer, group(1), b"commit 2"), 1);
+    assert_eq!(w.stored_handshake(writer, group(1), b"commit 2"), 1);
     let got = w.got(again);
     assert_eq!(
         (got.len(), &got[0], got[1].handshake_seq()),

@@ -276,11 +276,11 @@ fn codec_failures_close_only_where_the_table_says() {
     let ws = w.found("ws:one", &[], &[group(1)]);
     let c = w.login(&ws.founder, &[group(1)]);
     assert_eq!(
-        w.ask1(c, Bytes::from_static(&[0xff])),
+        w.ask1(c, Bytes::from_static(&[NOT_CBOR])),
         refused(Code::NoncanonicalCbor)
     );
     assert_eq!(
-        w.ask1(c, Bytes::from_static(&[0x82, 0x18, 0x63, 0x80])),
+        w.ask1(c, Bytes::from_static(&[ARRAY | 2, U8, 99, EMPTY_ARRAY])),
         refused(Code::MalformedHeader)
     );
     assert_eq!(w.stored(c, group(1), b"still here"), 1);
@@ -298,7 +298,7 @@ fn codec_failures_close_only_where_the_table_says() {
 fn connect_negotiates_version_and_bounds_groups() {
     let mut w = World::new();
     let c = w.open();
-    let zero = Bytes::from_static(&[0x82, 1, 0x83, 0, 0x80, 0]);
+    let zero = connect(0, &[]);
     assert_eq!(
         w.ask1(c, zero),
         refused_with(Code::ProtocolUnsupported, 0, &[0, 4])

@@ -22,12 +22,12 @@ fn seqs(got: &[Got]) -> Vec<u64> {
     got.iter().filter_map(Got::push_seq).collect()
 }
 
-fn shakes(got: &[Got]) -> Vec<u64> {
+fn handshake_seqs(got: &[Got]) -> Vec<u64> {
     got.iter().filter_map(Got::handshake_seq).collect()
 }
 
 /// Publishes this many handshakes, over as many connections as the rate limit requires.
-fn shake(w: &mut World, device: &Device, count: usize, message: impl Fn(usize) -> Vec<u8>) {
+fn publish_handshakes(w: &mut World, device: &Device, count: usize, message: impl Fn(usize) -> Vec<u8>) {
     let mut c = None;
     for n in 0..count {
         if n % 120 == 0 {
@@ -44,12 +44,12 @@ fn shake(w: &mut World, device: &Device, count: usize, message: impl Fn(usize) -
 fn replay_sends_all_handshakes_then_a_bounded_backfill() {
     let (mut w, ws, writer) = founded();
     w.fill(writer, group(1), 1000);
-    shake(&mut w, &ws.founder, 300, distinct);
+    publish_handshakes(&mut w, &ws.founder, 300, distinct);
     w.restart();
     let c = w.login(&Device::new(5), &[group(1)]);
     let got = w.subscribe(c, group(1), 0);
     assert_eq!(got[0], Got::SubAck(group(1), 1000));
-    assert_eq!(shakes(&got[1..301]), (0..300).collect::<Vec<u64>>());
+    assert_eq!(handshake_seqs(&got[1..301]), (0..300).collect::<Vec<u64>>());
     let backfill = seqs(&got[301..]);
     assert_eq!(backfill.len(), got.len() - 301);
     assert!((1..=255).contains(&backfill.len()));
@@ -65,7 +65,7 @@ fn replay_sends_all_handshakes_then_a_bounded_backfill() {
     assert_eq!(items.len(), 1000);
     // A cursor beyond the head bounds no handshake.
     let got = w.subscribe(c, group(1), 5000);
-    assert_eq!((shakes(&got).len(), seqs(&got).len()), (300, 0));
+    assert_eq!((handshake_seqs(&got).len(), seqs(&got).len()), (300, 0));
     // And one near the head is honoured, inclusive.
     assert_eq!(seqs(&w.subscribe(c, group(1), 999)), [999, 1000]);
 }
@@ -83,13 +83,13 @@ fn resuming_sub(from_seq: u64, first_handshake: u64) -> bytes::Bytes {
 fn a_third_field_names_the_first_handshake_wanted() {
     let (mut w, ws, writer) = founded();
     w.fill(writer, group(1), 3);
-    shake(&mut w, &ws.founder, 5, distinct);
+    publish_handshakes(&mut w, &ws.founder, 5, distinct);
     w.restart();
     let c = w.login(&Device::new(5), &[group(1)]);
 
     let got = w.ask(c, resuming_sub(2, 3));
     assert_eq!(got[0], Got::SubAck(group(1), 3));
-    assert_eq!(shakes(&got), [3, 4]);
+    assert_eq!(handshake_seqs(&got), [3, 4]);
     assert_eq!(seqs(&got), [2, 3]);
 
     assert_eq!(w.ask1(c, resuming_sub(2, 0)), refused(Code::NoncanonicalCbor));
@@ -101,15 +101,15 @@ fn a_third_field_names_the_first_handshake_wanted() {
 fn a_first_handshake_beyond_the_end_skips_nothing_new() {
     let (mut w, _, writer) = founded();
     w.fill(writer, group(1), 3);
-    w.shaken(writer, group(1), b"stored");
+    w.stored_handshake(writer, group(1), b"stored");
     let c = w.login(&Device::new(5), &[group(1)]);
 
     w.hold(Kind::Read);
     w.say(c, resuming_sub(1, u64::MAX));
-    w.shaken(writer, group(1), b"meanwhile");
+    w.stored_handshake(writer, group(1), b"meanwhile");
     w.release(Kind::Read);
-    w.shaken(writer, group(1), b"live");
-    assert_eq!(shakes(&w.got(c)), [1, 2]);
+    w.stored_handshake(writer, group(1), b"live");
+    assert_eq!(handshake_seqs(&w.got(c)), [1, 2]);
 }
 
 /// Neither the SUB_ACK nor a few handshakes take the place of an envelope.
@@ -118,7 +118,7 @@ fn an_idle_connection_gets_a_backfill_of_255() {
     for handshakes in [0, 5] {
         let (mut w, ws, writer) = founded();
         w.fill(writer, group(1), 257);
-        shake(&mut w, &ws.founder, handshakes, distinct);
+        publish_handshakes(&mut w, &ws.founder, handshakes, distinct);
         let c = w.login(&Device::new(5), &[group(1)]);
         assert_eq!(seqs(&w.subscribe(c, group(1), 0)), Vec::from_iter(1..=255));
     }
@@ -147,7 +147,7 @@ fn cursor_beyond_the_head_is_echoed() {
 fn cursor_bounds_the_backfill_alone() {
     let (mut w, _, writer) = founded();
     w.fill(writer, group(1), 3);
-    w.shaken(writer, group(1), b"hs");
+    w.stored_handshake(writer, group(1), b"hs");
     let c = w.login(&Device::new(5), &[group(1)]);
     w.hold(Kind::Read);
     w.say(c, sub(group(1), 103));
@@ -155,7 +155,7 @@ fn cursor_bounds_the_backfill_alone() {
     w.release(Kind::Read);
     w.stored(writer, group(1), b"afterwards");
     let got = w.got(c);
-    assert_eq!((shakes(&got), seqs(&got)), (vec![0], vec![4, 5]));
+    assert_eq!((handshake_seqs(&got), seqs(&got)), (vec![0], vec![4, 5]));
 }
 
 /// SUB twice delivers once.
@@ -216,7 +216,7 @@ fn sub_budget_is_three_hundred() {
 fn live_frames_wait_for_the_replay() {
     let (mut w, ws, writer) = founded();
     w.fill(writer, group(1), 10);
-    shake(&mut w, &ws.founder, 5, distinct);
+    publish_handshakes(&mut w, &ws.founder, 5, distinct);
     let c = w.login(&Device::new(5), &[group(1)]);
     w.hold(Kind::Read);
     w.say(c, sub(group(1), 0));
@@ -224,7 +224,7 @@ fn live_frames_wait_for_the_replay() {
     let mut extra = 0;
     while w.waiting(Kind::Read) > 0 && extra < 12 {
         w.stored(writer, group(1), &[77, extra]);
-        w.shaken(writer, group(1), &[78, extra]);
+        w.stored_handshake(writer, group(1), &[78, extra]);
         assert!(
             w.got(c)
                 .iter()
@@ -239,7 +239,7 @@ fn live_frames_wait_for_the_replay() {
     w.push(again, sub(group(1), 0));
     w.push(writer, send(group(1), b"in the same turn"));
     let got = w.got(again);
-    assert!(shakes(&got).is_sorted() && seqs(&got).is_sorted());
+    assert!(handshake_seqs(&got).is_sorted() && seqs(&got).is_sorted());
     assert!(w.is_open(c));
 }
 
@@ -248,14 +248,14 @@ fn live_frames_wait_for_the_replay() {
 fn replay_and_live_make_one_sequence() {
     let (mut w, ws, writer) = founded();
     w.fill(writer, group(1), 20);
-    shake(&mut w, &ws.founder, 3, distinct);
+    publish_handshakes(&mut w, &ws.founder, 3, distinct);
     let c = w.login(&Device::new(5), &[group(1)]);
     w.hold(Kind::Read);
     w.say(c, sub(group(1), 0));
     let mut seen = Vec::new();
     for n in 0..8u8 {
         w.stored(writer, group(1), &[90, n]);
-        w.shaken(writer, group(1), &[91, n]);
+        w.stored_handshake(writer, group(1), &[91, n]);
         if w.waiting(Kind::Read) > 0 {
             w.release_one(Kind::Read);
         }
@@ -264,10 +264,13 @@ fn replay_and_live_make_one_sequence() {
     w.release(Kind::Read);
     seen.extend(w.got(c));
     assert_eq!(seqs(&seen), (1..=28).collect::<Vec<u64>>());
-    assert_eq!(shakes(&seen), (0..11).collect::<Vec<u64>>());
+    assert_eq!(handshake_seqs(&seen), (0..11).collect::<Vec<u64>>());
     let first_push = seen.iter().position(|g| g.push_seq().is_some()).unwrap();
-    assert_eq!(shakes(&seen[..first_push]).len(), seen[..first_push].len() - 1);
-    assert!(shakes(&seen[..first_push]).len() >= 3);
+    assert_eq!(
+        handshake_seqs(&seen[..first_push]).len(),
+        seen[..first_push].len() - 1
+    );
+    assert!(handshake_seqs(&seen[..first_push]).len() >= 3);
 }
 
 /// A replay that can't be read is answered `retry/backpressure`; the subscription lives, and a second SUB replays.
@@ -277,7 +280,7 @@ fn unreadable_replay_leaves_the_subscription() {
     w.fill(writer, group(1), 3);
     for (n, fill) in [(0, false), (1, true)] {
         if fill {
-            w.shaken(writer, group(1), b"hs");
+            w.stored_handshake(writer, group(1), b"hs");
         }
         let c = w.login(&Device::new(5), &[group(1)]);
         w.store.fail_next(Kind::Read, Fault::NotCommitted);
@@ -400,7 +403,7 @@ fn recon_authorizes_first() {
     let broken = |g| {
         frame(&Frame::Recon {
             group: g,
-            payload: b"\xff",
+            payload: &[NOT_CBOR],
         })
     };
     for (g, code) in [(8, Code::GroupUnknown), (9, Code::WriterNotInAccessSet)] {
@@ -496,7 +499,7 @@ fn handshakes_are_numbered_and_delivered() {
         w.subscribe(c, group(1), 0);
     }
     for (n, message) in [b"one", b"two"].iter().enumerate() {
-        assert_eq!(w.shaken(c, group(1), *message), n as u64);
+        assert_eq!(w.stored_handshake(c, group(1), *message), n as u64);
         let delivered = Got::Handshake(group(1), n as u64, message.to_vec());
         for c in [reader, second] {
             assert_eq!(w.got(c), std::slice::from_ref(&delivered));
@@ -516,10 +519,13 @@ fn concurrent_handshakes_are_dense() {
         w.push(publishers[n % 10], handshake(group(1), &distinct(n)));
     }
     w.pump();
-    let mut numbers: Vec<u64> = publishers.iter().flat_map(|&c| shakes(&w.got(c))).collect();
+    let mut numbers: Vec<u64> = publishers
+        .iter()
+        .flat_map(|&c| handshake_seqs(&w.got(c)))
+        .collect();
     numbers.sort_unstable();
     assert_eq!(numbers, (0..50).collect::<Vec<u64>>());
-    assert_eq!(shakes(&w.got(reader)), numbers);
+    assert_eq!(handshake_seqs(&w.got(reader)), numbers);
 }
 
 /// A resend on a new connection gets the original number; one message is stored, nothing delivered again.
@@ -528,11 +534,11 @@ fn repeated_handshake_is_answered_only() {
     let (mut w, _, c) = founded();
     let reader = w.login(&Device::new(5), &[group(1)]);
     w.subscribe(reader, group(1), 0);
-    assert_eq!(w.shaken(c, group(1), b"one"), 0);
-    assert_eq!(w.shaken(c, group(1), b"two"), 1);
+    assert_eq!(w.stored_handshake(c, group(1), b"one"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"two"), 1);
     w.got(reader);
     let again = w.login(&Device::new(6), &[group(1)]);
-    assert_eq!(w.shaken(again, group(1), b"one"), 0);
+    assert_eq!(w.stored_handshake(again, group(1), b"one"), 0);
     assert_eq!(w.got(reader), []);
     assert_eq!(w.store.appended_records(), 2);
 }
@@ -541,8 +547,8 @@ fn repeated_handshake_is_answered_only() {
 #[test]
 fn handshake_address_covers_the_group() {
     let (mut w, _, c) = founded();
-    assert_eq!(w.shaken(c, group(1), b"one"), 0);
-    assert_eq!(w.shaken(c, group(2), b"one"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"one"), 0);
+    assert_eq!(w.stored_handshake(c, group(2), b"one"), 0);
     assert_eq!(w.store.appended_records(), 2);
 }
 
@@ -555,11 +561,11 @@ fn large_handshake_log_replays_whole() {
         message[..8].copy_from_slice(&n.to_be_bytes());
         message
     };
-    shake(&mut w, &ws.founder, 512, message);
+    publish_handshakes(&mut w, &ws.founder, 512, message);
     w.restart();
     let c = w.login(&Device::new(5), &[group(1)]);
     let got = w.subscribe(c, group(1), 0);
-    assert_eq!(shakes(&got), (0..512).collect::<Vec<u64>>());
+    assert_eq!(handshake_seqs(&got), (0..512).collect::<Vec<u64>>());
     assert!(matches!(&got[200], Got::Handshake(_, 199, m) if *m == message(199)));
 }
 
@@ -567,7 +573,7 @@ fn large_handshake_log_replays_whole() {
 #[test]
 fn stalled_replay_ends_the_connection() {
     let (mut w, ws, _) = founded();
-    shake(&mut w, &ws.founder, 400, |n| {
+    publish_handshakes(&mut w, &ws.founder, 400, |n| {
         [&vec![7; 30_000][..], &n.to_be_bytes()].concat()
     });
     let (stalled, slow) = (
@@ -594,7 +600,7 @@ fn stalled_replay_ends_the_connection() {
         w.read_some(slow, 4 << 20);
     }
     w.read_again(slow);
-    assert_eq!(shakes(&w.got(slow)), (0..400).collect::<Vec<u64>>());
+    assert_eq!(handshake_seqs(&w.got(slow)), (0..400).collect::<Vec<u64>>());
     assert!(w.is_open(slow));
 }
 
@@ -604,7 +610,7 @@ fn stalled_replay_ends_the_connection() {
 fn a_replay_ends_with_room_for_live_frames() {
     let (mut w, ws, writer) = founded();
     const BYTES: usize = 60_000;
-    shake(&mut w, &ws.founder, 200, |n| {
+    publish_handshakes(&mut w, &ws.founder, 200, |n| {
         [&vec![7; BYTES][..], &n.to_be_bytes()].concat()
     });
     let c = w.login(&Device::new(5), &[group(1)]);
@@ -612,11 +618,11 @@ fn a_replay_ends_with_room_for_live_frames() {
     w.say(c, sub(group(1), 0));
     for n in 200..=255 {
         w.read_some(c, 2 * BYTES);
-        w.shaken(writer, group(1), &[&vec![7; BYTES][..], &[n]].concat());
+        w.stored_handshake(writer, group(1), &[&vec![7; BYTES][..], &[n]].concat());
         assert!(w.is_open(c), "{n}");
     }
     w.read_again(c);
-    assert_eq!(shakes(&w.got(c)), (0..256).collect::<Vec<u64>>());
+    assert_eq!(handshake_seqs(&w.got(c)), (0..256).collect::<Vec<u64>>());
 }
 
 /// While the queue is full of another group's replay or a RECON answer, newly committed records wait in order with the
@@ -642,9 +648,9 @@ fn a_client_that_catches_up_is_not_cut_off_by_a_commit_elsewhere() {
         } else {
             w.say(c, sub(group(2), 1))
         }
-        w.shaken(writer, group(1), b"one");
+        w.stored_handshake(writer, group(1), b"one");
         w.stored(writer, group(1), b"between");
-        w.shaken(writer, group(1), b"two");
+        w.stored_handshake(writer, group(1), b"two");
         for _ in 0..10 {
             w.read_some(c, 1 << 20);
             w.advance(5_000);
@@ -652,7 +658,7 @@ fn a_client_that_catches_up_is_not_cut_off_by_a_commit_elsewhere() {
         }
         w.read_again(c);
         let got = w.got(c);
-        assert_eq!(shakes(&got), [0, 1]);
+        assert_eq!(handshake_seqs(&got), [0, 1]);
         let at = |wanted: fn(&Got) -> bool| got.iter().position(wanted);
         let notice = at(|got| matches!(got, Got::SubAck(g, 0) if *g == group(1)));
         let push = at(|got| matches!(got, Got::Push(push) if push.group == group(1)));
@@ -664,7 +670,7 @@ fn a_client_that_catches_up_is_not_cut_off_by_a_commit_elsewhere() {
         w.stop_reading(c, 0);
         w.say(c, recon(group(2), &opening(&[])));
         for n in 0..8 {
-            w.shaken(writer, group(1), &vec![n; 500_000]);
+            w.stored_handshake(writer, group(1), &vec![n; 500_000]);
         }
         w.advance(9_000);
         assert!(w.is_open(c));
@@ -695,7 +701,7 @@ fn handshake_bounds() {
             refused(Code::WriterNotInAccessSet)
         );
     }
-    assert_eq!(w.shaken(c, group(1), &large[1..]), 0);
+    assert_eq!(w.stored_handshake(c, group(1), &large[1..]), 0);
 }
 
 /// The 121st HANDSHAKE of a minute is refused with the limit 120 and nothing stored.
@@ -703,7 +709,7 @@ fn handshake_bounds() {
 fn handshake_budget_is_one_hundred_and_twenty() {
     let (mut w, _, c) = founded();
     for n in 0..120 {
-        w.shaken(c, group(1), &distinct(n));
+        w.stored_handshake(c, group(1), &distinct(n));
     }
     assert_eq!(
         w.ask1(c, handshake(group(1), b"x")),
@@ -711,7 +717,7 @@ fn handshake_budget_is_one_hundred_and_twenty() {
     );
     assert_eq!(w.store.appended_records(), 120);
     w.set_wall(EPOCH_MS + 60_000);
-    assert_eq!(w.shaken(c, group(1), b"x"), 120);
+    assert_eq!(w.stored_handshake(c, group(1), b"x"), 120);
 }
 
 /// The log limit is shared by SEND and HANDSHAKE and inclusive: one byte more is refused, nothing stored and no number
@@ -726,12 +732,12 @@ fn handshakes_and_envelopes_share_the_log_budget() {
         w.login(&two.founder, &[group(9)]),
     );
     w.stored(c, group(1), &[1; 50]);
-    assert_eq!(w.shaken(c, group(1), &[2; 40]), 0);
+    assert_eq!(w.stored_handshake(c, group(1), &[2; 40]), 0);
     assert_eq!(
         w.ask1(c, handshake(group(1), &[3; 11])),
         limited(Code::LogBudgetExhausted, 0, 100)
     );
-    assert_eq!(w.shaken(c, group(1), &[4; 10]), 1);
+    assert_eq!(w.stored_handshake(c, group(1), &[4; 10]), 1);
     assert_eq!(
         w.ask1(c, handshake(group(1), &[5])),
         limited(Code::LogBudgetExhausted, 0, 100)
@@ -740,20 +746,20 @@ fn handshakes_and_envelopes_share_the_log_budget() {
         w.ask1(c, send(group(1), &[6])),
         limited(Code::LogBudgetExhausted, 0, 100)
     );
-    assert_eq!(w.shaken(c, group(1), &[2; 40]), 0);
+    assert_eq!(w.stored_handshake(c, group(1), &[2; 40]), 0);
     assert_eq!(w.stored(c, group(1), &[1; 50]), 1);
-    assert_eq!(w.shaken(d, group(9), &[3; 100]), 0);
+    assert_eq!(w.stored_handshake(d, group(9), &[3; 100]), 0);
 }
 
 /// A failed append is `retry/backpressure`; the retry gets the next dense number.
 #[test]
 fn failed_handshake_leaves_no_gap() {
     let (mut w, _, c) = founded();
-    assert_eq!(w.shaken(c, group(1), b"one"), 0);
+    assert_eq!(w.stored_handshake(c, group(1), b"one"), 0);
     w.store.fail_next(Kind::Append, Fault::NotCommitted);
     assert_retry(&w.ask1(c, handshake(group(1), b"two")), Code::Backpressure);
-    assert_eq!(w.shaken(c, group(1), b"three"), 1);
-    assert_eq!(w.shaken(c, group(1), b"two"), 2);
+    assert_eq!(w.stored_handshake(c, group(1), b"three"), 1);
+    assert_eq!(w.stored_handshake(c, group(1), b"two"), 2);
 }
 
 /// A record that the store shows before it answers the append is delivered once.

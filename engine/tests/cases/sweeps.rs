@@ -1,5 +1,6 @@
 //! What the expiry sweeps of TrueSeal and Skald ask of the store, at two sizes and on one and on four shards.
 
+use crate::world::ARRAY;
 use bytes::Bytes;
 use drover_engine::core::effects::CodeCheck;
 use drover_engine::core::outbox::{Outbound, Room};
@@ -159,7 +160,7 @@ fn skald_lists_and_loads_each_namespace_once() {
             // A header: created at time 0, and idle since.
             let writes = vec![Write {
                 key: b"h".into(),
-                value: Some(Bytes::from_static(&[0x82, 0, 0])),
+                value: Some(Bytes::from_static(&[ARRAY | 2, 0, 0])),
             }];
             let batch = ControlBatch {
                 writes,

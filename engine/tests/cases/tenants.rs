@@ -378,7 +378,7 @@ fn a_deletion_survives_crashes_and_leaves_only_its_group_ids_taken() {
     assert_eq!(w.ask1(c, keys_publish(&[b"package"])), Got::Published(1));
     w.issue(c, &ws, &record(&ws, 7, 1, &[group(1)]));
     w.fill(c, group(1), 4500);
-    w.shaken(c, group(1), b"commit");
+    w.stored_handshake(c, group(1), b"commit");
     save(&mut w);
 
     let last = order(&mut w, Order::Delete).unwrap();

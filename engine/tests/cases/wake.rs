@@ -2,6 +2,7 @@
 
 mod receipts;
 
+use super::access::give_grant;
 use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
@@ -399,13 +400,13 @@ fn absent_members_are_woken_once_for_a_burst() {
     );
     assert_eq!(woken(&mut w), [], "a refusal neither");
 
-    w.shaken(c, group(1), b"commit");
+    w.stored_handshake(c, group(1), b"commit");
     let handshake = |n: u8| (n, Category::Handshake);
     let mut want = [0, 2];
     want.sort_unstable_by_key(|n| members[usize::from(*n)].entry(&ws.salt));
     assert_eq!(woken(&mut w), want.map(handshake));
     w.advance(WINDOW_MS);
-    w.shaken(c, group(1), b"commit");
+    w.stored_handshake(c, group(1), b"commit");
     assert_eq!(woken(&mut w), [], "a duplicate is no event");
 
     // A device that disconnects after an event is woken at once by the next. One that connects is not woken.
@@ -491,13 +492,8 @@ fn a_provisional_device_is_woken_once_it_is_in_the_set() {
     let guest = Device::new(7);
     let (mut w, mut ws, c) = founded(&[]);
     w.hang_up(c);
-    // As a redeemed invite leaves it: [expires, null, null].
-    let mut value = vec![0x83, 0x1b];
-    value.extend_from_slice(&(w.now.wall_ms + DAY_MS).to_be_bytes());
-    value.extend_from_slice(&[0xf6, 0xf6]);
-    let key = [&b"grant/"[..], &guest.entry(&ws.salt).0].concat();
-    w.commit_behind(&ws.minted.realm, put(key, value));
-    w.restart();
+    let expires_ms = w.now.wall_ms + DAY_MS;
+    give_grant(&mut w, &ws, &guest, expires_ms, None);
     registered(&mut w, &guest, 1, MESSAGE);
     let c = w.login(&ws.founder, &[group(1)]);
     w.stored(c, group(1), b"a");
@@ -506,16 +502,6 @@ fn a_provisional_device_is_woken_once_it_is_in_the_set() {
     w.accept(c, &mut ws, with);
     w.stored(c, group(1), b"b");
     assert_eq!(woken(&mut w), [(1, Category::Message)]);
-}
-
-fn put(key: Vec<u8>, value: Vec<u8>) -> drover_storage::control::ControlBatch {
-    drover_storage::control::ControlBatch {
-        writes: vec![drover_storage::control::Write {
-            key,
-            value: Some(value.into()),
-        }],
-        ..Default::default()
-    }
 }
 
 /// Traffic of one workspace wakes nobody of another.
@@ -527,7 +513,7 @@ fn workspaces_do_not_wake_each_other() {
     let two = w.found_by("ws:two", &Device::new(3), &Device::new(4), &[], &[group(2)]);
     let c = w.login(&two.founder, &[group(2)]);
     w.stored(c, group(2), b"x");
-    w.shaken(c, group(2), b"x");
+    w.stored_handshake(c, group(2), b"x");
     assert_eq!(woken(&mut w), []);
 }
 

@@ -24,7 +24,7 @@ struct Entry {
 
 /// The entries of a workspace, by tag.
 fn entries(w: &World, ws: &Workspace) -> Vec<(u8, Entry)> {
-    w.beside(ws, "wraps")
+    w.records_in(ws, "wraps")
         .into_iter()
         .map(|(key, value)| {
             let mut d = minicbor::Decoder::new(&value);
@@ -125,14 +125,18 @@ fn a_tag_belongs_to_one_group() {
 fn wrap_shape() {
     let (mut w, ws, c) = founded();
     let body = |group: &[u8], tag: &[u8], ct: &[u8]| {
-        let mut out = vec![0x84];
+        let mut out = vec![ARRAY | 4];
         for (at, part) in [group, &[], tag, ct].into_iter().enumerate() {
             if at == 1 {
                 out.push(4);
             } else {
-                out.extend([0x58, part.len() as u8].iter().skip(usize::from(part.len() < 24)));
+                out.extend(
+                    [LONG_BYTES, part.len() as u8]
+                        .iter()
+                        .skip(usize::from(part.len() < 24)),
+                );
                 if part.len() < 24 {
-                    *out.last_mut().unwrap() |= 0x40;
+                    *out.last_mut().unwrap() |= BYTES;
                 }
                 out.extend(part);
             }
@@ -143,7 +147,7 @@ fn wrap_shape() {
     let good = body(&g, &tag, b"ct");
     let mut unshort = good.clone();
     unshort[35..36].copy_from_slice(&[4]);
-    unshort.splice(35..36, [0x18, 4]);
+    unshort.splice(35..36, [U8, 4]);
     for bad in [
         body(&g[..31], &tag, b"ct"),
         body(&g, &tag[..31], b"ct"),
@@ -151,7 +155,7 @@ fn wrap_shape() {
         [&good[..], &[0]].concat(),
         good[..good.len() - 1].to_vec(),
         unshort,
-        vec![0xff],
+        vec![NOT_CBOR],
         Vec::new(),
     ] {
         assert_eq!(

@@ -103,7 +103,15 @@ impl Nodes {
         self.assign(Slot::all(), successor);
     }
 
-    pub fn set_lapsed(&mut self, node: usize, is_lapsed: bool) {
+    pub fn lapse_lease(&mut self, node: usize) {
+        self.set_lapsed(node, true);
+    }
+
+    pub fn renew_lease(&mut self, node: usize) {
+        self.set_lapsed(node, false);
+    }
+
+    fn set_lapsed(&mut self, node: usize, is_lapsed: bool) {
         self.io.nodes[node].is_lapsed = is_lapsed;
         self.publish(node);
         self.run();
@@ -115,9 +123,14 @@ impl Nodes {
         self.run();
     }
 
-    /// While held, the store answers nothing to this node.
-    pub fn hold_store(&mut self, node: usize, is_held: bool) {
-        self.io.nodes[node].is_store_held = is_held;
+    /// The store answers nothing to this node until [`Self::release_store`].
+    pub fn hold_store(&mut self, node: usize) {
+        self.io.nodes[node].is_store_held = true;
+        self.run();
+    }
+
+    pub fn release_store(&mut self, node: usize) {
+        self.io.nodes[node].is_store_held = false;
         self.run();
     }
 
@@ -209,7 +222,7 @@ impl Nodes {
         self.client(conn).close_code
     }
 
-    pub fn pass(&mut self, ms: u64) {
+    pub fn advance(&mut self, ms: u64) {
         let end_ms = self.now.mono_ms + ms;
         while self.now.mono_ms < end_ms {
             let shards = self.io.live().into_iter().flat_map(|node| &self.shards[node]);

@@ -124,13 +124,13 @@ fn a_handover_says_bye_after_the_commit_and_keeps_the_epoch_and_the_numbers() {
         [vec![Slot::FIRST], vec![]]
     );
     hub.submit(alpha, 1);
-    hub.nodes.hold_store(0, true);
+    hub.nodes.hold_store(0);
     hub.submit(alpha, 2);
     hub.submit(alpha, 3);
     hub.nodes.stop(0);
     let late = hub.connect(1);
     assert!(!hub.nodes.is_settled(0) && hub.nodes.closed(late) == Some(1011));
-    hub.nodes.hold_store(0, false);
+    hub.nodes.release_store(0);
     assert_eq!(
         hub.events(alpha),
         ["welcome", "accepted", "accepted", "UNAVAILABLE", "bye"]
@@ -159,7 +159,7 @@ fn an_edge_that_does_not_read_holds_up_a_handover_only_briefly() {
     hub.submit(alpha, 1);
     hub.nodes.stop(0);
     assert!(!hub.nodes.is_settled(0));
-    hub.nodes.pass(300);
+    hub.nodes.advance(300);
     assert!(hub.nodes.is_settled(0) && hub.nodes.closed(alpha) == Some(1001));
 
     hub.nodes.assign(Slot::all(), 1);
@@ -172,17 +172,17 @@ fn an_edge_that_does_not_read_holds_up_a_handover_only_briefly() {
 fn an_owner_that_is_fenced_or_dies_closes_with_1011_and_acknowledges_nothing_late() {
     let mut hub = Cluster::new();
     let (epoch, alpha) = (hub.epoch(0), hub.edge(2, ALPHA));
-    hub.nodes.hold_store(0, true);
+    hub.nodes.hold_store(0);
     hub.submit(alpha, 1);
     hub.nodes.assign(Slot::all(), 1);
-    hub.nodes.hold_store(0, false);
+    hub.nodes.release_store(0);
     assert_eq!(hub.events(alpha), ["welcome", "INTERNAL"]);
     assert!(hub.nodes.closed(alpha) == Some(1011) && hub.nodes.is_settled(0));
 
     let alpha = hub.edge(2, ALPHA);
     hub.nodes.io.failure = Some(StoreError::Unknown);
     hub.submit(alpha, 1);
-    hub.nodes.pass(1000);
+    hub.nodes.advance(1000);
     let alpha = hub.edge(2, ALPHA);
     hub.submit(alpha, 2);
     hub.nodes.kill(1);
@@ -199,14 +199,14 @@ fn an_owner_that_is_fenced_or_dies_closes_with_1011_and_acknowledges_nothing_lat
 #[test]
 fn a_load_that_loses_its_slot_is_not_used() {
     let mut hub = Cluster::new();
-    hub.nodes.hold_store(1, true);
+    hub.nodes.hold_store(1);
     hub.nodes.hand_over(0, 1);
     hub.nodes.assign(Slot::all(), 0);
     assert!(!hub.nodes.is_settled(1));
     let alpha = hub.edge(0, ALPHA);
     hub.submit(alpha, 1);
     hub.nodes.assign(Slot::all(), 1);
-    hub.nodes.hold_store(1, false);
+    hub.nodes.release_store(1);
     let beta = hub.edge(2, BETA);
     assert_eq!(hub.events(beta), ["welcome", "1=1"]);
 }
@@ -215,10 +215,10 @@ fn a_load_that_loses_its_slot_is_not_used() {
 fn a_lapsed_owner_admits_accepts_and_delivers_nothing_until_it_recovers() {
     let mut hub = Cluster::new();
     let (alpha, beta, challenged) = (hub.edge(1, ALPHA), hub.edge(2, BETA), hub.connect(1));
-    hub.nodes.hold_store(0, true);
+    hub.nodes.hold_store(0);
     hub.submit(alpha, 1);
-    hub.nodes.set_lapsed(0, true);
-    hub.nodes.hold_store(0, false);
+    hub.nodes.lapse_lease(0);
+    hub.nodes.release_store(0);
     hub.submit(alpha, 2);
     hub.hello(challenged, ALPHA);
     for conn in [challenged, hub.connect(0), hub.connect(1)] {
@@ -226,7 +226,7 @@ fn a_lapsed_owner_admits_accepts_and_delivers_nothing_until_it_recovers() {
     }
     assert_eq!(hub.events(alpha), ["welcome", "accepted", "UNAVAILABLE"]);
     assert_eq!(hub.events(beta), ["welcome"]);
-    hub.nodes.set_lapsed(0, false);
+    hub.nodes.renew_lease(0);
     assert_eq!(hub.events(beta), ["1=1"]);
 }
 
@@ -239,7 +239,7 @@ fn only_the_owner_uses_the_store_and_its_trust_file() {
             .post((node, home), trust_update(Arc::new(Trust::of([]))));
         assert_eq!(hub.nodes.closed(alpha), code);
     }
-    hub.nodes.pass(5000);
+    hub.nodes.advance(5000);
     for (node, metrics) in hub.metrics.iter().enumerate() {
         assert_eq!(hub.nodes.io.nodes[node].requests > 0, node == 0);
         assert_eq!(

@@ -36,7 +36,15 @@ fn namespace() -> NamespaceId {
     NamespaceId::of(&key(AGENT))
 }
 
-fn message(to: usize, text: &str, live: bool) -> Vec<u8> {
+fn message(to: usize, text: &str) -> Vec<u8> {
+    sealed(to, text, false)
+}
+
+fn live_message(to: usize, text: &str) -> Vec<u8> {
+    sealed(to, text, true)
+}
+
+fn sealed(to: usize, text: &str, live: bool) -> Vec<u8> {
     let (ciphertext, mut frame) = (text.as_bytes(), Vec::new());
     let message = Sealed {
         ciphertext,
@@ -177,8 +185,8 @@ impl Relay {
 fn members_on_different_nodes_meet_at_the_owner() {
     let (mut relay, agent) = Relay::paired();
     let phone = relay.phone(2);
-    for (text, live) in [("a", false), ("b", true), ("c", false)] {
-        relay.nodes.send(agent, message(PHONE, text, live));
+    for frame in [message(PHONE, "a"), live_message(PHONE, "b"), message(PHONE, "c")] {
+        relay.nodes.send(agent, frame);
     }
     assert_eq!(relay.events(agent), ["Online"]);
     assert_eq!(relay.events(phone), ["ok", "a", "b", "c"]);
@@ -220,12 +228,12 @@ fn a_frame_right_behind_the_login_waits_for_the_admission() {
     let (mut relay, _) = Relay::paired();
     for node in [0, 0, 1, 1] {
         relay.nodes.hand_over(0, 0);
-        relay.nodes.hold_store(0, true);
+        relay.nodes.hold_store(0);
         let agent = relay.agent(node);
         relay
             .nodes
             .send(agent, Frame::PresenceRequest(proto::PresenceRequest {}).to_vec());
-        relay.nodes.hold_store(0, false);
+        relay.nodes.release_store(0);
         assert_eq!(relay.events(agent), ["ok", "list"]);
     }
 }
@@ -234,12 +242,10 @@ fn a_frame_right_behind_the_login_waits_for_the_admission() {
 fn a_handover_closes_with_1012_and_the_queue_goes_on_in_order() {
     let (mut relay, agent) = Relay::paired();
     let end = relay.pipe(2, PHONE, AGENT);
-    relay.nodes.send(agent, message(PHONE, "stored", false));
-    relay.nodes.hold_store(0, true);
-    relay.nodes.send(agent, message(PHONE, "in flight", false));
-    relay
-        .nodes
-        .send(agent, message(PHONE, "in the next batch", false));
+    relay.nodes.send(agent, message(PHONE, "stored"));
+    relay.nodes.hold_store(0);
+    relay.nodes.send(agent, message(PHONE, "in flight"));
+    relay.nodes.send(agent, message(PHONE, "in the next batch"));
     relay.nodes.stop(0);
     for conn in [agent, end, relay.phone(0), relay.phone(1)] {
         assert_eq!(
@@ -248,14 +254,14 @@ fn a_handover_closes_with_1012_and_the_queue_goes_on_in_order() {
         );
     }
     assert!(!relay.nodes.is_settled(0));
-    relay.nodes.hold_store(0, false);
+    relay.nodes.release_store(0);
     assert!(relay.nodes.is_settled(0) && relay.nodes.busy_slots(0).is_empty());
 
     // The first owner gets the slot back, and must not remember the namespace.
     for (owner, text) in [(1, "second"), (0, "third")] {
         relay.nodes.assign(Slot::all(), owner);
         let agent = relay.agent(2);
-        relay.nodes.send(agent, message(PHONE, text, false));
+        relay.nodes.send(agent, message(PHONE, text));
     }
     let phone = relay.phone(1);
     assert_eq!(
@@ -269,12 +275,12 @@ fn a_login_during_a_load_or_commit_that_loses_its_slot_is_closed_with_1012() {
     let (mut relay, _) = Relay::paired();
     // The first login waits for its commit. That unloads the namespace, so the second waits for a load.
     for _ in 0..2 {
-        relay.nodes.hold_store(0, true);
+        relay.nodes.hold_store(0);
         // A new token needs a commit.
         let phone = relay.login(1, "/v1/ws", PHONE, Role::Client(Device::ios("new")));
         relay.nodes.assign(Slot::all(), 0);
         assert!(!relay.nodes.is_settled(0));
-        relay.nodes.hold_store(0, false);
+        relay.nodes.release_store(0);
         assert!(relay.nodes.is_settled(0));
         assert_eq!(
             (relay.nodes.closed(phone), relay.events(phone)),
@@ -287,10 +293,10 @@ fn a_login_during_a_load_or_commit_that_loses_its_slot_is_closed_with_1012() {
 fn a_pairing_that_is_committed_during_a_handover_succeeds() {
     let mut relay = Relay::empty();
     relay.open_window();
-    relay.nodes.hold_store(0, true);
+    relay.nodes.hold_store(0);
     let phone = relay.pair();
     relay.nodes.stop(0);
-    relay.nodes.hold_store(0, false);
+    relay.nodes.release_store(0);
     assert_eq!(relay.events(phone), ["ok"]);
     relay.nodes.hand_over(0, 1);
     let agent = relay.agent(2);
@@ -301,11 +307,11 @@ fn a_pairing_that_is_committed_during_a_handover_succeeds() {
 fn a_queue_outlives_the_accepting_node_and_the_owner() {
     let (mut relay, agent) = Relay::paired();
     let phone = relay.phone(2);
-    relay.nodes.send(agent, message(PHONE, "written", false));
+    relay.nodes.send(agent, message(PHONE, "written"));
     relay.nodes.client(phone).is_stalled = true;
-    relay.nodes.send(agent, message(PHONE, "not written", false));
+    relay.nodes.send(agent, message(PHONE, "not written"));
     relay.nodes.kill(2);
-    relay.nodes.pass(100);
+    relay.nodes.advance(100);
     relay.nodes.kill(0);
     assert_eq!(relay.nodes.closed(agent), Some(1012));
     relay.nodes.assign(Slot::all(), 1);
@@ -316,7 +322,7 @@ fn a_queue_outlives_the_accepting_node_and_the_owner() {
 #[test]
 fn a_lapsed_owner_relays_no_message_presence_or_pipe_and_admits_nobody() {
     let uses: [fn(&mut Relay, [ConnId; 4]); 3] = [
-        |relay, [agent, ..]| relay.nodes.send(agent, message(PHONE, "live", true)),
+        |relay, [agent, ..]| relay.nodes.send(agent, live_message(PHONE, "live")),
         |relay, [.., end]| relay.nodes.send(end, "bytes"),
         |relay, _| relay.nodes.kill(2),
     ];
@@ -329,7 +335,7 @@ fn a_lapsed_owner_relays_no_message_presence_or_pipe_and_admits_nobody() {
             relay.pipe(0, PHONE, AGENT),
         ];
         conns.iter().for_each(|conn| drop(relay.nodes.received(*conn)));
-        relay.nodes.set_lapsed(0, true);
+        relay.nodes.lapse_lease(0);
         let refused = relay.phone(1);
         assert_eq!(relay.nodes.closed(refused), Some(1011));
         use_it(&mut relay, conns);
@@ -343,24 +349,24 @@ fn a_lapsed_owner_relays_no_message_presence_or_pipe_and_admits_nobody() {
 fn idle_members_outlast_a_lapse() {
     let (mut relay, agent) = Relay::paired();
     let phone = relay.phone(2);
-    relay.nodes.pass(100);
-    relay.nodes.set_lapsed(0, true);
-    relay.nodes.pass(40_000);
-    relay.nodes.set_lapsed(0, false);
-    relay.nodes.send(agent, message(PHONE, "live", true));
+    relay.nodes.advance(100);
+    relay.nodes.lapse_lease(0);
+    relay.nodes.advance(40_000);
+    relay.nodes.renew_lease(0);
+    relay.nodes.send(agent, live_message(PHONE, "live"));
     assert_eq!(relay.events(phone), ["ok", "live"]);
 }
 
 #[test]
 fn the_owner_pushes_and_a_dead_token_is_forgotten_after_the_namespace_has_moved() {
     let (mut relay, agent) = Relay::paired();
-    relay.nodes.send(agent, message(PHONE, "a", false));
+    relay.nodes.send(agent, message(PHONE, "a"));
     relay.nodes.hand_over(0, 2);
     let agent = relay.agent(1);
-    relay.nodes.send(agent, message(PHONE, "b", false));
+    relay.nodes.send(agent, message(PHONE, "b"));
     let (shard, mail) = forget_token(namespace(), key(PHONE), "token".into(), SHARDS);
     relay.nodes.post((0, shard), mail);
-    relay.nodes.send(agent, message(PHONE, "c", false));
+    relay.nodes.send(agent, message(PHONE, "c"));
     assert_eq!(*relay.pushes.lock().unwrap(), [0, 2]);
 
     for request in malformed(&relay.nodes.io.requests[0]) {
@@ -378,22 +384,22 @@ fn owners_sweep_what_one_node_lists_also_after_the_first_slot_has_moved() {
     }
     for lister in [0, 2] {
         relay.nodes.assign([Slot::FIRST], lister);
-        relay.nodes.pass(HOUR_MS / 4);
+        relay.nodes.advance(HOUR_MS / 4);
         for n in 0..12 {
             relay.login(n % 3, WITH_TOKEN, n, Role::Agent);
         }
         // The agents fall silent, and their namespaces leave memory.
-        relay.nodes.pass(HOUR_MS / 10);
+        relay.nodes.advance(HOUR_MS / 10);
         let io = &mut relay.nodes.io;
         io.nodes
             .iter_mut()
             .for_each(|node| (node.listed, node.requests) = (0, 0));
-        relay.nodes.pass(HOUR_MS / 2);
+        relay.nodes.advance(HOUR_MS / 2);
         assert!(
             relay.nodes.io.nodes.iter().all(|node| node.requests == 0),
             "an idle node asks nothing"
         );
-        relay.nodes.pass(HOUR_MS / 2);
+        relay.nodes.advance(HOUR_MS / 2);
         let io = &relay.nodes.io;
         assert_eq!(
             wait(|done| io.store.partitions(String::new(), None, 1, done)),
@@ -434,8 +440,8 @@ fn a_namespace_does_not_wait_for_the_commit_of_another() {
 
     relay.nodes.io.stuck = Some(realm(AGENT));
     for text in ["a", "b"] {
-        relay.nodes.send(agent, message(PHONE, text, false));
-        relay.nodes.send(neighbour, message(other, text, false));
+        relay.nodes.send(agent, message(PHONE, text));
+        relay.nodes.send(neighbour, message(other, text));
         assert_eq!(relay.events(neighbour), [text]);
         assert!(relay.events(phone).is_empty());
     }

@@ -7,10 +7,12 @@ use drover_engine::trueseal::{Config, PROTOCOL, TrueSeal, UNVERSIONED};
 use drover_storage::cluster::Slot;
 use drover_storage::{RealmId, StoreError};
 use drover_wire::id::Hash;
-use drover_wire::trueseal::{BlobId, Key, Request, Response};
+use drover_wire::trueseal::{BlobId, Key, Reason, Request, Response};
 use std::sync::Arc;
 
 const ACK: u8 = 0;
+const UNAVAILABLE: u8 = Reason::UNAVAILABLE.0;
+const INTERNAL: u8 = Reason::INTERNAL.0;
 const HOUR_MS: u64 = 3_600_000;
 const STALL_MS: u64 = 30_000;
 
@@ -99,22 +101,22 @@ fn one_session_pushes_to_all_nodes_and_is_answered_in_order() {
     spread(&mut nodes);
     let devices: Vec<_> = (0..30).map(key).collect();
     let (pusher, late) = (nodes.pusher(0), |device| slot(device).index() % 3 == 1);
-    nodes.hold_store(1, true);
-    nodes.set_lapsed(2, true);
+    nodes.hold_store(1);
+    nodes.lapse_lease(2);
     devices.iter().for_each(|device| nodes.push(pusher, *device, "a"));
     let mut answers = nodes.answers(pusher);
     assert_eq!(
         Some(answers.len()),
         devices.iter().position(|device| late(*device))
     );
-    nodes.hold_store(1, false);
-    nodes.set_lapsed(2, false);
+    nodes.release_store(1);
+    nodes.renew_lease(2);
     answers.extend(nodes.answers(pusher));
     assert_eq!(answers.len(), devices.len());
     for (n, (device, answer)) in devices.into_iter().zip(answers).enumerate() {
         let is_stored = slot(device).index() % 3 != 2;
         let receiver = nodes.receiver(n % 3, device);
-        assert_eq!(answer, if is_stored { ACK } else { 0x83 });
+        assert_eq!(answer, if is_stored { ACK } else { UNAVAILABLE });
         assert_eq!(nodes.blobs(receiver), Vec::from_iter(is_stored.then_some("1=a")));
     }
 }
@@ -129,13 +131,13 @@ fn a_handover_ends_the_commit_refuses_the_rest_and_repeats_no_id() {
     );
     nodes.push(pusher, device, "acknowledged");
     nodes.send(receiver, frame(Request::DeliverAck(BlobId(1))));
-    nodes.hold_store(0, true);
+    nodes.hold_store(0);
     nodes.push(pusher, device, "in flight");
     nodes.push(pusher, device, "in the next batch");
     nodes.stop(0);
     nodes.push(pusher, device, "without an owner");
     assert!(!nodes.is_settled(0) && nodes.closed(receiver).is_some());
-    nodes.hold_store(0, false);
+    nodes.release_store(0);
     assert!(nodes.is_settled(0) && nodes.busy_slots(0).is_empty());
 
     // The first owner gets the slot back, and must not remember the inbox.
@@ -143,7 +145,10 @@ fn a_handover_ends_the_commit_refuses_the_rest_and_repeats_no_id() {
         nodes.assign(Slot::all(), owner);
         nodes.push(pusher, device, envelope);
     }
-    assert_eq!(nodes.answers(pusher), [ACK, ACK, 0x83, 0x83, ACK, ACK]);
+    assert_eq!(
+        nodes.answers(pusher),
+        [ACK, ACK, UNAVAILABLE, UNAVAILABLE, ACK, ACK]
+    );
     let receiver = nodes.receiver(1, device);
     assert_eq!(nodes.blobs(receiver), ["2=in flight", "3=second", "4=third"]);
 }
@@ -153,14 +158,14 @@ fn a_push_to_an_owner_that_dies_is_in_doubt_and_its_session_stays() {
     let (mut nodes, device) = (start(1), key(0));
     let (pusher, receiver) = (nodes.pusher(2), nodes.receiver(2, device));
     nodes.push(pusher, device, "a");
-    nodes.hold_store(0, true);
+    nodes.hold_store(0);
     nodes.push(pusher, device, "in doubt");
     nodes.kill(0);
     nodes.push(pusher, device, "without an owner");
     assert!(nodes.closed(receiver).is_some());
     nodes.assign(Slot::all(), 1);
     nodes.push(pusher, device, "b");
-    assert_eq!(nodes.answers(pusher), [ACK, 0x84, 0x83, ACK]);
+    assert_eq!(nodes.answers(pusher), [ACK, INTERNAL, UNAVAILABLE, ACK]);
     let receiver = nodes.receiver(2, device);
     assert_eq!(nodes.blobs(receiver), ["1=a", "2=b"]);
 }
@@ -170,13 +175,13 @@ fn a_push_does_not_overtake_one_that_waits_for_the_former_owner() {
     let (mut nodes, device) = (start(1), key(0));
     let pusher = nodes.pusher(1);
     nodes.push(pusher, device, "before");
-    nodes.hold_store(0, true);
+    nodes.hold_store(0);
     nodes.push(pusher, device, "fenced");
     nodes.assign(Slot::all(), 1);
     nodes.push(pusher, device, "too early");
-    nodes.hold_store(0, false);
+    nodes.release_store(0);
     nodes.push(pusher, device, "after");
-    assert_eq!(nodes.answers(pusher), [ACK, 0x84, 0x83, ACK]);
+    assert_eq!(nodes.answers(pusher), [ACK, INTERNAL, UNAVAILABLE, ACK]);
 }
 
 #[test]
@@ -186,7 +191,7 @@ fn after_an_unknown_outcome_the_inbox_is_taken_again() {
     nodes.io.failure = Some(StoreError::Unknown);
     nodes.push(pusher, device, "written");
     nodes.push(pusher, device, "next");
-    assert_eq!(nodes.answers(pusher), [0x84, ACK]);
+    assert_eq!(nodes.answers(pusher), [INTERNAL, ACK]);
     let receiver = nodes.receiver(0, device);
     assert_eq!(nodes.blobs(receiver), ["1=written", "2=next"]);
 }
@@ -195,21 +200,21 @@ fn after_an_unknown_outcome_the_inbox_is_taken_again() {
 fn a_lapsed_node_admits_and_delivers_nothing_until_it_recovers() {
     let (mut nodes, device) = (start(1), key(0));
     let (pusher, receiver) = (nodes.pusher(0), nodes.receiver(0, device));
-    nodes.hold_store(0, true);
+    nodes.hold_store(0);
     nodes.push(pusher, device, "a");
-    nodes.set_lapsed(0, true);
-    nodes.hold_store(0, false);
+    nodes.lapse_lease(0);
+    nodes.release_store(0);
     nodes.push(pusher, device, "refused");
     let refused = nodes.receiver(0, device);
-    assert_eq!(nodes.answers(pusher), [ACK, 0x83]);
+    assert_eq!(nodes.answers(pusher), [ACK, UNAVAILABLE]);
     assert!(nodes.blobs(receiver).is_empty() && nodes.closed(refused).is_some());
-    nodes.set_lapsed(0, false);
+    nodes.renew_lease(0);
     assert_eq!(nodes.blobs(receiver), ["1=a"]);
 
-    nodes.set_lapsed(1, true);
+    nodes.lapse_lease(1);
     let (pusher, refused) = (nodes.pusher(1), nodes.receiver(1, device));
     nodes.push(pusher, device, "not forwarded");
-    assert!(nodes.answers(pusher) == [0x83] && nodes.closed(refused).is_some());
+    assert!(nodes.answers(pusher) == [UNAVAILABLE] && nodes.closed(refused).is_some());
 }
 
 #[test]
@@ -220,7 +225,7 @@ fn a_forwarded_session_keeps_its_variant_and_counts_at_the_owner() {
         sessions.map(|conn| nodes.closed(conn).is_some()),
         [false, false, true]
     );
-    nodes.pass(1000);
+    nodes.advance(1000);
     assert_eq!(
         Response::decode(&nodes.received(sessions[0])[0]),
         Some(Response::Heartbeat)
@@ -231,7 +236,7 @@ fn a_forwarded_session_keeps_its_variant_and_counts_at_the_owner() {
 fn pushes_are_bounded_on_the_accepting_node_and_at_the_owner() {
     let mut nodes = start(1);
     let push = bytes::Bytes::from(frame(Request::Push(key(0), &[0; 60_000])));
-    nodes.hold_store(0, true);
+    nodes.hold_store(0);
     let pushers: Vec<_> = (0..80).map(|n| nodes.pusher(1 + n % 2)).collect();
     for pusher in &pushers {
         nodes.client(*pusher).unread.extend(vec![push.clone(); 40]);
@@ -240,10 +245,12 @@ fn pushes_are_bounded_on_the_accepting_node_and_at_the_owner() {
     // A session's window is 2 MiB.
     assert_eq!(nodes.client(pushers[0]).unread.len(), 5);
     // Each of two nodes sends a little over 64 MiB, and the owner holds at most 128 MiB.
-    nodes.hold_store(0, false);
+    nodes.release_store(0);
     let answers: Vec<_> = pushers.iter().flat_map(|pusher| nodes.answers(*pusher)).collect();
     assert_eq!(answers.len(), 80 * 40);
-    assert!(answers.contains(&0x83) && answers.iter().all(|answer| [ACK, 0x83].contains(answer)));
+    assert!(
+        answers.contains(&UNAVAILABLE) && answers.iter().all(|answer| [ACK, UNAVAILABLE].contains(answer))
+    );
 }
 
 #[test]
@@ -252,7 +259,7 @@ fn owners_sweep_what_one_node_lists_also_after_the_first_slot_has_moved() {
     spread(&mut nodes);
     for lister in [0, 2] {
         nodes.assign([Slot::FIRST], lister);
-        nodes.pass(HOUR_MS / 4);
+        nodes.advance(HOUR_MS / 4);
         let pusher = nodes.pusher(1);
         (0..300).for_each(|n| nodes.push(pusher, key(n), "expires"));
         nodes.io.calls_max = 0;
@@ -261,12 +268,12 @@ fn owners_sweep_what_one_node_lists_also_after_the_first_slot_has_moved() {
             .nodes
             .iter_mut()
             .for_each(|node| (node.listed, node.requests) = (0, 0));
-        nodes.pass(HOUR_MS / 2);
+        nodes.advance(HOUR_MS / 2);
         assert!(
             nodes.io.nodes.iter().all(|node| node.requests == 0),
             "an idle node asks nothing"
         );
-        nodes.pass(HOUR_MS / 2);
+        nodes.advance(HOUR_MS / 2);
         assert!(nodes.io.store.state().listing().all(|listed| listed.is_empty));
         for (node, state) in nodes.io.nodes.iter().enumerate() {
             assert_eq!(state.listed, if node == lister { 300 } else { 0 });
@@ -299,11 +306,11 @@ fn a_forwarded_receiver_stays_while_its_socket_takes_bytes() {
     nodes.client(receiver).is_stalled = true;
     nodes.push(pusher, device, "a");
     for _ in 0..6 {
-        nodes.pass(STALL_MS / 2);
+        nodes.advance(STALL_MS / 2);
         nodes.activity(receiver);
     }
     assert_eq!(nodes.closed(receiver), None);
-    nodes.pass(2 * STALL_MS);
+    nodes.advance(2 * STALL_MS);
     assert!(nodes.closed(receiver).is_some());
 }
 

@@ -103,11 +103,11 @@ pub fn answered(response: &Response<'_>) -> Got {
 }
 
 /// The answer to a successful DROP, with its counts.
-pub fn ran(deleted: u64, bytes: u64, kept: u64) -> Got {
+pub fn drop_ran(deleted: u64, bytes: u64, kept: u64) -> Got {
     Got::Drop(drop::Response::Ran { deleted, bytes, kept })
 }
 
-pub fn against(verdict: drop::Verdict) -> Got {
+pub fn drop_refused(verdict: drop::Verdict) -> Got {
     Got::Drop(drop::Response::Against(verdict))
 }
 

@@ -315,7 +315,15 @@ impl World {
         self.pump();
     }
 
-    pub fn set_lapsed(&mut self, node: usize, is_lapsed: bool) {
+    pub fn lapse_lease(&mut self, node: usize) {
+        self.set_lapsed(node, true);
+    }
+
+    pub fn renew_lease(&mut self, node: usize) {
+        self.set_lapsed(node, false);
+    }
+
+    fn set_lapsed(&mut self, node: usize, is_lapsed: bool) {
         self.nodes().nodes[node].is_lapsed = is_lapsed;
         self.publish_view(node);
         self.pump();

@@ -8,6 +8,11 @@ use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::outbox::Outbox;
 use std::collections::VecDeque;
 
+/// The first bytes of WebSocket frames.
+const BINARY: u8 = 0x82;
+pub const PING: u8 = 0x89;
+pub const PONG: u8 = 0x8a;
+
 /// What a client puts on the wire.
 pub enum Input {
     Message(Bytes),
@@ -140,9 +145,9 @@ impl Conn {
             self.socket.advance(head);
             let payload = self.socket.split_to(len).freeze();
             match opcode {
-                0x82 => self.received.push_back(payload),
-                0x89 => self.pings += 1,
-                0x8a => self.pongs += 1,
+                BINARY => self.received.push_back(payload),
+                PING => self.pings += 1,
+                PONG => self.pongs += 1,
                 other => panic!("the relay sent a WebSocket message of head {other:#x}"),
             }
         }

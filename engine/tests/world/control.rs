@@ -12,7 +12,7 @@ use drover_wire::weald::wrap::Wrap;
 use std::sync::OnceLock;
 
 /// The exact bytes of the generic refusal of a JOIN.
-pub const GENERIC: &[u8] = b"\x82\x0f\x84\x45quota\x4fseats_exhausted\x00\x40";
+pub const JOIN_REFUSED: &[u8] = b"\x82\x0f\x84\x45quota\x4fseats_exhausted\x00\x40";
 
 /// The one-time code of every invite a test issues.
 pub const CODE: &str = "28T5-CY4T-QKFF";
@@ -81,7 +81,17 @@ pub fn parked_until(expires_at_ms: u64) -> Got {
     Got::Join(join::Response::Parked { expires_at_ms }.encode())
 }
 
-pub fn generic() -> Got {
+/// The answer to a JOIN that asks for a record which is not served.
+pub fn no_record() -> Got {
+    Got::Join(join::Response::Record { record: &[] }.encode())
+}
+
+pub fn no_bundles() -> Got {
+    Got::Join(join::Response::Bundles(Vec::new()).encode())
+}
+
+/// The one answer to every JOIN that is refused, whatever the reason.
+pub fn join_refused() -> Got {
     super::refused(Code::SeatsExhausted)
 }
 
@@ -255,7 +265,7 @@ impl World {
     }
 
     /// The stored records of one of the workspace's auxiliary partitions.
-    pub fn beside(&self, ws: &Workspace, partition: &str) -> Vec<(Vec<u8>, Bytes)> {
+    pub fn records_in(&self, ws: &Workspace, partition: &str) -> Vec<(Vec<u8>, Bytes)> {
         let name = format!("{}/{partition}", ws.minted.realm.0);
         self.records(&drover_storage::RealmId(name.into()))
     }

@@ -377,6 +377,13 @@ impl Device {
     }
 }
 
+/// Whether a workspace is the one that the relay creates for itself at its first start.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Mint {
+    First,
+    Later,
+}
+
 /// A minted workspace and its one invite.
 #[derive(Clone, Debug)]
 pub struct Minted {
@@ -500,21 +507,21 @@ impl World {
     // ---- the operator
 
     pub fn mint(&mut self, name: &str) -> Minted {
-        match self.try_mint(name, true) {
+        match self.try_mint(name, Mint::First) {
             Some(minted) => minted,
             None => panic!("{name} was not minted"),
         }
     }
 
     /// Mints; `None` if the workspace existed or the store failed.
-    pub fn try_mint(&mut self, name: &str, first: bool) -> Option<Minted> {
-        self.mint_with(name, first, None)
+    pub fn try_mint(&mut self, name: &str, mint: Mint) -> Option<Minted> {
+        self.mint_with(name, mint, None)
     }
 
     /// Like `try_mint`, optionally storing the invite as a sealed handoff.
-    pub fn mint_with(&mut self, name: &str, first: bool, handoff: Option<Handoff>) -> Option<Minted> {
+    pub fn mint_with(&mut self, name: &str, mint: Mint, handoff: Option<Handoff>) -> Option<Minted> {
         let realm = RealmId(name.into());
-        let mut minted = super::invites::mint(&realm, self.now.wall_ms, first);
+        let mut minted = super::invites::mint(&realm, self.now.wall_ms, mint == Mint::First);
         if let Some(handoff) = handoff {
             minted = minted.with_handoff(handoff);
         }
@@ -684,7 +691,7 @@ impl World {
 
     /// HANDSHAKE that must be acknowledged; returns its number.
     #[track_caller]
-    pub fn shaken(&mut self, c: C, group: GroupId, message: &[u8]) -> u64 {
+    pub fn stored_handshake(&mut self, c: C, group: GroupId, message: &[u8]) -> u64 {
         match self.ask1(c, handshake(group, message)) {
             Got::Handshake(acked, seq, echoed) if acked == group && echoed == message => seq,
             other => panic!("{other:?}"),

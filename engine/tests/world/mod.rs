@@ -4,8 +4,10 @@
 //! nothing sleeps.
 
 mod access;
+mod cbor;
 mod chain;
 mod cluster;
+mod collector;
 mod conn;
 mod control;
 mod drive;
@@ -13,15 +15,17 @@ mod invites;
 mod store;
 
 pub use access::*;
+pub use cbor::*;
 pub use chain::*;
+pub use collector::Pass;
 pub use control::*;
 pub use drive::*;
 pub use invites::reuse_invites;
-pub use store::{Fault, Kind, Store};
+pub use store::{Fault, Kind, Process, Store};
 
 use bytes::Bytes;
 use cluster::{Cluster, FromPeer};
-use conn::{Conn, Input, Phase};
+use conn::{Conn, Input, PING, PONG, Phase};
 use drover_engine::core::effects::{CloseHow, CloseReason, CodeCheck};
 use drover_engine::core::event::Ticket;
 use drover_engine::core::outbox::{Outbound, Room};
@@ -695,7 +699,7 @@ impl World {
                     );
                     let flow = match input {
                         Input::Message(message) => self.shards[shard].message(now, id, message, &mut view),
-                        _ => self.shards[shard].pinged(now, id, Bytes::from_static(&[0x8a, 0]), &mut view),
+                        _ => self.shards[shard].pinged(now, id, Bytes::from_static(&[PONG, 0]), &mut view),
                     };
                     if flow == Flow::Pause {
                         self.out.conns[at].paused = true;
@@ -922,7 +926,7 @@ impl Effects for View<'_> {
             && conn.outbox.room().messages > 0
         {
             conn.outbox.force(Outbound {
-                bytes: Bytes::from_static(&[0x89, 0]),
+                bytes: Bytes::from_static(&[PING, 0]),
                 messages: 1,
                 cost: 0,
             });

@@ -48,6 +48,14 @@ pub enum Fault {
     UnknownKept,
 }
 
+/// What becomes of the process after a failed write.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Process {
+    Survives,
+    /// Every later request fails too, as after a crash.
+    Dies,
+}
+
 #[derive(Default)]
 struct Plan {
     next: HashMap<Kind, VecDeque<Fault>>,
@@ -108,11 +116,11 @@ impl Store {
         (plan.nth_write, plan.dies, plan.dead) = (None, false, false);
     }
 
-    /// Fails the write that follows `skip` others. With `dies`, every later request fails too, as if the process had
-    /// crashed. [`Store::up`] clears the fault.
-    pub fn fail_write(&self, skip: usize, fault: Fault, dies: bool) {
+    /// Fails the write that follows `skip` others. [`Store::up`] clears the fault.
+    pub fn fail_write(&self, skip: usize, fault: Fault, process: Process) {
         let mut plan = self.plan();
-        (plan.nth_write, plan.dies) = (Some((skip, fault)), dies);
+        plan.nth_write = Some((skip, fault));
+        plan.dies = process == Process::Dies;
     }
 
     /// Whether the fault planned by [`Store::fail_write`] has occurred.

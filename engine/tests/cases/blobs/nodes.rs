@@ -37,7 +37,7 @@ impl Media {
 
     /// Begins a pass, and runs its jobs up to the first deletion.
     fn hold_deletion(&mut self) -> (Receiver<Collected>, (Job, Completion)) {
-        let pass = self.begin_pass(false);
+        let pass = self.w.begin_pass(Pass::Ordinary);
         loop {
             match self.jobs.try_recv().unwrap() {
                 held @ (Job::Delete(_), _) => return (pass, held),
@@ -53,14 +53,6 @@ impl Media {
             .filter(|(key, _)| key.starts_with(b"deleting/"))
             .count()
     }
-}
-
-fn begin_pass(w: &mut World, listing: bool) -> Receiver<Collected> {
-    let (sender, receiver) = channel();
-    let (shard, mail) = Mail::collect(listing, Box::new(move |sum| sender.send(sum).unwrap()));
-    w.post(shard, mail);
-    w.pump();
-    receiver
 }
 
 /// Workspaces with two envelopes each, which are overdue. The nodes own them in turn, and none is loaded.
@@ -105,7 +97,7 @@ fn a_late_deletion_never_removes_a_claimed_object() {
 
     m.later(1).store(1, 10);
     m.claim(&[1, 2]);
-    assert_eq!(m.pass(false).blobs_deleted, 0);
+    assert_eq!(m.run_pass(Pass::Ordinary).blobs_deleted, 0);
     assert_eq!((m.marks(), m.has(1)), (0, true));
     m.uses(30, 0);
 }
@@ -113,7 +105,7 @@ fn a_late_deletion_never_removes_a_claimed_object() {
 #[test]
 fn an_undisturbed_deletion_frees_its_name_at_once() {
     let mut m = Media::with_due_object();
-    let collected = m.pass(false);
+    let collected = m.run_pass(Pass::Ordinary);
     assert_eq!((collected.blobs_deleted, collected.bytes_released), (1, 10));
     assert_eq!((m.marks(), m.has(1)), (0, false));
     m.store(1, 10);
@@ -124,9 +116,9 @@ fn nothing_is_deleted_unless_its_mark_is_known_to_be_committed() {
     for fault in [Fault::NotCommitted, Fault::UnknownLost, Fault::UnknownKept] {
         let mut m = Media::with_due_object();
         m.w.store.fail_next(Kind::Commit, fault);
-        assert_eq!(m.pass(false).steps_failed, 1);
+        assert_eq!(m.run_pass(Pass::Ordinary).steps_failed, 1);
         assert!(m.has(1));
-        assert_eq!(m.pass(false).bytes_released, 10);
+        assert_eq!(m.run_pass(Pass::Ordinary).bytes_released, 10);
     }
 }
 
@@ -170,7 +162,7 @@ fn a_task_does_not_continue_under_a_later_generation() {
 fn a_sweep_may_outlast_a_call() {
     let mut m = Media::with_due_object();
     m.move_to(1);
-    let pass = begin_pass(m.w.on_node(0), false);
+    let pass = m.w.on_node(0).begin_pass(Pass::Ordinary);
     let calls = m.w.crossed()[1].len();
     m.w.advance(35_000);
     assert_eq!(m.w.crossed()[1].len(), calls + 3);
@@ -185,7 +177,7 @@ fn a_pass_lists_once_and_covers_every_node() {
     spread(&mut w, 20);
     for leader in 0..3 {
         let listings = w.store.calls(Kind::Workspaces);
-        let collected = begin_pass(w.on_node(leader), true).try_recv().unwrap();
+        let collected = w.on_node(leader).begin_pass(Pass::Listing).try_recv().unwrap();
         let overdue = collected.retention_overdue;
         assert_eq!(
             (overdue.workspaces, overdue.envelopes, collected.steps_failed),
@@ -213,11 +205,11 @@ fn a_pass_waits_for_a_takeover_and_has_no_result_without_one() {
     let mut w = world();
     let realms = spread(&mut w, 3);
     w.kill(1);
-    let pass = begin_pass(&mut w, false);
+    let pass = w.begin_pass(Pass::Ordinary);
     w.advance(20_000);
     assert_eq!(pass.try_recv(), Err(TryRecvError::Disconnected));
 
-    let pass = begin_pass(&mut w, false);
+    let pass = w.begin_pass(Pass::Ordinary);
     w.advance(10_000);
     w.assign(&realms[1], 2);
     w.advance(10_000);
@@ -237,7 +229,7 @@ fn only_its_owner_writes_the_restore_marker() {
         assert_eq!(receiver.try_recv().is_ok(), node == 1);
     }
     for is_suppressed in [true, true, false] {
-        let collected = begin_pass(w.on_node(0), true).try_recv().unwrap();
+        let collected = w.on_node(0).begin_pass(Pass::Listing).try_recv().unwrap();
         assert_eq!(collected.storage_listing_suppressed, is_suppressed);
     }
 }
@@ -296,11 +288,14 @@ fn a_handoff_is_found_by_a_node_that_has_seen_nothing() {
             expires_ms: w.now.wall_ms + DAY_MS,
             recipient: [0; 32],
         };
-        w.mint_with(&format!("ws:{name}"), wanted.is_none(), Some(handoff))
-            .unwrap();
+        let mint = wanted.map_or(Mint::First, |_| Mint::Later);
+        w.mint_with(&format!("ws:{name}"), mint, Some(handoff)).unwrap();
         assert_eq!(find(&w, wanted).as_deref(), Some(name));
     }
     w.set_wall(w.now.wall_ms + 2 * DAY_MS);
-    assert_eq!(begin_pass(&mut w, false).try_recv().unwrap().handoffs_dropped, 2);
+    assert_eq!(
+        w.begin_pass(Pass::Ordinary).try_recv().unwrap().handoffs_dropped,
+        2
+    );
     assert_eq!(find(&w, Some("second")), None);
 }

@@ -49,8 +49,8 @@ fn the_next_frame_ends_the_wait_and_the_grace_has_restarted() {
     assert_eq!((got[1].ack_seq(), got.len()), (Some(1), 2));
     m.finish(wait);
     m.uses(0, 100);
-    assert_eq!(m.later(DAY_MS - 1).pass(false).blobs_deleted, 0);
-    assert_eq!(m.later(1).pass(false).blobs_deleted, 1);
+    assert_eq!(m.later(DAY_MS - 1).run_pass(Pass::Ordinary).blobs_deleted, 0);
+    assert_eq!(m.later(1).run_pass(Pass::Ordinary).blobs_deleted, 1);
 }
 
 #[test]
