@@ -30,6 +30,7 @@
 //! | [`failure`] | errors and exit codes |
 
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod backup;
 mod base;

@@ -30,6 +30,7 @@
 //! | [`objects`] | media objects, in a directory or an S3 bucket |
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod compat;
 #[doc(hidden)]

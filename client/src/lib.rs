@@ -59,6 +59,7 @@
 //! docs/protocol/README.md describes the protocol.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod advice;
 pub mod clock;

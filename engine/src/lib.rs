@@ -73,6 +73,7 @@
 //! | [`federation`] | the federation hub |
 //! | [`skald`] | the Skald relay |
 //! | `cause` | the list of reasons for which connections end and requests are refused |
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod cause;
 mod compat;

@@ -35,6 +35,7 @@
 //! | `source`, `sort`, `spool`, `objects` | reading a file; sorting rows; the converted items; a backup's objects |
 //! | `scratch` | the files that those are kept in |
 //! | [`sample`] | generated Weald data, for tests and measurements |
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod convert;
 pub mod copy;

@@ -44,6 +44,7 @@
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used))] // A test that can't go on should stop.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod activity;
 pub mod budget;

@@ -53,6 +53,7 @@
 //! | `contract` | what every implementation must do, as a test suite (feature `contract`) |
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 pub mod answer;
 pub mod archive;
@@ -61,6 +62,7 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod compat;
 #[cfg(feature = "contract")]
+#[allow(clippy::disallowed_methods, reason = "it consists of tests")]
 pub mod contract;
 pub mod control;
 pub mod embedded;

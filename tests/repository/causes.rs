@@ -1,6 +1,5 @@
 //! The list of causes, the code that reports them and the page of causes agree.
 
-use crate::paths::paths;
 use crate::{ROOT, sources};
 use drover_engine::internal::Cause;
 use std::collections::BTreeSet;
@@ -14,15 +13,15 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(ROOT).join(path)).unwrap()
 }
 
-/// The files of the relay that are no tests, without their unit tests.
-fn relay_code() -> Vec<(String, String)> {
+/// The text of the relay's files that are no tests, without their unit tests.
+fn relay_code() -> Vec<String> {
     let mut code = Vec::new();
     for folder in ["engine/src", "transport/src", "src"] {
         for (path, text) in sources(&Path::new(ROOT).join(folder)) {
             let path = path.strip_prefix(ROOT).unwrap().to_str().unwrap().to_owned();
             if !path.contains("tests") && !path.ends_with("/fake.rs") {
                 let before_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-                code.push((path, before_tests.to_owned()));
+                code.push(before_tests.to_owned());
             }
         }
     }
@@ -88,7 +87,7 @@ fn advice_names_only_settings_and_metrics_that_exist() {
 #[test]
 fn every_cause_has_a_name_of_its_own_and_is_reported_somewhere() {
     let code = relay_code();
-    let words = code.iter().flat_map(|(_, text)| text.split("Cause::").skip(1));
+    let words = code.iter().flat_map(|text| text.split("Cause::").skip(1));
     let reported: BTreeSet<_> = words
         .filter_map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric()).next())
         .collect();
@@ -101,34 +100,5 @@ fn every_cause_has_a_name_of_its_own_and_is_reported_somewhere() {
     assert!(unused.is_empty(), "{unused:?}");
     for &cause in Cause::ALL {
         assert_eq!(Cause::named(cause.name()), Some(cause));
-    }
-}
-
-/// The promised `Effects` closes without a cause. It remains for other programs, and the relay uses the internal one.
-#[test]
-fn the_relay_closes_no_connection_without_a_cause() {
-    let names_promised_effects = |text: &str| {
-        text.contains("Effects")
-            && paths(text).iter().any(|path| {
-                let is_from_engine = ["crate", "drover_engine"].contains(&path[0].as_str());
-                let has = |name: &str| path.iter().any(|segment| segment == name);
-                is_from_engine && has("Effects") && !has("internal")
-            })
-    };
-    assert!(names_promised_effects("use crate::core::{Cause, Effects};"));
-
-    let adapters = [
-        "engine/src/core/compat/",
-        "engine/src/lib.rs",
-        "engine/src/shard.rs",
-    ];
-    for (path, text) in relay_code() {
-        // `as_released` names the promised trait, for the adapters' sake.
-        let text = text.replace("Option<&mut dyn crate::core::Effects>", "");
-        let is_adapter = adapters.iter().any(|start| path.starts_with(start));
-        assert!(
-            is_adapter || !names_promised_effects(&text),
-            "{path} must use internal::Effects"
-        );
     }
 }

@@ -10,7 +10,6 @@ mod layers;
 mod paths;
 mod shutdown;
 mod skips;
-mod threads;
 mod waits;
 
 use std::path::{Path, PathBuf};

@@ -54,6 +54,7 @@
 //! [`PublicListener`] or through a [`Transport`] of its own. `examples/unix_socket.rs` adds a front end from outside.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod clock;
 mod compat;

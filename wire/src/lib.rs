@@ -32,6 +32,7 @@
 //! | `compat` | re-exports that keep older paths working |
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 pub mod cbor;
 mod compat;

@@ -130,6 +130,7 @@ pub trait Effects {
     }
 
     /// As [`Effects::close`], with a close code that the protocol defines.
+    #[allow(clippy::disallowed_methods, reason = "its host takes no causes")]
     fn close_with(&mut self, conn: ConnId, how: CloseHow, reason: CloseReason, _code: u16) {
         self.close(conn, how, reason);
     }

@@ -86,6 +86,7 @@ macro_rules! forward_shared_methods {
 /// Another program's host. It is told no causes, and refuses no tenant.
 pub(crate) struct ReleasedEffects<'a>(pub(crate) &'a mut dyn Effects);
 
+#[allow(clippy::disallowed_methods, reason = "its host takes no causes")]
 impl internal::Effects for ReleasedEffects<'_> {
     forward_shared_methods!();
 
