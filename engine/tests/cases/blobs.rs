@@ -21,7 +21,6 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, UNIX_EPOCH};
 
 const MINUTE_MS: u64 = 60_000;
-const DAY_MS: u64 = 86_400_000;
 const LIMIT: u64 = 3 << 30;
 
 /// A workspace with one group, and an object store whose jobs run when the test lets them.

@@ -10,7 +10,7 @@ use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, DirectoryKind, Write};
 use drover_wire::id::{Hash, PublicKey, Signature, Token, WrapTag};
 use drover_wire::weald::error::Code;
-use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, Wake};
+use drover_wire::weald::frame::{Frame, Keys, Wake};
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::invite_admin;
 use drover_wire::weald::join;
@@ -18,7 +18,6 @@ use drover_wire::weald::wrap::Wrap;
 use std::sync::mpsc::TryRecvError;
 
 const MINUTE_MS: u64 = 60_000;
-const DAY_MS: u64 = 86_400_000;
 const CODE: &str = "28T5-CY4T-QKFF";
 /// The result of a pass that finds nothing.
 const NOTHING: Collected = Collected {
@@ -523,13 +522,6 @@ fn idle_attempt_counters_are_deleted() {
     ));
 }
 
-fn publish(packages: &[&[u8]]) -> Bytes {
-    let list: BytesListBuf = packages.iter().copied().collect();
-    frame(&Frame::Keys(Keys::Publish {
-        packages: list.as_list(),
-    }))
-}
-
 fn fetched(message: &Bytes) -> Vec<Vec<u8>> {
     match Frame::decode(message) {
         Ok(Frame::Keys(Keys::Bundles { packages })) => packages.iter().map(<[u8]>::to_vec).collect(),
@@ -542,9 +534,9 @@ fn fetched(message: &Bytes) -> Vec<Vec<u8>> {
 #[test]
 fn expired_key_packages_are_deleted() {
     let (mut w, ws, c) = founded(&[]);
-    w.ask(c, publish(&[b"a", b"b"]));
+    w.ask(c, keys_publish(&[b"a", b"b"]));
     later(&mut w, DAY_MS);
-    w.ask(c, publish(&[b"c"]));
+    w.ask(c, keys_publish(&[b"c"]));
     later(&mut w, 89 * DAY_MS - 1);
     assert_eq!(w.run_pass(Pass::Ordinary), NOTHING);
     later(&mut w, 1);
@@ -566,7 +558,7 @@ fn expired_key_packages_are_deleted() {
 fn orphaned_packages_are_deleted_and_fetched_ones_stay() {
     let member = Device::new(5);
     let (mut w, ws, c) = founded(&[&member]);
-    w.ask(c, publish(&[b"a", b"b", b"c"]));
+    w.ask(c, keys_publish(&[b"a", b"b", b"c"]));
     let device_hash = Hash::of(&[&ws.founder.public().0]);
     let stray = Write {
         key: [&device_hash.0[..], &99_u64.to_be_bytes()].concat(),
@@ -648,7 +640,7 @@ fn each_step_fails_alone() {
     let j = w.open();
     w.reserve(j, &m, CODE, [1; 16], &Device::new(21));
     register(&mut w, c, 1, 1);
-    w.ask(c, publish(&[b"a"]));
+    w.ask(c, keys_publish(&[b"a"]));
     w.ask(c, wrap(1, 1, b"x"));
     later(&mut w, 91 * DAY_MS);
     // The first commit is that of the registrations.

@@ -1,5 +1,6 @@
 //! Sessions in the map form (docs/reference/map-form.md): the same flows as in the array form, frame by frame.
 
+use super::nodes::map;
 use crate::world::*;
 use bytes::Bytes;
 use drover_wire::id::{CallId, GroupId, Hash};
@@ -16,12 +17,6 @@ const BOTH: [Form; 2] = [Form::Array, Form::Map];
 enum Form {
     Array,
     Map,
-}
-
-fn map(frame: &MapFrame<'_>) -> Bytes {
-    let mut out = Vec::new();
-    frame.encode(&mut out);
-    out.into()
 }
 
 fn list(groups: &[GroupId]) -> List32Buf {

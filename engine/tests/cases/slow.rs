@@ -1,21 +1,11 @@
 //! Readers that are slow or stop, LIVE, and clients that pipeline (docs/protocol/session.md).
 
+use super::subscribing::founded;
 use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 use drover_wire::weald::recon;
-
-fn founded() -> (World, Workspace, C) {
-    let mut w = World::new();
-    let ws = w.found(
-        "ws:one",
-        &[&Device::new(5), &Device::new(6)],
-        &[group(1), group(2)],
-    );
-    let c = w.login(&ws.founder.clone(), &[group(1)]);
-    (w, ws, c)
-}
 
 fn downgrade(g: u64) -> Got {
     Got::SubAck(group(g), 0)

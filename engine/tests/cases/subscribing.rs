@@ -7,7 +7,7 @@ use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::recon::{self, IDS_MAX, Mode, OPEN_END, Range, opening};
 
-fn founded() -> (World, Workspace, C) {
+pub(super) fn founded() -> (World, Workspace, C) {
     let mut w = World::new();
     let ws = w.found(
         "ws:one",

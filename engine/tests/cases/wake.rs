@@ -18,7 +18,6 @@ use drover_wire::weald::frame::{Frame, Wake};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 
-const DAY_MS: u64 = 86_400_000;
 const HOUR_MS: u64 = 3_600_000;
 const WINDOW_MS: u64 = 2_000;
 const URL: &str = "https://ringer.example/v1/handles";
