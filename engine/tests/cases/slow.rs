@@ -1,21 +1,11 @@
 //! Readers that are slow or stop, LIVE, and clients that pipeline (docs/protocol/session.md).
 
+use super::subscribing::founded;
 use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 use drover_wire::weald::recon;
-
-fn founded() -> (World, Workspace, C) {
-    let mut w = World::new();
-    let ws = w.found(
-        "ws:one",
-        &[&Device::new(5), &Device::new(6)],
-        &[group(1), group(2)],
-    );
-    let c = w.login(&ws.founder.clone(), &[group(1)]);
-    (w, ws, c)
-}
 
 fn downgrade(g: u64) -> Got {
     Got::SubAck(group(g), 0)
@@ -174,7 +164,7 @@ fn handshake_to_a_full_queue_closes() {
     w.stop_reading(slow, 0);
     w.fill(writer, group(1), 256);
     assert!(w.is_open(slow));
-    assert_eq!(w.shaken(writer, group(1), b"commit"), 0);
+    assert_eq!(w.stored_handshake(writer, group(1), b"commit"), 0);
     assert_eq!(w.closed(slow), Some((CloseHow::Flush, CloseReason::SlowReader)));
     w.read_again(slow);
     let got = w.got(slow);
@@ -190,7 +180,7 @@ fn handshake_to_a_full_queue_closes() {
     w.read_again(again);
     w.got(again);
     w.got(writer);
-    assert_eq!(w.shaken(writer, group(1), b"commit 2"), 1);
+    assert_eq!(w.stored_handshake(writer, group(1), b"commit 2"), 1);
     let got = w.got(again);
     assert_eq!(
         (got.len(), &got[0], got[1].handshake_seq()),

@@ -315,7 +315,15 @@ impl World {
         self.pump();
     }
 
-    pub fn set_lapsed(&mut self, node: usize, is_lapsed: bool) {
+    pub fn lapse_lease(&mut self, node: usize) {
+        self.set_lapsed(node, true);
+    }
+
+    pub fn renew_lease(&mut self, node: usize) {
+        self.set_lapsed(node, false);
+    }
+
+    fn set_lapsed(&mut self, node: usize, is_lapsed: bool) {
         self.nodes().nodes[node].is_lapsed = is_lapsed;
         self.publish_view(node);
         self.pump();
@@ -382,10 +390,10 @@ impl World {
         busy.iter().collect()
     }
 
-    pub fn call_slots(&self, node: usize) -> Vec<Slot> {
+    pub fn realtime_slots(&self, node: usize) -> Vec<Slot> {
         let shards = self.shards[self.shards_of(node)].iter();
         shards
-            .flat_map(|shard| Vec::from_iter(shard.call_slots(self.now).iter()))
+            .flat_map(|shard| Vec::from_iter(shard.realtime_slots(self.now).iter()))
             .collect()
     }
 
