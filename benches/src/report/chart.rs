@@ -17,24 +17,39 @@ const CHAR_WIDTH: f64 = 7.6;
 const LINE_HEIGHT: f64 = 16.0;
 const BAR_HEIGHT: f64 = 14.0;
 const PLOT_HEIGHT: f64 = 260.0;
-/// The colours of results. Each is legible on both a white and a black background, and the first six also suit most
-/// colour-blind people.
-const COLOURS: [&str; 12] = [
-    "#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#8a8f00", "#8250df", "#a0522d", "#00c8c8",
-    "#e0218a", "#5fcf2f", "#b5a1ff",
+/// The colour of each transport of the relay and of each other server, which is the same in all reports. Each is legible on
+/// both a white and a black background, and the first five also suit most colour-blind people. The script `benches/figures`
+/// reads this list for its own chart.
+const SUBJECTS: [(&str, &str); 10] = [
+    ("wss", "#0072b2"),
+    ("ws", "#56b4e9"),
+    ("quic-streams", "#009e73"),
+    ("quic-datagrams", "#e69f00"),
+    ("moq-relay", "#cc79a7"),
+    ("quic-control", "#8a8f00"),
+    ("webtransport", "#00c8c8"),
+    ("coturn", "#a0522d"),
+    ("nats", "#8250df"),
+    ("redis", "#e0218a"),
 ];
+/// The colours of results that differ in something else. None of them stands for a transport or server.
+const COLOURS: [&str; 6] = ["#4257ff", "#5fcf2f", "#c13fd6", "#c9a877", "#3d7a80", "#b5a1ff"];
 /// The dash pattern of an unbroken line.
 const SOLID: &str = "none";
 const GRID: (&str, &str) = ("#8885", SOLID);
 const BASELINE_COLOUR: &str = "#8c8c8c";
 const BAD_COLOUR: &str = "#d43d2a";
 /// The dash patterns that tell apart lines of the same colour.
-const DASHES: [&str; 4] = [SOLID, "7 4", "2 3", "9 3 2 3"];
+const DASHES: [&str; 6] = [SOLID, "7 4", "2 3", "9 3 2 3", "14 4", "2 7"];
+/// The numbers of corners of the marks that tell apart points of the same colour. The first mark is a dot.
+const CORNERS: [u8; 5] = [0, 3, 4, 5, 6];
 
 /// What a bar or line stands for, which gives its colour.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
-    /// A measured row, line of a sweep or flow. The number is its position among its kind, and selects its colour.
+    /// A transport or another server, by its position in [`SUBJECTS`].
+    Subject(usize),
+    /// Any other row, line or flow. The number is its position among its kind, and selects its colour.
     Result(usize),
     Baseline,
     /// An invalid row or, in a comparison of two reports, a figure that has become worse.
@@ -42,8 +57,19 @@ pub(crate) enum Tone {
 }
 
 impl Tone {
+    /// The tone of the transport or server that `name` stands for. Further words may follow a hyphen, as in `nats-calls`.
+    pub(super) fn of_subject(name: &str) -> Option<Self> {
+        let is_meant = |subject| {
+            let rest = name.strip_prefix(subject);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+        };
+        let position = SUBJECTS.iter().position(|(subject, _)| is_meant(subject));
+        position.map(Self::Subject)
+    }
+
     fn colour(self) -> &'static str {
         match self {
+            Tone::Subject(position) => SUBJECTS[position].1,
             Tone::Result(number) => COLOURS[number % COLOURS.len()],
             Tone::Baseline => BASELINE_COLOUR,
             Tone::Bad => BAD_COLOUR,
@@ -58,6 +84,12 @@ pub(crate) struct Bar {
     pub(crate) value: f64,
     /// The minimum and maximum over all runs.
     pub(crate) spread: (f64, f64),
+}
+
+/// Bars that stand together below a heading, which may be empty.
+pub(super) struct Group<'a> {
+    pub(super) heading: &'a str,
+    pub(super) bars: &'a [Bar],
 }
 
 /// The data of one line in a plot. It may consist of a single point.
@@ -203,6 +235,12 @@ impl Axis {
 /// Draws a horizontal bar chart whose axis begins at 0. Each bar stands below its label, and shows its median and the
 /// range of its runs.
 pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
+    grouped_bars(xml, title, digits, &[Group { heading: "", bars }]);
+}
+
+/// Draws [`bars`] in groups, on one axis.
+pub(super) fn grouped_bars(xml: &mut Xml, title: &str, digits: usize, groups: &[Group<'_>]) {
+    let bars = Vec::from_iter(groups.iter().flat_map(|group| group.bars));
     plot(xml, title, |xml, width| {
         let text = |bar: &Bar| match [bar.value, bar.spread.0, bar.spread.1].map(|it| number(it, digits)) {
             [median, low, high] if low != high => format!("{median} ({low} to {high})"),
@@ -216,7 +254,16 @@ pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
         let place = |value| scaled(Axis::Linear, &ticks, value, 1.0, 1.0 + room);
 
         let mut top = paragraph(xml, (1.0, 0.0), width, title) + 8.0;
-        for bar in bars {
+        let headed = groups.iter().flat_map(|group| {
+            let headings = std::iter::once(group.heading).chain(std::iter::repeat(""));
+            headings.zip(group.bars)
+        });
+        for (heading, bar) in headed {
+            if !heading.is_empty() {
+                xml.element("g", &[("font-weight", &"bold")], |xml| {
+                    top = paragraph(xml, (1.0, top + 10.0), width, heading);
+                });
+            }
             top = paragraph(xml, (1.0, top), width, &bar.label) + 3.0;
             // The vertical grid lines are drawn only at the height of each bar, so that they cross no label.
             for (value, _) in &ticks {
@@ -353,10 +400,14 @@ pub(super) fn lines(
             };
             let path = Vec::from_iter(path.into_iter().map(|(at, value)| (x(at), y(value))));
             stroke(xml, &path, pen, 1.8);
-            draw_marks(xml, one, colour, x, y);
+            let corners = CORNERS[alike % CORNERS.len()];
+            draw_marks(xml, one, corners, x, y);
 
             // The line's entry in the legend stands below the plot.
             stroke(xml, &[(1.0, below + 12.0), (27.0, below + 12.0)], pen, 2.5);
+            if corners > 0 {
+                mark(xml, (14.0, below + 12.0), 4.0, corners, colour);
+            }
             below = paragraph(xml, (34.0, below), width, &one.label) + 2.0;
         }
 
@@ -371,8 +422,28 @@ pub(super) fn lines(
     });
 }
 
-/// Draws the error bars, dots and crosses of a line. `x` and `y` convert values to pixels.
-fn draw_marks(xml: &mut Xml, series: &Series, colour: &str, x: impl Fn(f64) -> f64, y: impl Fn(f64) -> f64) {
+/// Draws a dot, or a regular polygon of about its area that has this many corners.
+fn mark(xml: &mut Xml, (cx, cy): (f64, f64), radius: f64, corners: u8, colour: &str) {
+    if corners == 0 {
+        xml.leaf(
+            "circle",
+            &[("cx", &cx), ("cy", &cy), ("r", &radius), ("fill", &colour)],
+        );
+        return;
+    }
+
+    let reach = radius * (1.0 + 1.5 / f64::from(corners));
+    let corner = |number: u8| {
+        let (sin, cos) = (std::f64::consts::TAU * f64::from(number) / f64::from(corners)).sin_cos();
+        format!("{},{}", round(cx + reach * sin), round(cy - reach * cos))
+    };
+    let points = Vec::from_iter((0..corners).map(corner)).join(" ");
+    xml.leaf("polygon", &[("points", &points), ("fill", &colour)]);
+}
+
+/// Draws the error bars, [marks](mark) and crosses of a line. `x` and `y` convert values to pixels.
+fn draw_marks(xml: &mut Xml, series: &Series, corners: u8, x: impl Fn(f64) -> f64, y: impl Fn(f64) -> f64) {
+    let colour = series.tone.colour();
     let pixel = |&(value_x, value_y): &(f64, f64)| (x(value_x), y(value_y));
     let points: Vec<_> = series.points.iter().map(pixel).collect();
 
@@ -386,11 +457,8 @@ fn draw_marks(xml: &mut Xml, series: &Series, colour: &str, x: impl Fn(f64) -> f
     // Dots are drawn only on a line with few points, because many would hide the line.
     if points.len() <= 40 {
         let radius = if points.len() == 1 { 5.0 } else { 2.5 };
-        for (cx, cy) in &points {
-            xml.leaf(
-                "circle",
-                &[("cx", cx), ("cy", cy), ("r", &radius), ("fill", &colour)],
-            );
+        for point in points {
+            mark(xml, point, radius, corners, colour);
         }
     }
 

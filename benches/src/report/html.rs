@@ -3,7 +3,7 @@
 
 use super::answer::{PLOTTED, lead};
 use super::bounds;
-use super::chart::{self, Axis, Bar, Series, Tone};
+use super::chart::{self, Axis, Bar, Group, Series, Tone};
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::figures::{
     CALLS_OVER_TIME, Direction, Figure, GAP, PAYLOAD, PICTURES_OVER_TIME, VIDEO, is_video, question,
@@ -34,7 +34,7 @@ const HEADLINE_FIGURES: [&str; 14] = [
 ];
 /// The most columns of figures that fit beside a row's label. Further columns continue in another table.
 const COLUMNS_MAX: usize = 11;
-/// The most lines in one plot. More would be unreadable and would run out of colours, so they go into another plot.
+/// The most lines in one plot. More would be unreadable, so they go into another plot.
 pub(super) const LINES_MAX: usize = 12;
 
 /// The rows of a document, with their short labels.
@@ -159,16 +159,10 @@ impl Shown<'_> {
         self.document.rows.iter().zip(&self.labels)
     }
 
-    /// The colour of a row, which is the same in every plot. Baselines and other servers are grey.
+    /// The colour of a row, which is the same in every plot.
     fn tone(&self, row: &RowDocument) -> Tone {
-        let mut results = self
-            .document
-            .rows
-            .iter()
-            .filter(|other| !self.document.is_yardstick(other));
-        results
-            .position(|other| std::ptr::eq(other, row))
-            .map_or(Tone::Baseline, Tone::Result)
+        let position = self.rows().position(|(other, _)| std::ptr::eq(other, row));
+        super::tones::of(self.document, row, position.unwrap_or(0))
     }
 
     pub(super) fn series(&self, row: &RowDocument, label: &str, points: Vec<(f64, f64)>) -> Series {
@@ -211,12 +205,7 @@ impl Shown<'_> {
             .enumerate()
             .filter_map(|(number, line)| {
                 let rows = &line.points;
-                // Other servers get colours here, because crosses and error bars have no dashes to tell them apart.
-                let tone = if line.first_row().is_baseline() {
-                    Tone::Baseline
-                } else {
-                    Tone::Result(number)
-                };
+                let tone = super::tones::of(self.document, line.first_row(), number);
                 let points = |valid| {
                     let rows = rows.iter().filter(|(_, row)| row.valid == valid);
                     Vec::from_iter(rows.filter_map(|(x, row)| Some((*x, row.median(figure.name)?))))
@@ -251,15 +240,20 @@ impl Shown<'_> {
         }
 
         xml.words("h2", &[], title);
-        let bars = self.rows().filter_map(|(row, label)| {
+        let bar = |(row, label): (&RowDocument, String)| {
             Some(Bar {
-                label: marked(row, label),
+                label: marked(row, &label),
                 tone: if row.valid { self.tone(row) } else { Tone::Bad },
                 value: row.median(figure.name)?,
                 spread: row.spread(figure.name)?,
             })
-        });
-        chart::bars(xml, title, figure.digits, &Vec::from_iter(bars));
+        };
+        let workloads = labels::by_workload(self.document).into_iter();
+        let bars = Vec::from_iter(
+            workloads.map(|(name, rows)| (name, Vec::from_iter(rows.into_iter().filter_map(bar)))),
+        );
+        let groups = Vec::from_iter(bars.iter().map(|(heading, bars)| Group { heading, bars }));
+        chart::grouped_bars(xml, title, figure.digits, &groups);
     }
 
     /// Writes tables of the headline figures and of the columns in which the rows differ. The other columns follow in a

@@ -49,6 +49,33 @@ pub(crate) fn short(rows: &[RowDocument]) -> Vec<String> {
     apart(&Vec::from_iter(rows), "")
 }
 
+/// The rows with their labels, under the name of each workload. If the rows are not several workloads of the relay, each
+/// with several variants, they form one list without a name.
+pub(super) fn by_workload(document: &Document) -> Vec<(&str, Vec<(&RowDocument, String)>)> {
+    let mut workloads: Vec<(&str, Vec<&RowDocument>)> = Vec::new();
+    for row in &document.rows {
+        match workloads.iter_mut().find(|(name, _)| *name == row.name) {
+            Some((_, rows)) => rows.push(row),
+            None => workloads.push((&row.name, vec![row])),
+        }
+    }
+
+    let has_others = document
+        .rows
+        .iter()
+        .any(|row| super::tones::is_not_the_relay(document, row));
+    if has_others || workloads.len() < 2 || workloads.iter().any(|(_, rows)| rows.len() < 2) {
+        workloads = vec![("", document.rows.iter().collect())];
+    }
+
+    let mut labelled = Vec::new();
+    for (name, rows) in workloads {
+        let labels = apart(&rows, "");
+        labelled.push((name, rows.into_iter().zip(labels).collect()));
+    }
+    labelled
+}
+
 /// Returns `label`, followed by "(invalid)" if the row is invalid.
 pub(super) fn marked(row: &RowDocument, label: &str) -> String {
     format!("{label}{}", if row.valid { "" } else { " (invalid)" })
