@@ -31,7 +31,10 @@ impl BenchCommand {
     /// The options, if the command is a measurement.
     pub(crate) fn options(&self) -> Option<Options> {
         let Measurement { scenario, options } = self.measurement.clone()?;
-        let scenario = Selected { name: scenario.name };
+        let scenario = Selected {
+            name: scenario.name,
+            beside: None,
+        };
         Some(Options { scenario, ..options })
     }
 }

@@ -1,5 +1,6 @@
 //! One connection over TCP, TLS or QUIC; blocking during set-up, non-blocking in the loop.
 
+pub(crate) mod moq;
 pub(crate) mod nats;
 mod quic;
 pub(crate) mod shared;
@@ -46,6 +47,8 @@ pub(crate) struct Target {
     forwarded_for: Option<String>,
     /// The local address to connect from. `None` leaves the choice to the kernel.
     source: Option<IpAddr>,
+    /// The client's part in a call, if the server is moq-relay.
+    moq: Option<moq::Role>,
 }
 
 impl Target {
@@ -83,6 +86,7 @@ impl Target {
             tls,
             forwarded_for: None,
             source: None,
+            moq: None,
         })
     }
 
@@ -164,6 +168,14 @@ impl Target {
     pub(crate) fn reached_from(&self, source: IpAddr) -> Self {
         Self {
             source: Some(source),
+            ..self.clone()
+        }
+    }
+
+    /// This target as a moq-relay, on which the client has this role.
+    pub(crate) fn speaking_moq(&self, role: moq::Role) -> Self {
+        Self {
+            moq: Some(role),
             ..self.clone()
         }
     }

@@ -47,7 +47,7 @@
 //! | `traffic` | what participants of calls send: voice, video, recordings |
 //! | `scenario` | the workloads, listed in `scenario::table` |
 //! | `baseline` | the same work without a relay: echo, fan-out, append, stream, forwarding |
-//! | `peers` | equivalent workloads on Redis, NATS and coturn |
+//! | `peers` | equivalent workloads on Redis, NATS, coturn and moq-relay |
 //! | `network` | the emulated link between generator and relay |
 //! | `competitor` | bulk transfers that compete for the link |
 //! | `qlog` | the names of qlog traces |

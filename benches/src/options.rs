@@ -126,6 +126,8 @@ pub enum Side {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Selected {
     pub(crate) name: &'static str,
+    /// The other server whose settings the relay has been given, if any.
+    pub(crate) beside: Option<&'static str>,
 }
 
 /// The position of the current run among the repeated runs of one variant, which is one combination of the compared

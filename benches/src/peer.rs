@@ -161,6 +161,14 @@ impl Peer {
         self.stream.acknowledge()
     }
 
+    /// Whether this is a participant on moq-relay that still waits for its subscriptions.
+    pub(crate) fn is_joining(&self) -> Result<bool, Error> {
+        match &self.stream {
+            ByteStream::Quic(quic) => quic.is_joining().doing("join a call"),
+            _ => Ok(false),
+        }
+    }
+
     fn read_more(&mut self) -> Result<(), Error> {
         let held = self.inbound.len();
         self.inbound.resize(held + READ_BYTES, 0);

@@ -1,4 +1,4 @@
-//! Equivalent workloads on Redis, NATS and coturn. A server that is not installed is reported and skipped.
+//! Equivalent workloads on Redis, NATS, coturn and moq-relay. A server that is not installed is reported and skipped.
 //!
 //! | Row | Work |
 //! | --- | --- |
@@ -9,8 +9,10 @@
 //! | `nats-calls` | calls on NATS over WebSocket, with one subject for each call |
 //! | all of these with `-tls` | the same over TLS, if one of the relay's transports has it |
 //! | `coturn` | calls over TURN channels |
+//! | `moq-relay`, `moq-relay-datagrams` | calls over moq-lite, with a track for each sender |
 
 pub(crate) mod coturn;
+pub(crate) mod moq;
 pub(crate) mod nats;
 mod redis;
 pub(crate) mod server;

@@ -17,6 +17,7 @@
 //! | [`html`] | the page of a measurement |
 //! | [`page`] | the frame and tables of any page |
 //! | [`chart`] | plots |
+//! | [`tones`] | the colour of a row |
 //! | [`xml`] | elements and text, escaped |
 
 mod answer;
@@ -102,8 +103,12 @@ impl Report {
 
     /// Reports a skipped measurement, both at once and in the report.
     pub(crate) fn skip(&mut self, what: String, why: String) {
-        crate::tell!("skipped: {what}: {why}");
-        self.skipped.push(Skipped { what, why });
+        let skipped = Skipped { what, why };
+        // Several variants can be skipped for the same reason.
+        if !self.skipped.contains(&skipped) {
+            crate::tell!("skipped: {}: {}", skipped.what, skipped.why);
+            self.skipped.push(skipped);
+        }
     }
 
     /// Whether nothing was measured.

@@ -1,7 +1,8 @@
 //! Runs a scenario's variants in alternation.
 //!
 //! A variant is one combination of build, setting, driver and transport. A round measures each variant once, on a fresh
-//! relay, and then the baselines. Drift of the machine therefore widens the spread instead of looking like a result.
+//! relay, and then the other servers and the baselines. Drift of the machine therefore widens the spread instead of
+//! looking like a result.
 
 mod dead_runs;
 
@@ -10,6 +11,8 @@ use crate::error::Error;
 use crate::measure::{Row, merge};
 use crate::operator::tenants::Tenants;
 use crate::operator::{Operator, driver, limits};
+use crate::options::network::has_link;
+use crate::options::part::Part;
 use crate::options::quic_client::NewQuicClient;
 use crate::options::tools::Tool;
 use crate::options::{Options, Round};
@@ -71,6 +74,9 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
     let has_emulated_link = sweep::prepare(&args)?;
     if has_emulated_link {
         sweep::size_windows(&mut args)?;
+        if args.scenario.name == "peers" {
+            args.parts = vec![Part::Media];
+        }
     }
     // The warnings are printed only now, because preparing an emulated link may start the process again, which would
     // print them twice.
@@ -153,7 +159,8 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
 fn forecast(args: &Options) -> Result<String, Error> {
     let mut count = 0;
     for scenario in Scenario::named(args.scenario.name).parts(args) {
-        count += variants(args, scenario, &mut Report::new(Targets::Unchecked, Vec::new()))?.len();
+        let variants = variants(args, scenario, &mut Report::new(Targets::Unchecked, Vec::new()))?;
+        count += variants.len() + peer_variants(args, scenario, &variants).len();
     }
     let lists = [
         args.calls.len(),
@@ -201,14 +208,13 @@ fn rounds(
         false
     });
 
-    // The command `peers` exists to compare with other servers, which are measured as its baselines. Its parts have the
-    // names of other scenarios, so only `args` shows the command.
-    let has_baselines = !args.no_baselines || args.scenario.name == "peers";
-    let mut baselines = has_baselines.then(|| Variant {
-        args: args.clone(),
-        settings: Settings::new(),
-        dead_runs: Vec::new(),
-    });
+    // The command `peers` exists to compare, so only a link keeps it from its baselines. Its parts have the names of other
+    // scenarios, so only `args` shows the command.
+    let is_linked = variants.iter().any(|variant| has_link(&variant.args));
+    let mut others = peer_variants(args, scenario, &variants);
+    if !args.no_baselines || (args.scenario.name == "peers" && !is_linked) {
+        others.push((scenario.baselines, Variant::new(args)));
+    }
     let mut rows = Vec::new();
 
     // Measures one variant in one round, reports its failures, and returns whether it had none.
@@ -246,11 +252,7 @@ fn rounds(
 
     for round in 0..rounds {
         variants.retain_mut(|variant| attempt(variant, scenario.run, round));
-        if let Some(variant) = &mut baselines
-            && (variants.is_empty() || !attempt(variant, scenario.baselines, round))
-        {
-            baselines = None;
-        }
+        others.retain_mut(|(measure, variant)| !variants.is_empty() && attempt(variant, *measure, round));
     }
     Ok(rows)
 }
@@ -262,13 +264,25 @@ struct Variant {
     /// The variant's build, `--vary` combination, driver and transport. Each is present only if the command line or the
     /// scenario chooses it. They are added to the settings of the variant's rows.
     settings: Settings,
+    /// The name of the server, if it is not the relay.
+    peer: Option<&'static str>,
     dead_runs: Vec<DeadRuns>,
 }
 
 impl Variant {
-    /// The variant's settings in one line.
+    fn new(args: &Options) -> Self {
+        Self {
+            args: args.clone(),
+            settings: Settings::new(),
+            peer: None,
+            dead_runs: Vec::new(),
+        }
+    }
+
+    /// The variant's server and settings in one line.
     fn label(&self) -> String {
-        Vec::from_iter(self.settings.values().map(ToString::to_string)).join(" ")
+        let settings = self.settings.values().map(ToString::to_string);
+        Vec::from_iter(self.peer.map(str::to_owned).into_iter().chain(settings)).join(" ")
     }
 
     /// Measures the runs with these indexes, and adds them to `rows`. After a dead stretch of the link's trace, the
@@ -328,7 +342,7 @@ impl Variant {
             let name = format!("{} {}", self.args.scenario.name, self.label());
             let name = format!("{} run{}", name.trim(), round.index + 1);
             // Only a spawned relay writes its own traces into the same folder.
-            let has_relay_traces = self.args.is_spawned();
+            let has_relay_traces = self.args.is_spawned() && self.peer.is_none();
             let renamed = qlog::rename(dir, &earlier, &name, has_relay_traces);
             self.args.shared.failures().extend(renamed.err());
         }
@@ -364,11 +378,7 @@ fn note_delay_shares(rows: &mut [Row]) {
 
 /// Every variant that the options ask for. Transports that the scenario does not support are reported as skipped.
 fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<Vec<Variant>, Error> {
-    let mut variants = vec![Variant {
-        args: args.clone(),
-        settings: Settings::new(),
-        dead_runs: Vec::new(),
-    }];
+    let mut variants = vec![Variant::new(args)];
     // Adds a setting, `axis`, in which the variants differ. Each existing variant is replaced by one copy for each of
     // the setting's values, which `labels` names. `apply` changes a copy's options, given the index of its value.
     let mut multiply = |axis: &str, labels: Vec<String>, apply: &dyn Fn(&mut Options, usize)| {
@@ -403,6 +413,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
     }
 
     let transports = match &args.transports[..] {
+        _ if scenario.is_matched => scenario.default_transports,
         [] if args.is_spawned() => scenario.default_transports,
         stated => stated,
     };
@@ -426,7 +437,37 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
             args.transports = vec![supported[at]]
         });
     }
+
+    variants.retain(|variant| (scenario.is_possible)(&variant.args, report));
     Ok(variants)
+}
+
+/// The measurements of the scenario's other servers, beside these variants of the relay.
+fn peer_variants(args: &Options, scenario: Scenario, variants: &[Variant]) -> Vec<(Measure, Variant)> {
+    // Builds, drivers and transports concern only the relay. So does `--vary`, unless it can change the link or the
+    // settings that the other server shares.
+    let mut conditions: Vec<Variant> = Vec::new();
+    for variant in variants {
+        let mut shared = Variant::new(args);
+        if scenario.is_matched || has_link(&variant.args) {
+            shared.args.env.clone_from(&variant.args.env);
+            shared.args.network.clone_from(&variant.args.network);
+            shared.settings.clone_from(&variant.settings);
+            shared.settings.retain(|axis, _| axis == "setting");
+        }
+        if conditions.iter().all(|known| known.settings != shared.settings) {
+            conditions.push(shared);
+        }
+    }
+
+    let mut peers = Vec::new();
+    for (name, measure) in scenario.peers {
+        for mut variant in conditions.iter().cloned() {
+            variant.peer = Some(name);
+            peers.push((*measure, variant));
+        }
+    }
+    peers
 }
 
 /// If `error` says that the spawned relay did not start because of its I/O driver, returns the line of its log that

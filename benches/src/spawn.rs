@@ -387,11 +387,14 @@ pub(crate) fn note_quic_profiles(args: &Options, private: &str, bearer: Option<&
         .and_then(|page| serde_json::from_str(&page).ok())
         .unwrap_or_default();
     let varied = crate::options::env::varied_settings(args).join(" ");
-    let variant = if varied.is_empty() {
+    let mut variant = if varied.is_empty() {
         String::new()
     } else {
         format!(" with {varied}")
     };
+    if let Some(peer) = args.scenario.beside {
+        variant += &format!(" beside {peer}");
+    }
 
     for profile in ready["quic_profiles"].as_array().into_iter().flatten() {
         let knobs = profile

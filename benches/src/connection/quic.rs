@@ -3,10 +3,12 @@
 //! Each message written goes to the control stream or into a datagram. Frames from all streams and datagrams are read
 //! as WebSocket messages, in order of arrival. A connection has its own UDP socket, as a real client does, unless it is
 //! opened on a socket that is [shared](super::shared) with other clients.
+//!
+//! A connection to moq-relay leaves its streams and datagrams to a [session of that protocol](super::moq).
 
 use super::shared::{NumberedIds, Seat};
 use super::udp::{Sending, Udp};
-use super::{SETUP_TIMEOUT, Target, webtransport};
+use super::{SETUP_TIMEOUT, Target, moq, tls, webtransport};
 use crate::network::{self, Sender};
 use crate::options::Transport;
 use crate::options::quic_client::HandleEvent;
@@ -43,13 +45,23 @@ pub(super) fn config(tls: &rustls::ClientConfig, alpn: &[u8]) -> ClientConfig {
     tls.alpn_protocols = vec![alpn.to_vec()];
     tls.resumption = rustls::client::Resumption::default();
     let tls = QuicClientConfig::try_from(tls).expect("the provider has the initial cipher suite");
-    with_transport(ClientConfig::new(Arc::new(tls)), TransportConfig::default())
+    with_transport(ClientConfig::new(Arc::new(tls)), TransportConfig::default(), None)
 }
 
-fn with_transport(mut config: ClientConfig, mut transport: TransportConfig) -> ClientConfig {
+fn with_transport(
+    mut config: ClientConfig,
+    mut transport: TransportConfig,
+    moq: Option<moq::Role>,
+) -> ClientConfig {
     transport
         .max_idle_timeout(None)
         .max_concurrent_bidi_streams(0u8.into());
+    // Unlike Drover, moq-relay makes requests of its own, and opens a stream for each group.
+    if let Some(role) = moq {
+        transport
+            .max_concurrent_bidi_streams(moq::REQUESTS_MAX.into())
+            .max_concurrent_uni_streams(role.incoming_streams_max().into());
+    }
     config.transport_config(Arc::new(transport));
     config
 }
@@ -73,6 +85,8 @@ pub(crate) struct Quic {
     features: Features,
     /// The relay's `HOST:PORT`, if the connection carries a WebTransport session.
     web_authority: Option<String>,
+    /// The session, if the server is moq-relay.
+    moq: Option<Box<moq::Session>>,
     /// The control stream, then the streams that the relay opened.
     streams: Vec<Stream>,
     /// The group whose stream is deliberately left unread, to imitate a stalled reader.
@@ -154,8 +168,9 @@ impl Quic {
             None => Arc::new(own_socket(target, address)?),
         };
 
+        let packet_bytes_max = target.moq.map_or(PACKET_BYTES_MAX, |_| moq::PACKET_BYTES);
         endpoint_config
-            .max_udp_payload_size(PACKET_BYTES_MAX)
+            .max_udp_payload_size(packet_bytes_max)
             .map_err(io::Error::other)?;
         let server_config = None;
         let allow_mtu_discovery = true;
@@ -180,12 +195,17 @@ impl Quic {
         let is_web = target.transport == Transport::Webtransport;
         let untuned = if is_web {
             config(&target.tls, webtransport::ALPN)
+        } else if target.moq.is_some() {
+            config(&tls::unchecked_tls_in_one_packet(), moq::ALPN.as_bytes())
         } else {
             target.quic.clone()
         };
         let (mut config, qlog_handler) = match tuned {
-            Some((transport, qlog_handler)) => (with_transport(untuned, transport), qlog_handler),
-            None => (untuned, None),
+            None if target.moq.is_none() => (untuned, None),
+            tuned => {
+                let (transport, qlog_handler) = tuned.unwrap_or_default();
+                (with_transport(untuned, transport, target.moq), qlog_handler)
+            }
         };
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
         let connecting = endpoint.connect(now, config, address, target.host());
@@ -207,6 +227,7 @@ impl Quic {
             published_congestion: network::watch_quic_client(),
             features,
             web_authority: is_web.then(|| target.authority.clone()),
+            moq: target.moq.map(|role| Box::new(moq::Session::new(role))),
             streams: Vec::new(),
             stalled: None,
             outbound,
@@ -220,9 +241,23 @@ impl Quic {
         })
     }
 
-    /// Blocks until the relay has sent its hello, which holds the version and the granted features.
+    /// Blocks until the relay has sent its hello, which holds the version and the granted features. With moq-relay, it
+    /// waits for the handshake.
     pub(crate) fn await_hello(&mut self) -> io::Result<()> {
-        self.wait_until(|quic| quic.streams.first().is_some_and(|control| control.has_begun))?;
+        self.wait_until(|quic| match quic.moq {
+            Some(_) => !quic.is_handshaking(),
+            None => quic.streams.first().is_some_and(|control| control.has_begun),
+        })?;
+        self.check()
+    }
+
+    /// Whether a participant on moq-relay still waits for its subscriptions. Fails if the connection is lost.
+    pub(crate) fn is_joining(&self) -> io::Result<bool> {
+        self.check()?;
+        Ok(self.moq.as_ref().is_some_and(|session| !session.is_in_call()))
+    }
+
+    fn check(&self) -> io::Result<()> {
         self.lost.clone().map_or(Ok(()), |reason| Err(reason.into()))
     }
 
@@ -247,7 +282,8 @@ impl Quic {
 
     /// The datagrams that quinn has dropped from its full send buffer, or still holds there.
     pub(crate) fn unsent_datagrams(&self) -> u64 {
-        self.queued_datagrams
+        let moq = self.moq.as_ref();
+        moq.map_or(self.queued_datagrams, |session| session.queued_datagrams())
             .saturating_sub(self.connection.stats().frame_tx.datagram)
     }
 
@@ -325,9 +361,20 @@ impl Quic {
         while let Some(event) = self.connection.poll() {
             if let Event::ConnectionLost { reason } = event {
                 self.lost = Some(reason);
+            } else if let Some(session) = &mut self.moq {
+                session.handle(&event, &mut self.connection, &mut self.inbound)?;
             }
         }
+        if let Some(session) = &mut self.moq {
+            session.give_up_old_groups(&mut self.connection);
+            let mut datagrams = self.datagrams.drain(..);
+            return datagrams.try_for_each(|datagram| moq::read_datagram(&datagram, &mut self.inbound));
+        }
+        self.read_streams_and_datagrams()
+    }
 
+    /// Moves the frames that Drover has sent to `self.inbound`. It also opens the control stream after the handshake.
+    fn read_streams_and_datagrams(&mut self) -> io::Result<()> {
         if self.streams.is_empty() && !self.connection.is_handshaking() {
             let control = match &self.web_authority {
                 Some(authority) if self.lost.is_none() => {
@@ -420,22 +467,11 @@ impl Stream {
     /// A reset of a group's stream is appended to `inbound` as a SUB_ACK with head 0. That is the downgrade notice, by
     /// which a WebSocket client learns that it has missed envelopes and must reconcile.
     fn read_bytes(&mut self, connection: &mut Connection, inbound: &mut Vec<u8>) -> bool {
-        let mut stream = connection.recv_stream(self.id);
-        let Ok(mut chunks) = stream.read(true) else {
-            return false;
-        };
-        let end = loop {
-            match chunks.next(usize::MAX) {
-                Ok(Some(chunk)) => self.partial.extend_from_slice(&chunk.bytes),
-                end => break end,
-            }
-        };
-        let _ = chunks.finalize();
-
-        if let (Err(ReadError::Reset(_)), Some(group)) = (&end, self.group) {
+        let end = read_stream(connection, self.id, &mut self.partial);
+        if let (Some(ReadError::Reset(_)), Some(group)) = (&end, self.group) {
             put_message(&encoded(&Frame::SubAck { group, head_seq: 0 }), inbound);
         }
-        matches!(end, Err(ReadError::Blocked))
+        end == Some(ReadError::Blocked)
     }
 
     /// Moves the complete frames to `inbound`.
@@ -482,7 +518,21 @@ impl Stream {
     }
 }
 
-fn put_message(frame: &[u8], out: &mut Vec<u8>) {
+/// Appends what has arrived on a stream to `out`. Returns why there is no more, or `None` if the stream has ended.
+pub(super) fn read_stream(connection: &mut Connection, id: StreamId, out: &mut Vec<u8>) -> Option<ReadError> {
+    let mut stream = connection.recv_stream(id);
+    let mut chunks = stream.read(true).ok()?;
+    let end = loop {
+        match chunks.next(usize::MAX) {
+            Ok(Some(chunk)) => out.extend_from_slice(&chunk.bytes),
+            end => break end.err(),
+        }
+    };
+    let _ = chunks.finalize();
+    end
+}
+
+pub(super) fn put_message(frame: &[u8], out: &mut Vec<u8>) {
     drover_wire::ws::binary_head(frame.len(), out);
     out.extend_from_slice(frame);
 }
@@ -510,6 +560,11 @@ impl Write for Quic {
     /// Returns the length of that message.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (masked, rest) = wsframe::split_sent(bytes).ok_or(io::ErrorKind::InvalidInput)?;
+        if let Some(session) = &mut self.moq {
+            session.write(masked, &mut self.connection)?;
+            return Ok(bytes.len() - rest.len());
+        }
+
         let prefix = self.datagram_prefix();
         let start = self.outbound.len();
         mapping::put_frame(masked, &mut self.outbound);
@@ -531,7 +586,9 @@ impl Write for Quic {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if let Some(control) = self.streams.first()
+        if let Some(session) = &mut self.moq {
+            session.flush(&mut self.connection)?;
+        } else if let Some(control) = self.streams.first()
             && !self.outbound.is_empty()
             && let Ok(count) = self.connection.send_stream(control.id).write(&self.outbound)
         {

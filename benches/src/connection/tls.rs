@@ -10,7 +10,20 @@ use std::sync::{Arc, LazyLock};
 
 /// A TLS configuration that accepts any certificate.
 pub(crate) fn unchecked_tls() -> Arc<ClientConfig> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    unchecked_with(aws_lc_rs::default_provider())
+}
+
+/// As [`unchecked_tls`], without the post-quantum key exchange, so that the client's hello fits one packet. If moq-relay
+/// refuses a longer hello, it does not answer at all.
+pub(super) fn unchecked_tls_in_one_packet() -> Arc<ClientConfig> {
+    unchecked_with(CryptoProvider {
+        kx_groups: vec![aws_lc_rs::kx_group::X25519],
+        ..aws_lc_rs::default_provider()
+    })
+}
+
+fn unchecked_with(provider: CryptoProvider) -> Arc<ClientConfig> {
+    let provider = Arc::new(provider);
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("the provider covers the default versions")

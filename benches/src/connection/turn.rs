@@ -4,11 +4,12 @@
 //! UDP socket. This is the cheapest use of TURN: one packet in and one out per delivery, without authentication or DTLS.
 //! The copies leave in one system call, so that sending them costs the generator less than relaying them costs the server.
 
+use super::udp::SOCKET_BUFFER_BYTES;
 use crate::keys::random;
 use crate::wsframe;
 use quinn_udp::{Transmit, UdpSocketState};
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,51 +27,75 @@ const FAMILY_IPV4: [u8; 2] = [0, 1];
 const FIRST_CHANNEL: u16 = 0x4000;
 /// How many times a request is sent, a second apart, before it fails.
 const ATTEMPTS: usize = 5;
+/// The most UDP payload in a packet on the emulated link. The kernel fragments a larger one only if it is sent alone.
+const PACKET_BYTES_MAX: usize = 1472;
 
 /// The UDP socket of a call's participant, which is read and written like a WebSocket. A write sends the payload of
 /// a masked WebSocket message as it is, so the recipients read it with the mask still applied.
 pub(crate) struct Participant {
-    pub(crate) socket: UdpSocket,
+    pub(crate) socket: Arc<UdpSocket>,
     server: SocketAddr,
     channels: u16,
     sender: Arc<UdpSocketState>,
 }
 
-/// Sets up one call on the TURN server: each participant gets an allocation, and a channel to every other participant.
-pub(crate) fn call(server: SocketAddr, participants: usize) -> io::Result<Vec<Participant>> {
-    let sockets = (0..participants)
-        .map(|_| UdpSocket::bind("127.0.0.1:0"))
-        .collect::<io::Result<Vec<_>>>()?;
-    let ports = sockets
-        .iter()
-        .map(|socket| Ok(socket.local_addr()?.port()))
-        .collect::<io::Result<Vec<_>>>()?;
+/// The sockets of all participants. They are bound before anybody joins, because a sender needs its recipients' ports.
+pub(crate) struct Sockets {
+    server: SocketAddr,
+    /// This machine's address on the way to the server.
+    host: IpAddr,
+    sockets: Vec<Arc<UdpSocket>>,
+    sender: Arc<UdpSocketState>,
+}
 
-    // This turns on options for QUIC in the socket that it probes, so it gets one of its own.
-    let sender = Arc::new(UdpSocketState::new((&UdpSocket::bind("127.0.0.1:0")?).into())?);
+impl Sockets {
+    pub(crate) fn bind(server: SocketAddr, count: usize) -> io::Result<Self> {
+        // The sender's state turns on options for QUIC in the socket that it probes, so it gets one of its own.
+        let probed = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        probed.connect(server)?;
+        let host = probed.local_addr()?.ip();
 
-    let join = |(socket, own): (UdpSocket, &u16)| {
-        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
-        let participant = Participant {
-            socket,
-            server,
-            channels: participants as u16 - 1,
-            sender: Arc::clone(&sender),
+        let bind = |_| {
+            let socket = UdpSocket::bind((host, 0))?;
+            // The default buffer is too small for a key frame.
+            socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+            socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+            Ok(Arc::new(socket))
         };
-        participant.request(ALLOCATE, &field(REQUESTED_TRANSPORT, &TRANSPORT_UDP))?;
+        Ok(Self {
+            server,
+            host,
+            sockets: (0..count).map(bind).collect::<io::Result<_>>()?,
+            sender: Arc::new(UdpSocketState::new((&probed).into())?),
+        })
+    }
 
-        for (channel, port) in (FIRST_CHANNEL..).zip(ports.iter().filter(|port| *port != own)) {
-            let port = port ^ (COOKIE >> 16) as u16;
-            let ip = Ipv4Addr::LOCALHOST.to_bits() ^ COOKIE;
+    /// Gives the participant with this number an allocation, and a channel to each of the `recipients`. Without any, it
+    /// needs nothing of the server.
+    pub(crate) fn join(&self, number: usize, recipients: &[usize]) -> io::Result<Participant> {
+        let IpAddr::V4(host) = self.host else {
+            return Err(io::ErrorKind::Unsupported.into());
+        };
+        let participant = Participant {
+            socket: Arc::clone(&self.sockets[number]),
+            server: self.server,
+            channels: recipients.len() as u16,
+            sender: Arc::clone(&self.sender),
+        };
+        if !recipients.is_empty() {
+            participant.request(ALLOCATE, &field(REQUESTED_TRANSPORT, &TRANSPORT_UDP))?;
+        }
+
+        for (channel, recipient) in (FIRST_CHANNEL..).zip(recipients) {
+            let port = self.sockets[*recipient].local_addr()?.port() ^ (COOKIE >> 16) as u16;
+            let ip = host.to_bits() ^ COOKIE;
             let peer = [&FAMILY_IPV4[..], &port.to_be_bytes(), &ip.to_be_bytes()].concat();
             // Two reserved bytes follow the channel's number.
             let channel = field(CHANNEL_NUMBER, &(u32::from(channel) << 16).to_be_bytes());
             participant.request(CHANNEL_BIND, &[channel, field(XOR_PEER_ADDRESS, &peer)].concat())?;
         }
         Ok(participant)
-    };
-
-    sockets.into_iter().zip(&ports).map(join).collect()
+    }
 }
 
 /// Encodes a type, a length and a value, which is the layout of both a STUN attribute and a ChannelData message.
@@ -115,7 +140,12 @@ impl Write for Participant {
         let copies = Vec::from_iter(channels.map(|channel| field(channel, payload)));
 
         // A batch must stay below 64 KiB, which this many of the largest frames do.
-        for batch in copies.chunks(self.sender.max_gso_segments().min(32)) {
+        let mut batch_size = self.sender.max_gso_segments().min(32);
+        if !self.server.ip().is_loopback() && copies.iter().any(|copy| copy.len() > PACKET_BYTES_MAX) {
+            batch_size = 1;
+        }
+
+        for batch in copies.chunks(batch_size) {
             let transmit = Transmit {
                 destination: self.server,
                 ecn: None,

@@ -24,6 +24,15 @@ const ONE_CORE: &str = "With --spawn --workspaces 1, the relay runs on the machi
 const VIEWERS: &str = "With --viewers, the search finds how many viewers of one stream a core carries. One thread of the \
     generator plays all viewers of a stream. If it is the limit, --calls 4 sends four streams from up to four threads.";
 
+const PEERS: &str = "The servers redis-server, nats-server, turnserver (coturn) and moq-relay are measured if they are on the \
+    PATH. With --link, each server for calls gets that link with the same seed, and a row for each value of --vary.";
+
+const MOQ: &str = "Compare moq-relay with the rows media-beside-moq, in which Drover runs over QUIC whatever --transports \
+    says. Both servers then have packets of 1350 bytes, the same congestion controller, and a thread for each workspace \
+    up to the number of shards. The greatest age is 200 ms, for a frame on Drover and for a group on moq-relay. There, each picture is one frame, and each key \
+    frame begins a group. Other traffic has a group for each frame, on a stream or, in the row moq-relay-datagrams, in a \
+    datagram.";
+
 const SHARDS: [&str; 2] = [
     "The rates mean little unless the machine has two cores for each shard. Use --seconds 20 or more, because a short \
      run seals no segment of the log.",
@@ -51,7 +60,8 @@ const BACKUP: &str =
 pub(super) fn of(scenario: &str) -> &'static [&'static str] {
     match scenario {
         "media" => &[TRAFFIC, LATE_FRAMES, CALL_BASELINES],
-        "capacity" => &[SEARCH, AT_LEAST, ONE_CORE, VIEWERS, TRAFFIC],
+        "capacity" => &[SEARCH, AT_LEAST, ONE_CORE, VIEWERS, TRAFFIC, MOQ],
+        "peers" => &[PEERS, MOQ],
         "shards" => &SHARDS,
         "database" => &[DATABASE],
         "cluster" => &[DATABASE, CLUSTER],

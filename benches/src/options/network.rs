@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::options::Options;
 use crate::options::heading::{LINK, TRANSPORTS};
+use crate::options::part::Part;
 use crate::options::usage::Usage;
 use clap::Args;
 use std::collections::BTreeMap;
@@ -89,6 +90,9 @@ pub(crate) fn check(args: &Options) -> Result<(), Error> {
         name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
         ))),
+        "peers" if args.parts.iter().any(|part| *part != Part::Media) => Err(Error::Usage(
+            "of the parts of peers, only media runs over the emulated link".into(),
+        )),
         _ if args.is_spawned() => Ok(()),
         _ => Err(Error::Usage(
             "--link, --congestion and --pcap need --spawn".into(),

@@ -38,7 +38,7 @@ pub(crate) enum Part {
     Fanout,
     /// peers: fan-out at --rate, beside Redis pub/sub and NATS
     FanoutPaced,
-    /// peers: calls, beside coturn and NATS
+    /// peers: calls, beside coturn, NATS and moq-relay
     Media,
     /// call-paths: the listener is behind the link
     Listener,

@@ -244,7 +244,8 @@ pub(crate) static USAGES: &[Usage] = &[
             ("until_p99", "The p99 latency that the calls must keep, ms [default: 20; with --viewers 150]"),
             ("workspaces", "Workspaces that share the calls; a list; needs --spawn or the operator's token. 1 measures \
                             one shard [default: one for each shard]"),
-            ("no_baselines", "Leave out coturn, which is measured beside a spawned relay if it is installed"),
+            ("no_baselines", "Leave out coturn and moq-relay, which are measured beside a spawned relay if they are \
+                              installed, unless there is a link"),
         ],
     },
     Usage {
@@ -358,9 +359,10 @@ pub(crate) static USAGES: &[Usage] = &[
     },
     Usage {
         example: "peers --spawn --transports ws,wss --parts ingest,fanout",
-        headings: &[CALLS, TRANSPORTS, SPAWNED, RUNNING],
+        headings: ANY_RELAY_WITH_CALLS,
         flags: &[
-            SECONDS, PARTS, WINDOW, SPREAD, GENERATORS, UNTIL_P99, REPLAY_MB,
+            SECONDS, WINDOW, SPREAD, GENERATORS, UNTIL_P99, REPLAY_MB,
+            ("parts", "What to measure; a list [default: all; over the emulated link, media]"),
             ("connections", "Connections [default: 64 writers; 200 subscribers]"),
             ("groups", "Groups that they are spread over [default: one for each writer; fanout 1]"),
             ("size", "Ciphertext of one envelope or MEDIA frame, bytes [default: 256; media 160]"),

@@ -1,14 +1,16 @@
 //! Starts coturn. Its client is [`crate::connection::turn`].
 
-use super::server::{PORT, Server};
+use super::server::{HOST, PORT, Server};
 use crate::error::Error;
 use crate::options::Options;
 
-/// Starts a server on loopback. Returns `None`, with a message, if coturn is not installed.
+/// Starts a server. Returns `None`, with a message, if coturn is not installed.
 pub(crate) fn start(args: &Options) -> Result<Option<Server>, Error> {
-    let arguments = "-n --no-auth --no-cli --no-tls --no-dtls --allow-loopback-peers --listening-ip 127.0.0.1 \
-                     --relay-ip 127.0.0.1 --log-file stdout --pidfile ./pid --userdb ./users --listening-port";
-    let arguments = Vec::from_iter(arguments.split(' ').chain([PORT]));
+    let arguments = format!(
+        "-n --no-auth --no-cli --no-tls --no-dtls --allow-loopback-peers --listening-ip {HOST} --relay-ip {HOST} \
+         --log-file stdout --pidfile ./pid --userdb ./users --listening-port {PORT}"
+    );
+    let arguments = Vec::from_iter(arguments.split(' '));
     let server = Server::start(args, "turnserver", &arguments, &[])?;
     if server.is_none() {
         tell!("NOT MEASURED: coturn; there is no turnserver here (Debian: apt-get install coturn)");

@@ -3,7 +3,7 @@
 //! This is core NATS, which stores nothing. It runs without authentication, compression, monitoring or tracing. Its limits
 //! keep their defaults, because they only cut off a client that falls megabytes behind.
 
-use super::server::{self, PORT, Server};
+use super::server::{self, HOST, PORT, Server};
 use super::{SIZE_BYTES, SUBSCRIBERS};
 use crate::baseline;
 use crate::connection::nats::{Client, Role};
@@ -22,7 +22,7 @@ pub(crate) struct Nats {
 }
 
 impl Nats {
-    /// Starts a server on loopback. Returns `None`, with a message, if NATS is not installed.
+    /// Starts a server. Returns `None`, with a message, if NATS is not installed.
     pub(crate) fn start(args: &Options, has_tls: bool) -> Result<Option<Self>, Error> {
         let mut files = Vec::new();
         let mut security = "no_tls: true";
@@ -35,7 +35,7 @@ impl Nats {
             r#"host: "127.0.0.1"
                port: -1
                websocket {{
-                   listen: "127.0.0.1:{PORT}"
+                   listen: "{HOST}:{PORT}"
                    compression: false
                    handshake_timeout: "30s"
                    {security}

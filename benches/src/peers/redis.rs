@@ -34,7 +34,9 @@ pub(super) enum Work {
 /// without the TLS that is asked for.
 pub(super) fn start(args: &Options, has_tls: bool) -> Result<Option<Server>, Error> {
     let mut arguments = vec!["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
-    arguments.extend("--client-output-buffer-limit pubsub 0 0 0 --bind 127.0.0.1 --port".split(' '));
+    // Under the script `benches/link`, the clients do not come from loopback, which the protected mode demands.
+    arguments.extend(["--bind", server::HOST, "--protected-mode", "no"]);
+    arguments.extend("--client-output-buffer-limit pubsub 0 0 0 --port".split(' '));
     let mut files = Vec::new();
     if has_tls {
         files = server::certificate_files()?;

@@ -1,10 +1,11 @@
-//! Runs a server that the relay is compared with, such as Redis, NATS or coturn, on a free loopback port and in a
-//! temporary directory.
+//! Runs a server that the relay is compared with, such as Redis or moq-relay, on a free port and in a temporary
+//! directory. It listens where a spawned relay does: on loopback, or at the far end of the link.
 
 use crate::error::{Doing, Error};
 use crate::options::Options;
 use crate::process::Process;
-use crate::{children, cores, ports};
+use crate::{children, cores, network, ports, spawn, wait};
+use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,6 +15,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL_MS: u64 = 20;
 /// The word in a server's arguments and files that [`Server::start`] replaces with its port.
 pub(super) const PORT: &str = "{port}";
+/// The word that is likewise replaced with its IP address.
+pub(super) const HOST: &str = "{host}";
+/// The file in a server's directory that gets its standard error.
+const LOG: &str = "stderr";
 
 /// A new self-signed certificate for `localhost`. Its key is on P-256, like the relay's own, since the curve decides
 /// what a handshake costs.
@@ -33,68 +38,134 @@ pub(super) fn certificate_files() -> Result<Vec<(&'static str, String)>, Error> 
     ])
 }
 
+/// The version of `program`, or `None` if it is not installed.
+pub(super) fn version(program: &str) -> Option<String> {
+    let output = Command::new(program).arg("--version").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text
+        .split([' ', '=', '\n'])
+        .map(|word| word.trim_start_matches('v'))
+        .find(|word| word.contains('.') && word.starts_with(char::is_numeric));
+    Some(version.unwrap_or("(unknown version)").to_owned())
+}
+
+/// How a server is started.
+pub(super) struct Launch<'a> {
+    /// The program and its environment, without the arguments.
+    pub(super) command: Command,
+    pub(super) version: String,
+    pub(super) arguments: &'a [&'a str],
+    /// The names and contents of files that are first written to the program's working directory.
+    pub(super) files: &'a [(&'a str, String)],
+    /// Whether the server listens on UDP alone.
+    pub(super) is_udp: bool,
+}
+
+/// A server that has exited at its start.
+pub(super) struct Exited {
+    /// The first line of its standard error, or else its exit status.
+    pub(super) why: String,
+}
+
 /// A running server. Dropping it kills it.
 pub(crate) struct Server {
     child: Child,
     pub(crate) address: SocketAddr,
     pub(crate) version: String,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Server {
     /// Starts `program` with `arguments`, and waits until it accepts TCP connections on its [`PORT`]. Returns `None`
-    /// if it is not installed, or exits instead. `files` are the names and contents of files that are first written to
-    /// the program's working directory.
+    /// if it is not installed, or exits instead. `files` are as in [`Launch`].
     pub(crate) fn start(
         args: &Options,
         program: &str,
         arguments: &[&str],
         files: &[(&str, String)],
     ) -> Result<Option<Self>, Error> {
-        let Ok(output) = Command::new(program).arg("--version").output() else {
+        let Some(version) = version(program) else {
             return Ok(None);
         };
-        let text = String::from_utf8_lossy(&output.stdout);
-        let version = text
-            .split([' ', '=', '\n'])
-            .map(|word| word.trim_start_matches('v'))
-            .find(|word| word.contains('.') && word.starts_with(char::is_numeric));
 
-        let address: SocketAddr = ports::free_address()?.parse().expect("a socket address");
-        let with_port = |text: &str| text.replace(PORT, &address.port().to_string());
-        let dir = tempfile::tempdir_in(args.dir.clone().unwrap_or_else(std::env::temp_dir))
-            .doing("make a temporary directory")?;
-        for (name, content) in files {
-            std::fs::write(dir.path().join(name), with_port(content))
+        let launch = Launch {
+            command: Command::new(program),
+            version,
+            arguments,
+            files,
+            is_udp: false,
+        };
+        let started = Self::launch(args, launch)?;
+        if let Err(Exited { why }) = &started {
+            tell!("{program} exited at its start: {why}");
+        }
+        Ok(started.ok())
+    }
+
+    /// Starts a server, and waits until it listens on its [`PORT`] or has exited.
+    pub(super) fn launch(args: &Options, launch: Launch<'_>) -> Result<Result<Self, Exited>, Error> {
+        let address: SocketAddr = ports::public_address()?.parse().expect("a socket address");
+        let with_address = |text: &str| {
+            text.replace(HOST, &address.ip().to_string())
+                .replace(PORT, &address.port().to_string())
+        };
+        let dir = spawn::temporary_folder(args)?;
+        for (name, content) in launch.files {
+            fs::write(dir.path().join(name), with_address(content))
                 .doing("write the other server's files")?;
         }
 
-        let mut command = Command::new(program);
+        let mut command = launch.command;
         command
-            .args(arguments.iter().map(|argument| with_port(argument)))
+            .args(launch.arguments.iter().map(|argument| with_address(argument)))
             .current_dir(&dir)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let child = cores::start_server(args, || command.spawn().doing("start the other server"))?;
+            .stderr(File::create(dir.path().join(LOG)).doing("make the other server's log")?);
+        let start = || command.spawn().doing("start the other server");
+        let child = cores::start_server(args, || network::at_relay(start))?;
         children::remember(child.id(), Some(dir.path()));
         let mut server = Self {
             child,
             address,
-            version: version.unwrap_or("(unknown version)").to_owned(),
-            _dir: dir,
+            version: launch.version,
+            dir,
         };
 
-        let has_exited = |server: &mut Self| !matches!(server.child.try_wait(), Ok(None));
-        let listens_or_has_exited = || TcpStream::connect(address).is_ok() || has_exited(&mut server);
-        if !crate::wait::until(START_TIMEOUT, POLL_INTERVAL_MS, listens_or_has_exited) {
+        let listens_or_has_exited = || server.listens(launch.is_udp) || server.exited().is_some();
+        if !network::at_relay(|| {
+            Ok(wait::until(
+                START_TIMEOUT,
+                POLL_INTERVAL_MS,
+                listens_or_has_exited,
+            ))
+        })? {
+            let program = command.get_program().display();
             return Err(Error::Unexpected(format!("{program} does not listen")));
         }
-        if has_exited(&mut server) {
-            tell!("{program} exited at its start");
-            return Ok(None);
+        Ok(server.exited().map_or(Ok(server), Err))
+    }
+
+    /// Call it in the server's network namespace.
+    fn listens(&self, is_udp: bool) -> bool {
+        if !is_udp {
+            return TcpStream::connect(self.address).is_ok();
         }
-        Ok(Some(server))
+
+        // The second column has each socket's own address, in hexadecimal.
+        let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
+        let port = format!(":{:04X}", self.address.port());
+        let mut addresses = sockets.lines().filter_map(|line| line.split_whitespace().nth(1));
+        addresses.any(|address| address.ends_with(&port))
+    }
+
+    /// Says why the server has exited, or returns `None` while it runs.
+    pub(super) fn exited(&mut self) -> Option<Exited> {
+        let status = self.child.try_wait().ok()??;
+        let log = fs::read_to_string(self.dir.path().join(LOG)).unwrap_or_default();
+        let said = log.lines().map(str::trim).find(|line| !line.is_empty());
+        let why = said.map_or_else(|| status.to_string(), str::to_owned);
+        Some(Exited { why })
     }
 
     /// The process whose CPU time is measured.

@@ -181,15 +181,15 @@ pub(super) fn sentence(document: &Document) -> String {
                     found
                 })
             });
-            let baselines_and_other_servers = document
-                .rows
-                .iter()
-                .filter(|row| document.is_yardstick(row))
-                .filter_map(|row| {
+            // The other searches are those on other servers, and on the relay with such a server's settings.
+            let labelled = document.rows.iter().zip(labels::short(&document.rows));
+            let others = labelled
+                .filter(|(row, _)| row.name != first.name)
+                .filter_map(|(row, label)| {
                     let found = capacity(row, row.saturation.as_ref()?)?;
-                    Some(format!("{}: {found}", row.name.trim_end_matches("-saturated")))
+                    Some(format!("{}: {found}", label.replacen("-saturated", "", 1)))
                 });
-            Vec::from_iter(each.chain(baselines_and_other_servers)).join(" ")
+            Vec::from_iter(each.chain(others)).join(" ")
         }
         ([_, _, ..], Some(figure)) if figure.name == GAP.name => gaps(&valid),
         ([_, _, ..], Some(figure)) => {

@@ -34,6 +34,7 @@ pub(super) fn is_answer(message: &[u8]) -> bool {
 /// What a load is sent to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerKind {
+    /// Drover, or moq-relay, whose client answers a [`probe`] after a round trip to it.
     Relay,
     /// A raw forwarder, coturn or NATS.
     Other,
@@ -58,6 +59,16 @@ pub(super) fn drain<L: Load>(
             // only delay the probes.
             network::end_loss();
             round_trip = probe_all(net, load)?;
+        }
+    }
+
+    // No probe shows that the other servers' frames have left the emulated link's queues, but the link itself does.
+    if server == ServerKind::Other {
+        for _direction in 0..2 {
+            let began = Instant::now();
+            while missing(load) > 0 && !network::has_carried(began) && began.elapsed() < PROBE_TIMEOUT {
+                net.turn(Some(TICK), load)?;
+            }
         }
     }
 

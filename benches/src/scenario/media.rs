@@ -21,11 +21,13 @@
 //! | [`mod@saturate`] | the search for the most calls within a bound |
 //! | [`viewers`] | that search for the most viewers of a stream |
 //! | [`others`] | the same calls through forwarders, coturn and NATS |
+//! | [`beside_moq`] | the same calls through moq-relay, and through Drover with its settings |
 //! | [`far`] | the process that echoes frames |
 //! | [`replay`] | a participant that reads a log during its call |
 //! | [`roaming`] | participants that change their network |
 //! | [`timeline`] | the frames that were played, over time |
 
+pub(super) mod beside_moq;
 mod calls;
 mod crew;
 pub(crate) mod emodel;
@@ -56,7 +58,7 @@ use crate::settings::Settings;
 use crate::traffic::Traffic;
 use crate::workspace::Workspace;
 pub(super) use frames::join;
-pub(super) use others::{baselines, coturn_capacity, peers};
+pub(super) use others::{baselines, coturn, coturn_capacity, nats};
 pub(super) use plan::Plan;
 use replay::Replay;
 use room::Room;

@@ -1,5 +1,6 @@
 //! The list of scenarios. A new one is a file in this folder and an entry in [`SCENARIOS`] and in [`crate::options::usage`].
 
+use super::media::beside_moq;
 use super::{
     access, drop, fanout, history, hosted, hostile, idle, ingest, join, media, open, paths, recon, replay,
     transports,
@@ -9,6 +10,7 @@ use crate::measure::Row;
 use crate::operator::limits::Needs;
 use crate::options::part::Part;
 use crate::options::{Options, Transport};
+use crate::report::Report;
 use crate::resources::Demand;
 use crate::{baseline, peers};
 use clap::ValueEnum;
@@ -36,6 +38,14 @@ pub(crate) struct Scenario {
     pub(crate) run: Measure,
     /// Measures the same work without the relay, once per round.
     pub(crate) baselines: Measure,
+    /// The other servers that are measured once per round, each with its name. On the emulated link, each gets a link of
+    /// its own for every combination of `--vary`.
+    pub(crate) peers: &'static [(&'static str, Measure)],
+    /// Whether the relay and the `peers` are given the same settings. If so, the relay runs over the `default_transports`
+    /// whatever `--transports` says, and the peers follow `--vary` even without a link.
+    pub(crate) is_matched: bool,
+    /// Whether a variant can be measured. If it cannot, the function may report it as skipped.
+    pub(crate) is_possible: fn(&Options, &mut Report) -> bool,
     /// Returns how many client connections `run` has open at once, so that the bench can check the machine's limits.
     pub(crate) demand: fn(&Options) -> Demand,
     /// Adds what `run` needs of a running relay's limits.
@@ -65,6 +75,9 @@ impl Scenario {
             about,
             run,
             baselines: nothing,
+            peers: &[],
+            is_matched: false,
+            is_possible: |_, _| true,
             demand: Demand::stated,
             needs: |_, _| Ok(()),
             compared: &[],
@@ -175,6 +188,7 @@ impl Scenario {
                 parts.extend(Part::Speaker.is_selected(args).then_some(speaker));
                 parts
             }
+            "capacity" if args.is_spawned() && !args.no_baselines => vec![self, self.beside_moq()],
             "peers" => {
                 let beside = |part: Part, name, baselines: Measure| {
                     part.is_selected(args).then(|| Self {
@@ -193,10 +207,32 @@ impl Scenario {
                 parts.extend(beside(Part::FanoutPaced, "fanout-paced", |args| {
                     peers::fanout(&paced(args))
                 }));
-                parts.extend(beside(Part::Media, "media", media::peers));
+                if let Some(calls) = beside(Part::Media, "media", media::baselines) {
+                    parts.push(Self {
+                        peers: &[("coturn", media::coturn), ("NATS", media::nats)],
+                        ..calls
+                    });
+                    parts.push(calls.beside_moq());
+                }
                 parts
             }
             _ => vec![self],
+        }
+    }
+
+    /// This scenario of calls on moq-relay, and on Drover with the same settings.
+    fn beside_moq(self) -> Self {
+        Self {
+            run: beside_moq::drover,
+            baselines: nothing,
+            peers: &[
+                ("moq-relay", beside_moq::streams),
+                ("moq-relay-datagrams", beside_moq::datagrams),
+            ],
+            is_matched: true,
+            is_possible: beside_moq::is_possible,
+            default_transports: &[Transport::QuicStreams, Transport::QuicDatagrams],
+            ..self
         }
     }
 }
@@ -323,11 +359,12 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
         .over(Transport::FOR_CALLS, &[Transport::Ws, Transport::Wss]),
     Scenario::new(
         "capacity",
-        "How many voice calls a relay carries with a p99 of 20 ms, beside coturn",
+        "How many voice calls a relay carries with a p99 of 20 ms, beside coturn and moq-relay",
         media::run,
     )
     .needing(media::needs)
-    .beside(media::coturn_capacity, &[("media-saturated", "coturn-saturated")])
+    .beside(media::coturn_capacity, &[("media-saturated", "coturn-saturated"),
+("media-beside-moq-saturated", "moq-relay-saturated"), ("media-beside-moq-saturated", "moq-relay-datagrams-saturated")])
     .over(Transport::FOR_CALLS, &[Transport::Wss]),
     Scenario::new(
         "trueseal",
@@ -435,7 +472,7 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
     Scenario::new("baseline", "The raw baselines alone, without a relay", baselines),
     Scenario::new(
         "peers",
-        "Ingest, fanout and media beside Redis, NATS and coturn",
+        "Ingest, fanout and media beside Redis, NATS, coturn and moq-relay",
         nothing,
     )
     .beside(
@@ -454,6 +491,8 @@ pub(crate) static SCENARIOS: &[Scenario] = &[
             ("fanout-paced", "nats-pubsub-paced-tls"),
             ("media", "nats-calls"),
             ("media", "nats-calls-tls"),
+            ("media-beside-moq", "moq-relay"),
+            ("media-beside-moq", "moq-relay-datagrams"),
         ],
     ),
     Scenario::new(

@@ -8,8 +8,8 @@ use super::saturate::{NotPrepared, Venue, saturate};
 use super::with_settings;
 use crate::baseline::forward::Forwarder;
 use crate::baseline::quic;
-use crate::connection::ByteStream;
 use crate::connection::nats::Role;
+use crate::connection::{ByteStream, turn};
 use crate::cores::Split;
 use crate::error::{Doing, Error};
 use crate::measure::{MeasuredRun, Row};
@@ -19,6 +19,7 @@ use crate::peer::{Peer, open_all};
 use crate::peers::nats::Nats;
 use crate::peers::server::Server;
 use crate::peers::{coturn, with_and_without_tls};
+use crate::scenario::repeat;
 use std::time::Duration;
 
 /// The row name of each raw TCP forwarder, and the shortest time between two iterations of its event loop, in µs.
@@ -62,16 +63,8 @@ pub(crate) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Measures the calls on coturn, on NATS and on the raw forwarders.
-pub(crate) fn peers(args: &Options) -> Result<Vec<Row>, Error> {
-    let mut rows = coturn(args)?;
-    rows.extend(nats(args)?);
-    rows.extend(baselines(args)?);
-    Ok(rows)
-}
-
 /// Measures NATS, if it is installed. Each call is a subject, to which all its participants publish and subscribe.
-fn nats(args: &Options) -> Result<Vec<Row>, Error> {
+pub(crate) fn nats(args: &Options) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     if !is_fixed_load_in_one_process(args) {
         return Ok(rows);
@@ -95,46 +88,23 @@ fn nats(args: &Options) -> Result<Vec<Row>, Error> {
     Ok(rows)
 }
 
-/// Measures coturn, if it is installed and the traffic is audio, whose frames all have one size. With `--until-p99`, it
-/// searches for the most calls, as it does on the relay.
-fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
-    let mut rows = Vec::new();
-    if !has_equal_frames(args) {
-        return Ok(rows);
-    }
+/// Measures coturn, if it is installed.
+pub(crate) fn coturn(args: &Options) -> Result<Vec<Row>, Error> {
+    // Each load gets a coturn of its own. This one only shows that it starts, and its version.
+    let Some(version) = coturn::start(args)?.map(|server| server.version.clone()) else {
+        return Ok(Vec::new());
+    };
 
-    for plan in Plan::all(args)? {
-        let Some(server) = coturn::start(args)? else { break };
-        let what = format!("coturn {} over UDP", server.version);
-        if let Some(bound_ms) = args.until_p99 {
-            // Each step of the search starts a coturn of its own. This one was needed only to read the version.
-            drop(server);
-            let mut venue = Coturn {
-                args,
-                plan,
-                running: None,
-            };
-            let found = saturate(args, bound_ms, plan, &what, &mut venue)?;
-            rows.push(Row {
-                name: "coturn-saturated",
-                ..found
-            });
-        } else {
-            // coturn passes the bench's frames on unchanged, so they arrive with their WebSocket mask.
-            let runs = load_forwarder(
-                args,
-                plan,
-                join_coturn(&server, plan)?,
-                Masking::Kept,
-                &server.process()?,
-            )?;
-            rows.push(with_settings(
-                Row::new("coturn", plan.what(&what), runs),
-                plan.settings(),
-            ));
-        }
-    }
-    Ok(rows)
+    let set_up = |plan| {
+        let server =
+            coturn::start(args)?.ok_or_else(|| Error::Spawn("coturn does not start again".into()))?;
+        // coturn passes the bench's frames on unchanged, so they arrive with their WebSocket mask.
+        let crew = forwarded_crew(args, plan, join_coturn(&server, plan)?, Masking::Kept)?;
+        Ok((server, crew))
+    };
+    let what = format!("coturn {version} over UDP");
+    let measure = |plan| measure_peer(args, plan, ["coturn", "coturn-saturated"], &what, &set_up);
+    Plan::all(args)?.into_iter().map(measure).collect()
 }
 
 /// Measures coturn like [`coturn()`], but only if the relay is on this machine too. A comparison with another machine
@@ -148,32 +118,73 @@ pub(crate) fn coturn_capacity(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 fn join_coturn(server: &Server, plan: Plan) -> Result<Vec<Peer>, Error> {
-    let mut peers = Vec::new();
-    for _ in 0..plan.calls {
-        let call = crate::connection::turn::call(server.address, plan.participants)
-            .doing("set up a call on coturn")?;
-        peers.extend(call.into_iter().map(ByteStream::Turn).map(Peer::from));
-    }
-    Ok(peers)
+    const DOING: &str = "set up a call on coturn";
+    let count = plan.calls * plan.participants;
+    let sockets = turn::Sockets::bind(server.address, count).doing(DOING)?;
+
+    open_all(count, |number| {
+        // A channel takes a round trip to set up, so listeners get none.
+        let place = number % plan.participants;
+        let mut recipients = Vec::new();
+        if plan.sends(place) {
+            let call = number - place..number - place + plan.participants;
+            recipients.extend(call.filter(|other| *other != number));
+        }
+
+        let participant = sockets.join(number, &recipients).doing(DOING)?;
+        Ok(ByteStream::Turn(participant).into())
+    })
 }
 
-/// The coturn server that [`saturate`] loads in its search for the most calls.
-struct Coturn<'a> {
+/// Starts another server, and connects a plan's participants to it.
+type SetUp<'a> = &'a dyn Fn(Plan) -> Result<(Server, Crew), Error>;
+
+/// Measures a plan on another server. With `--until-p99`, it searches for the highest load, as it does on the relay, and
+/// the row gets the second of the two names. `what` describes the server.
+pub(super) fn measure_peer(
+    args: &Options,
+    plan: Plan,
+    [name, saturated_name]: [&'static str; 2],
+    what: &str,
+    set_up: SetUp<'_>,
+) -> Result<Row, Error> {
+    if let Some(bound_ms) = args.until_p99 {
+        let mut venue = Restarted {
+            args,
+            plan,
+            set_up,
+            running: None,
+        };
+        let found = saturate(args, bound_ms, plan, what, &mut venue)?;
+        return Ok(Row {
+            name: saturated_name,
+            ..found
+        });
+    }
+
+    let (server, mut crew) = set_up(plan)?;
+    let process = server.process()?;
+    let runs = repeat(args, |args| crew.measure(args, plan.calls, Some(&process)))?;
+    Ok(with_settings(
+        Row::new(name, plan.what(what), runs),
+        plan.settings(),
+    ))
+}
+
+/// Another server, as [`saturate`] loads it in its search.
+struct Restarted<'a> {
     args: &'a Options,
     plan: Plan,
+    set_up: SetUp<'a>,
     running: Option<(Server, Crew)>,
 }
 
-impl Venue for Coturn<'_> {
-    /// Starts a new coturn and new clients for each load, because TURN's permissions expire after five minutes and the
-    /// bench's client does not renew them.
+impl Venue for Restarted<'_> {
+    /// Starts a new server and new clients for each load. TURN's permissions expire after five minutes, and the bench's
+    /// client does not renew them. moq-relay would still hold the groups of the last load.
     fn prepare(&mut self, load: usize) -> Result<(), NotPrepared> {
         self.running = None;
-        let plan = self.plan.with_load(load)?;
-        let server =
-            coturn::start(self.args)?.ok_or_else(|| Error::Spawn("coturn does not start again".into()))?;
-        let crew = forwarded_crew(self.args, plan, join_coturn(&server, plan)?, Masking::Kept)?;
-        self.running = Some((server, crew));
+        self.running = Some((self.set_up)(self.plan.with_load(load)?)?);
         Ok(())
     }
 

@@ -287,6 +287,11 @@ impl Plan {
         }
     }
 
+    /// Whether the participant with index `place` in its call sends anything, by a schedule or as an echo.
+    pub(super) fn sends(&self, place: usize) -> bool {
+        place < self.senders || self.kind(place) == Kind::Answer
+    }
+
     /// Returns the sending schedule of the participant with index `place` in this call. Returns `None` if the
     /// participant only listens or echoes, or if the call is not part of the run.
     pub(super) fn schedule(&self, call: usize, place: usize) -> Option<Schedule> {

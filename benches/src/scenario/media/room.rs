@@ -401,7 +401,7 @@ fn forwarding(plan: Plan, turn: Duration) -> ForwarderArgs {
     }
 }
 
-/// Runs the plan over connections to a raw forwarder, coturn or NATS.
+/// Runs the plan over connections to a raw forwarder or NATS.
 pub(super) fn load_forwarder(
     args: &Options,
     plan: Plan,
@@ -413,7 +413,7 @@ pub(super) fn load_forwarder(
     crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
 }
 
-/// Distributes `peers`, which are connected to a raw forwarder, coturn or NATS, over new worker threads.
+/// Distributes `peers`, which are connected to a raw forwarder or another server, over new worker threads.
 pub(super) fn forwarded_crew(
     args: &Options,
     plan: Plan,

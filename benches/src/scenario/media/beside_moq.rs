@@ -1,0 +1,126 @@
+//! The same calls through moq-relay, and through Drover over QUIC with the settings that moq-relay has.
+
+use super::frames::{Kind, Label, Masking};
+use super::others::measure_peer;
+use super::plan::Plan;
+use super::room::forwarded_crew;
+use crate::connection::moq::{Grouping, Role};
+use crate::error::Error;
+use crate::interruption;
+use crate::measure::Row;
+use crate::options::{Options, Side};
+use crate::peers::moq::{self, Unusable};
+use crate::report::Report;
+use crate::scenario::drain::ServerKind;
+
+/// Whether a variant can be measured beside moq-relay. If that is installed and it cannot, the report says why.
+pub(crate) fn is_possible(args: &Options, report: &mut Report) -> bool {
+    if args.side != Side::Both {
+        return false;
+    }
+
+    let obstacle = match moq::installed(args) {
+        Ok(_) => moq::unmatched_setting(args),
+        // A signal ends the trial call too, which is not moq-relay's fault.
+        Err(_) if interruption::check().is_err() => return false,
+        Err(Unusable::Refuses(why)) => Some(why.clone()),
+        Err(Unusable::Missing) => return false,
+    };
+    let Some(why) = obstacle else {
+        return true;
+    };
+    report.skip("moq-relay".into(), why);
+    false
+}
+
+/// Measures Drover with moq-relay's settings. A relay that runs already cannot be given those, and so gets no rows.
+pub(crate) fn drover(args: &Options) -> Result<Vec<Row>, Error> {
+    if !args.is_spawned() {
+        return Ok(Vec::new());
+    }
+
+    let mut args = moq::matched(args);
+    args.replay_mb = None;
+    let mut rows = super::run(&args)?;
+    for row in &mut rows {
+        row.name = match row.saturation {
+            Some(_) => "media-beside-moq-saturated",
+            None => "media-beside-moq",
+        };
+    }
+    Ok(rows)
+}
+
+/// Measures moq-relay as its own apps use it, with a stream for each group.
+pub(crate) fn streams(args: &Options) -> Result<Vec<Row>, Error> {
+    let (grouping, how) = if args.call.traffic.unwrap_or_default().has_key_frames() {
+        (
+            Grouping::KeyFrames(begins_key_frame),
+            "a stream from each key frame",
+        )
+    } else {
+        (Grouping::EachFrame, "a stream for each frame")
+    };
+    measure(args, ["moq-relay", "moq-relay-saturated"], grouping, how)
+}
+
+fn begins_key_frame(masked: &[u8]) -> bool {
+    Label::read(masked, Masking::Kept).is_some_and(|label| label.begins_key_frame)
+}
+
+/// Measures moq-relay with datagrams, which cost it less. A datagram is a whole group, so it cannot carry video.
+pub(crate) fn datagrams(args: &Options) -> Result<Vec<Row>, Error> {
+    if args.call.traffic.unwrap_or_default().has_key_frames() {
+        return Ok(Vec::new());
+    }
+    let names = ["moq-relay-datagrams", "moq-relay-datagrams-saturated"];
+    measure(args, names, Grouping::Datagrams, "datagrams")
+}
+
+/// `how` describes the grouping, for the report.
+fn measure(
+    args: &Options,
+    names: [&'static str; 2],
+    grouping: Grouping,
+    how: &str,
+) -> Result<Vec<Row>, Error> {
+    let Ok(installed) = moq::installed(args) else {
+        return Ok(Vec::new());
+    };
+    let args = &moq::matched(args);
+
+    let set_up = |plan: Plan| {
+        let server = installed.start(args)?;
+        let peers = moq::join(args, &server, plan.connections(), |number| {
+            role(plan, number, grouping)
+        })?;
+
+        let mut crew = forwarded_crew(args, plan, peers, Masking::Removed)?;
+        // The client answers a probe after a round trip to moq-relay, so late frames are awaited as they are from Drover.
+        crew.server_kind = ServerKind::Relay;
+        Ok((server, crew))
+    };
+
+    let what = format!("{}, with {how}", installed.what());
+    let plans = Plan::all(args)?.into_iter();
+    plans
+        .map(|plan| measure_peer(args, plan, names, &what, &set_up))
+        .collect()
+}
+
+/// The role of the participant on the connection with this number.
+fn role(plan: Plan, number: usize, grouping: Grouping) -> Role {
+    let (call, place) = plan.seat(number);
+    // The echoes of a round trip are no video, whatever they answer.
+    let grouping = match (plan.kind(place), grouping) {
+        (Kind::Answer, Grouping::KeyFrames(_)) => Grouping::EachFrame,
+        _ => grouping,
+    };
+    let others = plan.places().filter(|other| *other != place);
+    Role {
+        call,
+        place,
+        sends: plan.sends(place).then_some(grouping),
+        hears: others.filter(|other| plan.sends(*other)).count(),
+    }
+}
