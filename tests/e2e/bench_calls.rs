@@ -209,7 +209,8 @@ fn what_the_generator_drops_is_reported_as_its_own() {
 #[test]
 fn capacity_answers_in_viewers_of_one_stream() {
     let report = measured(
-        "capacity --spawn --viewers 2 --size 100 --until-p99 60000 --env DROVER_WORKSPACE_CONNECTIONS=8",
+        "capacity --spawn --viewers 2 --size 100 --until-p99 60000 --no-baselines \
+         --env DROVER_WORKSPACE_CONNECTIONS=8",
     );
     let row = rows(&report, "media-saturated")[0];
     let viewers = figure(row, "viewers");

@@ -29,7 +29,7 @@ const PEERS: &str = "The servers redis-server, nats-server, turnserver (coturn) 
 
 const MOQ: &str = "Compare moq-relay with the rows media-beside-moq, in which Drover runs over QUIC whatever --transports \
     says. Both servers then have packets of 1350 bytes, the same congestion controller, and a thread for each workspace \
-    up to the number of shards. The greatest age is 200 ms, for a frame on Drover and for a group on moq-relay. There, each picture is one frame, and each key \
+    up to the number of cores, unless DROVER_SHARDS is set. The greatest age is 200 ms, for a frame on Drover and for a group on moq-relay. There, each picture is one frame, and each key \
     frame begins a group. Other traffic has a group for each frame, on a stream or, in the row moq-relay-datagrams, in a \
     datagram.";
 

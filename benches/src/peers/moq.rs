@@ -132,21 +132,23 @@ pub(crate) fn matched(args: &Options) -> Options {
     matched
 }
 
-/// The number of threads on which each server relays. Drover keeps a workspace's calls on one shard, so it is no more
-/// than the number of workspaces. Further threads would only add to either server's CPU time.
+/// The number of threads on which each server relays. Unless the user has chosen the shards, it is no more than the number
+/// of workspaces. Drover keeps a workspace's calls on one shard, so further threads would only add to the CPU times.
 fn threads(args: &Options) -> usize {
     let mut given = args.env.iter().filter_map(|pair| pair.split_once('='));
-    let stated = given
-        .rfind(|(name, _)| *name == SHARDS)
-        .map(|(_, value)| value.to_owned());
-    let shards = stated.or_else(|| env::var(SHARDS).ok());
-    let shards = shards.and_then(|shards| shards.parse().ok());
-    let shards = shards.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from));
+    let stated = given.rfind(|(name, _)| *name == SHARDS);
+    let shards = stated
+        .map(|(_, value)| value.to_owned())
+        .or_else(|| env::var(SHARDS).ok());
+    if let Some(shards) = shards.and_then(|shards| shards.parse().ok()) {
+        return shards;
+    }
 
+    let cores = thread::available_parallelism().map_or(1, usize::from);
     match args.workspaces.iter().max() {
-        Some(workspaces) => shards.min(*workspaces),
+        Some(workspaces) => cores.min(*workspaces),
         // The search has a workspace on each shard by default.
-        None if args.scenario.name == "capacity" => shards,
+        None if args.scenario.name == "capacity" => cores,
         None => 1,
     }
 }
@@ -188,10 +190,12 @@ impl Installed {
         let controller = settings.get(CONGESTION).and_then(|name| controller(name));
 
         // The relay also has a client's socket, for a cluster, which it would bind to all addresses. Its threads are not
-        // pinned because Drover's are not, and the two share the machine with the generator.
+        // pinned because Drover's are not, and the two share the machine with the generator. Its own idle timeout of
+        // 10 s would end connections while thousands of others are opened, and in outages that Drover's survive.
         format!(
             "--listen {HOST}:{PORT} --connect-bind 127.0.0.1:0 --listen-tls-cert cert.pem --listen-tls-key key.pem \
-             --auth-public ** --log-level error --quic-congestion-control {} --runtime-workers {} --runtime-pin=false {}",
+             --auth-public ** --log-level error --quic-idle-timeout 60s --quic-congestion-control {} \
+             --runtime-workers {} --runtime-pin=false {}",
             controller.unwrap_or("loss"),
             threads(args),
             self.runtime.flag
@@ -300,8 +304,8 @@ mod tests {
             passed_over: Vec::new(),
         };
         for (options, threads, controller) in [
-            ("--env DROVER_SHARDS=4", 1, "loss"),
-            ("--env DROVER_SHARDS=4 --workspaces 1,3", 3, "loss"),
+            ("--env DROVER_SHARDS=1 --workspaces 4", 1, "loss"),
+            ("--env DROVER_SHARDS=1 --env DROVER_SHARDS=3", 3, "loss"),
             (
                 "--env DROVER_SHARDS=2 --workspaces 8 --env DROVER_QUIC_CONGESTION=bbr",
                 2,
