@@ -20,10 +20,10 @@ mod socket;
 use crate::connection::ByteStream;
 use crate::error::{Doing, Error};
 use crate::inflight::{latencies, record};
-use crate::lane::Lane;
 use crate::measure::{MeasuredRun, Row, Window};
 use crate::options::Options;
 use crate::process::Process;
+use crate::send_source::SendSource;
 use crate::wsframe;
 use client::Client;
 use drover_wire::id::GroupId;
@@ -174,7 +174,7 @@ pub(crate) fn replay(args: &Options) -> Result<Vec<Row>, Error> {
 
 /// The bytes that an envelope of this size takes on the wire.
 fn message_bytes(size_bytes: usize) -> usize {
-    Lane::new(GroupId([0; 32]), size_bytes).message_bytes()
+    SendSource::new(GroupId([0; 32]), size_bytes).message_bytes()
 }
 
 /// The length of one run.

@@ -28,7 +28,7 @@
 //! | `workspace` | founding and joining a workspace, admitting devices, files of device keys |
 //! | `keys` | random keys and names |
 //! | `net` | the event loop, in which one `Load` drives many connections |
-//! | `lane` | the envelopes of one connection, prepared ahead of time |
+//! | `send_source` | the envelopes of one connection, prepared ahead of time |
 //! | `inflight` | send times of the unanswered requests, and their latencies |
 //! | `process` | CPU time and memory of a server |
 //! | `spawn` | a relay of this binary on a temporary directory |
@@ -88,7 +88,6 @@ mod inflight;
 mod interruption;
 mod keys;
 mod keyspace;
-mod lane;
 mod login;
 mod machine;
 mod measure;
@@ -106,6 +105,7 @@ mod report;
 mod resources;
 mod runner;
 mod scenario;
+mod send_source;
 mod series;
 mod settings;
 mod small_file;

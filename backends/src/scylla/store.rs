@@ -11,7 +11,7 @@ mod queue;
 mod upgrade;
 
 use self::database::Database;
-use self::queue::{Lane, Queue};
+use self::queue::{OrderingKey, Queue};
 use super::connection::in_flight::tenant_of;
 use super::connection::threads::{self, Thread};
 use super::error::{ConnectError, Result};
@@ -288,7 +288,10 @@ impl Store for Scylla {
     fn append(&self, parts: Vec<Part>, done: Appended) {
         let db = self.db.clone();
         let count = parts.len();
-        let lanes = parts.iter().map(|part| Lane::Log(part.realm.clone())).collect();
+        let keys = parts
+            .iter()
+            .map(|part| OrderingKey::Log(part.realm.clone()))
+            .collect();
 
         let appends = parts.iter().flat_map(|part| &part.appends);
         let bytes: usize = appends.map(|append| append.bytes.len()).sum();
@@ -296,7 +299,7 @@ impl Store for Scylla {
 
         let done: Done<_> =
             Box::new(move |result| done(result.unwrap_or_else(|error| vec![Err(error); count])));
-        self.queue.write(lanes, counted_bytes, done, async move {
+        self.queue.write(keys, counted_bytes, done, async move {
             Ok(db.log.append(&parts).await)
         });
     }
@@ -314,9 +317,9 @@ impl Store for Scylla {
     fn reset(&self, realm: &RealmId, stream: Stream, generation: Generation) -> Result<()> {
         let db = self.db.clone();
         let realm = realm.clone();
-        let lane = Lane::Log(realm.clone());
+        let key = OrderingKey::Log(realm.clone());
         let reset = async move { db.log.streams.reset(&realm, stream, generation).await };
-        wait(|done| self.queue.write(vec![lane], 0, done, reset))
+        wait(|done| self.queue.write(vec![key], 0, done, reset))
     }
 
     fn index(&self, stream: Stream, from: u64, max: usize, done: Done<Vec<IndexEntry>>) {
@@ -373,7 +376,7 @@ impl Store for Scylla {
 
     fn commit(&self, partition: Partition, generation: Generation, batch: ControlBatch, done: Done<Outcome>) {
         let db = self.db.clone();
-        let lane = Lane::Control(partition.realm.clone());
+        let key = OrderingKey::Control(partition.realm.clone());
         let bytes = batch
             .writes
             .iter()
@@ -382,7 +385,7 @@ impl Store for Scylla {
             .sum();
 
         let commit = async move { db.control.commit(&partition, generation, batch).await };
-        self.queue.write(vec![lane], bytes, done, commit);
+        self.queue.write(vec![key], bytes, done, commit);
     }
 
     fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>) {
@@ -393,9 +396,9 @@ impl Store for Scylla {
 
     fn claim(&self, owner: Partition, keys: Vec<DirectoryKey>, done: Done<Vec<RealmId>>) {
         let db = self.db.clone();
-        let lane = Lane::Control(owner.realm.clone());
+        let key = OrderingKey::Control(owner.realm.clone());
         let claim = async move { db.control.claim(&owner, &keys).await };
-        self.queue.write(vec![lane], 0, done, claim);
+        self.queue.write(vec![key], 0, done, claim);
     }
 
     fn lookup(&self, keys: Vec<DirectoryKey>, done: Done<Vec<Option<DirectoryEntry>>>) {

@@ -10,13 +10,13 @@ use super::writer::send_ack;
 use super::{Bench, DRAIN_TIMEOUT, TAG_PUSH, TICK, keeping, ramp, row, turn_until};
 use crate::error::Error;
 use crate::inflight::{Latencies, latencies, record};
-use crate::lane::Lane;
 use crate::measure::{MeasuredRun, Row, Window, lateness};
 use crate::net::{Load, Net};
 use crate::network;
 use crate::operator::limits::{Held, Needs};
 use crate::options::Options;
 use crate::peer;
+use crate::send_source::SendSource;
 use crate::workspace::Workspace;
 use drover_wire::weald::frame::Frame;
 use std::time::{Duration, Instant};
@@ -130,7 +130,9 @@ fn run_in(args: &Options, bench: &Bench, workspaces: &[&Workspace], shape: Shape
     })?;
     for peer in peers {
         match net.add(peer)? {
-            number if number < groups => load.groups.push(Group::new(Lane::new(ids[number], size_bytes))),
+            number if number < groups => load
+                .groups
+                .push(Group::new(SendSource::new(ids[number], size_bytes))),
             number => load.subscribers.push(Subscriber::new(number % groups)),
         }
     }
@@ -266,7 +268,7 @@ struct Fanout {
 }
 
 struct Group {
-    lane: Lane,
+    source: SendSource,
     sent: u64,
     acknowledged: u64,
     /// With `--rate`, the scheduled time of the SEND that this group's writer is to send next, once it is due.
@@ -284,9 +286,9 @@ struct Batch {
 }
 
 impl Group {
-    fn new(lane: Lane) -> Self {
+    fn new(source: SendSource) -> Self {
         Self {
-            lane,
+            source,
             sent: 0,
             acknowledged: 0,
             due_ns: None,
@@ -349,7 +351,7 @@ impl Load for Fanout {
         let Some(number) = connection.checked_sub(self.groups.len()) else {
             let group = &mut self.groups[connection];
             let (hash, _) = send_ack(message)?;
-            if !group.lane.acknowledged(hash) {
+            if !group.source.acknowledged(hash) {
                 return Err(Error::Unexpected("a SEND_ACK out of order".into()));
             }
             group.acknowledged += 1;
@@ -375,7 +377,7 @@ impl Load for Fanout {
             let count = self.room(connection);
             let group = &mut self.groups[connection];
             for _ in 0..count {
-                group.lane.put_next(out);
+                group.source.put_next(out);
             }
             if count > 0 {
                 group.sent += count;

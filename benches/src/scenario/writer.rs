@@ -3,13 +3,13 @@
 use super::TAG_SEND_ACK;
 use crate::error::Error;
 use crate::inflight::{InFlight, Latencies};
-use crate::lane::Lane;
 use crate::peer;
+use crate::send_source::SendSource;
 use drover_wire::id::GroupId;
 
 /// One connection's envelopes and unacknowledged SENDs.
 pub(super) struct Writer {
-    lane: Lane,
+    source: SendSource,
     in_flight: InFlight,
     /// The SEND_ACKs from the current socket read, whose latencies [`Writer::finish`] has yet to record.
     arrived: usize,
@@ -19,15 +19,15 @@ impl Writer {
     /// Creates a writer whose envelopes have ciphertexts of `size_bytes`.
     pub(super) fn new(group: GroupId, size_bytes: usize) -> Self {
         Self {
-            lane: Lane::new(group, size_bytes),
+            source: SendSource::new(group, size_bytes),
             in_flight: InFlight::default(),
             arrived: 0,
         }
     }
 
-    /// Computes the hashes of the next `count` envelopes in advance: see [`Lane::prepare`].
+    /// Computes the hashes of the next `count` envelopes in advance: see [`SendSource::prepare`].
     pub(super) fn prepare(&mut self, count: usize) {
-        self.lane.prepare(count);
+        self.source.prepare(count);
     }
 
     /// The number of SENDs that have not been answered yet.
@@ -39,7 +39,7 @@ impl Writer {
     /// recorded later, by [`Writer::finish`].
     pub(super) fn acknowledged<'a>(&mut self, message: &'a [u8]) -> Result<(&'a [u8; 32], &'a [u8]), Error> {
         let (hash, seq) = send_ack(message)?;
-        if !self.lane.acknowledged(hash) {
+        if !self.source.acknowledged(hash) {
             return Err(Error::Unexpected("a SEND_ACK out of order".into()));
         }
         self.arrived += 1;
@@ -58,7 +58,7 @@ impl Writer {
     /// Sends the next `count` envelopes.
     pub(super) fn send(&mut self, count: usize, now_ns: u64, out: &mut Vec<u8>) {
         for _ in 0..count {
-            self.lane.put_next(out);
+            self.source.put_next(out);
         }
         self.in_flight.sent(count, now_ns);
     }

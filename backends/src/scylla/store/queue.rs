@@ -43,12 +43,12 @@ const OWN_NAMES_MAX: usize = 4;
 /// An ordering key for writes: those with the same key run one after the other. Each realm has one for its log and one
 /// for its control records.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) enum Lane {
+pub(super) enum OrderingKey {
     Log(RealmId),
     Control(RealmId),
 }
 
-impl Lane {
+impl OrderingKey {
     fn realm(&self) -> &RealmId {
         let (Self::Log(realm) | Self::Control(realm)) = self;
         realm
@@ -75,9 +75,9 @@ struct ThreadQueue {
     reads: Arc<Permits>,
     writes: Arc<Permits>,
     readers: Arc<Permits>,
-    /// The newest unanswered write of each [`Lane`], which the lane's next write waits for. The channel closes once the
+    /// The newest unanswered write of each [`OrderingKey`], which the key's next write waits for. The channel closes once the
     /// write is answered.
-    newest: Mutex<HashMap<Lane, watch::Receiver<()>>>,
+    newest: Mutex<HashMap<OrderingKey, watch::Receiver<()>>>,
 }
 
 impl ThreadQueue {
@@ -96,7 +96,7 @@ impl ThreadQueue {
         self.unanswered.clone().try_acquire_owned().ok()
     }
 
-    fn newest(&self) -> MutexGuard<'_, HashMap<Lane, watch::Receiver<()>>> {
+    fn newest(&self) -> MutexGuard<'_, HashMap<OrderingKey, watch::Receiver<()>>> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -185,33 +185,34 @@ impl Queue {
         });
     }
 
-    /// Runs a write of `bytes` after the earlier writes of its lanes, or refuses it if too many of its tenant's are
+    /// Runs a write of `bytes` after the earlier writes of its keys, or refuses it if too many of its tenant's are
     /// waiting. A shard's write is for one realm. One for several counts against the first.
     pub(super) fn write<T: Send + 'static>(
         self: &Arc<Self>,
-        lanes: Vec<Lane>,
+        keys: Vec<OrderingKey>,
         bytes: usize,
         done: Done<T>,
         run: impl Future<Output = Result<T>> + Send + 'static,
     ) {
-        let tenant = lanes.first().and_then(|lane| tenant_of(lane.realm()));
-        let mut lanes = Vec::from_iter(lanes.into_iter().map(|lane| (self.thread_of(lane.realm()), lane)));
-        let thread = &self.threads[lanes.first().map_or(0, |(thread, _)| *thread)];
+        let tenant = keys.first().and_then(|key| tenant_of(key.realm()));
+        let mut keys = Vec::from_iter(keys.into_iter().map(|key| (self.thread_of(key.realm()), key)));
+        let thread = &self.threads[keys.first().map_or(0, |(thread, _)| *thread)];
 
-        // A write for several realms enters all its lanes at once, or two such writes could each wait for the other.
+        // A write for several realms is registered under all its keys at once, or two such writes could each wait for the other.
         // For the same reason, it locks their threads in ascending order.
-        lanes.sort_by_key(|(thread, _)| *thread);
+        keys.sort_by_key(|(thread, _)| *thread);
         let mut locked = Vec::new();
-        for of_thread in lanes.chunk_by(|(a, _), (b, _)| a == b) {
+        for of_thread in keys.chunk_by(|(a, _), (b, _)| a == b) {
             let (thread, _) = of_thread[0];
             locked.push((self.threads[thread].newest(), of_thread));
         }
 
         // An append that has no earlier one of its realm to wait for takes no place. A shard sends one at a time for
         // each realm, and has limited their bytes itself.
-        let needs_place = locked.iter().any(|(newest, lanes)| {
-            let is_idle_log = |lane: &Lane| matches!(lane, Lane::Log(_)) && !newest.contains_key(lane);
-            !lanes.iter().all(|(_, lane)| is_idle_log(lane))
+        let needs_place = locked.iter().any(|(newest, keys)| {
+            let is_idle_log =
+                |key: &OrderingKey| matches!(key, OrderingKey::Log(_)) && !newest.contains_key(key);
+            !keys.iter().all(|(_, key)| is_idle_log(key))
         });
         let place = if needs_place {
             // The cost is capped at the queue's capacity, so that even a huge write is accepted when the queue is empty.
@@ -228,13 +229,13 @@ impl Queue {
             return;
         }
 
-        // Register this write as the newest in each of its lanes. It will wait for the writes that were the newest
-        // there until now, but not for itself if it lists a lane twice.
+        // Register this write as the newest for each of its keys. It will wait for the writes that were the newest
+        // there until now, but not for itself if it lists a key twice.
         let (running, this) = watch::channel(());
         let mut earlier = Vec::new();
-        for (mut newest, lanes) in locked {
-            for (_, lane) in lanes {
-                if let Some(other) = newest.insert(lane.clone(), this.clone())
+        for (mut newest, keys) in locked {
+            for (_, key) in keys {
+                if let Some(other) = newest.insert(key.clone(), this.clone())
                     && !other.same_channel(&this)
                 {
                     earlier.push(other);
@@ -255,10 +256,10 @@ impl Queue {
             let result = Account::Share(tenant).scope(run).await;
             guarded("an answer to a commit", || done.give(result));
 
-            for (thread, lane) in &lanes {
+            for (thread, key) in &keys {
                 let mut newest = queue.threads[*thread].newest();
-                if newest.get(lane).is_some_and(|last| last.same_channel(&this)) {
-                    newest.remove(lane);
+                if newest.get(key).is_some_and(|last| last.same_channel(&this)) {
+                    newest.remove(key);
                 }
             }
         });
@@ -295,27 +296,27 @@ mod tests {
     use crate::scylla::connection::threads;
     use tokio::sync::{mpsc, oneshot};
 
-    /// A queue of three threads, and the lane of one realm of each.
-    fn three_threads() -> (Arc<Queue>, [Lane; 3]) {
+    /// A queue of three threads, and the key of one realm of each.
+    fn three_threads() -> (Arc<Queue>, [OrderingKey; 3]) {
         let queue = Arc::new(Queue::new(Thread::start_further(3).expect("threads")));
-        let lanes = [0, 1, 2].map(|thread| {
+        let keys = [0, 1, 2].map(|thread| {
             let mut realms = (0..100).map(|n| RealmId(format!("ws:{n}").into()));
-            Lane::Log(
+            OrderingKey::Log(
                 realms
                     .find(|realm| queue.thread_of(realm) == thread)
                     .expect("a realm"),
             )
         });
-        (queue, lanes)
+        (queue, keys)
     }
 
     #[tokio::test]
     async fn a_write_needs_nothing_of_other_threads() {
-        let (queue, [_, _, lane]) = three_threads();
+        let (queue, [_, _, key]) = three_threads();
         let _locked = [queue.threads[0].newest(), queue.threads[1].newest()];
         let run = async { Ok(threads::index()) };
         assert_eq!(
-            drover_storage::wait(|done| queue.write(vec![lane], 0, done, run)),
+            drover_storage::wait(|done| queue.write(vec![key], 0, done, run)),
             Ok(2)
         );
     }
@@ -335,7 +336,7 @@ mod tests {
         queue.write(vec![third, first.clone(), second], 0, done("wide"), async {
             Ok(())
         });
-        let unrelated = Lane::Control(first.realm().clone());
+        let unrelated = OrderingKey::Control(first.realm().clone());
         queue.write(vec![first], 0, done("later"), async { Ok(()) });
         queue.write(vec![unrelated], 0, done("unrelated"), async { Ok(()) });
         assert_eq!(answers.recv().await, Some("unrelated"));

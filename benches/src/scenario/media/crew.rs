@@ -6,7 +6,7 @@
 
 use super::calls::{Calls, Counts, REPLAYER};
 use super::frames::Masking;
-use super::generators::Share;
+use super::generators::CallPartition;
 use super::generators::remote::Remote;
 use super::listener::{self, Heard};
 use super::pictures::Seen;
@@ -43,7 +43,7 @@ pub(super) struct Worker {
 pub(super) struct Crew {
     pub(super) plan: Plan,
     /// The calls that `workers` run. They number them from 0.
-    pub(super) share: Share,
+    pub(super) share: CallPartition,
     pub(super) workers: Vec<Worker>,
     /// The generators that run the other calls.
     pub(super) remotes: Vec<Remote>,
@@ -80,7 +80,7 @@ impl Crew {
         });
         Ok(Self {
             plan,
-            share: Share {
+            share: CallPartition {
                 machine: 0,
                 machines: 1,
             },

@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 
 /// The calls that one machine runs. The machines take turns, and the lead has the first.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Share {
+pub(super) struct CallPartition {
     /// The machine's number, which is below `machines`.
     pub(super) machine: usize,
     pub(super) machines: usize,
 }
 
-impl Share {
+impl CallPartition {
     /// How many of the first `calls` calls this machine runs.
     pub(super) fn of(self, calls: usize) -> usize {
         calls.saturating_sub(self.machine).div_ceil(self.machines)
@@ -62,7 +62,7 @@ mod tests {
     fn every_machine_has_calls_in_every_workspace() {
         for (machines, count) in [(1, 3), (2, 2), (2, 64), (3, 4), (4, 6), (4, 2)] {
             for machine in 0..machines {
-                let share = Share { machine, machines };
+                let share = CallPartition { machine, machines };
                 let mut used = Vec::from_iter((0..count).map(|own| share.workspace(own, count)));
                 used.sort_unstable();
                 assert_eq!(used, Vec::from_iter(0..count), "{share:?}");
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn every_call_runs_on_exactly_one_machine() {
         for (calls, machines) in [(0, 2), (1, 3), (7, 1), (7, 2), (9, 3)] {
-            let shares = (0..machines).map(|machine| Share { machine, machines });
+            let shares = (0..machines).map(|machine| CallPartition { machine, machines });
             let each = shares.flat_map(|share| (0..share.of(calls)).map(move |own| share.call(own)));
             let mut all = Vec::from_iter(each);
             all.sort_unstable();

@@ -2,7 +2,7 @@
 
 use super::crew::{Crew, Worker};
 use super::frames::{Masking, Template, call_id, join};
-use super::generators::Share;
+use super::generators::CallPartition;
 use super::generators::remote::Remote;
 use super::plan::Plan;
 use super::roaming::{PHONE, Phone, Roaming};
@@ -91,7 +91,7 @@ impl<'a> Room<'a> {
         room.crew.share.machines = machines;
         for (machine, address) in (1..).zip(&args.generators) {
             let mut remote = Remote::connect(address)?;
-            remote.set_up(args, plan, Share { machine, machines }, &room.workspaces)?;
+            remote.set_up(args, plan, CallPartition { machine, machines }, &room.workspaces)?;
             room.crew.remotes.push(remote);
         }
         Ok(room)
@@ -359,7 +359,7 @@ impl Venue for Room<'_> {
 fn member<'a>(
     workspaces: &[&'a Workspace],
     plan: Plan,
-    share: Share,
+    share: CallPartition,
     own: usize,
     place: usize,
 ) -> (GroupId, &'a SigningKey) {

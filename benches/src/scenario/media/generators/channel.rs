@@ -7,7 +7,7 @@
 //! Both ends also send empty lines as heartbeats. TCP's keepalive would not do: the kernel answers it for a process that
 //! is paused, and does not send it while data is unacknowledged.
 
-use super::Share;
+use super::CallPartition;
 use crate::error::{Doing as _, Error};
 use crate::interruption;
 use crate::machine::Machine;
@@ -83,7 +83,7 @@ pub(in crate::scenario::media) struct Setup {
     pub(in crate::scenario::media) size_bytes: usize,
     pub(in crate::scenario::media) playout_ms: u64,
     pub(in crate::scenario::media) is_round_trip: bool,
-    pub(in crate::scenario::media) share: Share,
+    pub(in crate::scenario::media) share: CallPartition,
     /// Each workspace, as the text of a key file.
     pub(in crate::scenario::media) workspaces: Vec<String>,
 }

@@ -1,6 +1,6 @@
 //! A further generator, as the lead uses it.
 
-use super::Share;
+use super::CallPartition;
 use super::channel::{self, Channel, Greeting, Order, RELEASE, Reply, Setup, proof};
 use crate::error::{Doing as _, Error};
 use crate::machine::Machine;
@@ -64,7 +64,7 @@ impl Remote {
         &mut self,
         args: &Options,
         plan: Plan,
-        share: Share,
+        share: CallPartition,
         workspaces: &[&Workspace],
     ) -> Result<(), Error> {
         let title = format!("Generator at {}", self.address);

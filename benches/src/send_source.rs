@@ -1,7 +1,7 @@
 //! The envelopes of one connection, prepared ahead of time.
 //!
-//! A *lane* produces the SENDs that one connection writes to one group. Every envelope of a lane differs from the
-//! lane's template only in its hash and in a counter, which is the first eight bytes of the ciphertext. Only the hash
+//! A [`SendSource`] produces the SENDs that one connection writes to one group. Every envelope of a source differs from the
+//! source's template only in its hash and in a counter, which is the first eight bytes of the ciphertext. Only the hash
 //! is expensive, so hashes are computed in advance. A SEND is then a copy of the already masked template, with the hash
 //! and the counter written over it.
 
@@ -11,12 +11,12 @@ use drover_wire::weald::envelope::{ENVELOPE_VERSION, Envelope};
 use drover_wire::weald::frame::Frame;
 use std::collections::VecDeque;
 
-/// The bytes of ciphertext that make an envelope unique within its lane. A ciphertext cannot be shorter.
+/// The bytes of ciphertext that make an envelope unique within its source. A ciphertext cannot be shorter.
 pub(crate) const CT_BYTES_MIN: usize = 8;
 
 /// The source of one connection's SENDs to one group: a template of the message, and precomputed hashes of the next
 /// envelopes.
-pub(crate) struct Lane {
+pub(crate) struct SendSource {
     group: GroupId,
     ct: Vec<u8>,
     /// One masked WebSocket message with a SEND in it.
@@ -37,12 +37,12 @@ pub(crate) struct Lane {
     unacknowledged: VecDeque<Hash>,
 }
 
-impl Lane {
+impl SendSource {
     /// Creates a source of SENDs to `group`. Each envelope has `ct_bytes` of ciphertext, but at least [`CT_BYTES_MIN`].
     pub(crate) fn new(group: GroupId, ct_bytes: usize) -> Self {
         let mut ct = vec![0; ct_bytes.max(CT_BYTES_MIN)];
         getrandom::fill(&mut ct).expect("the system has random bytes");
-        let mut lane = Self {
+        let mut source = Self {
             group,
             ct,
             template: Vec::new(),
@@ -56,16 +56,16 @@ impl Lane {
         };
 
         let mut envelope = Vec::new();
-        lane.envelope(Hash([0; 32])).encode(&mut envelope);
+        source.envelope(Hash([0; 32])).encode(&mut envelope);
         let mut frame = Vec::new();
         Frame::Send { envelope: &envelope }.encode(&mut frame);
-        wsframe::put_message(&frame, &mut lane.template);
+        wsframe::put_message(&frame, &mut source.template);
 
         // The frame is the message's payload. It ends with the hash, the ciphertext's CBOR header and the ciphertext.
-        lane.payload_in_template = lane.template.len() - frame.len();
-        lane.counter_in_payload = frame.len() - lane.ct.len();
-        lane.hash_in_payload = lane.counter_in_payload - ct_head_bytes(lane.ct.len()) - Hash::LEN;
-        lane
+        source.payload_in_template = source.template.len() - frame.len();
+        source.counter_in_payload = frame.len() - source.ct.len();
+        source.hash_in_payload = source.counter_in_payload - ct_head_bytes(source.ct.len()) - Hash::LEN;
+        source
     }
 
     fn envelope(&self, hash: Hash) -> Envelope<'_> {
@@ -81,7 +81,7 @@ impl Lane {
         }
     }
 
-    /// The length of one of this lane's SENDs on the wire. A PUSH is about as long.
+    /// The length of one of this source's SENDs on the wire. A PUSH is about as long.
     pub(crate) fn message_bytes(&self) -> usize {
         self.template.len()
     }
@@ -138,13 +138,13 @@ mod tests {
     #[test]
     fn every_envelope_decodes_is_unique_and_carries_its_hash() {
         for size in [8, 23, 24, 100, 256, 1024, 70_000] {
-            let mut lane = Lane::new(GroupId([7; 32]), size);
-            lane.prepare(2);
+            let mut source = SendSource::new(GroupId([7; 32]), size);
+            source.prepare(2);
             let mut seen = Vec::new();
             for _ in 0..4 {
                 let mut out = Vec::new();
-                lane.put_next(&mut out);
-                let frame = &mut out[lane.payload_in_template..];
+                source.put_next(&mut out);
+                let frame = &mut out[source.payload_in_template..];
                 wsframe::mask(frame, 0);
                 let Ok(Frame::Send { envelope }) = Frame::decode(frame) else {
                     panic!("no SEND of {size}");
@@ -155,8 +155,8 @@ mod tests {
                 assert!(!seen.contains(&envelope.hash));
                 seen.push(envelope.hash);
             }
-            assert!(lane.acknowledged(&seen[0].0));
-            assert!(!lane.acknowledged(&seen[2].0), "out of order");
+            assert!(source.acknowledged(&seen[0].0));
+            assert!(!source.acknowledged(&seen[2].0), "out of order");
         }
     }
 }
