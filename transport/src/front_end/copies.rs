@@ -69,14 +69,14 @@ impl SharedCopies {
         let place = |run: &Bytes| ptr::from_ref(&run[..]);
         let is_known = runs.clone().map(place).eq(self.chunk_runs.iter().map(place));
         if !is_known {
-            self.chunk_runs.clear();
-            self.chunk_runs.extend(runs.cloned());
-
-            let mut chunk = Vec::with_capacity(self.chunk_runs.iter().map(Bytes::len).sum());
-            for message in self.chunk_runs.iter().flat_map(|run| messages(run)) {
+            let mut chunk = Vec::with_capacity(runs.clone().map(Bytes::len).sum());
+            for message in runs.clone().flat_map(|run| messages(run)) {
                 put_frame(payload(message), &mut chunk);
             }
+
             self.chunk = chunk.into();
+            self.chunk_runs.clear();
+            self.chunk_runs.extend(runs.cloned());
         }
         self.chunk.clone()
     }

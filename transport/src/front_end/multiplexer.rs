@@ -1,4 +1,4 @@
-//! The interface of a front end that does its own I/O. It has its own sockets on each shard, and carries many connections
+//! The interface of a front end that does its own I/O. It has sockets or threads of its own, and carries many connections
 //! over them. To the loop, each is a *channel*: an ordered byte stream that takes the place of a socket, with the same
 //! framing, outbox, scheduling and limits. A channel may also have further outbound streams, and datagrams.
 //!
@@ -107,9 +107,9 @@ pub(crate) enum TakenMedia {
 }
 
 /// One shard's part of a front end that reads and writes its connections itself, instead of leaving that to the shard
-/// loop. These methods are its part in a turn, in the order in which the loop calls them.
+/// loop. These methods are its part in a turn.
 pub(crate) trait Multiplexer: Channels + Streams + Any + Send {
-    /// Handles a message from another thread. Events may follow.
+    /// Handles a message from another thread. The loop takes all the events that follow before it posts the next.
     fn posted(&mut self, message: Box<dyn Any + Send>);
 
     /// The next event. The loop handles each one before it asks again.
@@ -188,6 +188,9 @@ pub(crate) trait Channels {
 
     /// Moves as much from the connection's outbox as the channel accepts. Returns `None` if the peer is gone. Even
     /// then, `next_event` still reports the input that has already arrived.
+    ///
+    /// The outbox's messages have WebSocket headers, which `framer` replaces. While `is_memory_short`, the channel should
+    /// buffer little.
     fn flush(
         &mut self,
         channel: ChannelId,
@@ -237,16 +240,15 @@ pub(crate) trait Streams {
         outbox: &mut Outbox,
     ) -> bool;
 
-    /// Sends a message as a datagram. Returns how many datagrams were dropped since the previous call, or `None` if the
-    /// message cannot be sent as a datagram.
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize>;
+    /// Sends a message as a datagram, which may be lost. Returns `false` if the message cannot be sent as one.
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> bool;
 
     /// Sends a MEDIA frame outside the connection's outbox. `None` if it has to go through that outbox, in which case the
     /// channel should from now on buffer little unsent data, because media would have to wait behind it.
     fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia>;
 }
 
-/// What the node that has a client's socket must do for a *guest*, which is a connection that it has forwarded here.
+/// The requests of this node to the node that has a guest's socket. A *guest* is a connection that was forwarded here.
 pub(crate) trait Guests {
     /// See [`drover_engine::internal::Effects::message_limit`].
     fn set_message_limit(&mut self, channel: ChannelId, bytes_max: usize);

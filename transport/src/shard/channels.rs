@@ -117,22 +117,6 @@ impl<D: Driver> ShardIo<D> {
         Some(result)
     }
 
-    /// See [`Streams::datagram`](crate::front_end::multiplexer::Streams::datagram).
-    pub(crate) fn channel_datagram(
-        &mut self,
-        channel: Channel,
-        id: ConnId,
-        message: &Bytes,
-    ) -> Option<usize> {
-        let dropped = self
-            .sockets
-            .of(channel)
-            .datagram(channel.id, message, self.now.mono_ms)?;
-        self.meters.sent(id, message.len(), self.now.mono_ms);
-        self.metrics.messages_out.add(1);
-        Some(dropped)
-    }
-
     /// Sends media as a datagram or on a stream of its own. Returns how many frames were shed, or `None` if it has to go
     /// through the connection's outbox.
     pub(crate) fn channel_media(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<usize> {

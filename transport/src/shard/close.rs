@@ -3,7 +3,7 @@
 //! A graceful close writes what is queued, shuts down the write side and briefly discards input, each under a deadline. An
 //! eviction drops the queue and does not wait. A failed write does not close the connection: see [`ShardIo::lose`].
 
-use super::connection::{Conn, Peer, Phase};
+use super::connection::{Conn, PeerState, Phase};
 use super::io::ShardIo;
 use super::sockets::Socket;
 use super::timers::Deadline;
@@ -26,12 +26,12 @@ impl<D: Driver> ShardIo<D> {
             return;
         };
 
-        let peer_before = mem::replace(&mut conn.peer, Peer::Lost);
-        let is_new = peer_before != Peer::Lost;
+        let peer_before = mem::replace(&mut conn.peer, PeerState::Lost);
+        let is_new = peer_before != PeerState::Lost;
         if is_new && !conn.discards_input() {
             self.metrics.peer_lost.add(1);
         }
-        if peer_before == Peer::Left || conn.discards_input() {
+        if peer_before == PeerState::Left || conn.discards_input() {
             self.end_after_peer(id);
             return;
         }

@@ -1,6 +1,6 @@
 //! One connection's state. Most are idle, so rare fields are boxed and empty buffers are freed.
 //!
-//! The relay takes a connection through its [`Phase`]s, while [`Peer`] follows what the other end does:
+//! The relay takes a connection through its [`Phase`]s, while [`PeerState`] follows what the other end does:
 //!
 //! ```text
 //! Handshake --> Open --> Closing --> Lingering --> removed
@@ -9,8 +9,10 @@
 //!     +--> Detaching --> a thread for file transfers
 //! ```
 //!
-//! A refused handshake goes straight to `Closing`. A connection that cannot be closed gracefully, as after a reset or a
-//! missed deadline, is removed from any phase.
+//! A handshake that is refused with an answer goes straight to `Closing`. A missed deadline or a failure of TLS removes a
+//! connection at once, whereas a reset waits until its input has been handled. A multiplexer's channel never lingers.
+//!
+//! In a cluster, a forwarded connection is `Open` on two nodes, which `client_node` and `serving_node` tell apart.
 
 use super::causes::Reporting;
 use crate::front_end::accept::{Handshaker, TakeOver};
@@ -50,7 +52,7 @@ pub(crate) enum Phase {
 
 /// What the other end of a connection still does.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Peer {
+pub(crate) enum PeerState {
     /// The peer sends and reads, as far as the engine knows.
     Present,
     /// The engine has been told that the peer sends no more. The peer may still read its outstanding replies.
@@ -101,18 +103,18 @@ pub(crate) struct Conn<S> {
     /// The connection's permit from a connection limit. Only the node with the client's socket holds one.
     pub(crate) permit: Option<Permit>,
     pub(crate) phase: Phase,
-    pub(crate) peer: Peer,
+    pub(crate) peer: PeerState,
     /// The node that has the client's socket. If that is another node, it has forwarded the connection to this one.
     pub(crate) client_node: Node,
     /// The node whose engine serves the connection. If that is another node, the shard's forwarder carries the traffic.
     pub(crate) serving_node: Node,
-    /// The peer's stream has ended. The engine is told so only when the input before that has been handled.
+    /// No more input will come, after EOF or a reset. The engine is told so only when the input before that has been handled.
     pub(crate) has_eof: bool,
-    /// The last write was short: the socket's send buffer is full.
+    /// The socket or channel did not take all of the last write.
     pub(crate) blocked: bool,
     /// The connection is in the list of those to flush in this turn.
     pub(crate) dirty: bool,
-    /// The engine wants no further message for now.
+    /// The engine or the forwarder wants no further message for now.
     pub(crate) paused: bool,
     pub(crate) account: Account,
     pub(crate) liveness: Liveness,
@@ -146,7 +148,7 @@ impl<S> Conn<S> {
             half_open: None,
             permit: None,
             phase,
-            peer: Peer::Present,
+            peer: PeerState::Present,
             client_node: Node::This,
             serving_node: Node::This,
             has_eof: false,
@@ -199,7 +201,7 @@ impl<S> Conn<S> {
     }
 
     pub(crate) fn is_lost(&self) -> bool {
-        self.peer == Peer::Lost
+        self.peer == PeerState::Lost
     }
 
     /// Whether the connection is closing and discards its input.

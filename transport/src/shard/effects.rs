@@ -114,7 +114,16 @@ impl<D: Driver> Effects for ShardIo<D> {
         let Some(channel) = self.channel(id) else {
             return false;
         };
-        self.channel_datagram(channel, id, message).is_some()
+
+        let is_sent = self
+            .sockets
+            .of(channel)
+            .datagram(channel.id, message, self.now.mono_ms);
+        if is_sent {
+            self.meters.sent(id, message.len(), self.now.mono_ms);
+            self.metrics.messages_out.add(1);
+        }
+        is_sent
     }
 
     fn media(&mut self, id: ConnId, message: &Bytes) {

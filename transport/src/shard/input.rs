@@ -10,7 +10,7 @@ use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
 use crate::front_end::tls::{Failed, Step};
 use crate::front_end::{is_between_servers, is_media};
-use crate::shard::connection::{Conn, Peer, Phase};
+use crate::shard::connection::{Conn, PeerState, Phase};
 use crate::shard::schedule::{Class, Job};
 use crate::shard::turn::Turn;
 use bytes::BytesMut;
@@ -50,7 +50,7 @@ fn keep_unparsed(framer: &mut Framer, mut data: BytesMut, origin: Origin) {
 
 impl<S> Conn<S> {
     /// Counts bytes that a closing connection discards, and returns whether they are within its limit.
-    fn may_discard(&mut self, bytes: usize) -> bool {
+    fn count_discarded(&mut self, bytes: usize) -> bool {
         // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
         let has_upgraded = self.permit.is_some();
         let default_bytes_max = if has_upgraded {
@@ -82,7 +82,8 @@ impl<D: Driver> Turn<D> {
         };
 
         if conn.discards_input() {
-            if !conn.may_discard(data.len()) {
+            let is_within_limit = conn.count_discarded(data.len());
+            if !is_within_limit {
                 self.io.finish_closing(id);
             }
             return;
@@ -201,7 +202,7 @@ impl<D: Driver> Turn<D> {
             return;
         };
 
-        conn.peer = Peer::Left;
+        conn.peer = PeerState::Left;
         if conn.was_cut_while_idle(self.io.now.mono_ms) {
             self.io.report_end(id, Cause::ConnectionLost);
         }

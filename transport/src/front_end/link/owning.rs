@@ -431,16 +431,15 @@ impl Streams for Owning {
         }) == Some(true)
     }
 
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
-        let features = self.guests.get(&u64::from(channel))?.client.features;
-        if !features.is_datagram(payload(message)) {
-            return None;
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> bool {
+        let guest = self.guests.get(&u64::from(channel));
+        if !guest.is_some_and(|guest| guest.client.features.is_datagram(payload(message))) {
+            return false;
         }
 
         let frames = Frames(message);
-        let is_dropped =
-            self.put_unreliable(channel, Record::SendDatagram { frames }, message.len(), now_ms)?;
-        Some(if is_dropped { 1 } else { 0 })
+        self.put_unreliable(channel, Record::SendDatagram { frames }, message.len(), now_ms);
+        true
     }
 
     fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {

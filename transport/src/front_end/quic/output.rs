@@ -29,7 +29,7 @@ use std::{iter, mem};
 /// has reached this size, so its last message may take it beyond that.
 const CHUNK_BYTES: usize = 4096;
 /// The most bytes of `Lane::Live` messages, sent together, that may bypass an idle group's queue and be passed to
-/// quinn-proto in one piece. Larger batches go through the queue. A chunk of MEDIA has this limit too.
+/// quinn-proto in one piece. Larger batches go through the queue. A chunk of video has this limit too.
 const RUN_BYTES_MAX: usize = 64 << 10;
 /// How many bytes of stream data quinn-proto may buffer in addition to twice the congestion window.
 const BURST_BYTES: u64 = 1 << 20;
@@ -249,6 +249,8 @@ struct MediaStream {
 #[derive(Default)]
 pub(crate) struct Output {
     pub(super) features: Features,
+    /// What bounds the queues of MEDIA.
+    pub(super) lane_limit: LaneLimit,
     /// The WebTransport session that streams and datagrams belong to.
     pub(super) session: Option<StreamId>,
     pub(super) control: Sender,
@@ -531,19 +533,13 @@ impl Output {
         Some(gate.take_shed())
     }
 
-    /// The queue of the media stream, which is opened with this `limit` if there is none yet. `None` if media uses the
-    /// control stream.
-    pub(super) fn media_queue(
-        &mut self,
-        quic: &mut Connection,
-        limit: LaneLimit,
-        now_ms: u64,
-    ) -> Option<&mut Outbox> {
+    /// The queue of the media stream. `None` if media uses the control stream.
+    pub(super) fn media_queue(&mut self, quic: &mut Connection, now_ms: u64) -> Option<&mut Outbox> {
         if self.media.is_none() && self.features.contains(Features::MEDIA_DATAGRAMS) {
             let sender = Sender::open(quic, self.session, StreamHeader::Media, None);
             let _ = quic.send_stream(sender.id?).set_priority(MEDIA_PRIORITY);
             let mut queue = Outbox::default();
-            queue.limit_media(limit);
+            queue.limit_media(self.lane_limit);
             self.media = Some(Box::new(MediaStream { sender, queue }));
             self.carry_media(quic, now_ms);
         }
@@ -613,18 +609,25 @@ impl Output {
         let mut bytes = 0;
         if let Some(MediaStream { sender, queue }) = self.media.as_deref_mut() {
             bytes += sender.write(quic, &mut self.gate, Class::Media, |allowance| {
+                let mut frame = Vec::new();
                 // Any budget above 0 yields a whole frame. Take only one, so that the others can still expire.
-                media_chunk(queue, allowance.min(1), copies)
+                framed.write(queue, &mut frame, allowance.min(1));
+                frame.into()
             });
         }
 
+        // A whole picture in one chunk costs least. But frames in a chunk cannot expire, so voice keeps its chunks short.
+        let media_chunk_bytes = match self.lane_limit {
+            LaneLimit::Frames => CHUNK_BYTES,
+            LaneLimit::Bytes => RUN_BYTES_MAX,
+        };
         bytes += self
             .control
             .write(quic, &mut self.gate, Class::Control, |allowance| {
-                // A chunk can be shared only if nothing in it is this connection's own.
+                // A shared chunk has Weald's framing, and carries neither earlier bytes nor a fence.
                 let is_plain = self.has_weald_framing && framed.unsent.is_empty() && self.fences.is_empty();
                 if is_plain && outbox.has_media() {
-                    return media_chunk(outbox, allowance.min(RUN_BYTES_MAX), copies);
+                    return media_chunk(outbox, allowance.min(media_chunk_bytes), copies);
                 }
 
                 let mut bytes = mem::take(&mut framed.unsent);

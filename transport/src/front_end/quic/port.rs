@@ -173,7 +173,7 @@ impl Port {
     }
 
     /// Sends and clears `buffer`. What the socket refuses is lost like any packet.
-    pub(super) fn send(&self, transmit: &Transmit, buffer: &mut Vec<u8>) {
+    fn send(&self, transmit: &Transmit, buffer: &mut Vec<u8>) {
         self.count_send(transmit, self.udp.send(transmit, buffer));
         buffer.clear();
     }

@@ -92,7 +92,6 @@ pub(crate) struct Quic {
     /// The operator's pending requests for a list of connections. In each turn, only the first one is worked on.
     listings: VecDeque<Listing>,
     copies: SharedCopies,
-    /// The limit of the queue of each media stream.
     lane_limit: LaneLimit,
     /// The load since [`Multiplexer::take_work`] was last called, from which the shard derives its batching delay. The
     /// unit is one message, and the `_WEIGHT` constants convert datagrams and packets to it.
@@ -395,8 +394,9 @@ impl Channels for Quic {
 
     fn opened(&mut self, channel: ChannelId, framer: &Framer) {
         if let Framer::Other(framed) = framer {
-            self.with(channel, |connection| {
-                connection.output.features = framed.framing.features()
+            self.connections.with(channel.into(), |connection| {
+                connection.output.features = framed.framing.features();
+                connection.output.lane_limit = self.lane_limit;
             });
         }
     }
@@ -533,18 +533,21 @@ impl Streams for Quic {
         }) == Some(true)
     }
 
-    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<usize> {
+    fn datagram(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> bool {
         self.connections.prefetch(channel.into());
         let shed = self.connections.with(channel.into(), |connection| {
             let QuicConnection { output, quic, .. } = connection;
             output.datagram(quic, message, &mut self.copies, now_ms)
-        })??;
+        });
+        let Some(shed) = shed.flatten() else {
+            return false;
+        };
 
         self.count_datagram(channel, shed);
         if !is_media(payload(message)) {
             self.work += DATAGRAM_WEIGHT;
         }
-        Some(shed)
+        true
     }
 
     fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia> {
@@ -554,7 +557,7 @@ impl Streams for Quic {
             if let Some(shed) = output.datagram(quic, message, &mut self.copies, now_ms) {
                 return Some(TakenMedia::Sent { shed });
             }
-            if let Some(queue) = output.media_queue(quic, self.lane_limit, now_ms) {
+            if let Some(queue) = output.media_queue(quic, now_ms) {
                 let shed = queue.push_media(now_ms, self.copies.verbatim(message));
                 return Some(TakenMedia::Queued { shed });
             }

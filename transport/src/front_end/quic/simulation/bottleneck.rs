@@ -261,6 +261,7 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
     };
     if world.setup.has_video {
         world.outbox.limit_media(LaneLimit::Bytes);
+        world.pair.connection.output.lane_limit = LaneLimit::Bytes;
     }
     for ms in 0..seconds * 1000 {
         world.pair.connection.quic.handle_timeout(world.pair.now);
