@@ -10,7 +10,7 @@ use crate::front_end::forwarder::{ClientEvent, Clients as _};
 use crate::front_end::framing::{Failure, Framer, Item};
 use crate::front_end::tls::{Failed, Step};
 use crate::front_end::{is_between_servers, is_media};
-use crate::shard::connection::{Conn, PeerState, Phase};
+use crate::shard::connection::{Conn, Node, PeerState, Phase};
 use crate::shard::schedule::{Class, Job};
 use crate::shard::turn::Turn;
 use bytes::BytesMut;
@@ -52,7 +52,8 @@ impl<S> Conn<S> {
     /// Counts bytes that a closing connection discards, and returns whether they are within its limit.
     fn count_discarded(&mut self, bytes: usize) -> bool {
         // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
-        let has_upgraded = self.permit.is_some();
+        // A guest has upgraded on the other node.
+        let has_upgraded = self.permit.is_some() || self.client_node == Node::Other;
         let default_bytes_max = if has_upgraded {
             DISCARD_AFTER_UPGRADE_BYTES_MAX
         } else {
@@ -599,5 +600,23 @@ impl<D: Driver> Turn<D> {
             // The pong answers the protocol's ping, and not a keep-alive or probe of the transport.
             self.deliver(id, ClientEvent::Activity);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::front_end::quic::Application;
+    use crate::shard::sockets::Socket;
+
+    /// Were it closed sooner, it would lose the replies that it has queued.
+    #[test]
+    fn a_closing_guest_may_discard_as_much_as_an_upgraded_client() {
+        let framer = Framer::other((Application::weald().framing)());
+        let mut guest = Conn::new(Socket::Stream(()), framer, Phase::Closing, Default::default());
+        guest.client_node = Node::Other;
+
+        assert!(guest.count_discarded(DISCARD_AFTER_UPGRADE_BYTES_MAX));
+        assert!(!guest.count_discarded(1));
     }
 }
