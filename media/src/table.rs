@@ -53,7 +53,7 @@ pub struct CallTable {
 
 impl CallTable {
     /// For experiments: from now on a call takes any number of participants, and a sender's MEDIA is forwarded even if
-    /// it exceeds the rate limits.
+    /// it exceeds the rate limits. A relay that is bound afterwards also bounds a recipient's queue by bytes, for video.
     pub fn lift_caps(&self) {
         self.is_uncapped.store(true, Ordering::Relaxed);
     }

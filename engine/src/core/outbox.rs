@@ -117,7 +117,7 @@ impl Outbox {
         self.media.as_deref().filter(|lane| !lane.is_empty())
     }
 
-    /// Whether MEDIA was ever queued.
+    /// Whether the outbox has a MEDIA lane, which it gets with its first MEDIA frame.
     pub fn carries_media(&self) -> bool {
         self.media.is_some()
     }
