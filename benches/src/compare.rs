@@ -11,11 +11,12 @@ mod failures;
 use crate::error::{Doing as _, Error};
 use crate::operator::driver;
 use crate::options::tools::CompareOptions;
-use crate::report::chart::{self, Bar, Tone};
+use crate::report::chart::{self, Bar};
 use crate::report::document::{Document, RowDocument};
 use crate::report::labels;
 use crate::report::page::{self, Line};
 use crate::report::text::{fit, number};
+use crate::report::tones::Tone;
 use std::fmt::Write as _;
 use std::io::Write;
 

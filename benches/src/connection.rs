@@ -1,5 +1,6 @@
 //! One connection over TCP, TLS or QUIC; blocking during set-up, non-blocking in the loop.
 
+mod inbound;
 pub(crate) mod moq;
 pub(crate) mod nats;
 mod quic;

@@ -7,10 +7,9 @@ use crate::network::recording::{Recorder, Recording};
 use crate::operator::meter::Watch;
 use crate::options::Options;
 use crate::process::{self, CpuMark, CpuTime, Division, Process};
-use crate::report::document::Figures;
 use crate::series::{Sample, Series};
 use crate::settings::{Saturation, Settings};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
 /// The figures for how late a paced load's frames were sent. [`MeasuredRun::invalid`] reads them.
@@ -213,6 +212,9 @@ impl<'a> Window<'a> {
         Ok(run)
     }
 }
+
+/// Figures by name. Each name ends in its unit.
+pub(crate) type Figures = BTreeMap<String, f64>;
 
 /// The latency quantiles that are reported. The three arrays below give the names of their figures, in the same order,
 /// for a one-way latency, a round trip and half a round trip.

@@ -5,9 +5,10 @@
 
 use crate::error::Error;
 use crate::inflight::{buckets, latencies};
+use crate::measure::Figures;
 use crate::measure::{picture_quantiles, quantiles};
 use crate::options::tools::MergeArgs;
-use crate::report::document::{Document, Figures, RowDocument, curve};
+use crate::report::document::{Document, RowDocument, curve};
 use crate::report::{publish, without_secrets};
 use crate::scenario::emodel;
 use crate::settings::Setting;

@@ -36,7 +36,7 @@ mod link;
 pub(crate) mod page;
 pub(crate) mod text;
 mod threads;
-mod tones;
+pub(crate) mod tones;
 pub(crate) mod xml;
 
 use crate::error::{Doing as _, Error};

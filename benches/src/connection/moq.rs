@@ -229,7 +229,7 @@ impl Session {
         connection: &mut Connection,
         inbound: &mut Vec<u8>,
     ) -> io::Result<()> {
-        let end = super::quic::read_stream(connection, id, &mut stream.partial);
+        let end = super::inbound::read_stream(connection, id, &mut stream.partial);
 
         let mut unread = &stream.partial[..];
         while let Some(item) = stream.expected.read(&mut unread)? {
@@ -255,7 +255,7 @@ impl Session {
                 }
                 Item::Piece(piece) => piece.put_message(inbound),
                 Item::AnnounceOk if stream.purpose == Purpose::Probe => {
-                    super::quic::put_message(&probe_answer(), inbound);
+                    super::inbound::put_message(&probe_answer(), inbound);
                     self.send_last(id, Vec::new());
                 }
                 Item::Announced { suffix } => self.subscribe(suffix, connection)?,

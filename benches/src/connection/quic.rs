@@ -6,6 +6,7 @@
 //!
 //! A connection to moq-relay leaves its streams and datagrams to a [session of that protocol](super::moq).
 
+use super::inbound::{put_message, read_stream};
 use super::shared::{NumberedIds, Seat};
 use super::udp::{Sending, Udp};
 use super::{SETUP_TIMEOUT, Target, moq, tls, webtransport};
@@ -516,25 +517,6 @@ impl Stream {
         self.partial.drain(..at);
         Ok(())
     }
-}
-
-/// Appends what has arrived on a stream to `out`. Returns why there is no more, or `None` if the stream has ended.
-pub(super) fn read_stream(connection: &mut Connection, id: StreamId, out: &mut Vec<u8>) -> Option<ReadError> {
-    let mut stream = connection.recv_stream(id);
-    let mut chunks = stream.read(true).ok()?;
-    let end = loop {
-        match chunks.next(usize::MAX) {
-            Ok(Some(chunk)) => out.extend_from_slice(&chunk.bytes),
-            end => break end.err(),
-        }
-    };
-    let _ = chunks.finalize();
-    end
-}
-
-pub(super) fn put_message(frame: &[u8], out: &mut Vec<u8>) {
-    drover_wire::ws::binary_head(frame.len(), out);
-    out.extend_from_slice(frame);
 }
 
 impl Read for Quic {

@@ -4,6 +4,7 @@
 //! The page's style shows one of the two. The wide one is also kept as a file of its own.
 
 use super::text::{number, wrap};
+use super::tones::Tone;
 use super::xml::Xml;
 
 /// Each plot is drawn twice, for wide and for narrow screens. These are the CSS class and the width in pixels of each
@@ -17,65 +18,13 @@ const CHAR_WIDTH: f64 = 7.6;
 const LINE_HEIGHT: f64 = 16.0;
 const BAR_HEIGHT: f64 = 14.0;
 const PLOT_HEIGHT: f64 = 260.0;
-/// The colour of each transport of the relay and of each other server, which is the same in all reports. Each is legible on
-/// both a white and a black background, and the first five also suit most colour-blind people. The script `benches/figures`
-/// reads this list for its own chart.
-const SUBJECTS: [(&str, &str); 10] = [
-    ("wss", "#0072b2"),
-    ("ws", "#56b4e9"),
-    ("quic-streams", "#009e73"),
-    ("quic-datagrams", "#e69f00"),
-    ("moq-relay", "#cc79a7"),
-    ("quic-control", "#8a8f00"),
-    ("webtransport", "#00c8c8"),
-    ("coturn", "#a0522d"),
-    ("nats", "#8250df"),
-    ("redis", "#e0218a"),
-];
-/// The colours of results that differ in something else. None of them stands for a transport or server.
-const COLOURS: [&str; 6] = ["#4257ff", "#5fcf2f", "#c13fd6", "#c9a877", "#3d7a80", "#b5a1ff"];
 /// The dash pattern of an unbroken line.
 const SOLID: &str = "none";
 const GRID: (&str, &str) = ("#8885", SOLID);
-const BASELINE_COLOUR: &str = "#8c8c8c";
-const BAD_COLOUR: &str = "#d43d2a";
 /// The dash patterns that tell apart lines of the same colour.
 const DASHES: [&str; 6] = [SOLID, "7 4", "2 3", "9 3 2 3", "14 4", "2 7"];
 /// The numbers of corners of the marks that tell apart points of the same colour. The first mark is a dot.
 const CORNERS: [u8; 5] = [0, 3, 4, 5, 6];
-
-/// What a bar or line stands for, which gives its colour.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
-    /// A transport or another server, by its position in [`SUBJECTS`].
-    Subject(usize),
-    /// Any other row, line or flow. The number is its position among its kind, and selects its colour.
-    Result(usize),
-    Baseline,
-    /// An invalid row or, in a comparison of two reports, a figure that has become worse.
-    Bad,
-}
-
-impl Tone {
-    /// The tone of the transport or server that `name` stands for. Further words may follow a hyphen, as in `nats-calls`.
-    pub(super) fn of_subject(name: &str) -> Option<Self> {
-        let is_meant = |subject| {
-            let rest = name.strip_prefix(subject);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
-        };
-        let position = SUBJECTS.iter().position(|(subject, _)| is_meant(subject));
-        position.map(Self::Subject)
-    }
-
-    fn colour(self) -> &'static str {
-        match self {
-            Tone::Subject(position) => SUBJECTS[position].1,
-            Tone::Result(number) => COLOURS[number % COLOURS.len()],
-            Tone::Baseline => BASELINE_COLOUR,
-            Tone::Bad => BAD_COLOUR,
-        }
-    }
-}
 
 /// One bar.
 pub(crate) struct Bar {

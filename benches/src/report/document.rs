@@ -4,7 +4,7 @@
 use crate::error::Error;
 use crate::inflight::{Latencies, buckets, latencies};
 use crate::machine::Machine;
-use crate::measure::{Row, is_baseline};
+use crate::measure::{Figures, Row, is_baseline};
 use crate::series::Sample;
 use crate::settings::{Saturation, Setting, Settings};
 use serde::{Deserialize, Serialize};
@@ -13,9 +13,6 @@ use std::path::Path;
 
 /// The name of the JSON format. It changes when a field is removed or changes its meaning, but not when one is added.
 pub(crate) const SCHEMA: &str = "drover-bench/1";
-
-/// Figures by name. Each name ends in its unit.
-pub(crate) type Figures = BTreeMap<String, f64>;
 
 /// The order in which a row's settings are shown. Settings that are not listed here come last.
 const SHOWN: [&str; 12] = [

@@ -3,7 +3,7 @@
 
 use super::answer::{PLOTTED, lead};
 use super::bounds;
-use super::chart::{self, Axis, Bar, Group, Series, Tone};
+use super::chart::{self, Axis, Bar, Group, Series};
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::figures::{
     CALLS_OVER_TIME, Direction, Figure, GAP, PAYLOAD, PICTURES_OVER_TIME, VIDEO, is_video, question,
@@ -11,6 +11,7 @@ use super::figures::{
 use super::labels::{self, Sweep, marked};
 use super::page::{self, Line};
 use super::text::{Column, LISTENER, LISTENER_LEGEND, columns, number};
+use super::tones::Tone;
 use super::xml::Xml;
 use crate::series::Sample;
 use crate::settings::Step;

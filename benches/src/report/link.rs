@@ -1,11 +1,13 @@
 //! The part of a page that shows the emulated link, and calls over time.
 
-use super::chart::{self, Axis, Series, Tone};
-use super::document::{Figures, RowDocument};
+use super::chart::{self, Axis, Series};
+use super::document::RowDocument;
 use super::figures::{Direction, Figure};
 use super::html::{LINES_MAX, Shown, axis, section};
 use super::text::Column;
+use super::tones::Tone;
 use super::xml::Xml;
+use crate::measure::Figures;
 use crate::network::shape::COMPETITORS_MAX;
 
 const TIME_TITLE: &str = "time in the first run, s (the measurement begins at 0)";

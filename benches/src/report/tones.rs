@@ -1,8 +1,60 @@
 //! Chooses a row's colour in the plots. A colour stands for one transport of the relay or for one other server, so rows
 //! that share these are told apart by their labels, dashes and marks.
 
-use super::chart::Tone;
 use super::document::{Document, RowDocument};
+
+/// The colour of each transport of the relay and of each other server, which is the same in all reports. Each is legible on
+/// both a white and a black background, and the first five also suit most colour-blind people. The script `benches/figures`
+/// reads this list for its own chart.
+const SUBJECTS: [(&str, &str); 10] = [
+    ("wss", "#0072b2"),
+    ("ws", "#56b4e9"),
+    ("quic-streams", "#009e73"),
+    ("quic-datagrams", "#e69f00"),
+    ("moq-relay", "#cc79a7"),
+    ("quic-control", "#8a8f00"),
+    ("webtransport", "#00c8c8"),
+    ("coturn", "#a0522d"),
+    ("nats", "#8250df"),
+    ("redis", "#e0218a"),
+];
+/// The colours of results that differ in something else. None of them stands for a transport or server.
+const COLOURS: [&str; 6] = ["#4257ff", "#5fcf2f", "#c13fd6", "#c9a877", "#3d7a80", "#b5a1ff"];
+const BASELINE_COLOUR: &str = "#8c8c8c";
+const BAD_COLOUR: &str = "#d43d2a";
+
+/// What a bar or line stands for, which gives its colour.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tone {
+    /// A transport or another server, by its position in [`SUBJECTS`].
+    Subject(usize),
+    /// Any other row, line or flow. The number is its position among its kind, and selects its colour.
+    Result(usize),
+    Baseline,
+    /// An invalid row or, in a comparison of two reports, a figure that has become worse.
+    Bad,
+}
+
+impl Tone {
+    /// The tone of the transport or server that `name` stands for. Further words may follow a hyphen, as in `nats-calls`.
+    fn of_subject(name: &str) -> Option<Self> {
+        let is_meant = |subject| {
+            let rest = name.strip_prefix(subject);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+        };
+        let position = SUBJECTS.iter().position(|(subject, _)| is_meant(subject));
+        position.map(Self::Subject)
+    }
+
+    pub(super) fn colour(self) -> &'static str {
+        match self {
+            Tone::Subject(position) => SUBJECTS[position].1,
+            Tone::Result(number) => COLOURS[number % COLOURS.len()],
+            Tone::Baseline => BASELINE_COLOUR,
+            Tone::Bad => BAD_COLOUR,
+        }
+    }
+}
 
 /// The tone of a row. If all results have the same transport, colours are free to tell apart whatever else differs, and
 /// `position` selects one that stands for no transport or server.

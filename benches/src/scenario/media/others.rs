@@ -184,7 +184,11 @@ impl Venue for Restarted<'_> {
     /// client does not renew them. moq-relay would still hold the groups of the last load.
     fn prepare(&mut self, load: usize) -> Result<(), NotPrepared> {
         self.running = None;
-        self.running = Some((self.set_up)(self.plan.with_load(load)?)?);
+        let plan = self
+            .plan
+            .with_load(load)
+            .map_err(|why| NotPrepared::by_generator(&why))?;
+        self.running = Some((self.set_up)(plan)?);
         Ok(())
     }
 

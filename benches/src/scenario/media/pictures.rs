@@ -10,8 +10,8 @@ mod tests;
 
 use super::plan::Plan;
 use crate::inflight::{Latencies, as_buckets, latencies, record};
+use crate::measure::Figures;
 use crate::measure::{Pictures, picture_quantiles};
-use crate::report::document::Figures;
 use freezes::{Screen, Times};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;

@@ -1,7 +1,6 @@
 //! One combination of call options.
 
 use super::frames::Kind;
-use super::saturate::NotPrepared;
 use crate::error::Error;
 use crate::operator::limits::{Held, Needs};
 use crate::options::calls::PLAYOUT_MS;
@@ -205,8 +204,8 @@ impl Plan {
         }
     }
 
-    /// The plan of the step of a search that has this [load](Self::load).
-    pub(super) fn with_load(self, load: usize) -> Result<Self, NotPrepared> {
+    /// The plan of the step of a search that has this [load](Self::load), or why the generator cannot play it.
+    pub(super) fn with_load(self, load: usize) -> Result<Self, String> {
         if !self.varies_viewers {
             return Ok(Self { calls: load, ..self });
         }
@@ -215,7 +214,7 @@ impl Plan {
             participants: load + 1,
             ..self
         };
-        plan.check().map_err(|why| NotPrepared::by_generator(&why))?;
+        plan.check()?;
         Ok(plan)
     }
 

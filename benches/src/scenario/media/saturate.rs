@@ -221,7 +221,9 @@ pub(super) fn saturate(
         (Err(error), None) => return Err(error),
     };
 
-    let found = plan.with_load(load).map_err(|not_prepared| not_prepared.error)?;
+    let found = plan
+        .with_load(load)
+        .map_err(|why| NotPrepared::by_generator(&why).error)?;
     // The load is the search's result, not a setting.
     let mut settings = plan.settings();
     let (per_core, in_all) = if plan.varies_viewers {

@@ -34,7 +34,10 @@ impl Venue for Viewers<'_> {
     /// Sets up new calls for each load. A search for calls can leave its spare ones silent, but a viewer gets the stream
     /// for as long as it is connected.
     fn prepare(&mut self, viewers: usize) -> Result<(), NotPrepared> {
-        let plan = self.plan.with_load(viewers)?;
+        let plan = self
+            .plan
+            .with_load(viewers)
+            .map_err(|why| NotPrepared::by_generator(&why))?;
         if self.room.as_ref().is_some_and(|room| room.crew.plan == plan) {
             return Ok(());
         }
