@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use drover_backends::internal::keep_blocking_thread;
 use drover_storage::internal::pools::Pools;
-use drover_storage::internal::threads::started_by_tokio;
+use drover_storage::internal::threads::refusal;
 use std::io;
 use tokio::runtime::{Builder, Runtime};
 
@@ -26,7 +26,10 @@ fn build() -> io::Result<Runtime> {
         .thread_name(THREAD_NAME)
         .enable_all();
 
-    let runtime = started_by_tokio(THREAD_NAME, || builder.build())??;
+    let runtime = builder.build().map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => refusal(THREAD_NAME, &error),
+        _ => error,
+    })?;
     keep_blocking_thread(THREAD_NAME, runtime.handle(), runtime.handle())?;
     Ok(runtime)
 }

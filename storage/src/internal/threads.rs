@@ -196,9 +196,6 @@ pub fn catch<T>(run: impl FnOnce() -> T) -> thread::Result<T> {
 
 /// Calls a function of tokio that starts one thread of this name, and that panics if the system refuses it.
 ///
-/// Never let `start` build a runtime with several workers. If a later worker is refused, the panic waits for the earlier
-/// ones to end, which they never do.
-///
 /// # Errors
 /// As [`Thread::spawn`].
 pub fn started_by_tokio<T>(name: &str, start: impl FnOnce() -> T) -> io::Result<T> {
@@ -214,7 +211,7 @@ fn refusal_in(payload: &(dyn Any + Send)) -> Option<&str> {
 }
 
 /// The error for a thread of this name that the system has refused with `error`.
-pub(crate) fn refusal(name: &str, error: &io::Error) -> io::Error {
+pub fn refusal(name: &str, error: &io::Error) -> io::Error {
     io::Error::new(
         error.kind(),
         format!("cannot start the thread {name}: {error}. {REMEDY}"),
