@@ -50,7 +50,7 @@ fn keep_unparsed(framer: &mut Framer, mut data: BytesMut, origin: Origin) {
 
 impl<S> Conn<S> {
     /// Counts bytes that a closing connection discards, and returns whether they are within its limit.
-    fn count_discarded(&mut self, bytes: usize) -> bool {
+    pub(crate) fn count_discarded(&mut self, bytes: usize) -> bool {
         // A connection holds a permit from its upgrade on, or from its admission if its front end has no upgrade.
         // A guest has upgraded on the other node.
         let has_upgraded = self.permit.is_some() || self.client_node == Node::Other;
@@ -600,23 +600,5 @@ impl<D: Driver> Turn<D> {
             // The pong answers the protocol's ping, and not a keep-alive or probe of the transport.
             self.deliver(id, ClientEvent::Activity);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::front_end::quic::Application;
-    use crate::shard::sockets::Socket;
-
-    /// Were it closed sooner, it would lose the replies that it has queued.
-    #[test]
-    fn a_closing_guest_may_discard_as_much_as_an_upgraded_client() {
-        let framer = Framer::other((Application::weald().framing)());
-        let mut guest = Conn::new(Socket::Stream(()), framer, Phase::Closing, Default::default());
-        guest.client_node = Node::Other;
-
-        assert!(guest.count_discarded(DISCARD_AFTER_UPGRADE_BYTES_MAX));
-        assert!(!guest.count_discarded(1));
     }
 }

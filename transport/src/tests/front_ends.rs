@@ -138,3 +138,18 @@ fn the_shard_loop_names_no_front_end() {
         }
     }
 }
+
+/// Were it closed sooner, it would lose the replies that it has queued.
+#[test]
+fn a_closing_guest_may_discard_as_much_as_an_upgraded_client() {
+    use crate::front_end::framing::Framer;
+    use crate::shard::connection::{Conn, Node, Phase};
+    use crate::shard::sockets::Socket;
+
+    let framer = Framer::WebSocket(Default::default());
+    let mut guest = Conn::new(Socket::Stream(()), framer, Phase::Closing, Default::default());
+    guest.client_node = Node::Other;
+
+    assert!(guest.count_discarded(2 << 20));
+    assert!(!guest.count_discarded(1));
+}
