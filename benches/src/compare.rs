@@ -10,6 +10,7 @@ mod failures;
 
 use crate::error::{Doing as _, Error};
 use crate::operator::driver;
+use crate::options::outputs::check_apart;
 use crate::options::tools::CompareOptions;
 use crate::report::chart::{self, Bar};
 use crate::report::document::{Document, RowDocument};
@@ -107,6 +108,11 @@ impl Verdict {
 pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn Write) -> Result<(), Error> {
     if !(args.tolerance >= 0.0 && args.tolerance.is_finite()) {
         return Err(Error::Usage("--tolerance has to be 0 or more per cent".into()));
+    }
+
+    if let Some(html) = html {
+        check_apart(html, &args.before)?;
+        check_apart(html, &args.after)?;
     }
 
     let [before, after] = [&args.before, &args.after].map(|path| Document::load(path));

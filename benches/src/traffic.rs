@@ -4,7 +4,7 @@ mod ffprobe;
 
 use crate::columns::{self, Column, Notation, Table, titles};
 use crate::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The most ciphertext in a MEDIA frame.
 pub(crate) const FRAME_BYTES_MAX: usize = 1500;
@@ -110,6 +110,7 @@ pub(crate) struct Entry {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Recording {
     name: String,
+    pub(crate) path: PathBuf,
     entries: Vec<Entry>,
     /// The time after which the recording repeats: that of the last entry, plus one mean interval.
     period_s: f64,
@@ -149,6 +150,7 @@ impl Recording {
         }
 
         Ok(Self {
+            path: path.into(),
             name: path
                 .file_name()
                 .unwrap_or_default()

@@ -148,6 +148,9 @@ impl Options {
     /// [`Error::Output`].
     pub(crate) fn check_outputs(&self) -> Result<(), Error> {
         self.outputs.check()?;
+        if let Some(Traffic::Recorded(recording)) = self.call.traffic {
+            self.outputs.check_apart_from(&recording.path)?;
+        }
         if let Some(path) = &self.save_keys {
             let opened = OpenOptions::new()
                 .append(true)

@@ -35,7 +35,24 @@ pub(crate) fn is_standard_output(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
+/// Refuses an `output` file that is the command's `input`, which writing the report would destroy.
+pub(crate) fn check_apart(output: &Path, input: &Path) -> Result<(), Error> {
+    match (fs::canonicalize(output), fs::canonicalize(input)) {
+        (Ok(written), Ok(read)) if written == read => Err(Error::Usage(format!(
+            "{} is an input of this command, so choose another file for the report",
+            output.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl Outputs {
+    /// Refuses to write a report over the file `input`.
+    pub(crate) fn check_apart_from(&self, input: &Path) -> Result<(), Error> {
+        let mut paths = [&self.json, &self.html, &self.csv].into_iter().flatten();
+        paths.try_for_each(|output| check_apart(output, input))
+    }
+
     /// Creates the folder of `--svg`, and checks that it and the other output files can be written.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let paths = [&self.json, &self.html, &self.csv].into_iter().flatten();
@@ -59,5 +76,22 @@ impl Outputs {
             opened.map_err(|source| refuse(path, source))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_is_refused_as_an_output_however_it_is_spelt() {
+        let dir = tempfile::tempdir().unwrap();
+        let [input, other] = ["clip.csv", "report.csv"].map(|name| dir.path().join(name));
+        fs::write(&input, "").unwrap();
+
+        assert!(check_apart(&dir.path().join("./clip.csv"), &input).is_err());
+        assert!(check_apart(&other, &input).is_ok());
+        fs::write(&other, "").unwrap();
+        assert!(check_apart(&other, &input).is_ok());
     }
 }

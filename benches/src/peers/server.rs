@@ -119,6 +119,8 @@ impl Server {
         command
             .args(launch.arguments.iter().map(|argument| with_address(argument)))
             .current_dir(&dir)
+            // moq-relay leaves its lock files there.
+            .env("XDG_RUNTIME_DIR", dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(dir.path().join(LOG)).doing("make the other server's log")?);

@@ -204,10 +204,12 @@ pub(super) fn sentence(document: &Document) -> String {
                 said.extend(compared(frozen).map(|sentence| format!(" {sentence}")));
             }
             if has_other_kinds {
-                format!("{}: {said}", first.name)
-            } else {
-                said
+                said = format!("{}: {said}", first.name);
             }
+            if figure.name == shown.name {
+                said.extend(video_on_all_servers(document, &first.name));
+            }
+            said
         }
         ([(row, _), ..], _) => single(row),
     };
@@ -355,6 +357,22 @@ fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
     Some(format!(
         "{noun} goes {} as {title} goes from {from} to {to}.",
         parts.join(", and ")
+    ))
+}
+
+/// Says how far the pictures and the freezes range over all servers, if the report has video in rows that are not named
+/// `summed_up`. The summary of those alone would hide a server or a transport that does far worse.
+fn video_on_all_servers(document: &Document, summed_up: &str) -> Option<String> {
+    let [shown, frozen, ..] = &VIDEO;
+    let labelled = document.rows.iter().zip(labels::short(&document.rows));
+    let rows = Vec::from_iter(labelled.filter(|(row, _)| row.valid && row.median(shown.name).is_some()));
+    if rows.iter().all(|(row, _)| row.name == summed_up) {
+        return None;
+    }
+    Some(format!(
+        " On all servers: {} {}",
+        extremes(&rows, shown)?,
+        extremes(&rows, frozen)?
     ))
 }
 
@@ -564,6 +582,28 @@ mod tests {
         assert_eq!(
             said(rows),
             "The gap in speech is 40 ms with quic, 380 ms with wss."
+        );
+    }
+
+    #[test]
+    fn a_videos_summary_covers_the_other_servers_too() {
+        let rows = [
+            ("media", "ws", 100.0),
+            ("media", "wss", 100.0),
+            ("coturn", "udp", 8.0),
+        ];
+        let answer = said(rows.map(|(name, transport, shown)| {
+            let mut row = media("epoll", transport, 1, &[1.0]);
+            row.name = name.into();
+            row.runs[0].extra = vec![
+                ("pictures_shown_percent", shown),
+                ("frozen_percent", 100.0 - shown),
+            ];
+            row
+        }));
+        assert!(
+            answer.contains("from 8.0 %") && answer.contains("to 92.0 %"),
+            "{answer}"
         );
     }
 
