@@ -85,13 +85,13 @@ mod tests {
 
     #[test]
     fn an_input_is_refused_as_an_output_however_it_is_spelt() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().expect("a folder");
         let [input, other] = ["clip.csv", "report.csv"].map(|name| dir.path().join(name));
-        fs::write(&input, "").unwrap();
+        fs::write(&input, "").expect("a file");
 
         assert!(check_apart(&dir.path().join("./clip.csv"), &input).is_err());
         assert!(check_apart(&other, &input).is_ok());
-        fs::write(&other, "").unwrap();
+        fs::write(&other, "").expect("a file");
         assert!(check_apart(&other, &input).is_ok());
     }
 }

@@ -594,7 +594,7 @@ mod tests {
         ];
         let answer = said(rows.map(|(name, transport, shown)| {
             let mut row = media("epoll", transport, 1, &[1.0]);
-            row.name = name.into();
+            row.name = name;
             row.runs[0].extra = vec![
                 ("pictures_shown_percent", shown),
                 ("frozen_percent", 100.0 - shown),

@@ -1,4 +1,4 @@
-//! Reading a log in use as it was at one moment. Both ways [hold](super::state::holds) its segments meanwhile.
+//! Reading a log in use as it was at one moment. Both ways [pin](super::state::pins) its segments meanwhile.
 //!
 //! | Module | Purpose |
 //! | --- | --- |
