@@ -4,6 +4,11 @@
 //! Messages wait in our queues and are handed to the library in small chunks, so that they can still be dropped. In a
 //! call, the [`Gate`] says how much.
 
+mod groups;
+mod sender;
+
+use self::groups::Group;
+use self::sender::Sender;
 use super::gate::{Class, Gate};
 use super::listener::QuicListener;
 use super::quinn_internals::fence::{Fence, fenced};
@@ -11,19 +16,16 @@ use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
 use crate::front_end::copies::{Form, SharedCopies};
 use crate::front_end::framing::{Framed, payload};
-use crate::limits::unsent::WHOLE_BYTES_MAX;
 use bytes::{Buf as _, Bytes};
-use drover_engine::core::outbox::{Outbound, Outbox, Room, cost};
-use drover_engine::core::streams::{Lane, StreamNumber, StreamQueue};
+use drover_engine::core::outbox::Outbox;
+use drover_engine::core::streams::StreamNumber;
 use drover_engine::internal::OutboxExt as _;
 use drover_media::internal::LaneLimit;
-use drover_wire::id::GroupId;
-use drover_wire::quic::{ALPN, Features, StreamHeader, put_frame};
+use drover_wire::quic::{ALPN, Features, StreamHeader};
 use hashbrown::HashMap;
-use quinn_proto::{Connection, Dir, StreamId, VarInt, WriteError};
+use quinn_proto::{Connection, StreamId};
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::{iter, mem};
+use std::mem;
 
 /// The target size of a chunk, which is the data passed to quinn-proto in one write. Messages are added until a chunk
 /// has reached this size, so its last message may take it beyond that.
@@ -41,100 +43,6 @@ const CONTROL_PRIORITY: i32 = 1;
 const MEDIA_PRIORITY: i32 = 2;
 /// The error code for resetting a stream whose remaining data is no longer wanted, although nothing has failed.
 const RESET_NO_ERROR: u32 = 0;
-
-/// The sending half of a stream.
-#[derive(Default)]
-pub(super) struct Sender {
-    pub(super) id: Option<StreamId>,
-    /// The bytes that were taken from the queue for this stream, and that quinn-proto has not accepted yet.
-    unsent: Bytes,
-}
-
-impl Sender {
-    /// Opens a unidirectional stream that begins with `header` and `first`. If the peer's limit allows no more streams,
-    /// the result's `id` is `None`.
-    fn open(
-        quic: &mut Connection,
-        session: Option<StreamId>,
-        header: StreamHeader,
-        first: Option<&Bytes>,
-    ) -> Self {
-        let Some(id) = quic.streams().open(Dir::Uni) else {
-            return Self::default();
-        };
-
-        let mut unsent = session.map(webtransport::stream_header).unwrap_or_default();
-        header.encode(&mut unsent);
-        if let Some(first) = first {
-            put_frame(payload(first), &mut unsent);
-        }
-        Self {
-            id: Some(id),
-            unsent: unsent.into(),
-        }
-    }
-
-    /// Writes the chunks of data that `next` returns, until the stream is blocked, the gate allows no more, or a chunk
-    /// is empty. `next` is given the number of bytes that the gate still allows. Returns the bytes written.
-    fn write(
-        &mut self,
-        quic: &mut Connection,
-        gate: &mut Option<Box<Gate>>,
-        class: Class,
-        mut next: impl FnMut(usize) -> Bytes,
-    ) -> usize {
-        let Some(id) = self.id else { return 0 };
-        let mut bytes = 0;
-        loop {
-            let allowance = gate.as_ref().map_or(usize::MAX, |gate| gate.allowance(class));
-            if self.unsent.is_empty() {
-                self.unsent = next(allowance);
-            }
-            if self.unsent.is_empty() || allowance == 0 {
-                return bytes;
-            }
-
-            // The control and media streams can carry MEDIA frames, whose second part must not wait for the next
-            // allowance. So their chunks may exceed the allowance by one such frame.
-            let excess_max = if let Class::Groups = class {
-                0
-            } else {
-                WHOLE_BYTES_MAX
-            };
-            let mut stream = quic.send_stream(id);
-            let written = if self.unsent.len() <= allowance.saturating_add(excess_max) {
-                stream.write_chunks(std::slice::from_mut(&mut self.unsent))
-            } else {
-                let written = stream.write_chunks(&mut [self.unsent.slice(..allowance)]);
-                if let Ok(written) = &written {
-                    self.unsent.advance(written.bytes);
-                }
-                written
-            };
-
-            match written {
-                Ok(written) => {
-                    bytes += written.bytes;
-                    if let Some(gate) = gate {
-                        gate.spend(class, written.bytes);
-                    }
-                }
-                Err(WriteError::Blocked) => return bytes,
-                // The stream was stopped or reset, and the connection is closing. Nothing more can be sent, so the loop
-                // goes on only to discard what is queued.
-                Err(_) => self.unsent.clear(),
-            }
-        }
-    }
-
-    fn reset(&mut self, quic: &mut Connection, session: Option<StreamId>, code: u32) {
-        let code = session.map_or(VarInt::from(code), |_| webtransport::stream_error(code));
-        if let Some(id) = self.id {
-            let _ = quic.send_stream(id).reset(code);
-        }
-        self.unsent = Bytes::new();
-    }
-}
 
 /// Takes MEDIA frames off the front of `outbox` until they have `bytes_max` or more, as one chunk of a stream. The
 /// viewers of a video all have the same frames waiting, so they share the chunk.
@@ -155,86 +63,6 @@ fn media_chunk(outbox: &mut Outbox, bytes_max: usize, copies: &mut SharedCopies)
     let chunk = copies.stream_chunk(outbox.media().take(frames));
     outbox.advance(bytes);
     chunk
-}
-
-/// The output of one group that the client has subscribed to. While `sender` has no QUIC stream, the group's messages
-/// use the control stream.
-struct Group {
-    header: StreamHeader,
-    /// The message that a new stream begins with.
-    opening_message: Bytes,
-    sender: Sender,
-    queue: StreamQueue,
-
-    /// Each chunk with a `Lane::Essential` message, which the peer could not fetch again, holds a clone of this until
-    /// the peer has acknowledged it. The stream is not restarted while such a clone exists.
-    unacked_essentials: Fence,
-    /// Holds back the group's stream while earlier messages of the group are on the control stream.
-    unacked_on_control: Fence,
-    /// The group is in `Output::active`.
-    active: bool,
-}
-
-impl Group {
-    /// Passes queued messages to the group's stream, and returns the bytes written. The messages are deducted from
-    /// `total_cost`, which is the size of all group queues of the connection.
-    fn write(
-        &mut self,
-        quic: &mut Connection,
-        gate: &mut Option<Box<Gate>>,
-        total_cost: &mut usize,
-    ) -> usize {
-        // Messages that the group sent on the control stream, while it had no stream of its own, must not be overtaken.
-        // Their chunks hold clones of the fence, and quinn-proto drops a chunk once it is acknowledged.
-        if Arc::strong_count(&self.unacked_on_control) > 1 {
-            return 0;
-        }
-
-        self.sender.write(quic, gate, Class::Groups, |_| {
-            let mut chunk = Vec::new();
-            let mut is_essential = false;
-            while chunk.len() < CHUNK_BYTES
-                && !is_essential
-                && let Some((message, lane)) = self.queue.pop(total_cost)
-            {
-                put_frame(payload(&message), &mut chunk);
-                is_essential = lane == Lane::Essential;
-            }
-
-            // The stream cannot be restarted while an essential message is in flight. Such a message ends its chunk, so
-            // the clone is dropped as soon as that message is acknowledged.
-            if is_essential {
-                fenced(chunk, vec![self.unacked_essentials.clone()])
-            } else {
-                chunk.into()
-            }
-        })
-    }
-
-    /// Whether essential messages are unacknowledged or next in the queue. A message is essential if the peer could not
-    /// recover it, such as a stored handshake message that is being replayed. The stream must not be reset meanwhile,
-    /// since a reset would lose those messages or let later ones overtake them.
-    fn is_sending_essentials(&self) -> bool {
-        Arc::strong_count(&self.unacked_essentials) > 1
-            || matches!(self.queue.front(), Some((_, Lane::Essential)))
-    }
-
-    fn schedule_write(&mut self, stream: StreamNumber, active: &mut VecDeque<StreamNumber>) {
-        if !mem::replace(&mut self.active, true) {
-            active.push_back(stream);
-        }
-    }
-
-    /// Notes that the group, which has no stream of its own now, queues a message for the control stream. To keep the
-    /// order, a stream that the group gets later sends nothing until that message is acknowledged.
-    fn raise_fence(&self, fences: &mut Vec<Fence>) {
-        if !fences
-            .iter()
-            .any(|fence| Arc::ptr_eq(fence, &self.unacked_on_control))
-        {
-            fences.push(self.unacked_on_control.clone());
-        }
-    }
 }
 
 /// The stream for media that is too large for datagrams.
@@ -351,141 +179,6 @@ impl Output {
         } else {
             Class::Control
         }
-    }
-
-    /// Opens a group's stream if it has none, and sends `first`, the SUB_ACK, on it. See
-    /// [`drover_engine::internal::Effects::open_stream`].
-    pub(super) fn open(
-        &mut self,
-        quic: &mut Connection,
-        stream: StreamNumber,
-        name: [u8; 32],
-        first: Outbound,
-    ) {
-        if !self.features.contains(Features::GROUP_STREAMS) {
-            return;
-        }
-
-        let group = self.groups.entry(stream).or_insert_with(|| Group {
-            header: StreamHeader::Group(GroupId(name)),
-            opening_message: Bytes::new(),
-            sender: Sender::default(),
-            queue: StreamQueue::default(),
-            unacked_essentials: Fence::default(),
-            unacked_on_control: Fence::default(),
-            active: false,
-        });
-
-        // If the peer's limit allows no stream now, `send` opens one later, which must begin with this message too.
-        group.opening_message = first.bytes.clone();
-        match group.sender.id {
-            // A full queue refuses the message. The engine also sends the SUB_ACK on the control stream.
-            Some(_) => drop(group.queue.push(first, Lane::Essential, &mut self.queued_cost)),
-            None => {
-                group.sender = Sender::open(quic, self.session, group.header, Some(&group.opening_message))
-            }
-        }
-        group.schedule_write(stream, &mut self.active);
-    }
-
-    /// The free capacity of a group stream's queue. If less than half is free, the groups' queues are flushed to
-    /// quinn-proto before it is measured. `None` if the group uses the control stream.
-    pub(super) fn room(&mut self, quic: &mut Connection, stream: StreamNumber) -> Option<Room> {
-        let group = self
-            .groups
-            .get(&stream)
-            .filter(|group| group.sender.id.is_some())?;
-        if !group.queue.room(self.queued_cost).is_half() {
-            self.written_for_room += self.write_groups(quic);
-        }
-        Some(self.groups[&stream].queue.room(self.queued_cost))
-    }
-
-    /// Queues `out`, a batch (run) of messages, on the group's stream, or in `outbox` if the group has none. Returns
-    /// whether it fitted. See [`drover_engine::internal::Effects::send_on`].
-    pub(super) fn send(
-        &mut self,
-        quic: &mut Connection,
-        stream: StreamNumber,
-        lane: Lane,
-        out: Outbound,
-        outbox: &mut Outbox,
-        copies: &mut SharedCopies,
-    ) -> bool {
-        let Some(group) = self.groups.get_mut(&stream) else {
-            return outbox.push(out);
-        };
-
-        // Only a live message may move the group off the control stream. A replay stays on the stream that it began on.
-        if group.sender.id.is_none() && lane == Lane::Live {
-            group.sender = Sender::open(quic, self.session, group.header, Some(&group.opening_message));
-        }
-        if group.sender.id.is_none() {
-            // A stream that the group gets later must not overtake this message.
-            group.raise_fence(&mut self.fences);
-            return outbox.push(out);
-        }
-
-        group.schedule_write(stream, &mut self.active);
-
-        // With nothing waiting, the run can be the stream's next chunk as it is. Skipping the queue lets all
-        // subscribers share one copy in the stream's framing.
-        let keeps_up = group.sender.unsent.is_empty() && group.queue.front().is_none();
-        if lane == Lane::Live && keeps_up && out.bytes.len() <= RUN_BYTES_MAX {
-            group.sender.unsent = copies.stream_chunk(iter::once(&out.bytes));
-            return true;
-        }
-
-        // The peer could not fetch a refused essential message again, so make room if less than half the queue is free.
-        if lane == Lane::Essential && !group.queue.room(self.queued_cost).is_half() {
-            group.write(quic, &mut self.gate, &mut self.queued_cost);
-        }
-        group.queue.push(out, lane, &mut self.queued_cost)
-    }
-
-    /// Replaces a group's stream with a new one that begins with `first`, and drops its backlog except for the
-    /// essential messages. The peer could not fetch those again, so nothing is done while the reset might lose one.
-    /// Returns whether the stream was restarted. See [`drover_engine::internal::Effects::restart_stream`].
-    pub(super) fn restart(
-        &mut self,
-        quic: &mut Connection,
-        stream: StreamNumber,
-        first: Outbound,
-        outbox: &mut Outbox,
-    ) -> bool {
-        let Some(group) = self
-            .groups
-            .get_mut(&stream)
-            .filter(|group| group.sender.id.is_some() && !group.is_sending_essentials())
-        else {
-            return false;
-        };
-
-        let fresh = Sender::open(quic, self.session, group.header, Some(&first.bytes));
-        // If the peer's limit allows no new stream, the group falls back to the control stream.
-        let falls_back = fresh.id.is_none();
-        if falls_back && !outbox.push(first.clone()) {
-            return false;
-        }
-
-        mem::replace(&mut group.sender, fresh).reset(quic, self.session, RESET_NO_ERROR);
-        group.queue.restart(&mut self.queued_cost);
-        group.opening_message = first.bytes;
-        group.schedule_write(stream, &mut self.active);
-
-        if falls_back {
-            // Only essential messages are left. They must not be lost, so they may exceed the outbox's limit, and a
-            // later stream of the group must not overtake them.
-            group.raise_fence(&mut self.fences);
-            while let Some((bytes, _)) = group.queue.pop(&mut self.queued_cost) {
-                outbox.force(Outbound {
-                    cost: cost(bytes.len()) as u32,
-                    messages: 1,
-                    bytes,
-                });
-            }
-        }
-        true
     }
 
     /// Queues a message as a datagram. Returns how many datagrams were dropped since the previous call, or `None` if
@@ -647,24 +340,6 @@ impl Output {
         // Also count what `Self::room` has written since the last call, which has not been reported yet.
         bytes += self.write_groups(quic) + mem::take(&mut self.written_for_room);
         self.new_bytes += bytes;
-        bytes
-    }
-
-    fn write_groups(&mut self, quic: &mut Connection) -> usize {
-        let mut bytes = 0;
-        self.active.retain(|stream| {
-            let Some(group) = self.groups.get_mut(stream) else {
-                return false;
-            };
-            bytes += group.write(quic, &mut self.gate, &mut self.queued_cost);
-            group.active = !group.sender.unsent.is_empty();
-            group.active
-        });
-
-        // Start with another group next time, so that the first does not always use up a scarce send window.
-        if bytes > 0 && !self.active.is_empty() {
-            self.active.rotate_left(1);
-        }
         bytes
     }
 
