@@ -81,7 +81,7 @@ const BETTER_TONE: Tone = Tone::Result(0);
 enum Verdict {
     /// The change counts as noise, because the gap between the two reports' runs is no larger than the spread within
     /// one of them. The rows of raw baselines always get this verdict, since they measure the machine and not the
-    /// relay.
+    /// relay. So does a figure that seems better although one of its two rows is invalid.
     Same,
     /// The figure is worse by more than the spread of the runs, but by no more than `--tolerance`.
     Within,
@@ -364,15 +364,20 @@ impl Comparison {
 
 impl Pair {
     fn new(before: &RowDocument, after: &RowDocument, short_label: String, tolerance: f64) -> Self {
+        let mut sides = [("before", before), ("after", after)].into_iter();
+        let invalid = sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?)));
+        let is_valid = invalid.is_none();
+
         let changes = JUDGED.into_iter().filter_map(|(figure, better)| {
             let old = before.median(figure)?;
             let new = after.median(figure)?;
             let spreads = [before, after].map(|row| row.spread(figure).unwrap_or_default());
-            // A baseline measures the machine, so it is shown but not judged.
-            let verdict = if before.is_baseline() {
-                Verdict::Same
-            } else {
-                verdict(better, [old, new], spreads, tolerance)
+            let verdict = match verdict(better, [old, new], spreads, tolerance) {
+                // A baseline measures the machine, so it is shown but not judged.
+                _ if before.is_baseline() => Verdict::Same,
+                // An invalid row has had less load than it names, so it is no evidence of a gain.
+                Verdict::Better if !is_valid => Verdict::Same,
+                verdict => verdict,
             };
             Some(Change {
                 figure,
@@ -387,10 +392,9 @@ impl Pair {
         } else {
             format!("{}, then {}", before.label(), after.label())
         };
-        let mut sides = [("before", before), ("after", after)].into_iter();
         Self {
             label,
-            invalid: sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?))),
+            invalid,
             is_baseline: before.is_baseline(),
             short_label,
             changes: changes.collect(),

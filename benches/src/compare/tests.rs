@@ -176,3 +176,14 @@ fn baselines_or_invalid_rows_alone_do_not_show_that_nothing_is_worse() {
         assert!(result.is_ok() && !text.contains("Nothing is worse"), "{text}");
     }
 }
+
+#[test]
+fn an_invalid_row_is_never_better() {
+    let slow = of(vec![media("epoll", "ws", 80, &[9.0])]);
+    let mut fast = of(vec![media("epoll", "ws", 80, &[3.0])]);
+    assert!(Comparison::new(&slow, &fast, 0.1).count(Verdict::Better) > 0);
+
+    fast.rows[0].invalid_reason = Some("the generator fell behind".into());
+    assert_eq!(Comparison::new(&slow, &fast, 0.1).count(Verdict::Better), 0);
+    assert!(Comparison::new(&fast, &slow, 0.1).count(Verdict::Worse) > 0);
+}
