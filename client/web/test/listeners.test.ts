@@ -102,6 +102,27 @@ test("a view that draws in a microtask, as Vue does, is drawn once for a backlog
   assert.deepEqual(drawn, [BACKLOG]);
 });
 
+test("a loop that awaits the next message with a new listener gets the whole backlog", SLOW, async (t) => {
+  const world = await withBacklog(t);
+  const bob = await world.reopen("Bob");
+  const next = () =>
+    new Promise<Message>((resolve) => {
+      const remove = bob.on("message", (message) => {
+        remove();
+        resolve(message);
+      });
+    });
+  const nextText = async () => (await next()).text;
+
+  const got: string[] = [];
+  void (async () => {
+    while (got.length < BACKLOG.length) got.push(await nextText());
+  })();
+  await bob.ready();
+  await settle(bob);
+  assert.deepEqual(got, BACKLOG);
+});
+
 test("a room is ready only when its listeners have had the backlog, however long saving it takes", SLOW, async (t) => {
   const world = await withBacklog(t);
   const real = world.store("Bob");

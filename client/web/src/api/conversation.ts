@@ -56,7 +56,8 @@ export class Conversation {
   /**
    * Adds a listener, and returns the function that removes it. As with an `EventTarget`, a listener gets the events
    * after the current one, and none once it is removed. Its promise is not awaited, and an error that it throws is
-   * reported as uncaught. Messages that are saved together are reported before any microtask that a listener queues.
+   * reported as uncaught. Messages that are saved together are reported in one burst, which pauses for microtasks only
+   * after a listener is removed.
    */
   on<Name extends keyof Events>(name: Name, listener: Events[Name]): () => void {
     return this.runtime.listenersOf(this.channel)[name].add(listener as () => unknown);

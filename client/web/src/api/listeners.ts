@@ -33,17 +33,18 @@ class Emitter<Values extends unknown[]> {
     return () => this.tokens.delete(listener);
   }
 
-  /**
-   * Calls the listeners in a microtask, so that none sees the room half changed. Resolves after the calls, without
-   * waiting for promises that they return.
-   */
-  emit(...values: Values): Promise<void> {
-    return Promise.resolve().then(() => this.dispatch(values));
+  /** Calls the listeners in a microtask, so that none sees the room half changed. */
+  emit(...values: Values): void {
+    void Promise.resolve().then(() => this.dispatch(...values));
   }
 
-  /** Calls the present listeners, except those that are removed before their turn. */
-  private dispatch(values: Values): void {
-    for (const [listener, token] of [...this.tokens]) {
+  /**
+   * Calls the present listeners at once, except those that are removed before their turn. Returns whether any of them
+   * has been removed.
+   */
+  dispatch(...values: Values): boolean {
+    const present = [...this.tokens];
+    for (const [listener, token] of present) {
       if (this.tokens.get(listener) !== token) continue;
       try {
         listener(...values);
@@ -54,5 +55,6 @@ class Emitter<Values extends unknown[]> {
         });
       }
     }
+    return present.some(([listener]) => !this.tokens.has(listener));
   }
 }

@@ -1,12 +1,11 @@
 // What a room and its conversations share while they are open: the device, its session, and the application's
 // listeners.
 
-import type { Device } from "../device/device.js";
+import type { AddedEntry, Device } from "../device/device.js";
 import { removed } from "../device/enrol.js";
 import { Files } from "../device/files.js";
 import { Session } from "../device/session.js";
 import { RoomError } from "../error.js";
-import type { Entry } from "../format/entries.js";
 import type { Channel } from "../log/channel.js";
 import type { Connection } from "../relay/connection.js";
 import { unreachable, type ConnectOptions } from "../relay/transport.js";
@@ -17,6 +16,9 @@ import { Progress } from "./progress.js";
 
 /** An operation that needs the relay waits this long for a connection. */
 const OFFLINE_WAIT_MS = 10_000;
+
+/** How many microtasks the next message waits after a listener was removed. Each nested `await` takes up to three. */
+const SETTLING_MICROTASKS = 30;
 
 export class Runtime {
   readonly session: Session;
@@ -36,8 +38,8 @@ export class Runtime {
     this.files = new Files(device.state.files, device.room, fileOrigins);
     this.lease = new Lease(options.store, device.turns);
     device.turns.onChange = () => this.handleChange();
-    device.onEntry = (channel, entry) => this.emitEntry(channel, entry);
-    this.session.appSignals.onSignal = (channel, signal) => void this.listeners.get(channel)?.signal.emit(signal);
+    device.onEntries = (added) => this.emitEntries(added);
+    this.session.appSignals.onSignal = (channel, signal) => this.listeners.get(channel)?.signal.emit(signal);
     if (device.room.state.isRemoved) device.turns.stop(removed());
     void this.session.run();
   }
@@ -75,13 +77,22 @@ export class Runtime {
     throw problem && problem.code !== "clock-skew" ? problem : unreachable(device.state.relay);
   }
 
-  /** Tells the application's listeners of another member's message, once it is saved. */
-  private async emitEntry(channel: Channel, entry: Entry): Promise<void> {
-    if (this.device.self.isOwn(entry.device)) return;
-    // A channel may get its first listener while an earlier entry is reported, so its emitters are needed even now.
-    const listeners = this.listenersOf(channel);
-    if (entry.type === "message") await listeners.message.emit(entry);
-    if (entry.type === "data") await listeners.data.emit(entry);
+  /**
+   * Tells the application's listeners of other members' messages, once they are saved. That happens in one burst, because
+   * a view that draws in a microtask would otherwise draw after each of them.
+   */
+  private async emitEntries(added: AddedEntry[]): Promise<void> {
+    for (const { channel, entry } of added) {
+      if (this.device.self.isOwn(entry.device)) continue;
+
+      const listeners = this.listenersOf(channel);
+      let hasLostListener = false;
+      if (entry.type === "message") hasLostListener = listeners.message.dispatch(entry);
+      if (entry.type === "data") hasLostListener = listeners.data.dispatch(entry);
+
+      // A listener that removes itself has usually resolved a promise. The code that awaits it may want to add the next.
+      if (hasLostListener) await letPromisesSettle();
+    }
   }
 
   /** Frees what a device that has stopped no longer needs, and tells the application of the change. */
@@ -107,11 +118,16 @@ export class Runtime {
     this.isChangeDue = true;
     queueMicrotask(() => {
       this.isChangeDue = false;
-      for (const { change } of this.listeners.values()) void change.emit();
+      for (const { change } of this.listeners.values()) change.emit();
     });
   }
 }
 
 export function notLetIn(): RoomError {
   return new RoomError("refused", "No host has let this device in yet. Wait for one.", { retryable: true });
+}
+
+/** Lets the code run that awaits a promise which was just resolved. A timer would take a second in a hidden tab. */
+async function letPromisesSettle(): Promise<void> {
+  for (let count = 0; count < SETTLING_MICROTASKS; count++) await Promise.resolve();
 }

@@ -17,6 +17,12 @@ import { upgrade } from "./migration.js";
 import { Routing } from "./routing.js";
 import type { State } from "./state.js";
 
+/** An entry that is new in a channel's history. */
+export interface AddedEntry {
+  channel: Channel;
+  entry: Entry;
+}
+
 export class Device implements Context {
   readonly roster: Roster;
   readonly turns: Turns;
@@ -26,8 +32,8 @@ export class Device implements Context {
   readonly membership: Membership;
   readonly room: RoomChannel;
   readonly conversations: Conversations;
-  /** Called with each entry of a history, once it is saved. It resolves when the listeners have been called. */
-  onEntry: (channel: Channel, entry: Entry) => Promise<void> = () => Promise.resolve();
+  /** Called with the histories' new entries, once they are saved. It resolves when the listeners have been called. */
+  onEntries: (added: AddedEntry[]) => Promise<void> = () => Promise.resolve();
   /** Whether new entries are being saved, and have not all been reported yet. */
   hasUnreported = false;
 
@@ -84,8 +90,7 @@ export class Device implements Context {
     this.room.prepareSave();
     const hasSaved = await this.storage.save(this.state);
 
-    // All reports are queued at once. Otherwise a view that draws in a microtask would draw after each of them.
-    await Promise.all(added.map(({ channel, entry }) => this.onEntry(channel, entry)));
+    await this.onEntries(added);
     this.hasUnreported = false;
     return hasSaved;
   }
