@@ -228,6 +228,14 @@ tests:
             exp_annotations: { summary: "The last backup is older than 26 hours, or than 3 hours after hourly backups, or there has been none." }
       - { alertname: DroverBackupOld, eval_time: 56h30m, exp_alerts: *backup_old }
 
+  # Hourly backups during office hours raise no alert at night.
+  - interval: 1h
+    input_series:
+      - { series: 'drover_last_backup_timestamp_seconds{job="drover",instance="a"}', values: '0x7 28800+3600x10 64800x12 115200+3600x10 151200x12' }
+    alert_rule_test:
+      - { alertname: DroverBackupOld, eval_time: 47h }
+      - { alertname: DroverBackupOld, eval_time: 55h }
+
   # Daily backups, and one by hand, raise no alert.
   - interval: 1h
     input_series:

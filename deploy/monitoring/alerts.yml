@@ -114,13 +114,13 @@ groups:
           summary: "The certificate expires within two days."
 
       # A cluster's pod forgets its last backup when it is replaced, so earlier values count too.
-      # The timer and the chart back up every hour, and then 3 hours are too long. More than 18 backups in two days show
-      # such a schedule, even a day after it has stopped. Any slower schedule gets 26 hours.
+      # The timer and the chart back up every hour, and then 3 hours are too long. A recent day with backups in at least
+      # 22 of its hours shows such a schedule. Any other, such as one that pauses at night, gets 26 hours.
       - alert: DroverBackupOld
         expr: >-
           time() - max by (job) (max_over_time(drover_last_backup_timestamp_seconds[26h])) > 26 * 3600
           or time() - max by (job) (max_over_time(drover_last_backup_timestamp_seconds[26h])) > 3 * 3600
-          and changes(max by (job) (drover_last_backup_timestamp_seconds)[2d:30m]) > 18
+          and max_over_time(changes(max by (job) (drover_last_backup_timestamp_seconds)[1d:1h])[26h:1h]) >= 22
         for: 1h
         labels: { severity: warning }
         annotations:
