@@ -195,6 +195,13 @@ fn a_moq_relay_that_refuses_its_flags_is_skipped() {
 
 #[test]
 #[ignore = "needs moq-relay"]
+fn moq_relay_is_measured_even_if_the_other_rows_have_no_quic() {
+    let report = report_of(peers(&format!("{VOICE} --env DROVER_QUIC=off")));
+    assert!(figure(rows(&report, "media-beside-moq")[0], "ops") > 0.0);
+}
+
+#[test]
+#[ignore = "needs moq-relay"]
 fn moq_relay_is_skipped_beside_a_controller_that_it_lacks() {
     let report = report_of(peers(&format!("{VOICE} --env DROVER_QUIC_CONGESTION=new_reno")));
     assert!(reason_for_skip(&report).contains("new_reno"));

@@ -127,6 +127,8 @@ fn controller(name: &str) -> Option<&'static str> {
 pub(crate) fn matched(args: &Options) -> Options {
     let mut matched = args.clone();
     matched.scenario.beside = Some(PROGRAM);
+    // moq-relay has only QUIC, so Drover serves that in these rows, even if it is off in the others.
+    matched.env.push("DROVER_QUIC=on".into());
     matched.env.push(format!("{MTU_MAX}={PACKET_BYTES}"));
     matched.env.push(format!("{SHARDS}={}", threads(args)));
     matched
