@@ -539,6 +539,19 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_report_may_not_replace_a_trace() {
+        let trace = tempfile::NamedTempFile::new().expect("a file");
+        let trace = trace.path().display();
+        for option in [
+            format!("--link delay=5,down.trace={trace}"),
+            format!("--vary trace=other,{trace}"),
+        ] {
+            let args = parse(&format!("media --spawn {option} --csv {trace}")).expect("arguments");
+            assert!(matches!(args.check_outputs(), Err(Error::Usage(_))), "{option}");
+        }
+    }
+
+    #[test]
     fn the_reference_settings_are_those_untouched() {
         assert!(parse("media --spawn").expect("arguments").is_reference());
         for other in [

@@ -151,6 +151,14 @@ impl Options {
         if let Some(Traffic::Recorded(recording)) = self.call.traffic {
             self.outputs.check_apart_from(&recording.path)?;
         }
+        for pair in self.network.link.iter().chain(&self.vary) {
+            if let Some((_, traces)) = pair.split_once("trace=") {
+                for trace in traces.split(',') {
+                    self.outputs.check_apart_from(trace.trim().as_ref())?;
+                }
+            }
+        }
+
         if let Some(path) = &self.save_keys {
             let opened = OpenOptions::new()
                 .append(true)
