@@ -181,7 +181,8 @@ fn read_table(path: &Path, text: &str) -> Result<Vec<(usize, Entry)>, Error> {
     ];
     let table = columns::parse(path, text, columns)?;
     if let Some(title) = contrary_title(&table) {
-        let why = "does not fit: --traffic reads a time in ms and a size in bytes for each packet or picture";
+        let why = "does not fit: --traffic reads a time in ms and a size in bytes for each packet or picture. \
+                   If the file has those, title them time_ms and size";
         return Err(table.refuse_column(title, why));
     }
 
@@ -289,8 +290,7 @@ fn contrary_title(table: &Table<2>) -> Option<&str> {
     }
 
     let names_time = time.contains("time") || titles::unit_s(time).is_some();
-    let is_counter = titles::has_word(time, &["frame", "packet", "no", "number", "index", "seq", "id"]);
-    let is_no_time = !names_time && (is_counter || titles::is_size(time));
+    let is_no_time = !names_time && (titles::is_counter(time) || titles::is_size(time));
     let has_unknown_unit = titles::has_word(time, &["min", "minutes", "ticks"]);
     (is_no_time || has_unknown_unit || titles::is_rate(time)).then_some(time)
 }

@@ -480,6 +480,10 @@ pub(super) mod tests {
             "No.,timestamp\n1,12\n2,24\n3,36\n",
             "time_ms,bytes,note\n12,1500,a\n24,1500,b\n36,1500,c\n",
             "time_ms,cell\n1,7\n1,7\n5,12\n",
+            "count,time_ms\n1,1\n2,5\n3,9\n",
+            "time_ms,total_bytes\n1,1500\n5,3000\n9,4500\n",
+            "time_ms,speed_kmh\n1,50\n5,50\n6,51\n",
+            "trace_12mbps\n2\n4\n",
         ] {
             with_trace(text, "delay=1").expect(text);
         }

@@ -75,7 +75,8 @@ pub(super) fn read(text: &str) -> Result<Vec<(usize, Entry)>, Refusal> {
 /// comments, or a header with the names of ffprobe's fields.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_other = |line: &str| {
-        let is_header = line.contains("ts_time") && line.contains("flags");
+        let has_title = |title: &str| line.split(',').any(|field| field.trim() == title);
+        let is_header = (has_title("pts_time") || has_title("dts_time")) && line.contains("flags");
         line.is_empty() || line.starts_with(['#', ',']) || line.starts_with("side_data") || is_header
     };
     (1..)

@@ -198,9 +198,14 @@ fn a_table_of_something_else_than_times_and_sizes_is_refused() {
         "t,packet",
         "frame_time,packet_size",
         "ms,payload bytes",
+        "packet_ts,packet_len",
+        "frame_start,bytes",
+        "time_ms,octet_count",
+        "time_ms,size (8-bit bytes)",
     ] {
         assert_times(&format!("{header}\n100,5000\n200,5000\n"), &[0.0, 0.1]);
     }
     assert_times("time,kbit_per_s,size\n0,64,160\n20,64,160\n", &[0.0, 0.02]);
     assert_times("pts_time,size\n0.0,160\n0.5,160\n", &[0.0, 0.5]);
+    assert_times("pts_time_ms,size,flags\n0,160,K_\n20,160,__\n", &[0.0, 0.02]);
 }

@@ -36,7 +36,8 @@ pub(super) fn read(path: &str) -> Result<Arc<[u64]>, Error> {
 fn parse(path: &Path, text: &str) -> Result<Arc<[u64]>, Error> {
     let table = columns::parse(path, text, [Column::whole("time", &["time", "ms"])])?;
     if let Some(title) = contrary_title(&table) {
-        return Err(table.refuse_column(&title, "shows that this is no list of packets' times in ms"));
+        let why = "suggests that this is no list of packets' times in ms. If it is one, keep only the times";
+        return Err(table.refuse_column(&title, why));
     }
 
     let mut last_line = 0;
@@ -74,23 +75,27 @@ fn contrary_title(table: &Table<1>) -> Option<String> {
         [first, unit] if table.others.is_empty() && unit.starts_with(['(', '[']) => format!("{first} {unit}"),
         _ => table.titles[0].clone(),
     };
-    if titles::is_rate(&title) || titles::unit_s(&title).is_some_and(|unit_s| unit_s != 1e-3) {
+    // A rate with a number, as in `trace_12mbps`, names the whole trace.
+    let has_rates = titles::is_rate(&title) && !title.contains(|c: char| c.is_ascii_digit());
+    if has_rates || titles::unit_s(&title).is_some_and(|unit_s| unit_s != 1e-3) {
         return Some(title);
     }
 
+    let intervals = (table.lines.len() - 1) as f64;
     let is_contrary = |other: &&OtherColumn| {
         let is_full_packet = [other.least, other.most]
             .iter()
             .all(|bytes| FULL_PACKET_BYTES.contains(bytes));
         let is_one = (other.least, other.most) == (1.0, 1.0);
         let numbers_the_lines = other.most - other.least + 1.0 == table.lines.len() as f64;
+        let adds_up_packets = FULL_PACKET_BYTES.contains(&((other.most - other.least) / intervals));
 
         if titles::is_rate(&other.title) {
             true
         } else if titles::is_size(&other.title) {
-            !is_full_packet
+            !(is_full_packet || adds_up_packets)
         } else if titles::is_amount_without_bytes(&other.title) {
-            !is_one
+            !(is_one || numbers_the_lines)
         } else {
             !numbers_the_lines && are_samples(table)
         }
