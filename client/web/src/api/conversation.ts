@@ -56,8 +56,8 @@ export class Conversation {
   /**
    * Adds a listener, and returns the function that removes it. As with an `EventTarget`, a listener gets the events
    * after the current one, and none once it is removed. Its promise is not awaited, and an error that it throws is
-   * reported as uncaught. Messages that are saved together are reported in one burst, which pauses for microtasks only
-   * after a listener is removed.
+   * reported as uncaught. Messages that are saved together are reported in one burst, in which microtasks run only
+   * after the first message, and while listeners keep being added or removed.
    */
   on<Name extends keyof Events>(name: Name, listener: Events[Name]): () => void {
     return this.runtime.listenersOf(this.channel)[name].add(listener as () => unknown);

@@ -24,13 +24,20 @@ export function newListeners(): Listeners {
 
 /** The listeners for one event. */
 class Emitter<Values extends unknown[]> {
+  /** How often a listener has been added or removed. */
+  changes = 0;
   /** Each listener with a token for its registration. One that is removed and added again gets a new token. */
   private readonly tokens = new Map<(...values: Values) => unknown, symbol>();
 
   /** Adds a listener unless it is there already, and returns the function that removes it. */
   add(listener: (...values: Values) => unknown): () => void {
     if (!this.tokens.has(listener)) this.tokens.set(listener, Symbol());
-    return () => this.tokens.delete(listener);
+    this.changes++;
+
+    return () => {
+      this.tokens.delete(listener);
+      this.changes++;
+    };
   }
 
   /** Calls the listeners in a microtask, so that none sees the room half changed. */
@@ -38,13 +45,9 @@ class Emitter<Values extends unknown[]> {
     void Promise.resolve().then(() => this.dispatch(...values));
   }
 
-  /**
-   * Calls the present listeners at once, except those that are removed before their turn. Returns whether any of them
-   * has been removed.
-   */
-  dispatch(...values: Values): boolean {
-    const present = [...this.tokens];
-    for (const [listener, token] of present) {
+  /** Calls the present listeners at once, except those that are removed before their turn. */
+  dispatch(...values: Values): void {
+    for (const [listener, token] of [...this.tokens]) {
       if (this.tokens.get(listener) !== token) continue;
       try {
         listener(...values);
@@ -55,6 +58,5 @@ class Emitter<Values extends unknown[]> {
         });
       }
     }
-    return present.some(([listener]) => !this.tokens.has(listener));
   }
 }

@@ -17,7 +17,7 @@ import { Progress } from "./progress.js";
 /** An operation that needs the relay waits this long for a connection. */
 const OFFLINE_WAIT_MS = 10_000;
 
-/** How many microtasks the next message waits after a listener was removed. Each nested `await` takes up to three. */
+/** The length of a pause between two messages, in microtasks. Each nested `await` takes up to three. */
 const SETTLING_MICROTASKS = 30;
 
 export class Runtime {
@@ -78,20 +78,28 @@ export class Runtime {
   }
 
   /**
-   * Tells the application's listeners of other members' messages, once they are saved. That happens in one burst, because
-   * a view that draws in a microtask would otherwise draw after each of them.
+   * Tells the application's listeners of other members' messages, once they are saved.
+   *
+   * A view that draws in a microtask should get them in one burst, or it draws after each. But a loop that awaits each
+   * message needs microtasks in between, in which it adds its next listener. So the first message is followed by a pause,
+   * and further ones only while the listeners keep changing.
    */
   private async emitEntries(added: AddedEntry[]): Promise<void> {
+    const steady = new Set<object>();
     for (const { channel, entry } of added) {
+      if (entry.type !== "message" && entry.type !== "data") continue;
       if (this.device.self.isOwn(entry.device)) continue;
 
       const listeners = this.listenersOf(channel);
-      let hasLostListener = false;
-      if (entry.type === "message") hasLostListener = listeners.message.dispatch(entry);
-      if (entry.type === "data") hasLostListener = listeners.data.dispatch(entry);
+      const emitter = listeners[entry.type];
+      const changesBefore = emitter.changes;
+      if (entry.type === "message") listeners.message.dispatch(entry);
+      else listeners.data.dispatch(entry);
+      if (steady.has(emitter) && emitter.changes === changesBefore) continue;
 
-      // A listener that removes itself has usually resolved a promise. The code that awaits it may want to add the next.
-      if (hasLostListener) await letPromisesSettle();
+      await letPromisesSettle();
+      if (emitter.changes === changesBefore) steady.add(emitter);
+      else steady.delete(emitter);
     }
   }
 
