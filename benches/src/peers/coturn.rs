@@ -1,6 +1,6 @@
 //! Starts coturn. Its client is [`crate::connection::turn`].
 
-use super::server::{HOST, PORT, Server};
+use super::server::{HOST, PORT, Protocol, Server};
 use crate::error::Error;
 use crate::options::Options;
 
@@ -11,7 +11,7 @@ pub(crate) fn start(args: &Options) -> Result<Option<Server>, Error> {
          --log-file stdout --pidfile ./pid --userdb ./users --listening-port {PORT}"
     );
     let arguments = Vec::from_iter(arguments.split(' '));
-    let server = Server::start(args, "turnserver", &arguments, &[])?;
+    let server = Server::start(args, "turnserver", &arguments, &[], Protocol::Udp)?;
     if server.is_none() {
         tell!("NOT MEASURED: coturn; there is no turnserver here (Debian: apt-get install coturn)");
     }

@@ -2,7 +2,7 @@
 //!
 //! The relay admits everybody without a token, and runs without a cluster, a web server or statistics.
 
-use super::server::{self, Exited, HOST, Launch, PORT, Server};
+use super::server::{self, Exited, HOST, Launch, PORT, Protocol, Server};
 use crate::connection::Target;
 use crate::connection::moq::{AGE_MS_MAX, ALPN, Grouping, PACKET_BYTES, Role};
 use crate::error::Error;
@@ -219,7 +219,7 @@ impl Installed {
             version: self.version.clone(),
             arguments: &Vec::from_iter(arguments.split(' ')),
             files: &server::certificate_files()?,
-            is_udp: true,
+            protocol: Protocol::Udp,
         };
         Server::launch(args, launch)
     }

@@ -3,7 +3,7 @@
 //! This is core NATS, which stores nothing. It runs without authentication, compression, monitoring or tracing. Its limits
 //! keep their defaults, because they only cut off a client that falls megabytes behind.
 
-use super::server::{self, HOST, PORT, Server};
+use super::server::{self, HOST, PORT, Protocol, Server};
 use super::{SIZE_BYTES, SUBSCRIBERS};
 use crate::baseline;
 use crate::connection::nats::{Client, Role};
@@ -43,7 +43,8 @@ impl Nats {
         );
         files.push(("nats.conf", settings));
 
-        let Some(server) = Server::start(args, "nats-server", &["--config", "nats.conf"], &files)? else {
+        let arguments = ["--config", "nats.conf"];
+        let Some(server) = Server::start(args, "nats-server", &arguments, &files, Protocol::Tcp)? else {
             tell!("NOT MEASURED: NATS; there is no nats-server here (Debian: apt-get install nats-server)");
             return Ok(None);
         };

@@ -1,6 +1,6 @@
 //! Redis: its server on a temporary directory, and a minimal client.
 
-use super::server::{self, PORT, Server};
+use super::server::{self, PORT, Protocol, Server};
 use crate::baseline::Socket;
 use crate::connection::Target;
 use crate::error::{Doing, Error};
@@ -44,7 +44,7 @@ pub(super) fn start(args: &Options, has_tls: bool) -> Result<Option<Server>, Err
         arguments.extend(tls.split(' '));
     }
     arguments.push(PORT);
-    Server::start(args, "redis-server", &arguments, &files)
+    Server::start(args, "redis-server", &arguments, &files, Protocol::Tcp)
 }
 
 /// Encodes an array of bulk strings, which is the form of a command in Redis's protocol.

@@ -19,6 +19,9 @@ pub(super) const PORT: &str = "{port}";
 pub(super) const HOST: &str = "{host}";
 /// The file in a server's directory that gets its standard error.
 const LOG: &str = "stderr";
+/// The states of a TCP listener and of an unconnected UDP socket, as `/proc` shows them.
+const LISTENING: &str = "0A";
+const UNCONNECTED: &str = "07";
 
 /// A new self-signed certificate for `localhost`. Its key is on P-256, like the relay's own, since the curve decides
 /// what a handshake costs.
@@ -57,8 +60,14 @@ pub(super) struct Launch<'a> {
     pub(super) arguments: &'a [&'a str],
     /// The names and contents of files that are first written to the program's working directory.
     pub(super) files: &'a [(&'a str, String)],
-    /// Whether the server listens on UDP alone.
-    pub(super) is_udp: bool,
+    pub(super) protocol: Protocol,
+}
+
+/// How the bench reaches a server.
+#[derive(Clone, Copy)]
+pub(crate) enum Protocol {
+    Tcp,
+    Udp,
 }
 
 /// A server that has exited at its start.
@@ -76,13 +85,14 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts `program` with `arguments`, and waits until it accepts TCP connections on its [`PORT`]. Returns `None`
-    /// if it is not installed, or exits instead. `files` are as in [`Launch`].
+    /// Starts `program` with `arguments`, and waits until it listens on its [`PORT`]. Returns `None` if it is not
+    /// installed, or exits instead. `files` are as in [`Launch`].
     pub(crate) fn start(
         args: &Options,
         program: &str,
         arguments: &[&str],
         files: &[(&str, String)],
+        protocol: Protocol,
     ) -> Result<Option<Self>, Error> {
         let Some(version) = version(program) else {
             return Ok(None);
@@ -93,7 +103,7 @@ impl Server {
             version,
             arguments,
             files,
-            is_udp: false,
+            protocol,
         };
         let started = Self::launch(args, launch)?;
         if let Err(Exited { why }) = &started {
@@ -134,7 +144,7 @@ impl Server {
             dir,
         };
 
-        let listens_or_has_exited = || server.listens(launch.is_udp) || server.exited().is_some();
+        let listens_or_has_exited = || server.listens(launch.protocol) || server.exited().is_some();
         if !network::at_relay(|| {
             Ok(wait::until(
                 START_TIMEOUT,
@@ -149,16 +159,11 @@ impl Server {
     }
 
     /// Call it in the server's network namespace.
-    fn listens(&self, is_udp: bool) -> bool {
-        if !is_udp {
-            return TcpStream::connect(self.address).is_ok();
+    fn listens(&self, protocol: Protocol) -> bool {
+        match protocol {
+            Protocol::Tcp => TcpStream::connect(self.address).is_ok(),
+            Protocol::Udp => listens_on_udp(self.address.port()),
         }
-
-        // The second column has each socket's own address, in hexadecimal.
-        let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
-        let port = format!(":{:04X}", self.address.port());
-        let mut addresses = sockets.lines().filter_map(|line| line.split_whitespace().nth(1));
-        addresses.any(|address| address.ends_with(&port))
     }
 
     /// Says why the server has exited, or returns `None` while it runs.
@@ -181,5 +186,55 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
         children::forget(self.child.id());
+    }
+}
+
+/// Whether a server has opened all its UDP sockets on `port`.
+///
+/// coturn opens a TCP listener for each of its threads, and then a UDP socket for each. Every further socket changes which
+/// one the kernel chooses for a client, so an earlier client would reach a thread that does not know it.
+fn listens_on_udp(port: u16) -> bool {
+    let udp = count_sockets("udp", port, UNCONNECTED);
+    udp > 0 && udp >= count_sockets("tcp", port, LISTENING)
+}
+
+/// Counts the sockets on `port` that have this `state`, in one of the kernel's tables for this thread's network.
+fn count_sockets(table: &str, port: u16, state: &str) -> usize {
+    let sockets = fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
+    let port = format!(":{port:04X}");
+    let is_wanted = |line: &&str| match Vec::from_iter(line.split_whitespace())[..] {
+        [_, own_address, _, own_state, ..] => own_address.ends_with(&port) && own_state == state,
+        _ => false,
+    };
+    sockets.lines().filter(is_wanted).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use socket2::{Domain, Socket, Type};
+
+    #[test]
+    fn a_server_listens_on_udp_only_once_each_thread_has_its_socket() {
+        let address = ports::free_address().expect("a port");
+        let address: SocketAddr = address.parse().expect("an address");
+        let bind = |kind| {
+            let socket = Socket::new(Domain::IPV4, kind, None).expect("a socket");
+            socket.set_reuse_address(true).expect("an option");
+            socket.set_reuse_port(true).expect("an option");
+            socket.bind(&address.into()).expect("a free port");
+            socket
+        };
+
+        let listeners = [bind(Type::STREAM), bind(Type::STREAM)];
+        for listener in &listeners {
+            listener.listen(1).expect("a listener");
+        }
+        assert!(!listens_on_udp(address.port()));
+
+        let _first = bind(Type::DGRAM);
+        assert!(!listens_on_udp(address.port()));
+        let _second = bind(Type::DGRAM);
+        assert!(listens_on_udp(address.port()));
     }
 }
