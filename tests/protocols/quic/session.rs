@@ -83,7 +83,16 @@ fn vanished_peers_are_dropped_long_before_the_idle_timeout_and_sooner_at_the_lim
     let (_first, began) = (vanished(&dialer), std::time::Instant::now());
     runtime.block_on(async {
         assert_eq!(close_code(&dialer.dial().await.1).await, CloseCode::AtCapacity);
-        until("room at the limit", || dropped(1)).await;
+        // A late packet from the vanished peer can answer the first probe. So try again, as a refused client does.
+        let has_room = async || {
+            let (_endpoint, next) = dialer.dial().await;
+            until("a refusal or room", || {
+                next.close_reason().is_some() || dropped(1)
+            })
+            .await;
+            dropped(1)
+        };
+        wait::Wait::USUAL.every_ms(500).eventually(has_room).await;
         assert!(began.elapsed() < std::time::Duration::from_secs(25));
         until("the end of its closing", || {
             relay.metric("drover_quic_connections{profile=\"default\"}") == 1
