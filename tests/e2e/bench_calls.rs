@@ -182,6 +182,37 @@ fn a_videos_report_leads_with_its_pictures() {
     );
 }
 
+/// The relay reports its own settings, so the report shows which threshold it really had.
+#[test]
+fn only_video_gets_the_time_threshold_of_rfc_9002_and_the_report_says_so() {
+    let files = Files::new();
+    let json = files.shown("a.json");
+    let video = "--traffic video --size 500 --viewers 1";
+    for (load, threshold, is_noted) in [
+        ("--participants 2".to_owned(), "1250", false),
+        (video.to_owned(), "1125", true),
+        (
+            format!("{video} --env DROVER_QUIC_TIME_THRESHOLD=1500"),
+            "1500",
+            false,
+        ),
+    ] {
+        let short = "--calls 1 --seconds 0.1 --runs 1";
+        bench(
+            &format!("media --spawn --transports quic-streams {short} {load} --json {json}"),
+            0,
+        );
+
+        let conditions = &read(json.as_ref())["conditions"];
+        let profile = conditions[r#"QUIC profile "default""#].as_str().unwrap();
+        assert!(
+            profile.contains(&format!("time_threshold {threshold}")),
+            "{profile}"
+        );
+        assert_eq!(conditions.get("Set for video").is_some(), is_noted, "{load}");
+    }
+}
+
 /// The clip has three times the uplink's rate. A sender that kept every picture would lose none, and be ever later.
 #[test]
 #[ignore = "needs the emulated link"]

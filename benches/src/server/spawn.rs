@@ -3,6 +3,7 @@
 use crate::base::children;
 use crate::base::error::{Doing, Error};
 use crate::base::keys::{hex, random};
+use crate::base::options::network::quic_settings;
 use crate::base::options::{Options, TOKEN_FILE, Transport};
 use crate::base::wait;
 use crate::link;
@@ -32,6 +33,12 @@ pub(crate) const DRIVER: &str = "DROVER_IO";
 
 /// The setting that lifts the caps on calls.
 const LAB: &str = "DROVER_LAB";
+
+/// The setting for the age at which QUIC declares a packet lost.
+const TIME_THRESHOLD: &str = "DROVER_QUIC_TIME_THRESHOLD";
+/// RFC 9002's value of [`TIME_THRESHOLD`]. With it, a lost piece of a picture is sent again sooner than by a relay's
+/// default, and so less often causes a freeze. It would slow down other traffic on a path that reorders packets.
+const TIME_THRESHOLD_FOR_VIDEO: &str = "1125";
 
 /// The settings that lift a spawned relay's limits on rates, backlog, connections and calls, so that they do not
 /// restrict a measurement.
@@ -144,6 +151,7 @@ impl Relay {
         // `LAB` lifts the caps on calls, but earlier releases and the hosted profile refuse it.
         if takes_lab(command.get_program(), &args.env) {
             command.env(LAB, "on");
+            tune_for_video(args, &mut command);
         }
         for pair in &args.env {
             let (name, value) = pair
@@ -359,6 +367,21 @@ fn import(serve: &Command, file: &Path, folder: &Path) -> Result<(), Error> {
         return Err(Error::Spawn(String::from_utf8_lossy(&ended.stderr).into_owned()));
     }
     Ok(())
+}
+
+/// Gives a relay that will carry video over QUIC the time threshold for video, unless the user has chosen one, and says
+/// so in the report.
+fn tune_for_video(args: &Options, serve: &mut Command) {
+    let has_video_over_quic = args.sends_video() && args.transport().quic().is_some();
+    if !has_video_over_quic || quic_settings(args).contains_key(TIME_THRESHOLD) {
+        return;
+    }
+
+    serve.env(TIME_THRESHOLD, TIME_THRESHOLD_FOR_VIDEO);
+    args.shared.conditions().insert(
+        "Set for video".into(),
+        format!("{TIME_THRESHOLD}={TIME_THRESHOLD_FOR_VIDEO} on the relay, as RFC 9002 recommends"),
+    );
 }
 
 /// Whether a relay's executable accepts the setting [`LAB`] together with `settings`. Earlier releases refuse it, and so

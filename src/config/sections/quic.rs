@@ -49,12 +49,10 @@ const RFC_9002_DEFAULTS: [(Key, &str); 4] = [
 ];
 
 /// The settings that have another default with `DROVER_LAB=on`, and that default.
-const LAB_DEFAULTS: [(Key, u64); 3] = [
+const LAB_DEFAULTS: [(Key, u64); 2] = [
     // A video's key frame has to pass these buffers. A recipient's queue holds as much on the other transports.
     (Key::QuicDatagramSendBuffer, 4 << 20),
     (Key::QuicDatagramReceiveBuffer, 4 << 20),
-    // With RFC 9002's threshold, a lost piece of a picture is sent again sooner, and so less often causes a freeze.
-    (Key::QuicTimeThreshold, 1125),
 ];
 
 const fn between(min: u64, max: u64) -> Kind {
@@ -94,7 +92,7 @@ settings! {
     QuicPacketThreshold "DROVER_QUIC_PACKET_THRESHOLD": between(3, 1_000_000), Some("100"), Plain,
         "A packet counts as lost when a packet sent this many packets later is acknowledged. RFC 9002 recommends 3, which [takes reordering for loss](quic.md#loss-and-congestion).";
     QuicTimeThreshold "DROVER_QUIC_TIME_THRESHOLD": between(1000, 4000), Some("1250"), Plain,
-        "A packet also counts as lost once a later one is acknowledged and it is this old, in thousandths of the round-trip time. RFC 9002 recommends 1125, which is the default with `DROVER_LAB=on`.";
+        "A packet also counts as lost once a later one is acknowledged and it is this old, in thousandths of the round-trip time. RFC 9002 recommends 1125, which repairs a loss sooner, but takes more reordering for loss.";
     QuicMtuDiscovery "DROVER_QUIC_MTU_DISCOVERY": Kind::Flag, Some("on"), Plain,
         "Probes for packets of up to `DROVER_QUIC_MTU_MAX` bytes. Off: 1200.";
     QuicMtuMax "DROVER_QUIC_MTU_MAX": between(1200, Tuning::MTU_LIMIT as u64), Some("1452"), Plain,
@@ -290,24 +288,19 @@ mod tests {
         );
     }
 
+    /// Otherwise a measurement in the lab would not describe a production relay.
     #[test]
-    fn the_lab_has_the_time_threshold_of_rfc_9002_in_each_profile_and_a_stated_one_stays() {
-        let thresholds = |lab: &str, in_quic: &str| {
-            let toml = format!(
-                "[quic]\n{in_quic}\n[quic.profile.a]\nlisten = '127.0.0.1:1'\n\
-                 [quic.profile.b]\nlisten = '127.0.0.1:2'\ntime_threshold = 1250"
-            );
-            let file = tempfile::NamedTempFile::new().unwrap();
-            std::fs::write(&file, toml).unwrap();
+    fn the_lab_changes_no_tuning_but_the_datagram_buffers() {
+        let tuning_with = |lab: &str| {
             let environment = vec![("DROVER_LAB".into(), lab.into())];
-            let config = Config::load(&environment, Some(file.path())).unwrap();
-
-            let tunings = profiles(&config).into_iter().map(|(_, profile)| tuning(&profile));
-            Vec::from_iter(tunings.map(|tuning| tuning.time_threshold_permille))
+            tuning(&Config::without_file(&environment).unwrap())
         };
-        assert_eq!(thresholds("off", ""), [1250, 1250, 1250]);
-        assert_eq!(thresholds("on", ""), [1125, 1125, 1250]);
-        assert_eq!(thresholds("on", "time_threshold = 1500"), [1500, 1500, 1250]);
+
+        let production = tuning_with("off");
+        let mut lab = tuning_with("on");
+        lab.datagram_send_bytes = production.datagram_send_bytes;
+        lab.datagram_receive_bytes = production.datagram_receive_bytes;
+        assert_eq!(lab, production);
     }
 
     #[test]
