@@ -6,7 +6,7 @@ use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::{DIRECTIONS, Direction};
 
-/// The figures that are shown for a row unless [`question`] has others for it: throughput, latency, loss and figure::CPU_MS_PER_1000 use.
+/// The figures that are shown for a row unless [`question`] has others for it: throughput, latency, loss and CPU use.
 pub(super) static LOAD: [Figure; 15] = [
     figure::RATE_PER_S,
     figure::P50_MS,
@@ -51,7 +51,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
             figure::CPU_MS_PER_1000,
             figure::WRITES_PER_SEND,
             figure::RATE_RATIO,
-            figure::CPU_RATIO.worded("figure::CPU_MS_PER_1000 / other build", 2),
+            figure::CPU_RATIO.worded("CPU / other build", 2),
         ],
     ),
     (
@@ -62,7 +62,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
         &["mix-routed", "mix-round-robin"],
         &[
             figure::CPU_MS_PER_1000,
-            figure::CPU_RATIO.worded("figure::CPU_MS_PER_1000 / on any node", 2),
+            figure::CPU_RATIO.worded("CPU / on any node", 2),
             figure::FORWARDED_PERCENT,
             figure::P99_MS,
         ],
@@ -70,7 +70,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
     (
         &["media-forwarded", "send-forwarded"],
         &[
-            figure::CPU_RATIO.worded("figure::CPU_MS_PER_1000 / local", 2),
+            figure::CPU_RATIO.worded("CPU / local", 2),
             figure::P99_ADDED_MS,
             figure::RATE_PER_S,
             figure::CPU_MS_PER_1000,
@@ -79,7 +79,7 @@ static QUESTIONS: &[(&[&str], &[Figure])] = &[
     (
         &["hosted-console"],
         &[
-            figure::CPU_RATIO.worded("figure::CPU_MS_PER_1000 / without the console", 2),
+            figure::CPU_RATIO.worded("CPU / without the console", 2),
             figure::CPU_RATIO_AGAINST,
         ],
     ),
@@ -399,6 +399,15 @@ mod tests {
         let general = [LOAD[0], figure::VIDEO[0]].into_iter().chain(PLOTTED);
         for main in lists.map(|figures| figures[0]).chain(general) {
             assert_ne!(main.better, Better::Neither, "{}", main.key);
+        }
+    }
+
+    #[test]
+    fn no_title_is_a_path_of_the_source() {
+        let lists = QUESTIONS.iter().map(|(_, figures)| figures).chain(KINDS);
+        let figures = lists.flat_map(|figures| *figures).chain(&LOAD).chain(&PLOTTED);
+        for title in figures.map(|figure| figure.title()) {
+            assert!(!title.contains("::"), "{title}");
         }
     }
 }
