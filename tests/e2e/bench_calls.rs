@@ -163,9 +163,10 @@ fn a_videos_report_leads_with_its_pictures() {
     assert_eq!(figure(row, "pictures_shown_percent"), 100.0, "{row:#}");
     assert!(figure(row, "picture_p99_ms") >= figure(row, "picture_p50_ms"));
 
-    // Six viewers get the clip's 5000 bytes five times. What arrives after the run does not count.
+    // Which pieces arrive within the run depends on the machine, but each has between 100 and 1100 bytes of the clip.
     let mbit_per_s = figure(row, "delivered_mbit_per_s");
-    assert!(mbit_per_s > 0.0 && mbit_per_s < 1.201, "{row:#}");
+    let piece_bytes = mbit_per_s * 1e6 / 8.0 / figure(row, "rate_per_s");
+    assert!((100.0..=1100.0).contains(&piece_bytes), "{row:#}");
     assert!((figure(row, "mbit_per_s_per_core") * figure(row, "server_cores") - mbit_per_s).abs() < 1e-6);
 
     let text = String::from_utf8_lossy(&done.stdout);
