@@ -368,3 +368,22 @@ tests:
         exp_alerts:
           - exp_labels: { instance: "a", severity: "warning" }
             exp_annotations: { summary: "A running node was fenced: it or the database paused for longer than the lease." }
+
+  - interval: 1m
+    input_series:
+      - { series: 'drover_database_nodes{instance="a",commit_log="synced"}', values: '3x10 2x10 1x80' }
+      - { series: 'drover_database_nodes{instance="a",commit_log="periodic"}', values: '0x10 1x90' }
+      - { series: 'drover_database_nodes{instance="a",commit_log="unchecked"}', values: '0x20 1x80' }
+    alert_rule_test:
+      - { alertname: DroverCommitLogPeriodic, eval_time: 9m }
+      - alertname: DroverCommitLogPeriodic
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { instance: "a", commit_log: "periodic", severity: "warning" }
+            exp_annotations: { summary: "A crash of the database can lose acknowledged messages. Set commitlog_sync to batch on every node." }
+      - { alertname: DroverCommitLogUnchecked, eval_time: 60m }
+      - alertname: DroverCommitLogUnchecked
+        eval_time: 90m
+        exp_alerts:
+          - exp_labels: { instance: "a", commit_log: "unchecked", severity: "warning" }
+            exp_annotations: { summary: "The relay cannot check a database node's commit log. The node is down, or the relay's role lacks the grant." }

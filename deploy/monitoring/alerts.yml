@@ -208,3 +208,17 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A running node was fenced: it or the database paused for longer than the lease."
+
+      - alert: DroverCommitLogPeriodic
+        expr: drover_database_nodes{commit_log="periodic"} > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A crash of the database can lose acknowledged messages. Set commitlog_sync to batch on every node."
+
+      # A database node is also unchecked while it restarts.
+      - alert: DroverCommitLogUnchecked
+        expr: drover_database_nodes{commit_log="unchecked"} > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The relay cannot check a database node's commit log. The node is down, or the relay's role lacks the grant."

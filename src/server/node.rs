@@ -39,7 +39,7 @@ const WEALD: &str = "WEALD";
 /// a node secret.
 pub(super) fn open(
     config: &Config,
-    mut keyspace: Options,
+    keyspace: Options,
     alone: Option<Key>,
 ) -> Result<(Arc<dyn Store>, Member), Failure> {
     let secrets = settings::secrets(config);
@@ -72,9 +72,6 @@ pub(super) fn open(
         }
     }
 
-    if !config.on(Key::ScyllaAllowPeriodicCommitLog) {
-        keyspace.require_synced_commit_log();
-    }
     let (store, node) = database::open_node(config, keyspace, options)?;
     Ok((store, Member { node, link }))
 }

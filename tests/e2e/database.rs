@@ -51,8 +51,20 @@ fn what_cannot_work_on_a_database_says_why() {
         ("WEALD_RELAY_MIN_ENC", "mls"),
         ("DROVER_SCYLLA_REPLICATION", "2"),
     ];
+    let login = [
+        ("DROVER_SCYLLA_USER", "relay"),
+        ("DROVER_SCYLLA_PASSWORD", "secret"),
+        ("DROVER_SCYLLA_TLS", "off"),
+    ];
+    let login_without_choice = &login[..2];
+    let choose = "DROVER_SCYLLA_TLS must be set";
     for (arguments, env, code, mention) in [
         ("serve", &[][..], 69, "cannot connect"),
+        ("serve", &login, 69, "cannot connect"),
+        ("serve", login_without_choice, 78, choose),
+        ("--check-config", login_without_choice, 78, choose),
+        ("migrate", login_without_choice, 78, choose),
+        ("export backup.tar", login_without_choice, 78, choose),
         ("migrate", &[], 69, "cannot connect"),
         ("verify", &[], 78, "nodetool"),
         ("snapshot copy", &[], 78, "drover export"),
@@ -80,11 +92,21 @@ fn what_cannot_work_on_a_database_says_why() {
 }
 
 #[test]
+fn a_password_for_a_database_that_is_not_in_use_needs_no_choice_of_tls() {
+    let login = [
+        ("DROVER_SCYLLA_USER", "relay"),
+        ("DROVER_SCYLLA_PASSWORD", "secret"),
+    ];
+    await_readiness(&Relay::start_embedded(&login), "200");
+}
+
+#[test]
 #[ignore = "needs DROVER_TEST_CQL"]
 fn commands_work_beside_a_relay_and_after_it() {
     test_database().expect("DROVER_TEST_CQL is set");
     let mut relay = Relay::start(&[]);
     assert!(relay.has_said("no store found"));
+    assert!(relay.metric(r#"drover_database_nodes{commit_log="synced"}"#) > 0);
     assert!(relay.command(&["migrate"]).contains("up to date"));
     assert!(
         relay

@@ -55,7 +55,7 @@ pub struct Options {
     pub(crate) is_restored: bool,
     /// Whether every request waits for all replicas in all datacenters.
     pub(crate) needs_all_replicas: bool,
-    /// Whether the store refuses to open on a database whose nodes all have a periodic commit log.
+    /// Whether a relay's start, and the creation of a store, are refused on a database with mostly periodic commit logs.
     pub(crate) needs_synced_commit_log: bool,
     /// What stands in for the database, the clocks and the randomness. Only the simulator sets it.
     pub(crate) simulated: Option<Arc<dyn Environment>>,
@@ -108,8 +108,8 @@ impl Options {
         self.memory_bytes = bytes;
     }
 
-    /// Has the store refuse to open if every node of the database that answers has a periodic commit log. Otherwise that
-    /// is only a warning.
+    /// Refuses to open a cluster node, or to create a store, if most nodes of the database that answer have a periodic
+    /// commit log. Otherwise that is only a warning.
     pub fn require_synced_commit_log(&mut self) {
         self.needs_synced_commit_log = true;
     }

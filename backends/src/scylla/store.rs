@@ -461,6 +461,7 @@ impl Store for Scylla {
 
     fn metrics(&self, out: &mut String) {
         out.push_str(&self.db.cql.metrics.render().0);
+        out.push_str(&self.db.cql.commit_logs.load().render().0);
         out.extend(self.db.node.as_deref().map(Node::render_metrics));
     }
 

@@ -1,6 +1,6 @@
 //! The settings of ScyllaDB and Cassandra, and their conversion to connection options, which reads the TLS files. User
 //! and password must be set together, as must the client's certificate and key. Certificate files are refused while TLS
-//! is off. The `hosted` profile requires at least three replicas.
+//! is off, and with a password the operator must say whether it is. The `hosted` profile requires at least three replicas.
 
 use crate::config::table::*;
 use drover_backends::scylla::{Options, Replication};
@@ -20,7 +20,7 @@ settings! {
     ScyllaUser "DROVER_SCYLLA_USER": Kind::Text, None, Plain, "The role to log in as.";
     ScyllaPassword "DROVER_SCYLLA_PASSWORD": Kind::Text, None, SetNotPrinted, "Its password.";
     ScyllaTls "DROVER_SCYLLA_TLS": Kind::Flag, Some("off"), Plain,
-        "Encrypts connections to the database. Each node's certificate must name its IP address.";
+        "Encrypts connections to the database. Each node's certificate must name its IP address. With a password, you must set this to `on` or `off`.";
     ScyllaCaFile "DROVER_SCYLLA_CA_FILE": Kind::Path, None, Plain, "PEM certificates to trust. Unset: those of the system.";
     ScyllaCertFile "DROVER_SCYLLA_CERT_FILE": Kind::Path, None, Plain, "A PEM client certificate, if the database asks for one.";
     ScyllaKeyFile "DROVER_SCYLLA_KEY_FILE": Kind::Path, None, Plain, "Its PEM private key.";
@@ -33,7 +33,7 @@ settings! {
         "Replicas per datacenter of a new keyspace; an existing one with fewer is refused. Unset: one per node, at most 3. The `hosted` profile requires 3.";
     ScyllaTimeout "DROVER_SCYLLA_TIMEOUT": Kind::Duration, Some("5s"), Plain, "How long one request to the database may take.";
     ScyllaAllowPeriodicCommitLog "DROVER_SCYLLA_ALLOW_PERIODIC_COMMIT_LOG": Kind::Flag, Some("off"), Plain,
-        "Lets the relay start although the database's commit log is periodic. A crash of the database can then lose acknowledged messages.";
+        "Lets the relay start, and a command create the store, although the database's commit log is periodic. A crash of the database can then lose acknowledged messages.";
 }
 
 /// Replicas that the hosted profile requires: the fewest with which a quorum survives the loss of a node.
@@ -48,6 +48,15 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
     let mut options = Options::new(hosts.split(',').map(str::to_owned).collect(), keyspace);
     options.credentials = both(config, Key::ScyllaUser, Key::ScyllaPassword)?;
     options.tls = tls(config)?.map(Arc::new);
+    // A host's address does not show whether the way to it is private, since a name or a tunnel can lead anywhere.
+    if options.credentials.is_some() && !config.is_stated(Key::ScyllaTls) {
+        return Err(ConfigError::of_key(
+            Key::ScyllaTls,
+            "must be set when the database has a password: on, or off to send the password unencrypted (see \
+             docs/operating/scylladb.md#tls)",
+        ));
+    }
+
     options.global_quorum = config.word(Key::ScyllaConsistency) == "quorum";
     options.datacenter = config.text(Key::ScyllaDatacenter).map(str::to_owned);
     // Parsing cannot fail here, since the setting's kind has validated the text with the same parser.
@@ -55,6 +64,9 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
         .text(Key::ScyllaReplication)
         .and_then(|text| text.parse().ok());
     options.timeout = config.duration(Key::ScyllaTimeout);
+    if !config.on(Key::ScyllaAllowPeriodicCommitLog) {
+        options.require_synced_commit_log();
+    }
 
     if config.word(Key::Profile) == "hosted" {
         options.replicas_min = HOSTED_REPLICAS;

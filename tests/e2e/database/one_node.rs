@@ -2,7 +2,7 @@
 
 use super::{URL, assert_fails, stderr_of};
 use drover_test_support::relay::{CASSANDRA, Process, free_address, program, settings};
-use drover_test_support::wait::{TIMEOUT, until};
+use drover_test_support::wait::{TIMEOUT, Wait, until};
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
 use scylla::errors::NewSessionError;
@@ -17,6 +17,7 @@ use tempfile::TempDir;
 pub(super) const IS_PERIODIC: &str = "commit log is periodic";
 pub(super) const UNCHECKED: &str = "commit log could not be checked";
 const ALLOW_PERIODIC: &str = "DROVER_SCYLLA_ALLOW_PERIODIC_COMMIT_LOG";
+const REPLICATION: &str = "replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
 /// How to make the check without a grant.
 const OTHER_WAY: &str = "drover migrate with an administrator's login";
 
@@ -74,9 +75,13 @@ impl OwnNode {
         }
     }
 
+    async fn has_keyspace(&self, name: &str) -> bool {
+        let session = self.log_in().await.unwrap();
+        session.get_cluster_state().get_keyspace(name).is_some()
+    }
+
     /// Creates the tables that [`Self::drover_as_on_scylladb`] reads, without any rows.
     async fn create_scylladbs_tables(&self) {
-        const REPLICATION: &str = "replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
         self.execute(&[
             &format!("CREATE KEYSPACE scylla WITH {REPLICATION}"),
             &format!("CREATE KEYSPACE scylla_schema WITH {REPLICATION}"),
@@ -103,6 +108,7 @@ impl OwnNode {
             (URL, &*format!("scylla://{}/{keyspace}", self.address)),
             ("DROVER_SCYLLA_USER", role),
             ("DROVER_SCYLLA_PASSWORD", role),
+            ("DROVER_SCYLLA_TLS", "off"),
         ]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
         let mut command = Command::new(program());
@@ -203,6 +209,16 @@ fn rename_scylladbs_words(mut client: TcpStream, mut server: TcpStream) -> io::R
     }
 }
 
+/// Whether the metrics on this private listener count one database node with such a commit log.
+fn shows_one_node(private: &str, commit_log: &str) -> bool {
+    let mut stream = TcpStream::connect(private).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let page = io::read_to_string(stream).unwrap();
+    page.contains(&format!(
+        "drover_database_nodes{{commit_log=\"{commit_log}\"}} 1\n"
+    ))
+}
+
 /// The node's settings for a periodic commit log.
 const PERIODIC: &str = "commitlog_sync: periodic\ncommitlog_sync_period: 10s";
 
@@ -239,13 +255,26 @@ async fn a_node_with_tls_a_password_and_a_periodic_commit_log() {
     assert_fails(drover("migrate", "cassandra", "other.pem"), 69, "certificate");
     assert_fails(drover("migrate", "wrong", "node.pem"), 69, "password");
 
-    // The relay is refused, and creates no keyspace.
+    // The relay and the commands are refused, and create no keyspace.
     let said = node.refusal_of_start(drover("serve", "cassandra", "node.pem"));
     for mention in [IS_PERIODIC, "commitlog_sync to batch", ALLOW_PERIODIC] {
         assert!(said.contains(mention), "{said}");
     }
+    for command in ["migrate", "node raise-floors"] {
+        assert_fails(drover(command, "cassandra", "node.pem"), 78, ALLOW_PERIODIC);
+    }
+    assert!(!node.has_keyspace("relay").await);
+
+    // A keyspace that the operator has created gets no tables.
+    node.execute(&[&format!("CREATE KEYSPACE relay WITH {REPLICATION}")])
+        .await;
+    assert_fails(drover("migrate", "cassandra", "node.pem"), 78, ALLOW_PERIODIC);
     assert_fails(drover("node list", "cassandra", "node.pem"), 78, "holds no store");
 
+    // Once the store exists, the commands only warn.
+    let mut migrate = drover("migrate", "cassandra", "node.pem");
+    migrate.env(ALLOW_PERIODIC, "on");
+    stderr_of(migrate);
     for command in ["migrate", "node raise-floors"] {
         let said = stderr_of(drover(command, "cassandra", "node.pem"));
         assert!(said.contains(IS_PERIODIC), "{command}: {said}");
@@ -264,7 +293,9 @@ async fn a_role_that_may_not_check_the_commit_log_is_told_its_grant() {
     // Without its cache of permissions, the node applies a grant at once.
     let yaml = format!("{PERIODIC}\npermissions_validity: 0ms");
     let node = OwnNode::start(tempfile::tempdir().unwrap(), &yaml).await;
-    stderr_of(node.drover("cassandra", "drover", "migrate"));
+    let mut migrate = node.drover("cassandra", "drover", "migrate");
+    migrate.env(ALLOW_PERIODIC, "on");
+    stderr_of(migrate);
     node.execute(&[
         "CREATE ROLE relay WITH PASSWORD = 'relay' AND LOGIN = true",
         "GRANT SELECT ON KEYSPACE drover TO relay",
@@ -272,13 +303,24 @@ async fn a_role_that_may_not_check_the_commit_log_is_told_its_grant() {
     ])
     .await;
 
-    let log = node.log_of_start(node.drover("relay", "drover", "serve"));
-    assert!(
-        log.matches(UNCHECKED).count() == 1 && log.contains(GRANT) && log.contains(OTHER_WAY),
-        "{log}"
-    );
+    let private = free_address();
+    let mut serve = node.drover("relay", "drover", "serve");
+    serve.env("WEALD_RELAY_OBSERVABILITY_LISTEN", &private);
+    let (relay, log) = node.start_relay(serve);
+    assert_eq!(log.matches(UNCHECKED).count(), 1, "{log}");
+    for mention in [GRANT, "5.0.6", OTHER_WAY] {
+        assert!(log.contains(mention), "{log}");
+    }
+    assert!(shows_one_node(&private, "unchecked"));
 
+    // A running relay asks again every minute, and goes on serving.
     node.execute(&[GRANT]).await;
+    Wait::USUAL
+        .at_most_s(180)
+        .until(|| shows_one_node(&private, "periodic"));
+    assert!(!shows_one_node(&private, "unchecked"));
+    drop(relay);
+
     let log = node.refusal_of_start(node.drover("relay", "drover", "serve"));
     assert!(log.contains(IS_PERIODIC) && !log.contains(UNCHECKED), "{log}");
 }
@@ -329,6 +371,22 @@ async fn the_commit_log_of_a_node_that_is_down_is_reported_as_unchecked() {
     .await;
     let said = stderr_of(node.drover("cassandra", "drover", "migrate"));
     assert!(said.contains(UNCHECKED), "{said}");
+
+    // The node no longer counts once it is in a datacenter that takes no part in the quorum.
+    node.execute(&["UPDATE system.peers SET data_center = 'far' WHERE peer = '127.0.0.2'"])
+        .await;
+    let counts_with = |name: &str, value: &str| {
+        let mut migrate = node.drover("cassandra", "drover", "migrate");
+        migrate.env(name, value);
+        String::from_utf8_lossy(&migrate.output().unwrap().stderr).contains(UNCHECKED)
+    };
+    assert!(!counts_with("DROVER_SCYLLA_DATACENTER", "datacenter1"));
+    assert!(counts_with("DROVER_SCYLLA_DATACENTER", "far"));
+    assert!(!counts_with("DROVER_SCYLLA_CONSISTENCY", "quorum"));
+
+    node.execute(&[&format!("ALTER KEYSPACE drover WITH {REPLICATION}")])
+        .await;
+    assert!(counts_with("DROVER_SCYLLA_CONSISTENCY", "quorum"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

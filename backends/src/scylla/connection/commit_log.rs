@@ -1,12 +1,15 @@
-//! Checks at a writer's start whether the database syncs writes before it acknowledges them. A relay is refused if no node
-//! does. Any other doubt is a warning, and so is everything for a command, because the repair after a crash needs the commands.
+//! Checks whether the database syncs writes before it acknowledges them. If most nodes do not, a relay refuses to start, and
+//! no store is created. Any other doubt is a warning. So is everything for a command on an existing store, because the repair
+//! after a crash needs the commands. A running relay repeats the check, but only for its metric.
 //!
 //! The relay cannot be relied on to notice such a loss afterwards: ScyllaDB always syncs conditional writes, so the beats survive a
 //! crash that takes acknowledged messages.
 
 use super::fault::{decode, is_unauthorized};
+use super::schema::Schema;
 use crate::scylla::error::ConnectError;
 use crate::scylla::options::Options;
+use drover_storage::prometheus::Page;
 use futures_util::future::join_all;
 use scylla::client::session::Session;
 use scylla::cluster::Node;
@@ -50,23 +53,79 @@ impl Answer {
     }
 }
 
+/// The answers of the database nodes on which the relay's writes depend.
+#[derive(Default)]
+pub(crate) struct Survey(Vec<Answer>);
+
+impl Survey {
+    /// Asks every node that can be part of a write's quorum.
+    pub(super) async fn take(session: &Session, options: &Options) -> Result<Self, ConnectError> {
+        let datacenters = Schema::new(session, options).datacenters_of_quorum().await?;
+        let cluster = session.get_cluster_state();
+
+        // ScyllaDB's arbiter nodes hold no data, and are not in the ring.
+        let with_data = cluster.replica_locator().unique_nodes_in_global_ring().iter();
+        let nodes =
+            with_data.filter(|node| datacenters.contains(&node.datacenter.clone().unwrap_or_default()));
+        Ok(Self(join_all(nodes.map(|node| ask_node(session, node))).await))
+    }
+
+    fn count(&self, answer: Answer) -> usize {
+        self.0.iter().filter(|given| **given == answer).count()
+    }
+
+    /// How many nodes have not told their setting.
+    fn unchecked(&self) -> usize {
+        self.0.len() - self.count(Answer::Synced) - self.count(Answer::Periodic)
+    }
+
+    /// Whether most of the nodes that have answered are periodic. They can then be a quorum, which acknowledges a write
+    /// that no disk has.
+    fn is_mostly_periodic(&self) -> bool {
+        let answered = self.0.len() - self.count(Answer::Unknown);
+        2 * self.count(Answer::Periodic) > answered
+    }
+
+    /// The metric that shows the answers.
+    pub(crate) fn render(&self) -> Page {
+        let mut page = Page::default();
+        page.by(
+            "drover_database_nodes",
+            "gauge",
+            "Database nodes that can acknowledge this relay's writes, by their commit log: synced, periodic or unchecked.",
+            "commit_log",
+            [
+                ("synced", self.count(Answer::Synced) as u64),
+                ("periodic", self.count(Answer::Periodic) as u64),
+                ("unchecked", self.unchecked() as u64),
+            ],
+        );
+        page
+    }
+}
+
 /// Logs one warning if any database node syncs its commit log only periodically, and one if any does not tell its setting.
+/// `is_relay` says whether a relay is starting, and not a command.
 ///
 /// # Errors
-/// If `options` require a synced commit log, and every node that tells its setting has a periodic one.
-pub(super) async fn check(session: &Session, options: &Options) -> Result<(), ConnectError> {
-    let cluster = session.get_cluster_state();
-    let all_nodes = cluster.get_nodes_info().iter();
-    let answers = join_all(all_nodes.map(|node| ask_node(session, node))).await;
+/// If `options` require a synced commit log, most nodes have a periodic one, and either a relay is starting or the
+/// keyspace holds no store yet. The latter is the last chance to refuse if the relay's own role may not make the check.
+pub(super) async fn check(
+    session: &Session,
+    options: &Options,
+    is_relay: bool,
+) -> Result<Survey, ConnectError> {
+    let survey = Survey::take(session, options).await?;
 
-    if options.needs_synced_commit_log && are_all_periodic(&answers) {
+    let is_unsafe = options.needs_synced_commit_log && survey.is_mostly_periodic();
+    if is_unsafe && (is_relay || !Schema::new(session, options).holds_store().await?) {
         return Err(ConnectError::Unusable(format!(
             "its {IS_PERIODIC}. If you cannot change that, accept the risk with \
              DROVER_SCYLLA_ALLOW_PERIODIC_COMMIT_LOG=on (see docs/operating/scylladb.md)"
         )));
     }
 
-    let nodes = answers.iter().filter(|it| **it == Answer::Periodic).count();
+    let nodes = survey.count(Answer::Periodic);
     if nodes > 0 {
         tracing::warn!(
             nodes,
@@ -74,24 +133,17 @@ pub(super) async fn check(session: &Session, options: &Options) -> Result<(), Co
         );
     }
 
-    let is_unchecked = |answer: &&Answer| matches!(answer, Answer::Refused(_) | Answer::Unknown);
-    let nodes = answers.iter().filter(is_unchecked).count();
+    let nodes = survey.unchecked();
     if nodes > 0 {
         let role = options.credentials.as_ref().map(|(user, _)| user.as_str());
         tracing::warn!(
             nodes,
             "the database's commit log could not be checked. Unless commitlog_sync is batch on every node, a crash of the \
              database can lose acknowledged messages{} (see docs/operating/scylladb.md)",
-            grant_advice(&answers, role).unwrap_or_default()
+            grant_advice(&survey.0, role).unwrap_or_default()
         );
     }
-    Ok(())
-}
-
-/// Whether some node has a periodic commit log, and no other has given another answer.
-fn are_all_periodic(answers: &[Answer]) -> bool {
-    let mut given = answers.iter().filter(|answer| **answer != Answer::Unknown);
-    answers.contains(&Answer::Periodic) && given.all(|answer| *answer == Answer::Periodic)
+    Ok(survey)
 }
 
 /// If a node has refused to tell its setting, sentences with the statement that lets `role` read it, and with the
@@ -104,14 +156,14 @@ fn grant_advice(answers: &[Answer], role: Option<&str>) -> Option<String> {
 
     // With a client certificate and no user, only the database knows the role's name.
     let role = role.unwrap_or("ROLE").replace('\'', "''");
-    let risk = if table == SCYLLA_SETTINGS {
-        ", which also lets that role read the database's own secrets, such as an LDAP password or KMS keys"
+    let secrets = if table == SCYLLA_SETTINGS {
+        "the database's own secrets, such as an LDAP password or KMS keys"
     } else {
-        ""
+        "the passwords in the database's settings, on Cassandra before 5.0.6 and 4.1.11"
     };
     Some(format!(
-        ". To allow the check, run GRANT SELECT ON {table} TO '{role}'{risk}. Or run drover migrate with an \
-         administrator's login, which makes the same check"
+        ". To allow the check, run GRANT SELECT ON {table} TO '{role}', which also lets that role read {secrets}. Or \
+         run drover migrate with an administrator's login, which makes the same check"
     ))
 }
 
@@ -166,17 +218,23 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_that_answer_decide_whether_all_are_periodic() {
+    fn the_nodes_that_answer_decide_whether_most_are_periodic() {
         use Answer::{Periodic, Refused, Synced, Unknown};
         for (answers, expected) in [
             (&[Periodic][..], true),
             (&[Periodic, Unknown, Periodic], true),
-            (&[Periodic, Periodic, Synced], false),
+            (&[Periodic, Periodic, Synced], true),
+            (&[Periodic, Synced, Synced], false),
+            (&[Periodic, Unknown, Synced], false),
             (&[Periodic, Refused(SCYLLA_SETTINGS)], false),
             (&[Unknown], false),
             (&[], false),
         ] {
-            assert_eq!(are_all_periodic(answers), expected, "{answers:?}");
+            assert_eq!(
+                Survey(answers.to_vec()).is_mostly_periodic(),
+                expected,
+                "{answers:?}"
+            );
         }
     }
 

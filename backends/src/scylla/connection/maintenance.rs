@@ -1,9 +1,12 @@
-//! The background work of a writer's connection: replacing the session when it is of no more use, and watching the schema.
+//! The background work of a writer's connection: replacing the session when it is of no more use, and watching the schema
+//! and the commit logs.
 
+use super::commit_log::Survey;
 use super::schema::Schema;
 use super::session::Cql;
 use super::{RETRY_EVERY, connect, dictionaries};
 use futures_util::future::select_ok;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -13,6 +16,8 @@ use tokio::time::{sleep, timeout};
 const SCHEMA_EVERY: Duration = Duration::from_millis(500);
 /// How often tables with compression dictionaries are checked again, so that the advice to migrate ends soon after that.
 const DICTIONARIES_EVERY: Duration = Duration::from_secs(2);
+/// How often the database's nodes are asked for their commit log. That setting changes only when a node restarts.
+const COMMIT_LOGS_EVERY: Duration = Duration::from_secs(60);
 /// How long a contact point may take to accept a connection. A probe gives up early and starts afresh, because TCP
 /// repeats a lost SYN at ever longer intervals and would notice the end of an outage late.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
@@ -39,6 +44,7 @@ pub(crate) async fn maintain(cql: &Cql) {
         () = replace_worn_sessions(cql) => {}
         () = watch_schema(cql) => {}
         () = watch_dictionaries(cql) => {}
+        () = watch_commit_logs(cql) => {}
     }
 }
 
@@ -80,6 +86,16 @@ async fn watch_dictionaries(cql: &Cql) {
         }
     }
     std::future::pending().await
+}
+
+/// Keeps the metric of the commit logs current, so that its alerts end once the database is mended. Never ends.
+async fn watch_commit_logs(cql: &Cql) {
+    loop {
+        sleep(COMMIT_LOGS_EVERY).await;
+        if let Ok(survey) = Survey::take(&cql.connection().session, &cql.options).await {
+            cql.commit_logs.store(Arc::new(survey));
+        }
+    }
 }
 
 /// Waits for an outage of the database to end, replaces the driver's session, and returns. The session is replaced even

@@ -30,6 +30,13 @@ struct KeyspaceState {
     holds_store: bool,
 }
 
+/// How an existing keyspace keeps its data.
+struct Durability {
+    replication: Replication,
+    /// Whether its writes go through the commit log.
+    has_durable_writes: bool,
+}
+
 /// Inspects and changes the keyspace and its tables. It sends plain CQL text instead of prepared statements, in which
 /// `$` stands for the keyspace's name.
 pub(crate) struct Schema<'a> {
@@ -75,6 +82,32 @@ impl<'a> Schema<'a> {
             exists: !found.is_empty(),
             holds_store: !meta.is_empty(),
         })
+    }
+
+    /// Whether the keyspace exists, and has Drover's tables.
+    pub(super) async fn holds_store(&self) -> Result<bool, ConnectError> {
+        Ok(self.keyspace_state(&self.options.keyspace).await?.holds_store)
+    }
+
+    /// The datacenters whose replicas can form a write's quorum: the relay's own, or with a global quorum all that hold
+    /// replicas. For a keyspace that does not exist yet, they are those in which it would be created.
+    pub(super) async fn datacenters_of_quorum(&self) -> Result<Vec<String>, ConnectError> {
+        let options = self.options;
+        let all = connect::datacenters(self.session);
+        let all = Vec::from_iter(all.keys().map(String::as_str));
+
+        let replication = if options.global_quorum {
+            let stored = self.durability().await?.map(|durability| durability.replication);
+            stored.or_else(|| options.replication.clone())
+        } else {
+            options
+                .datacenter
+                .clone()
+                .map(|local| Replication(vec![(local, 1)]))
+        };
+        let replication = replication.unwrap_or(Replication::uniform(1)).named(&all);
+        let in_use = replication.0.into_iter().filter(|(_, replicas)| *replicas > 0);
+        Ok(in_use.map(|(name, _)| name).collect())
     }
 
     /// Creates what `mode` allows, and checks that the keyspace can be used. Returns its version. `is_relay` says
@@ -250,31 +283,19 @@ impl<'a> Schema<'a> {
             )));
         }
 
-        let query = format!(
-            "SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = '{keyspace}'"
-        );
-        let found = self
-            .select::<(BTreeMap<String, String>, bool)>(&query)
-            .await?
-            .pop();
         let datacenters: Vec<_> = nodes.keys().map(String::as_str).collect();
-        let Some((factors, is_durable)) = found else {
+        let Some(found) = self.durability().await? else {
             return self.create_keyspace(&nodes, &datacenters).await;
         };
 
-        // The map also has the entry `class`, which is dropped because its value is not a number. Where a keyspace
-        // has a list of racks, ScyllaDB gives their number in this column.
-        let factors = factors
-            .into_iter()
-            .filter_map(|(name, count)| Some((name, count.parse().ok()?)));
         // `named` expands a bare `replication_factor` into one entry for each datacenter.
-        let present = Replication(factors.collect()).named(&datacenters);
+        let present = found.replication.named(&datacenters);
         let required_increase = present.required_increase(
             options.replication.as_ref(),
             options.replicas_min,
             options.datacenter.as_deref(),
         );
-        let remedy = match (is_durable, required_increase) {
+        let remedy = match (found.has_durable_writes, required_increase) {
             (false, _) => "durable_writes = true; then repair it".to_owned(),
             (true, Some(goal)) => format!(
                 "{}; then repair it. Add one replica at a time in this way until it has {}. \
@@ -288,6 +309,28 @@ impl<'a> Schema<'a> {
             "keyspace {keyspace} is less durable than required. Run: ALTER KEYSPACE {} WITH {remedy}",
             dialect::quoted(keyspace)
         )))
+    }
+
+    /// Reads how the keyspace keeps its data. `None` if it does not exist.
+    async fn durability(&self) -> Result<Option<Durability>, ConnectError> {
+        let keyspace = &self.options.keyspace;
+        let query = format!(
+            "SELECT replication, durable_writes FROM system_schema.keyspaces WHERE keyspace_name = '{keyspace}'"
+        );
+        let mut rows = self.select::<(BTreeMap<String, String>, bool)>(&query).await?;
+        let Some((factors, has_durable_writes)) = rows.pop() else {
+            return Ok(None);
+        };
+
+        // The map also has the entry `class`, which is dropped because its value is not a number. Where a keyspace
+        // has a list of racks, ScyllaDB gives their number in this column.
+        let factors = factors
+            .into_iter()
+            .filter_map(|(name, count)| Some((name, count.parse().ok()?)));
+        Ok(Some(Durability {
+            replication: Replication(factors.collect()),
+            has_durable_writes,
+        }))
     }
 
     /// Creates the keyspace, given the number of nodes in each datacenter and the datacenters' names.

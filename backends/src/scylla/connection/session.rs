@@ -1,6 +1,7 @@
 //! The state of the connection to the database: how it starts, which session a thread uses, and whether it is healthy.
 
 use super::clock::{SystemClocks, Time, Timestamps};
+use super::commit_log::Survey;
 use super::coordinators::Coordinators;
 use super::history::History;
 use super::in_flight::InFlight;
@@ -13,7 +14,7 @@ use super::statements::VERSION;
 use super::{commit_log, connect, dictionaries, threads};
 use crate::scylla::error::{ConnectError, Result};
 use crate::scylla::options::{Mode, Options};
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use drover_storage::answer::LastFailure;
 use drover_storage::cluster::View;
 use drover_storage::formats::Version;
@@ -37,6 +38,8 @@ pub(crate) struct Cql {
     pub(crate) version: AtomicI32,
     /// Whether the database is known to train compression dictionaries on any table. Only a writer finds that out.
     pub(crate) trains_dictionaries: AtomicBool,
+    /// What the database's nodes have last said of their commit logs. Only a writer asks them.
+    pub(crate) commit_logs: ArcSwap<Survey>,
     /// The driver session, with its prepared statements, of the first database thread, which also runs the membership.
     /// The other threads open further ones (see `threads`). `None` in the simulator.
     connection: ArcSwapOption<Connection>,
@@ -63,6 +66,7 @@ impl Cql {
         has_host: bool,
     ) -> Result<Self, ConnectError> {
         let mut trains_dictionaries = false;
+        let mut commit_logs = Survey::default();
         let (time, connection, version): (Box<dyn Time>, _, _) = match options.simulated.clone() {
             Some(simulated) => (Box::new(Simulated(simulated)), None, VERSION),
             None => {
@@ -70,7 +74,7 @@ impl Cql {
                 options.keyspace = Schema::new(&session, &options).resolve_keyspace_name().await?;
                 // This check comes first, so that a refused start creates nothing.
                 if mode != Mode::Read {
-                    commit_log::check(&session, &options).await?;
+                    commit_logs = commit_log::check(&session, &options, has_host).await?;
                 }
                 let version = Schema::new(&session, &options).ensure(mode, has_host).await?;
                 trains_dictionaries = dictionaries::at_start(&session, &options, mode).await?;
@@ -101,6 +105,7 @@ impl Cql {
             is_old_schema: version < VERSION,
             version: AtomicI32::new(version),
             trains_dictionaries: AtomicBool::new(trains_dictionaries),
+            commit_logs: ArcSwap::from_pointee(commit_logs),
             connection: ArcSwapOption::from_pointee(connection),
             time,
             timestamps: Timestamps::default(),
