@@ -260,7 +260,7 @@ async fn a_node_with_tls_a_password_and_a_periodic_commit_log() {
     for mention in [IS_PERIODIC, "commitlog_sync to batch", ALLOW_PERIODIC] {
         assert!(said.contains(mention), "{said}");
     }
-    for command in ["migrate", "node raise-floors"] {
+    for command in ["migrate", "workspace new team"] {
         assert_fails(drover(command, "cassandra", "node.pem"), 78, ALLOW_PERIODIC);
     }
     assert!(!node.has_keyspace("relay").await);
