@@ -187,6 +187,31 @@ fn a_cluster_s_nodes_get_volumes_only_on_request() {
 
 #[test]
 #[ignore = "needs helm"]
+fn only_the_operator_decides_on_tls_to_a_database_with_a_password() {
+    require(&["helm"]);
+    let tls = |values: &str| {
+        let mut settings = settings(values, "").into_iter();
+        settings.find_map(|(name, value)| (name == "DROVER_SCYLLA_TLS").then_some(value))
+    };
+    for name in ["DROVER_SCYLLA_PASSWORD", "DROVER_SCYLLA_PASSWORD_FILE"] {
+        let unused = format!("{BASE},settings.{name}=/mnt/login/password");
+        assert_eq!(tls(&unused), None);
+
+        let used = format!("{unused},settings.WEALD_RELAY_DATABASE_URL=scylla://scylla/drover");
+        assert_ends(&mut helm("template", &used), 1, "set settings.DROVER_SCYLLA_TLS");
+        // A values file makes a boolean of a bare `off`.
+        for (stated, rendered) in [("on", "on"), ("off", "off"), ("false", "off")] {
+            let values = format!("{used},settings.DROVER_SCYLLA_TLS={stated}");
+            assert_eq!(tls(&values).unwrap(), rendered);
+        }
+
+        // The Secret may state it, and `helm template` cannot look there.
+        assert_eq!(tls(&format!("{unused},{CLUSTER}")), None);
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn the_pod_of_an_earlier_image_gets_a_probe_that_it_has() {
     require(&["helm"]);
     let rendered = output(&mut helm("template", &format!("{BASE},image.tag=0.1.0")));

@@ -1,5 +1,8 @@
 //! The chart against a Kubernetes API server without nodes: upgrades, rollbacks and refusals. No pod runs.
 
+mod controllers;
+mod volumes;
+
 use crate::helm::{BASE, CHART, CLUSTER, FEATURES, USUAL};
 use crate::{
     FIRST_PACKAGED_RELEASE, LAST_RELEASE, Process, assert_ends, block, output, released, require, until,
@@ -229,8 +232,9 @@ fn a_refused_upgrade_changes_nothing_and_the_manual_has_the_way() {
     };
     kubernetes.sh(&helm("install", CHART, ""));
     for (values, mention) in [
-        ("persistence.size=40Gi", "--cascade=orphan"),
-        ("persistence.storageClass=fast", "storageClass is"),
+        ("persistence.size=40Gi", "A larger volume"),
+        ("persistence.size=10Gi", "Moving the data"),
+        ("persistence.storageClass=fast", "Moving the data"),
         ("service.sharedPort=true", "delete service drover"),
         ("podLabels.tier=a/b", "valid label"),
         ("resources.limits.memory=1Mi", "memory limit"),
@@ -253,28 +257,6 @@ fn a_refused_upgrade_changes_nothing_and_the_manual_has_the_way() {
     assert_eq!(kubernetes.sh(names), "clients quic");
     kubernetes.assert_refused(&format!("{ACME},service.port=8443"), "delete service drover");
 
-    // The claim that the controllers would have made and bound.
-    let volume = json!({ "apiVersion": "v1", "kind": "List", "items": [
-        { "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": "disk" },
-          "provisioner": "disk.example", "allowVolumeExpansion": true },
-        { "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "data-drover-0" },
-          "spec": { "storageClassName": "disk", "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "20Gi" } } } },
-    ] });
-    kubernetes.sh(&format!(
-        r#"echo '{volume}' | kubectl create -f -; kubectl create serviceaccount default
-        kubectl patch pvc data-drover-0 --subresource status -p '{{"status":{{"phase":"Bound"}}}}'"#
-    ));
-    // In place of the garbage collector, which lets go of a StatefulSet once its pods are orphaned.
-    let collector = r#"until kubectl get statefulset drover -o json | grep -q deletionTimestamp; do sleep 0.2; done
-        kubectl patch statefulset drover -p '{"metadata":{"finalizers":null}}'"#;
-    let _collector = Process(kubernetes.command(collector).spawn().unwrap());
-    manual("--cascade=orphan");
-    assert!(
-        kubernetes
-            .sh("kubectl get statefulset drover -o json")
-            .contains("\"40Gi\"")
-    );
-
     kubernetes.sh(&format!(
         "helm upgrade drover {CHART} --reuse-values --set {FEATURES}"
     ));
@@ -284,8 +266,38 @@ fn a_refused_upgrade_changes_nothing_and_the_manual_has_the_way() {
         kubernetes.sh(&format!("kubectl auth can-i {question} || :"))
     };
     assert_eq!([may("drover-0"), may("other-0")], ["yes\n", "no\n"]);
-    manual("drover-restore");
 
     kubernetes.sh("kubectl delete statefulset drover");
+    kubernetes.sh(&helm("upgrade", CHART, CLUSTER));
+}
+
+#[test]
+#[ignore = "needs kube-apiserver, etcd, kubectl, helm, jq"]
+fn a_password_in_the_secret_needs_a_decision_on_tls() {
+    let kubernetes = Kubernetes::start();
+    let put_secret = |settings: &[&str]| {
+        let literals = settings.join(" --from-literal=");
+        kubernetes.sh(&format!(
+            "kubectl delete secret drover --ignore-not-found
+            kubectl create secret generic drover --from-literal={literals}"
+        ));
+    };
+    let password = "DROVER_SCYLLA_PASSWORD=secret";
+    let refusal = "set settings.DROVER_SCYLLA_TLS";
+
+    // A single node uses the password only if it has a database too.
+    put_secret(&[password]);
+    kubernetes.sh(&helm("install", CHART, "existingSecret=drover"));
+    put_secret(&[password, "WEALD_RELAY_DATABASE_URL=scylla://scylla/drover"]);
+    kubernetes.assert_refused("existingSecret=drover", refusal);
+    kubernetes.sh("helm uninstall drover");
+
+    put_secret(&["DROVER_NODE_SECRET=secret"]);
+    kubernetes.sh(&helm("install", CHART, CLUSTER));
+    put_secret(&[password]);
+    kubernetes.assert_refused(CLUSTER, refusal);
+    let stated = format!("{CLUSTER},settings.DROVER_SCYLLA_TLS=off");
+    kubernetes.sh(&helm("upgrade", CHART, &stated));
+    put_secret(&[password, "DROVER_SCYLLA_TLS=on"]);
     kubernetes.sh(&helm("upgrade", CHART, CLUSTER));
 }

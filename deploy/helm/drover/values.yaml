@@ -13,7 +13,7 @@ image:
 # WEALD_RELAY_OBSERVABILITY_LISTEN: "[::]:9090".
 settings: {}
 # A Secret whose keys are settings too, such as WEALD_RELAY_OPERATOR_TOKEN and the AWS_* variables.
-# For a cluster it must have DROVER_NODE_SECRET.
+# For a cluster it must have DROVER_NODE_SECRET. With DROVER_SCYLLA_PASSWORD, also set settings.DROVER_SCYLLA_TLS to on or off.
 existingSecret: ""
 
 # s3://bucket[/prefix]. Empty: blobs are on the volume. A cluster needs it.

@@ -104,3 +104,49 @@ same number, the Service loses its TCP port. So the main Service keeps the UDP p
 {{- define "drover.hasVolumes" -}}
 {{- if or (not .Values.cluster.enabled) .Values.cluster.volumes }}true{{ end }}
 {{- end }}
+
+{{/*
+The names of a cluster's pods that date from before cluster.volumes was turned on.
+
+The StatefulSet's controller tries for ever to add the claim to such a pod, which the API server refuses. Meanwhile it rolls nothing
+out, and may not replace a missing pod with a higher number.
+*/}}
+{{- define "drover.podsWithoutClaim" -}}
+{{- $names := list }}
+{{- if and .Values.cluster.enabled .Values.cluster.volumes }}
+  {{- range $number := until (int .Values.cluster.replicas) }}
+    {{- $name := printf "%s-%d" (include "drover.name" $) $number }}
+    {{- range dig "spec" "volumes" list (lookup "v1" "Pod" $.Release.Namespace $name) }}
+      {{- if and (eq .name "data") (not .persistentVolumeClaim) }}
+        {{- $names = append $names $name }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- join ", " $names }}
+{{- end }}
+
+{{/*
+Refuses a login to a database unless DROVER_SCYLLA_TLS is stated, as the relay would. It takes the `settings` of the ConfigMap, and
+the `namespace` and name of the `secret`.
+
+The Secret may have any of these settings. If it cannot be seen, as in `helm template`, the check is left to the relay.
+*/}}
+{{- define "drover.checkDatabaseTls" -}}
+{{- if not (hasKey .settings "DROVER_SCYLLA_TLS") }}
+  {{- $settings := deepCopy .settings }}
+  {{- $isKnown := true }}
+  {{- if .secret }}
+    {{- $secret := lookup "v1" "Secret" .namespace .secret }}
+    {{- $isKnown = not (empty $secret) }}
+    {{- range $name, $value := $secret.data }}
+      {{- $_ := set $settings $name (b64dec $value) }}
+    {{- end }}
+  {{- end }}
+  {{- $hasDatabase := get $settings "WEALD_RELAY_DATABASE_URL" | toString | trim | hasPrefix "scylla://" }}
+  {{- $hasPassword := or (hasKey $settings "DROVER_SCYLLA_PASSWORD") (hasKey $settings "DROVER_SCYLLA_PASSWORD_FILE") }}
+  {{- if and $isKnown $hasDatabase $hasPassword (not (hasKey $settings "DROVER_SCYLLA_TLS")) }}
+    {{- fail "the database has a password, so set settings.DROVER_SCYLLA_TLS to on, or to off if the password may cross the network in the clear. Nothing was changed" }}
+  {{- end }}
+{{- end }}
+{{- end }}

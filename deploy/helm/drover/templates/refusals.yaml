@@ -3,7 +3,7 @@
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
   {{- $claim := first (.spec.volumeClaimTemplates | default (list dict)) }}
-  {{- $way := printf "Nothing was changed. Follow all steps in docs/reference/kubernetes.md; one of them is: kubectl --namespace %s delete statefulset %s" $.Release.Namespace $name }}
+  {{- $way := "Nothing was changed. Follow all steps of %q in docs/reference/kubernetes.md" }}
   {{- $isCluster := false }}
   {{- range .spec.template.spec.containers }}
     {{- range .ports }}
@@ -11,16 +11,25 @@
     {{- end }}
   {{- end }}
   {{- if ne $isCluster $.Values.cluster.enabled }}
-    {{- fail (printf "cluster.enabled cannot change in place, and the data must be moved. %s" $way) }}
+    {{- fail (printf "cluster.enabled cannot change in place. %s" (printf $way "Moving the data")) }}
   {{- else if ne (empty $claim) (empty (include "drover.hasVolumes" $)) }}
-    {{- fail (printf "cluster.volumes cannot change in place. %s --cascade=orphan" $way) }}
+    {{- $section := ternary "Turning a cluster's volumes on" "Turning a cluster's volumes off" (empty $claim) }}
+    {{- fail (printf "cluster.volumes cannot change in place. %s" (printf $way $section)) }}
   {{- else if $claim }}
     {{- $size := $claim.spec.resources.requests.storage }}
     {{- $class := $claim.spec.storageClassName | default "" }}
-    {{- if ne (include "drover.bytes" $size) (include "drover.bytes" $.Values.persistence.size) }}
-      {{- fail (printf "persistence.size is %s, and cannot change in place. %s --cascade=orphan" $size $way) }}
-    {{- else if ne $class ($.Values.persistence.storageClass | default "") }}
-      {{- fail (printf "persistence.storageClass is %q, and cannot change in place. %s" $class $way) }}
+    {{- $growth := sub (include "drover.bytes" $.Values.persistence.size) (include "drover.bytes" $size) }}
+    {{- /* A single node's volume holds its store, whereas a cluster's nodes can start with empty volumes. */}}
+    {{- $replace := printf $way (ternary "Replacing a cluster's volumes" "Moving the data" $isCluster) }}
+    {{- if ne $class ($.Values.persistence.storageClass | default "") }}
+      {{- fail (printf "persistence.storageClass is %q, and cannot change in place. %s" $class $replace) }}
+    {{- else if lt $growth 0 }}
+      {{- fail (printf "persistence.size is %s, and a volume cannot shrink. %s" $size $replace) }}
+    {{- else if gt $growth 0 }}
+      {{- fail (printf "persistence.size is %s, and cannot change in place. %s" $size (printf $way "A larger volume")) }}
+    {{- end }}
+    {{- with include "drover.podsWithoutClaim" $ }}
+      {{- fail (printf "Kubernetes would not roll this upgrade out, because these pods still lack their volumes: %s. Nothing was changed. Replace the pods as in \"Turning a cluster's volumes on\" in docs/reference/kubernetes.md" .) }}
     {{- end }}
   {{- end }}
 {{- end }}

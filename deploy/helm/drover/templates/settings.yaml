@@ -47,6 +47,7 @@
 {{- range $name, $value := $stated }}
   {{- $_ := set $settings $name $value }}
 {{- end }}
+{{- include "drover.checkDatabaseTls" (dict "settings" $settings "namespace" .Release.Namespace "secret" .Values.existingSecret) }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
