@@ -244,6 +244,22 @@ tests:
       - { alertname: DroverBackupOld, eval_time: 48h }
       - { alertname: DroverBackupOld, eval_time: 72h }
 
+  # Node a's old backup lacks a workspace. So does one hourly backup of node b, and later every one.
+  - interval: 1m
+    input_series:
+      - { series: 'drover_last_backup_timestamp_seconds{job="drover",instance="a"}', values: '1x400' }
+      - { series: 'drover_last_backup_left_out_workspaces{job="drover",instance="a"}', values: '1x400' }
+      - { series: 'drover_last_backup_timestamp_seconds{job="drover",instance="b"}', values: '2+60x400' }
+      - { series: 'drover_last_backup_left_out_workspaces{job="drover",instance="b"}', values: '1x60 0x138 1x200' }
+    alert_rule_test:
+      - { alertname: DroverBackupLacksWorkspace, eval_time: 59m }
+      - { alertname: DroverBackupLacksWorkspace, eval_time: 310m }
+      - alertname: DroverBackupLacksWorkspace
+        eval_time: 330m
+        exp_alerts:
+          - exp_labels: { job: "drover", severity: "warning" }
+            exp_annotations: { summary: "The last backup lacks a workspace. Repeat its import if `drover workspace list` shows it as importing, and export again." }
+
   - interval: 1m
     input_series:
       - { series: 'weald_relay_collector_last_success_timestamp_seconds{job="drover"}', values: '0x400' }

@@ -126,6 +126,17 @@ groups:
         annotations:
           summary: "The last backup is older than 26 hours, or than 3 hours after hourly backups, or there has been none."
 
+      # A tenant's restore can cost one hourly backup that tenant, and the next backup holds it again.
+      # In a cluster, only the node with the newest backup counts.
+      - alert: DroverBackupLacksWorkspace
+        expr: >-
+          max by (job) (drover_last_backup_left_out_workspaces and on (job, instance)
+          topk by (job) (1, drover_last_backup_timestamp_seconds)) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup lacks a workspace. Repeat its import if `drover workspace list` shows it as importing, and export again."
+
       - alert: DroverCollectorStalled
         expr: >-
           time() - max by (job) (weald_relay_collector_last_success_timestamp_seconds) > 6 * 3600

@@ -206,11 +206,12 @@ impl Export<'_> {
         self.relay.unwrap_or(self.access.config)
     }
 
-    /// Reports missing objects after the archive was written and, for a whole relay, records the time of the backup.
+    /// Reports missing objects after the archive was written and, for a whole relay, records the backup for the metrics.
     ///
     /// If objects are missing and `--allow-missing` was not given, the backup is not recorded. The export then also
     /// fails if it supersedes `older` archives, since those may hold the last copies.
-    fn conclude(&self, absent: &AbsentObjects, older: OlderArchives) -> Result<(), Failure> {
+    fn conclude(&self, findings: &Findings, older: OlderArchives) -> Result<(), Failure> {
+        let Findings { absent, left_out, .. } = findings;
         let Access { config, reporter, .. } = *self.access;
         // A doubtful object may never have been uploaded, so its absence does not count against the backup.
         absent.warn_of_doubtful(config, reporter);
@@ -233,7 +234,7 @@ impl Export<'_> {
         // `NotFound` is ignored: if the store is a database, the export may run on a machine that has no relay and no
         // data folder.
         if self.subject.workspace.is_none()
-            && let Err(error) = History::note(&config.data_dir(), writer)
+            && let Err(error) = History::note(&config.data_dir(), writer, left_out.len())
             && error.kind() != io::ErrorKind::NotFound
         {
             reporter.notice(format_args!(

@@ -38,8 +38,8 @@ use super::fault::Fault;
 use super::format::manifest::Label;
 use super::format::reader::{Member, Summary};
 use super::reporter::Reporter;
-use super::repository::Repository;
 use super::repository::restore_points::show_time;
+use super::repository::{Number, Repository};
 use super::scratch;
 use crate::base::file_user::{self, Intent};
 use crate::config::{Config, Environment};
@@ -88,7 +88,14 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     scratch::choose(config);
     let Some(place) = &options.chain else {
-        return import(config, environment, options, options.files.clone(), reporter);
+        return import(
+            config,
+            environment,
+            options,
+            options.files.clone(),
+            None,
+            reporter,
+        );
     };
 
     let _operator = place.enter(Intent::Read);
@@ -100,9 +107,16 @@ pub(crate) fn run(
         let _ = reporter.report(&repository.describe()?);
     }
 
-    let imported = repository
-        .files(point)
-        .and_then(|files| import(config, environment, options, files, reporter));
+    let imported = repository.files(point).and_then(|files| {
+        import(
+            config,
+            environment,
+            options,
+            files,
+            Some((&repository, point)),
+            reporter,
+        )
+    });
     imported.map_err(|failure| match Fault::of(&failure) {
         // An archive may be damaged, so point the operator to the last restore point that is intact.
         Fault::Input => repository.name_last_good(point, failure),
@@ -110,12 +124,14 @@ pub(crate) fn run(
     })
 }
 
-/// Imports one archive, or a full archive and its increments.
+/// Imports one archive, or a full archive and its increments. `point` is the restore point that they make up, if they
+/// are from a repository.
 fn import(
     config: &Config,
     environment: &Environment,
     options: &Options,
     files: Vec<Location>,
+    point: Option<(&Repository<'_>, Number)>,
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
     let _relay = file_user::for_relay();
@@ -131,6 +147,7 @@ fn import(
         return add::run(
             config,
             files,
+            point,
             &options.replaced_workspaces,
             options.only_checks,
             reporter,

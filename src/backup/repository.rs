@@ -12,7 +12,9 @@
 //! | [`prune`] | which chains may be deleted |
 //! | [`last_copies`] | which chains hold keys and settings that the newest archive lacks |
 //! | [`restore_points`] | what can be restored |
+//! | [`holders`] | which restore point holds a workspace |
 
+mod holders;
 mod last_copies;
 mod next_archive;
 mod prune;

@@ -12,13 +12,13 @@ use crate::base::output::Output;
 use crate::config::Config;
 use crate::config::sections::tls::link_hostname;
 use crate::failure::Failure;
-use crate::protocols::weald::inspect::{NO_SUCH, Question};
+use crate::protocols::weald::inspect::{IMPORTING, NO_SUCH, Question};
 use crate::protocols::weald::{blob, workspace};
 use crate::server::remote::{no_store, refuse_a_stray_store, refuse_beside_a_relay, unexpected};
 use drover_engine::weald::removal;
-use drover_engine::weald::transfer::UNFINISHED;
+use drover_engine::weald::transfer::is_unfinished;
+use drover_storage::StoreError;
 use drover_storage::control::DirectoryKind;
-use drover_storage::{Partition, StoreError, wait};
 use serde_json::{Value, json};
 use std::io;
 
@@ -280,10 +280,16 @@ fn see_here(relay: &Listener<'_>, question: &Question) -> Result<Option<Value>, 
             if config.is_embedded() {
                 refuse_beside_a_relay(config)?;
             }
-            question.ask_stopped(&*store).map_err(|error| match error {
+            let failed = |error| match error {
                 StoreError::Damaged => Failure::config(format!("the store: {error}")),
                 error => Failure::unavailable(format!("the store: {}", error.explain(&*store))),
-            })
+            };
+            if let Question::Show(realm) = question
+                && is_unfinished(&*store, realm).map_err(failed)?
+            {
+                return Err(Failure::usage(IMPORTING));
+            }
+            question.ask_stopped(&*store).map_err(failed)
         }
     }
 }
@@ -293,6 +299,7 @@ fn see_running(relay: &Listener<'_>, question: &Question) -> Result<Option<Value
     match (answer.status, serde_json::from_str(&answer.body)) {
         (200, Ok(document)) => Ok(Some(document)),
         (404, _) if answer.body.trim() == NO_SUCH => Ok(None),
+        (404, _) if answer.body.trim() == IMPORTING => Err(Failure::usage(IMPORTING)),
         _ => Err(unexpected(&answer)),
     }
 }
@@ -320,10 +327,7 @@ fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
 
     // A workspace whose import is unfinished can be removed even if the store's directory of workspaces does not list
     // it. If the import's mark cannot be read, the directory alone decides whether the workspace exists.
-    let main = Partition::main(realm.clone());
-    let mark = wait(|done| store.get(main, UNFINISHED.into(), done));
-    let is_unfinished = matches!(mark, Ok(Some(_)));
-    if !is_unfinished {
+    if is_unfinished(&*store, &realm) != Ok(true) {
         let entries = store.directory(DirectoryKind::Realm).map_err(failed)?;
         if !entries.iter().any(|entry| entry.realm == realm) {
             return Err(Failure::usage("there is no workspace of that name"));

@@ -22,6 +22,7 @@ use drover_engine::weald::collector::Collected;
 use drover_engine::weald::inspect::RealmReport;
 use drover_engine::weald::metrics::Metrics as EngineMetrics;
 use drover_engine::weald::tenant::{Answered, Limit, Refused, Request, Tenant};
+use drover_engine::weald::transfer::is_unfinished;
 use drover_storage::embedded::{Embedded, OpenError};
 use drover_storage::folder::Space;
 use drover_storage::process::threads;
@@ -362,6 +363,16 @@ impl Running {
         let store = self.store.clone();
         let realm = realm.clone();
         Ok(tokio::task::spawn_blocking(move || directory.find_workspace(&*store, &realm)).await??)
+    }
+
+    /// Whether an import has begun to write this workspace, and has not finished.
+    ///
+    /// # Errors
+    /// As [`Running::realms`].
+    pub(crate) async fn is_importing(&self, realm: &RealmId) -> anyhow::Result<bool> {
+        let store = self.store.clone();
+        let realm = realm.clone();
+        Ok(tokio::task::spawn_blocking(move || is_unfinished(&*store, &realm)).await??)
     }
 
     /// Makes a request about a workspace that this node serves.

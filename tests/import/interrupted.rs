@@ -2,7 +2,7 @@
 
 use crate::tenants::*;
 use drover_engine::weald::bootstrap::realm_key;
-use drover_engine::weald::transfer::{SALT, UNFINISHED};
+use drover_engine::weald::transfer::{SALT, UNFINISHED, abandonment};
 use drover_import::sample::Sample;
 use drover_storage::control::{ControlBatch, Write};
 use drover_storage::embedded::Embedded;
@@ -130,6 +130,138 @@ async fn an_archive_without_a_workspace_replaces_and_prunes_none_that_holds_it()
     assert_eq!([1, 3].map(has_chain), [false, true]);
     site.relay
         .command(&["import", "--replace-workspace=a", "--chain", &chains]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_list_the_log_and_a_metric_tell_of_an_unfinished_import() {
+    const LEFT_OUT: &str = "drover_last_backup_left_out_workspaces";
+    let mut site = Site::embedded();
+    let [file, chains] = ["a.tar", "chains"].map(|name| site.path(name));
+    std::fs::create_dir(&chains).unwrap();
+    let team = Team::found(&site, "a").await;
+    site.relay.command(&["export", "--workspace=a", &file]);
+    let states = |site: &Site| {
+        let list = site.relay.command(&["workspace", "list", "--json"]);
+        let list: Vec<serde_json::Value> = serde_json::from_str(&list).unwrap();
+        Vec::from_iter(
+            list.iter()
+                .map(|it| format!("{} {}", it["name"], it["state"]).replace('"', "")),
+        )
+    };
+
+    interrupt_import_of_a(&mut site);
+    for is_running in [false, true] {
+        if is_running {
+            site.relay.restart();
+        }
+        assert_eq!(states(&site), ["a importing", "old.example active"]);
+        site.refuses(
+            &["workspace", "show", "a"],
+            64,
+            &["import of this workspace has not finished"],
+        );
+    }
+    assert!(team.connect(&site).await.is_err());
+    eventually(async || site.relay.has_said("its import has not finished")).await;
+    site.relay.command(&["export", "--chain", &chains]);
+    assert_eq!(site.relay.metric(LEFT_OUT), 1);
+
+    site.relay.command(&["import", "--replace-workspace=a", &file]);
+    assert_eq!(states(&site), ["a active", "old.example active"]);
+    site.relay.command(&["export", "--chain", &chains]);
+    assert_eq!(site.relay.metric(LEFT_OUT), 0);
+}
+
+/// The first export is held by a pipe that nobody reads. Its archive has the mark, but counts the workspace as deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_increment_names_a_workspace_whose_mark_the_archive_before_it_had_too() {
+    let mut site = Site::embedded();
+    let [held, next] = ["held.tar", "next.tar"].map(|name| site.path(name));
+    Team::found(&site, "a").await;
+    std::fs::write(site.path(&put_object(&site, "old.example", 1)), vec![1; 4 << 20]).unwrap();
+    site.relay.command(&["export", "--workspace=a", "a.tar"]);
+    // Without other records, the mark is archived in the same way after both interruptions.
+    let leave_only_the_mark = |site: &mut Site| {
+        site.stop();
+        site.relay.command(&["workspace", "remove", "a", "--yes"]);
+        site.relay.restart();
+        interrupt_import_of_a(site);
+        site.relay.restart();
+    };
+    leave_only_the_mark(&mut site);
+
+    let mut export = site
+        .relay
+        .prepare(&["export", "-"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut start = [0];
+    export.stdout.as_mut().unwrap().read_exact(&mut start).unwrap();
+    delete(&site, "a").await;
+    let done = export.wait_with_output().unwrap();
+    assert!(done.status.success());
+    std::fs::write(&held, [&start[..], &done.stdout].concat()).unwrap();
+
+    site.relay.command(&["import", "--add", "a.tar"]);
+    leave_only_the_mark(&mut site);
+    site.refuses(&["export", "--since", &held, &next], 0, &["left out workspace a"]);
+    site.refuses(&["import", "--check", &held, &next], 0, &["lacks workspace a"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_names_the_nearest_point_that_holds_its_workspace() {
+    let mut site = Site::embedded();
+    let chains = site.path("chains");
+    std::fs::create_dir(&chains).unwrap();
+    let timer = ["export", "--chain", &chains, "--increments=3"];
+    let restore = ["import", "--replace-workspace=a", "--chain", &chains];
+
+    // Only the second and third of the six points hold the workspace.
+    site.relay.command(&timer);
+    let team = Team::found(&site, "a").await;
+    site.relay.command(&timer);
+    team.say(&site, "the last words").await;
+    let log = team.log(&site).await;
+    site.relay.command(&timer);
+    delete(&site, "a").await;
+    site.relay.command(&timer);
+    site.relay.command(&timer);
+    interrupt_import_of_a(&mut site);
+    site.relay.restart();
+    site.relay.command(&timer);
+
+    let list = site.relay.command(&["import", "--check", "--chain", &chains]);
+    let points = list.lines().filter(|line| line.contains(" bytes"));
+    let at = Vec::from_iter(points.map(|line| line.split(' ').next().unwrap()));
+    for (given, nearest) in [(5, 2), (4, 2), (3, 2), (0, 1)] {
+        let advice = format!("--at {}", at[nearest]);
+        site.refuses(&[&restore[..], &["--at", at[given]]].concat(), 65, &[&advice]);
+    }
+    let mistyped = ["import", "--replace-workspace=b", "--chain", &chains];
+    site.refuses(&mistyped, 65, &["Nor does any other"]);
+
+    site.relay.command(&[&restore[..], &["--at", at[2]]].concat());
+    assert_eq!(team.log(&site).await, log);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_says_to_wait_for_a_deletion() {
+    let mut site = Site::embedded();
+    Team::found(&site, "a").await;
+    site.relay.command(&["export", "a.tar"]);
+    site.stop();
+    let store = Embedded::open(site.store()).unwrap();
+    let realm = RealmId("ws:a".into());
+    let deletion = abandonment(&realm);
+    wait(|done| store.commit(Partition::main(realm), Generation::FIRST, deletion, done)).unwrap();
+    drop(store);
+
+    let restore = ["import", "--replace-workspace=a", "a.tar"];
+    site.refuses(&restore, 65, &["being deleted. Wait until"]);
+    site.relay.restart();
+    gone(&site, "a").await;
+    site.relay.command(&restore);
 }
 
 /// Makes an archive into one of release 0.11.0, whose label does not list the workspaces that are left out.

@@ -6,7 +6,7 @@ use drover_engine::core::import::Sink;
 use drover_engine::weald::blob::ledger_prefixes;
 use drover_engine::weald::import::Workspace;
 use drover_engine::weald::tenant::ExportedWorkspaces;
-use drover_engine::weald::transfer::{UNFINISHED, abandonment};
+use drover_engine::weald::transfer::{UNFINISHED, abandonment, is_mark};
 use drover_storage::archive::{CHUNK_BYTES, Item, Loader, Merge, Rules, Scope, Source, State};
 use drover_storage::archive::{dump, dump_since, each_item};
 use drover_storage::control::{ControlBatch, Write};
@@ -98,6 +98,7 @@ impl Chain {
         let previous = State::decode(&self.state).unwrap_or(State::empty([3; 32]));
         let rules = Rules {
             independent: ledger_prefixes,
+            is_mark,
             interpreter: Some(Box::<ExportedWorkspaces>::default()),
         };
         let source = Source::Live(tempfile::tempfile().unwrap());

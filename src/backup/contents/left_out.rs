@@ -5,24 +5,22 @@
 
 use crate::backup::destination::access::{Access, Cause, UnreadableArchive};
 use crate::backup::destination::location::Location;
-use crate::backup::format::manifest::Label;
-use crate::backup::format::reader::{self, Member};
+use crate::backup::format::manifest::{ChainLink, Label};
 use crate::server::transfer::describe;
-use drover_engine::weald::transfer::UNFINISHED;
-use drover_engine::weald::workspace_name;
+use drover_engine::weald::transfer::is_mark;
 use drover_storage::RealmId;
-use drover_storage::archive::{Item, each_item};
+use drover_storage::archive::Item;
 use drover_storage::control::DirectoryKind;
 use std::collections::BTreeSet;
 
 /// The realm ids of the workspaces that an archive leaves out.
 pub(crate) type LeftOut = BTreeSet<String>;
 
-/// Updates `left_out` with an item of the archive that is being written. An increment repeats no unchanged item, so it
-/// must begin with the workspaces that the archive before it left out.
+/// Updates `left_out` with an item of the archive that is being written. A running relay of release 0.12.0 sends no
+/// unchanged mark, so an increment must begin with the workspaces that the archive before it left out.
 pub(crate) fn note(left_out: &mut LeftOut, item: Item<'_>) {
     match item {
-        Item::Control { partition, key, .. } if key == UNFINISHED && workspace_name(partition).is_some() => {
+        Item::Control { partition, .. } if is_mark(item) => {
             left_out.insert(partition.into());
         }
         _ => {
@@ -58,7 +56,7 @@ pub(crate) fn find_in(
 ) -> Result<LeftOut, UnreadableArchive> {
     let mut left_out = LeftOut::new();
     for at in archives {
-        read_items(access, &at, |item| note(&mut left_out, item))?;
+        access.read_items(&at, |item| note(&mut left_out, item))?;
     }
     Ok(left_out)
 }
@@ -84,30 +82,11 @@ pub(crate) fn is_any_in(left_out: &LeftOut, access: &Access<'_>, at: &Location) 
     }
 
     let mut is_listed = false;
-    let read = read_items(access, at, |item| {
+    let read = access.read_items(at, |item| {
         is_listed |= listed_by(item).is_some_and(|realm| left_out.contains(realm));
     });
     match read {
-        Ok(label) => is_listed || (label.follows.is_some() && may_be_in(left_out, &label)),
+        Ok(ChainLink { label, .. }) => is_listed || (label.follows.is_some() && may_be_in(left_out, &label)),
         Err(problem) => !matches!(problem.cause, Cause::Missing | Cause::Damaged),
     }
-}
-
-/// Visits the items of the archive `at`, and returns its label.
-fn read_items(
-    access: &Access<'_>,
-    at: &Location,
-    mut visit: impl FnMut(Item<'_>),
-) -> Result<Label, UnreadableArchive> {
-    let (_, manifest) = access.read(at, None, |archive| {
-        let progress = access.reporter.progress("reading");
-        reader::read_from(archive.content, None, progress, |member| match member {
-            Member::Chunk(chunk) => each_item(&chunk, |item| {
-                visit(item);
-                Ok(())
-            }),
-            Member::Object(..) => Ok(()),
-        })
-    })?;
-    Ok(manifest.link.label)
 }

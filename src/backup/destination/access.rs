@@ -3,14 +3,16 @@
 use super::fetch::{FetchError, fetch};
 use super::location::Location;
 use crate::backup::format::encryption::{BackupKey, LacksKey, Seekable, is_encrypted};
-use crate::backup::format::manifest::Label;
-use crate::backup::format::{read_from_end, reader};
+use crate::backup::format::manifest::{ChainLink, Label};
+use crate::backup::format::read_from_end;
+use crate::backup::format::reader::{self, Member};
 use crate::backup::reporter::Reporter;
 use crate::base::file_user::Intent;
 use crate::config::{Config, Key};
 use crate::failure::{Failure, Kind};
 use crate::protocols::weald::blob;
 use drover_backends::objects::BlobStore;
+use drover_storage::archive::{Item, each_item};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -210,6 +212,25 @@ impl<'a> Access<'a> {
             let progress = self.reporter.progress("verifying");
             reader::read_from(archive.content, Some(bytes), progress, |_| Ok(())).map(drop)
         })
+    }
+
+    /// Reads and checks all of an archive, and passes each of its items to `visit`.
+    pub(crate) fn read_items(
+        &self,
+        at: &Location,
+        mut visit: impl FnMut(Item<'_>),
+    ) -> Result<ChainLink, UnreadableArchive> {
+        let (_, manifest) = self.read(at, None, |archive| {
+            let progress = self.reporter.progress("reading");
+            reader::read_from(archive.content, None, progress, |member| match member {
+                Member::Chunk(chunk) => each_item(&chunk, |item| {
+                    visit(item);
+                    Ok(())
+                }),
+                Member::Object(..) => Ok(()),
+            })
+        })?;
+        Ok(manifest.link)
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) fn to_repository(
     // recorded as a backup. Other errors of pruning do not affect the archive.
     if !matches!(pruned, Err(PruneError::DamagedChain(_))) {
         // The new archive takes the place of older backups, so claimed objects that it lacks fail the export.
-        export.conclude(&findings.absent, OlderArchives::Superseded)?;
+        export.conclude(&findings, OlderArchives::Superseded)?;
     }
     pruned.map_err(Failure::from)
 }

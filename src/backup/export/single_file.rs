@@ -64,7 +64,7 @@ pub(super) fn to_file(mut export: Export<'_>, options: &Options) -> Result<(), F
     } else {
         OlderArchives::Unaffected
     };
-    export.conclude(&written.findings.absent, older)
+    export.conclude(&written.findings, older)
 }
 
 /// Reads `from`, the archive of `--since`, for an increment that will be written to `to`. Also returns the

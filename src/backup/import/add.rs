@@ -20,6 +20,7 @@ use crate::backup::fault::Fault;
 use crate::backup::format::reader::Member;
 use crate::backup::relay_watch::RelayWatch;
 use crate::backup::reporter::Reporter;
+use crate::backup::repository::{Number, Repository};
 use crate::backup::scratch;
 use crate::base::database::{self, Opened};
 use crate::config::{Config, Key};
@@ -46,10 +47,12 @@ fn scratch_failure(error: io::Error) -> Failure {
 }
 
 /// Adds the tenants in `files` to the relay. If `replaced` names workspaces, only those are imported, and they replace
-/// the relay's workspaces of the same names.
+/// the relay's workspaces of the same names. `point` is the restore point that `files` make up, if they are from a
+/// repository.
 pub(super) fn run(
     config: &Config,
     files: Vec<Location>,
+    point: Option<(&Repository<'_>, Number)>,
     replaced: &[String],
     only_checks: bool,
     reporter: &dyn Reporter,
@@ -77,7 +80,7 @@ pub(super) fn run(
     let scratch = tempfile::tempfile_in(&folder).map_err(scratch_failure)?;
     let mut sorter = Sorter::new(watch.file(scratch, folder), wanted.clone());
     let object_bytes = verify_and_sort(source, &mut sorter)?;
-    check_selection(&sorter, &wanted, from, reporter)?;
+    check_selection(&sorter, &wanted, from, point, reporter)?;
 
     // If no relay holds the store, this command opens it and writes the tenants itself.
     check_store_exists(config, only_checks, reporter)?;
@@ -181,16 +184,28 @@ fn check_selection(
     sorter: &Sorter<'_>,
     wanted: &BTreeSet<RealmId>,
     from: &Location,
+    point: Option<(&Repository<'_>, Number)>,
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
     if let Some(missing) = wanted.iter().find(|realm| !sorter.has(realm)) {
         let why = if sorter.partial().any(|partial| partial == missing) {
-            ": it was being added or deleted during the export. Choose another backup"
+            ": it was being added or deleted during the export"
         } else {
             ""
         };
+        let advice = match point {
+            Some((repository, point)) => {
+                // The search may read every archive, which an operator who has mistyped the name will want to stop.
+                reporter.notice(format_args!(
+                    "searching the other restore points for {}, which this one lacks",
+                    describe(missing)
+                ));
+                repository.name_holder(wanted, point)
+            }
+            None => "Choose another backup".to_owned(),
+        };
         return Err(Failure::bad_input(format!(
-            "{from} does not hold {}{why}",
+            "{from} does not hold {}{why}\n{advice}",
             describe(missing)
         )));
     }

@@ -39,9 +39,10 @@ impl History {
     }
 
     /// Notes that a backup has succeeded now. `writer` is the store that was exported, or `None` if that is unknown.
-    pub(crate) fn note(data_dir: &Path, writer: Option<Instance>) -> io::Result<()> {
+    /// `left_out` is the number of workspaces that the backup lacks.
+    pub(crate) fn note(data_dir: &Path, writer: Option<Instance>, left_out: usize) -> io::Result<()> {
         let mut history = Self::read(data_dir);
-        note_backup(data_dir)?;
+        note_backup(data_dir, left_out)?;
         history.last_backup_s = last_backup_s(data_dir);
         history.add(writer);
 

@@ -9,7 +9,7 @@ use crate::backup::reporter::Reporter;
 use crate::server::identity::Identity;
 use crate::server::transfer::export::previous_state;
 use drover_engine::weald::blob::ledger_prefixes;
-use drover_storage::archive::{State, Tracker, each_item};
+use drover_storage::archive::{Rules, State, Tracker, each_item};
 use drover_storage::blob::Object;
 use std::collections::HashSet;
 use std::io;
@@ -48,8 +48,8 @@ impl PreviousArchive {
             Some(encoded) => encoded,
             None => derive_state(archive.content, &mut link.label, archive.reporter)?,
         };
-        // This label does not say which workspaces are left out. The next increment finds them by their marks, so it has
-        // to repeat the control records that have not changed.
+        // This label does not say which workspaces are left out. The next increment finds them by their marks. A running
+        // relay of release 0.12.0 or earlier sends an unchanged mark only if it has to repeat all control records.
         if link.label.left_out.is_none() {
             encoded = State::without_pieces(&encoded).unwrap_or(encoded);
         }
@@ -97,7 +97,7 @@ fn derive_state(
     reporter: &dyn Reporter,
 ) -> io::Result<Vec<u8>> {
     let empty = State::empty(blake3::hash(label.id.as_bytes()).into());
-    let mut tracker = Tracker::new(&empty, ledger_prefixes);
+    let mut tracker = Tracker::new(&empty, &Rules::new(ledger_prefixes));
     let mut objects = Vec::new();
 
     content.rewind()?;

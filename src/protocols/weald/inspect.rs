@@ -7,15 +7,19 @@ use drover_engine::Directory;
 use drover_engine::weald::inspect::{self, RealmReport, TransparencyLog};
 use drover_engine::weald::tenant::rows::{Row, Unlisted};
 use drover_engine::weald::tenant::{Limit, Tenant};
-use drover_engine::weald::workspace_name;
+use drover_engine::weald::{transfer, workspace_name};
 use drover_storage::{RealmId, Store, StoreError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::fmt::Write as _;
 
 /// The private listener's response for an unknown workspace.
 pub(crate) const NO_SUCH: &str = "no such workspace";
+/// The private listener's response for a workspace whose import has not finished.
+pub(crate) const IMPORTING: &str = "the import of this workspace has not finished. If it was interrupted, \
+    run that `drover import` again, or give the workspace up with `drover workspace delete --yes`";
 
 /// A query about workspaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +65,7 @@ impl Question {
                         .map(|realm| Row::of(&directory, realm)),
                 );
                 Row::read(&mut rows, store, &directory)?;
-                Some(json!(Summary::of_all(&rows)?))
+                Some(json!(Summary::with_importing(Summary::of_all(&rows)?, store)?))
             }
             Self::Show(realm) | Self::Log(realm) if !directory.find_workspace(store, realm)? => None,
             Self::Show(realm) => Some(document(&Tenant::read(store, &directory, realm)?)),
@@ -145,6 +149,28 @@ impl Summary {
             })
         };
         Ok(rows.iter().filter_map(summary).collect())
+    }
+
+    /// Adds the workspaces whose import has not finished to the summaries of `all` others, and orders them by name.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub(crate) fn with_importing(mut all: Vec<Self>, store: &dyn Store) -> Result<Vec<Self>, StoreError> {
+        let whole: HashSet<&str> = all.iter().map(|it| &*it.name).collect();
+        let importing = transfer::unfinished(store, |realm| whole.contains(name(realm)))?;
+
+        all.extend(importing.iter().map(|realm| Self {
+            entries: 0,
+            // This is unknown. A script that deletes unclaimed workspaces must not take this for one.
+            founded: true,
+            groups: 0,
+            log_bytes: 0,
+            name: name(realm).to_owned(),
+            state: Some("importing".to_owned()),
+        }));
+        all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(all)
     }
 }
 

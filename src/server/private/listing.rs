@@ -187,6 +187,13 @@ pub(super) async fn all(running: &Running) -> anyhow::Result<Vec<Summary>> {
     Ok(all)
 }
 
+/// As [`all`], together with the workspaces whose import has not finished.
+pub(super) async fn all_with_importing(running: &Running) -> anyhow::Result<Vec<Summary>> {
+    let whole = all(running).await?;
+    let store = running.store.clone();
+    Ok(tokio::task::spawn_blocking(move || Summary::with_importing(whole, &*store)).await??)
+}
+
 /// The JSON documents of one page of workspaces, the number of workspaces that match, and the cursor of the next page.
 /// `query` is the query string that `selection` was parsed from, which is passed on to other nodes.
 ///

@@ -45,6 +45,11 @@ pub(super) fn page(running: &Running, ready: &Readiness, frozen_groups: usize) -
         crate::server::transfer::export::last_backup_s(&running.config.data_dir()) as f64,
     );
     page.gauge(
+        "drover_last_backup_left_out_workspaces",
+        "Workspaces that the last backup with this data folder has left out, because their import had not finished.",
+        crate::server::transfer::export::last_backup_left_out(&running.config.data_dir()) as f64,
+    );
+    page.gauge(
         "drover_exports_running",
         "Exports to which the relay is sending the records of its embedded store.",
         (crate::server::running::EXPORTS_MAX - running.exports.available_permits()) as f64,

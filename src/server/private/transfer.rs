@@ -19,8 +19,7 @@ use axum::{Extension, Json};
 use drover_engine::core::Destination;
 use drover_engine::core::blocking::Problem;
 use drover_engine::weald::tenant::Incarnations;
-use drover_engine::weald::transfer::UNFINISHED;
-use drover_storage::{Partition, RealmId, wait};
+use drover_storage::RealmId;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
@@ -361,10 +360,7 @@ async fn here(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -
 /// If an import has left this workspace unfinished, marks the workspace as being deleted. This node must own it. Fails
 /// while an import is still writing it.
 pub(super) async fn abandon(surface: &Surface, realm: &RealmId) -> Result<(), Refusal> {
-    let store = surface.running.store.clone();
-    let main = Partition::main(realm.clone());
-    let mark = tokio::task::spawn_blocking(move || wait(|done| store.get(main, UNFINISHED.into(), done)));
-    if matches!(mark.await, Ok(Ok(None))) {
+    if matches!(surface.running.is_importing(realm).await, Ok(false)) {
         return Ok(());
     }
 

@@ -9,7 +9,7 @@ use crate::base::http::peers::{RequestParts, at_owner};
 use crate::base::http::query::Query;
 use crate::base::http::sorted;
 use crate::config::size;
-use crate::protocols::weald::inspect::{self, NO_SUCH};
+use crate::protocols::weald::inspect::{self, IMPORTING, NO_SUCH};
 use crate::protocols::weald::workspace;
 use crate::server::running::{Mint, Running};
 use axum::body::Bytes;
@@ -135,7 +135,7 @@ fn document(running: &Running, tenant: Result<Tenant, Refused>) -> Answer {
 /// Without parameters, the summaries of all workspaces. With any, one page of documents.
 async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) -> Result<Response, Refusal> {
     let Some(query) = query.filter(|query| !query.is_empty()) else {
-        let all = listing::all(&surface.running).await;
+        let all = listing::all_with_importing(&surface.running).await;
         return Ok(Json(all.map_err(listing::refusal)?).into_response());
     };
     let page = listing::page(&surface, &Selection::parse(&query)?, &query).await;
@@ -144,8 +144,20 @@ async fn list(State(surface): State<Arc<Surface>>, RawQuery(query): RawQuery) ->
 
 async fn show(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {
     let running = &surface.running;
-    let realm = existing(running, &name).await?;
-    document(running, running.show(&realm).await)
+    let shown = async {
+        let realm = existing(running, &name).await?;
+        document(running, running.show(&realm).await)
+    };
+    let shown = shown.await;
+
+    // A workspace whose import is unfinished would otherwise look absent, or like a failure of the store.
+    if shown.is_err()
+        && let Ok(realm) = workspace::realm(&name)
+        && matches!(running.is_importing(&realm).await, Ok(true))
+    {
+        return Err((StatusCode::NOT_FOUND, format!("{IMPORTING}\n")));
+    }
+    shown
 }
 
 async fn log(State(surface): State<Arc<Surface>>, Path(name): Path<String>) -> Answer {

@@ -3,7 +3,7 @@
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::tenant::ExportedWorkspaces;
-use drover_engine::weald::transfer::select;
+use drover_engine::weald::transfer::{is_mark, select};
 use drover_storage::archive::{Rules, Scope, Source, State, dump_since, frames};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
@@ -21,6 +21,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub(crate) const PREVIOUS_FILE: &str = "export.since";
 /// The file in the data folder that holds the Unix time of the last backup, in seconds.
 const LAST_BACKUP_FILE: &str = "last-backup";
+/// The file in the data folder that holds the number of workspaces which the last backup has left out.
+const LEFT_OUT_FILE: &str = "last-backup-left-out";
 
 /// Decodes the `State` that an export starts from. `bytes` is the encoded state of the previous backup or, for the full
 /// backup that begins a chain of increments, only that chain's key.
@@ -49,6 +51,7 @@ pub(crate) fn read(
     let failed = |error: StoreError| io::Error::other(error.explain(store));
     let rules = Rules {
         independent: ledger_prefixes,
+        is_mark,
         interpreter: Some(Box::<ExportedWorkspaces>::default()),
     };
     let Some(realm) = workspace else {
@@ -130,19 +133,35 @@ pub(crate) fn check_leaves_free(folder: &Path, bytes: usize, reserve_bytes: u64)
     }
 }
 
-/// Notes that a backup has succeeded now.
-pub(crate) fn note_backup(data_dir: &Path) -> io::Result<()> {
+/// Notes that a backup has succeeded now, and how many workspaces it has `left_out`.
+pub(crate) fn note_backup(data_dir: &Path, left_out: usize) -> io::Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let file = tempfile::NamedTempFile::new_in(data_dir)?;
-    // The backup may run as root, so the file is made readable by all, including the relay's user.
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
-    fs::write(&file, format!("{}\n", now.as_secs()))?;
-    file.as_file().sync_all()?;
-    Ok(file.persist(data_dir.join(LAST_BACKUP_FILE)).map(drop)?)
+    // The time comes last, so that a backup which lacks a workspace never looks both fresh and whole.
+    write_number(data_dir, LEFT_OUT_FILE, left_out as u64)?;
+    write_number(data_dir, LAST_BACKUP_FILE, now.as_secs())
 }
 
 /// The Unix time of the last backup, in seconds; 0 if there was none.
 pub(crate) fn last_backup_s(data_dir: &Path) -> u64 {
-    let text = fs::read_to_string(data_dir.join(LAST_BACKUP_FILE)).unwrap_or_default();
+    read_number(data_dir, LAST_BACKUP_FILE)
+}
+
+/// The number of workspaces that the last backup has left out, because their import had not finished.
+pub(crate) fn last_backup_left_out(data_dir: &Path) -> u64 {
+    read_number(data_dir, LEFT_OUT_FILE)
+}
+
+fn write_number(data_dir: &Path, name: &str, number: u64) -> io::Result<()> {
+    let file = tempfile::NamedTempFile::new_in(data_dir)?;
+    // The backup may run as root, so the file is made readable by all, including the relay's user.
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
+    fs::write(&file, format!("{number}\n"))?;
+    file.as_file().sync_all()?;
+    Ok(file.persist(data_dir.join(name)).map(drop)?)
+}
+
+/// The number in a file of the data folder; 0 if there is none.
+fn read_number(data_dir: &Path, name: &str) -> u64 {
+    let text = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
     text.trim().parse().unwrap_or(0)
 }

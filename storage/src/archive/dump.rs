@@ -161,7 +161,7 @@ pub fn dump_since(
     chunk_bytes: usize,
     sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
-    let mut out = Chunks::new(sink, Some(Tracker::new(previous, rules.independent)));
+    let mut out = Chunks::new(sink, Some(Tracker::new(previous, &rules)));
     out.chunk_bytes = chunk_bytes;
     write(store, source, rules, scope, &mut out)?;
 

@@ -5,11 +5,11 @@
 //! follow it), and takes only what the state after the last archive lists.
 
 use super::state::{Cutter, Receipt, SeqRange, State, StreamState};
-use super::{Independent, Item, Promise, each_item, wait_io};
+use super::{Independent, Item, Promise, Rules, each_item, wait_io};
 use crate::log::{IndexEntry, Outline};
 use crate::stream::{Kind, Stream};
 use crate::{Done, Store};
-use drover_wire::cbor::Writer;
+use drover_wire::cbor::{Reader, Writer};
 use std::collections::HashMap;
 use std::io;
 
@@ -28,9 +28,7 @@ pub struct Tracker<'a> {
     kept: HashMap<Stream, StreamState>,
     /// The stream whose records are arriving.
     current: Option<(Stream, StreamState)>,
-    /// The hashes of the pieces (short runs of control records or directory entries) seen so far, encoded for the
-    /// `State` that `finish` returns.
-    pieces: Vec<u8>,
+    pieces: Pieces,
     /// Which records each completely dumped stream holds, encoded for the `State` that `finish` returns and that the
     /// next increment starts from.
     streams: Vec<u8>,
@@ -136,13 +134,17 @@ impl<'a> Comparison<'a> {
 
 impl<'a> Tracker<'a> {
     /// A tracker for the archive that follows `previous`.
-    pub fn new(previous: &'a State, independent: Independent) -> Self {
+    pub fn new(previous: &'a State, rules: &Rules) -> Self {
         Self {
             previous,
-            cutter: Cutter::new(previous.key, independent),
+            cutter: Cutter::new(previous.key, rules.independent),
             kept: HashMap::new(),
             current: None,
-            pieces: Vec::new(),
+            pieces: Pieces {
+                hashes: Vec::new(),
+                is_mark: rules.is_mark,
+                has_marks: false,
+            },
             streams: Vec::new(),
         }
     }
@@ -287,13 +289,13 @@ impl<'a> Tracker<'a> {
         each_item(chunk, |item| {
             let previous = self.previous;
             let pieces = &mut self.pieces;
-            self.cutter.push(item, &mut |hash, piece| {
-                note_piece(previous, pieces, hash, piece, out)
-            });
+            pieces.has_marks |= (pieces.is_mark)(item);
+            self.cutter
+                .push(item, &mut |hash, piece| pieces.note(previous, hash, piece, out));
 
             match item {
                 // Control records and directory entries were handled above: `self.cutter` groups them into short runs
-                // (pieces), and `note_piece` appends a whole piece to `out` if the previous state lacks it.
+                // (pieces), and `Pieces::note` appends a whole piece to `out` if the previous state lacks it.
                 Item::Control { .. } | Item::Name { .. } => return Ok(()),
                 Item::Record { stream, seq, id, .. } => self.held(stream).push(stream.kind, seq, &id),
                 _ => {}
@@ -326,7 +328,7 @@ impl<'a> Tracker<'a> {
         let previous = self.previous;
         let pieces = &mut self.pieces;
         self.cutter
-            .cut(&mut |hash, piece| note_piece(previous, pieces, hash, piece, out));
+            .cut(&mut |hash, piece| pieces.note(previous, hash, piece, out));
         for (stream, held) in self.kept.into_iter().chain(self.current) {
             held.write(previous.key.stream(stream), &mut self.streams);
         }
@@ -334,21 +336,39 @@ impl<'a> Tracker<'a> {
         let mut state = Vec::new();
         let mut writer = Writer::new(&mut state);
         writer.bytes(previous.key.0).uint(previous.archives + 1);
-        writer.bytes(&self.pieces).bytes(&self.streams);
+        writer.bytes(&self.pieces.hashes).bytes(&self.streams);
         state
     }
 }
 
-/// Adds the hash of a piece (a short run of control records or directory entries) to `pieces`, for the `State` after
-/// this archive. If `previous` counts any archives, this one is an increment, and a piece that `previous` lacks is also
-/// appended to `out`.
-fn note_piece(previous: &State, pieces: &mut Vec<u8>, hash: u64, piece: &[u8], out: &mut Vec<u8>) {
-    pieces.extend(hash.to_le_bytes());
-    if previous.archives > 0 && !previous.pieces.contains(&hash) {
-        out.extend_from_slice(piece);
-        // Unchanged pieces are omitted, so `Merge` needs a separator to tell where this piece ends. `FirstSeq(0)` can
-        // serve as one, because a store's real first sequence number is at least 1.
-        Item::FirstSeq(0).write(out);
+/// The pieces (short runs of control records or directory entries) that a [`Tracker`] has seen so far.
+struct Pieces {
+    /// Their hashes, encoded for the next [`State`].
+    hashes: Vec<u8>,
+    /// See [`Rules::is_mark`].
+    is_mark: fn(Item<'_>) -> bool,
+    /// Whether the dump has met a mark. Until then, no piece need be searched for one.
+    has_marks: bool,
+}
+
+impl Pieces {
+    /// Notes a piece for the next state. In an increment, also appends it to `out` if `previous` lacks it, or if it
+    /// holds a mark.
+    fn note(&mut self, previous: &State, hash: u64, piece: &[u8], out: &mut Vec<u8>) {
+        self.hashes.extend(hash.to_le_bytes());
+
+        let is_increment = previous.archives > 0;
+        if is_increment && (!previous.pieces.contains(&hash) || self.holds_mark(piece)) {
+            out.extend_from_slice(piece);
+            // Unchanged pieces are omitted, so `Merge` needs a separator to tell where this piece ends. `FirstSeq(0)`
+            // can serve as one, because a store's real first sequence number is at least 1.
+            Item::FirstSeq(0).write(out);
+        }
+    }
+
+    fn holds_mark(&self, piece: &[u8]) -> bool {
+        let mut reader = Reader::new(piece);
+        self.has_marks && std::iter::from_fn(|| Item::read(&mut reader)).any(self.is_mark)
     }
 }
 
@@ -396,7 +416,7 @@ impl Merge {
 
             let is_wanted = match item {
                 // Control records and directory entries were handled above, where the cutter groups them into pieces.
-                // `FirstSeq(0)` is no real item, but the separator that `note_piece` writes after each piece.
+                // `FirstSeq(0)` is no real item, but the separator that `Pieces::note` writes after each piece.
                 Item::Control { .. } | Item::Name { .. } | Item::FirstSeq(0) => false,
                 Item::Record { stream, seq, .. } => self.has_record(stream, seq),
                 // `FirstSeq`, the streams' heads and the realms' usage are taken only from the last archive.

@@ -15,15 +15,19 @@ pub type Independent = fn(&Partition) -> &'static [&'static [u8]];
 pub struct Rules {
     /// Selects the control records that need not be from the same moment as the rest of their realm.
     pub independent: Independent,
+    /// Recognises a *mark*, the control record which says that its realm is not whole. An increment repeats every mark,
+    /// even an unchanged one, so that each archive shows by itself which realms it lacks.
+    pub is_mark: fn(Item<'_>) -> bool,
     /// Used only for a live store. Without one, an increment reads the whole index of every stream.
     pub interpreter: Option<Box<dyn Interpreter>>,
 }
 
 impl Rules {
-    /// Rules without an interpreter.
+    /// Rules without marks or an interpreter.
     pub fn new(independent: Independent) -> Self {
         Self {
             independent,
+            is_mark: |_| false,
             interpreter: None,
         }
     }

@@ -17,6 +17,7 @@ use crate::weald::objects::collector::{Collector, collect_later};
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages, RealmIo};
 use crate::weald::realm::meter::Meter;
+use crate::weald::realm::records::UNFINISHED;
 use crate::weald::realm::terms::State;
 use crate::weald::realm::{Admission, Realm, Verdict};
 use crate::weald::refusal::Refusal;
@@ -43,6 +44,8 @@ pub(crate) enum LoadHalf {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
     Records,
+    /// The records have the mark of an import that has not finished.
+    UnfinishedImport,
     Nothing,
     /// The store could not be read.
     Unknown,
@@ -265,6 +268,8 @@ impl Weald {
         // been removed rather than damaged. `finish_load` decides which.
         let found = if records.others.is_empty() {
             Found::Nothing
+        } else if records.others.iter().any(|(key, _)| key == UNFINISHED) {
+            Found::UnfinishedImport
         } else {
             Found::Records
         };
@@ -310,6 +315,10 @@ impl Weald {
                 }
             }
             Err(_) if is_gone => self.forget_removed(realm_idx),
+            Err(_) if found == Found::UnfinishedImport => tracing::warn!(
+                "a workspace is not served, because its import has not finished: \
+                 find it with `drover workspace list`, and run that `drover import` again"
+            ),
             Err(error) => tracing::warn!(%error, "a workspace could not be loaded"),
         }
 

@@ -140,7 +140,10 @@ fn existing(target: &Target<'_>, if_listed: IfListed) -> Result<Option<Bytes>, P
     }
     let mut found = target.read(|store, done| store.lookup(vec![realm_key(&target.realm)], done))?;
     match found.pop().flatten() {
-        Some(entry) if entry.value == DELETING => Err(Problem::Refused("it is being deleted".into())),
+        Some(entry) if entry.value == DELETING => Err(Problem::Refused(
+            "it is being deleted. Wait until the running relay has finished that, and run this command again"
+                .into(),
+        )),
         Some(_) if if_listed == IfListed::Fail => Err(Problem::Exists),
         entry => Ok(entry.map(|entry| entry.value)),
     }

@@ -1,7 +1,7 @@
 //! Support for exporting and importing one workspace: finds what it has in a store without listing the others, and
 //! updates the directory after it was written. The functions that take a store block.
 
-use crate::weald::ids::workspace_name;
+use crate::weald::ids::{workspace_id, workspace_name};
 use crate::weald::log::drops::anchors_partition;
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::directory::Directory;
@@ -10,10 +10,10 @@ use crate::weald::realm::records::{UNFINISHED, WakeRow};
 use crate::weald::realm::terms::{State, Terms};
 use crate::weald::tenant::census::PARTS;
 use crate::weald::tenant::deletion;
-use drover_storage::archive::Selection;
+use drover_storage::archive::{Item, Selection};
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names};
 use drover_storage::stream::{Kind, Stream};
-use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use drover_storage::{Partition, RealmId, Store, StoreError, wait, wait_all};
 use drover_wire::id::{GroupId, Token};
 use std::sync::Arc;
 
@@ -24,6 +24,8 @@ pub const SALT: &[u8] = records::SALT;
 pub const TOTALS_PART: &str = "\ttotals";
 const PAGE_BYTES: usize = 64 << 10;
 const LOOKUP_NAMES: usize = 64;
+/// How many partitions are listed at once.
+const LISTED_PARTITIONS: usize = 256;
 
 /// The partition with this name, if it is a workspace's. The workspace's own name may contain slashes.
 pub fn partition_named(name: &str) -> Option<Partition> {
@@ -35,6 +37,54 @@ pub fn partition_named(name: &str) -> Option<Partition> {
     let realm = anchors.or(other).map_or(name, |(realm, _)| realm);
     let part = name.get(realm.len() + 1..).unwrap_or_default();
     Some(Partition::new(RealmId(realm.into()), part.to_owned()))
+}
+
+/// Whether an archive's item is the record which says that the import of a workspace has not finished.
+pub fn is_mark(item: Item<'_>) -> bool {
+    matches!(item, Item::Control { partition, key: UNFINISHED, .. } if workspace_name(partition).is_some())
+}
+
+/// Whether an import has begun to write the workspace, and has not finished.
+///
+/// # Errors
+/// Those of the store.
+pub fn is_unfinished(store: &dyn Store, realm: &RealmId) -> Result<bool, StoreError> {
+    let mark = wait(|done| store.get(Partition::main(realm.clone()), UNFINISHED.into(), done))?;
+    Ok(mark.is_some())
+}
+
+/// The workspaces whose import has not finished. The directory does not list them, so this goes through the store's
+/// partitions. Workspaces for which `is_whole` returns `true` are not read.
+///
+/// # Errors
+/// Those of the store.
+pub fn unfinished(
+    store: &dyn Store,
+    is_whole: impl Fn(&RealmId) -> bool,
+) -> Result<Vec<RealmId>, StoreError> {
+    let prefix = workspace_id("").0.to_string();
+    let mut found = Vec::new();
+    let mut after = None;
+    loop {
+        let page = wait(|done| store.partitions(prefix.clone(), after, LISTED_PARTITIONS, done))?;
+        let partitions = page.iter().filter_map(|it| partition_named(&it.name().0));
+        let unknown = Vec::from_iter(partitions.filter(|it| it.part.is_empty() && !is_whole(&it.realm)));
+
+        let marks = wait_all(&unknown, |main, done| {
+            store.get(main.clone(), UNFINISHED.into(), done)
+        })?;
+        for (main, mark) in unknown.into_iter().zip(marks) {
+            if mark.is_some() {
+                found.push(main.realm);
+            }
+        }
+
+        // A page that is not full ends the listing.
+        after = page.get(LISTED_PARTITIONS - 1).cloned();
+        if after.is_none() {
+            return Ok(found);
+        }
+    }
 }
 
 /// Everything that a workspace has in the store.
