@@ -101,6 +101,7 @@ pub mod removal {
 /// are blocking.
 pub mod transfer {
     pub use super::realm::records::{FIRST_SEQ, UNFINISHED};
+    pub use super::tenant::blocking::numbering::next_seqs;
     pub use super::tenant::blocking::transfer::*;
 }
 

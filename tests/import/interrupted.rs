@@ -65,7 +65,7 @@ async fn a_workspace_is_whole_or_absent_after_kill_9() {
 }
 
 /// Deletes a workspace of the running relay, and waits until it is gone.
-async fn delete(site: &Site, name: &str) {
+pub(crate) async fn delete(site: &Site, name: &str) {
     site.relay.command(&["workspace", "delete", name, "--yes"]);
     gone(site, name).await;
 }
@@ -78,7 +78,7 @@ async fn gone(site: &Site, name: &str) {
 
 /// Stops the relay, and puts its store in the state that a node finds when it takes over from one that was killed during
 /// an import of the workspace `a`.
-fn interrupt_import_of_a(site: &mut Site) {
+pub(crate) fn interrupt_import_of_a(site: &mut Site) {
     site.stop();
     let (store, realm) = (Embedded::open(site.store()).unwrap(), RealmId("ws:a".into()));
     let writes = [(UNFINISHED, Some(bytes::Bytes::new())), (SALT, None)];

@@ -3,6 +3,7 @@
 
 mod adding;
 mod chains;
+mod clones;
 mod copies;
 mod forms;
 mod increments;

@@ -15,10 +15,12 @@ use crate::server::remote::{
     StoreAccess, connect_as_operator, no_answer, open_for_reading, request_with_retries, unexpected,
 };
 use crate::server::transfer::describe;
-use crate::server::transfer::export::{CLAIMS_PAGE, Claim, PREVIOUS_FILE, check_leaves_free, claims};
+use crate::server::transfer::export::{
+    CLAIMS_PAGE, Claim, GROUPS_PAGE, PREVIOUS_FILE, check_leaves_free, claims, group_id, groups,
+};
 use crate::server::transfer::stream::{self, Header, Incoming};
 use drover_engine::weald::tenant::Incarnations;
-use drover_storage::archive::Source;
+use drover_storage::archive::{Source, State};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::{RealmId, Store, StoreError};
@@ -124,8 +126,22 @@ impl<'a> Origin<'a> {
         after: Option<&str>,
         read_directly: impl FnOnce(&dyn Store) -> Result<T, StoreError>,
     ) -> Result<T, Failure> {
+        self.try_ask(field, workspace, after, read_directly)?
+            .ok_or_else(not_served)
+    }
+
+    /// As [`Self::ask`], but returns `None` if the running relay is of a release that does not know the field.
+    fn try_ask<T: DeserializeOwned>(
+        &self,
+        field: &str,
+        workspace: Option<&RealmId>,
+        after: Option<&str>,
+        read_directly: impl FnOnce(&dyn Store) -> Result<T, StoreError>,
+    ) -> Result<Option<T>, Failure> {
         if let StoreAccess::Frozen(store) | StoreAccess::Live(store) = &self.store {
-            return read_directly(&**store).map_err(|error| unreadable(&**store, error));
+            return read_directly(&**store)
+                .map(Some)
+                .map_err(|error| unreadable(&**store, error));
         }
 
         // `detailed` affects only the field `claims`. `incarnations` makes even the oldest relays answer a query, in which
@@ -145,7 +161,9 @@ impl<'a> Origin<'a> {
             // The relay may have stopped since the export began, in which case its store can now be opened.
             Err(failure) => match open_for_reading(self.config) {
                 Ok(StoreAccess::Frozen(store)) => {
-                    return read_directly(&*store).map_err(|error| unreadable(&*store, error));
+                    return read_directly(&*store)
+                        .map(Some)
+                        .map_err(|error| unreadable(&*store, error));
                 }
                 _ => return Err(failure),
             },
@@ -153,8 +171,10 @@ impl<'a> Origin<'a> {
 
         let mut fields: Value = serde_json::from_str(&answer.body).unwrap_or_default();
         match (answer.status, fields.get_mut(field)) {
-            (200, Some(value)) => serde_json::from_value(value.take()).map_err(|_| unexpected(&answer)),
-            (200 | 404, _) => Err(not_served()),
+            (200, Some(value)) => serde_json::from_value(value.take())
+                .map(Some)
+                .map_err(|_| unexpected(&answer)),
+            (200 | 404, _) => Ok(None),
             _ => Err(unexpected(&answer)),
         }
     }
@@ -183,6 +203,44 @@ impl<'a> Origin<'a> {
             }
             if is_last_page {
                 return Ok(());
+            }
+        }
+    }
+
+    /// Whether `archived`, the state after an archive of this store, lists an envelope whose number the store has yet to
+    /// assign in that group. The store is then a clone of the archived one, or was rolled back.
+    ///
+    /// A database is never behind, since a clone of a node's disk reads the same keyspace.
+    pub(crate) fn is_behind(&self, archived: &State, workspace: Option<&RealmId>) -> Result<bool, Failure> {
+        if matches!(self.store, StoreAccess::Live(_)) {
+            return Ok(false);
+        }
+
+        let mut archived_groups_known = 0;
+        let mut after = None::<String>;
+        loop {
+            let read = |store: &dyn Store| groups(store, workspace, after.as_deref());
+            let Some(page) = self.try_ask("groups", workspace, after.as_deref(), read)? else {
+                // A running relay of release 0.12.0 or earlier cannot tell, and its backups must go on.
+                return Ok(false);
+            };
+
+            for group in &page {
+                let Some(last) = group_id(&group.id).and_then(|id| archived.last_envelope(id.0)) else {
+                    continue;
+                };
+                if group.next_seq.is_some_and(|next_seq| next_seq <= last) {
+                    return Ok(true);
+                }
+                archived_groups_known += 1;
+            }
+
+            after = page.get(GROUPS_PAGE - 1).map(|last| last.id.clone());
+            if after.is_none() {
+                // A store never forgets a group's id, even of a deleted workspace. So it never had a group that it lacks.
+                return Ok(archived
+                    .group_count()
+                    .is_some_and(|count| archived_groups_known < count));
             }
         }
     }

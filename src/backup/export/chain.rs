@@ -12,7 +12,7 @@ pub(super) fn to_repository(
     policy: &Policy,
     takes_over: bool,
 ) -> Result<(), Failure> {
-    let (next, previous) = repository.next(export.subject, policy, takes_over)?;
+    let (next, previous) = repository.next(export.origin, export.subject, policy, takes_over)?;
     export.to = repository.location(next.number);
     // The chains from `first_chain` on are known to be this store's, so they can reveal lost or changed objects.
     export.earlier = repository.archives_from(next.first_chain);

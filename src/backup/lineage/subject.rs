@@ -43,6 +43,13 @@ impl Subject {
         }
     }
 
+    /// Whether the archive with this label was written by this very store or by a clone of its disk, and not by a store
+    /// that it was restored from or into.
+    pub(crate) fn may_be_writer_of(&self, label: &Label) -> bool {
+        let own = self.identity.as_ref().and_then(|it| it.instance.as_ref());
+        own.is_some() && own == label.instance.as_ref()
+    }
+
     /// Whether a store with another identity is known to have written an archive that this subject does not
     /// [own](Self::owns). `workspace` is the archive's workspace, if it holds only one.
     pub(crate) fn is_of_another_store(&self, label: &Label, workspace: Option<&str>) -> bool {

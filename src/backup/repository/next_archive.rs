@@ -4,6 +4,7 @@
 //! a conditional write lets only one of them have it.
 
 use super::{Archive, INCREMENTS, Number, Policy, Repository, Verdict};
+use crate::backup::contents::records::Origin;
 use crate::backup::destination::access::Cause;
 use crate::backup::destination::location::Location;
 use crate::backup::destination::staging::ExportFailure;
@@ -81,9 +82,10 @@ impl Repository<'_> {
     /// the newest chain is full or broken, or if another relay wrote it.
     ///
     /// Fails if the repository holds another kind of backup, such as that of a single workspace. Also fails if it holds
-    /// a different store's backups, unless `takes_over` is set.
+    /// a different store's backups, or envelopes that this store never had, unless `takes_over` is set.
     pub(in crate::backup) fn next(
         &self,
+        origin: &Origin<'_>,
         subject: &Subject,
         policy: &Policy,
         takes_over: bool,
@@ -128,6 +130,23 @@ impl Repository<'_> {
                 return leave_others(next, "taking over");
             }
             return Err(subject.refuse_foreign(self.place, &format!("--chain {}", self.place)));
+        }
+
+        // A clone of the disk has even its original's instance, so only its contents can give it away. The one that is
+        // behind is refused, whichever timer fires first.
+        if subject.may_be_writer_of(&label)
+            && origin.is_behind(&previous.state, subject.workspace.as_ref())?
+        {
+            if takes_over {
+                return leave_others(next, "taking over");
+            }
+            return Err(Failure::usage(format!(
+                "{} holds messages that this relay never had, so its disk is a clone or was rolled back. \
+                 Nothing was written or deleted.\n\
+                 If this is a clone, stop its backups, or give them a place of their own\n\
+                 If this is the relay in use, stop the backups of any clone, and repeat this export once with --take-over",
+                self.place
+            )));
         }
 
         // A restored copy has its original's identity, so find out which of the two wrote the newest archive.

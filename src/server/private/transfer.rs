@@ -75,6 +75,8 @@ impl PendingImports {
 /// - `"identity"` returns the [`Identity`] of the store or workspace.
 /// - `"claims"`, together with `"detailed"`, returns a page of the media objects that workspaces refer to. That page
 ///   follows the object that `"after"` names.
+/// - `"groups"` returns a page of an embedded store's groups, with the numbers of their next envelopes. That page follows
+///   the group that `"after"` names.
 /// - `"incarnations"` returns the [`Incarnations`], which show whether a workspace was deleted or replaced during an
 ///   export.
 pub(super) async fn export(
@@ -89,6 +91,7 @@ pub(super) async fn export(
             "incarnations",
             "identity",
             "claims",
+            "groups",
             "detailed",
             "after",
             "save_totals",
@@ -104,6 +107,7 @@ pub(super) async fn export(
     let is_on = |field| body.optional(field, "a boolean").map(|it| it == Some(true));
     let wants_identity = is_on("identity")?;
     let wants_claims = is_on("claims")?;
+    let wants_groups = is_on("groups")?;
     let wants_incarnations = is_on("incarnations")?;
     let is_detailed = is_on("detailed")?;
     let after: Option<String> = body.optional("after", "a string")?;
@@ -125,7 +129,7 @@ pub(super) async fn export(
         return Err(too_old());
     }
 
-    if wants_identity || wants_claims || wants_incarnations {
+    if wants_identity || wants_claims || wants_groups || wants_incarnations {
         let read = tokio::task::spawn_blocking(move || {
             let store = &*running.store;
             let realm = realm.as_ref();
@@ -133,6 +137,9 @@ pub(super) async fn export(
                 Identity::read(store, realm).map(|it| json!({ "identity": it }))
             } else if wants_claims {
                 export::claims(store, realm, after.as_deref()).map(|it| json!({ "claims": it }))
+            } else if wants_groups {
+                yield_to_shards();
+                export::groups(&*store.freeze()?, realm, after.as_deref()).map(|it| json!({ "groups": it }))
             } else {
                 Incarnations::read(store, realm).map(|it| json!({ "incarnations": it }))
             }

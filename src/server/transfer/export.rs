@@ -3,12 +3,14 @@
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::tenant::ExportedWorkspaces;
-use drover_engine::weald::transfer::{is_mark, select};
+use drover_engine::weald::transfer::{is_mark, next_seqs, select};
 use drover_storage::archive::{Rules, Scope, Source, State, dump_since, frames};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
 use drover_storage::folder::Space;
 use drover_storage::{RealmId, Store, StoreError, wait};
+use drover_wire::hex;
+use drover_wire::id::GroupId;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
@@ -116,6 +118,37 @@ pub(crate) fn claims(
         was_stored: object.was_stored,
     });
     Ok(claims.collect())
+}
+
+/// The page size of [`groups`]. A page is about 10 MB of JSON, well within what the command accepts.
+pub(crate) const GROUPS_PAGE: usize = 100_000;
+
+/// A group that the store knows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Group {
+    /// The group's id, in hex.
+    pub(crate) id: String,
+    /// The number of the group's next envelope. `None` if it belongs to no whole workspace.
+    pub(crate) next_seq: Option<u64>,
+}
+
+/// Parses a [`Group::id`].
+pub(crate) fn group_id(text: &str) -> Option<GroupId> {
+    GroupId::from_slice(&hex::decode(text)?)
+}
+
+/// One page of the groups of a store that does not change, beginning after the id `after`. Blocks.
+pub(crate) fn groups(
+    store: &dyn Store,
+    workspace: Option<&RealmId>,
+    after: Option<&str>,
+) -> Result<Vec<Group>, StoreError> {
+    let page = next_seqs(store, workspace, after.and_then(group_id), GROUPS_PAGE)?;
+    let groups = page.into_iter().map(|(id, next_seq)| Group {
+        id: hex::encode(&id.0),
+        next_seq,
+    });
+    Ok(groups.collect())
 }
 
 /// Fails if writing `bytes` in the folder would leave less free disk space than the embedded store keeps in reserve.

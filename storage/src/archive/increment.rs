@@ -32,6 +32,8 @@ pub struct Tracker<'a> {
     /// Which records each completely dumped stream holds, encoded for the `State` that `finish` returns and that the
     /// next increment starts from.
     streams: Vec<u8>,
+    /// How many of those streams hold a group's envelopes.
+    group_count: u32,
 }
 
 /// The first records of a stream, which this archive or earlier ones already hold.
@@ -146,6 +148,7 @@ impl<'a> Tracker<'a> {
                 has_marks: false,
             },
             streams: Vec::new(),
+            group_count: 0,
         }
     }
 
@@ -310,7 +313,7 @@ impl<'a> Tracker<'a> {
     /// Makes `stream` the current one and returns its state. The stream that was current before is finished.
     fn held(&mut self, stream: Stream) -> &mut StreamState {
         if let Some((ended, held)) = self.current.take_if(|(current, _)| *current != stream) {
-            held.write(self.previous.key.stream(ended), &mut self.streams);
+            self.note_stream(ended, &held);
         }
 
         let new = || StreamState {
@@ -322,6 +325,14 @@ impl<'a> Tracker<'a> {
         held
     }
 
+    /// Adds a completely dumped stream to the next state.
+    fn note_stream(&mut self, stream: Stream, held: &StreamState) {
+        held.write(self.previous.key.stream(stream), &mut self.streams);
+        if stream.kind == Kind::ENVELOPES && held.last().is_some() {
+            self.group_count += 1;
+        }
+    }
+
     /// Ends the dump, and appends an increment's last items to `out`. Returns the encoding of the next [`State`], to
     /// which the caller adds the media objects with [`State::note_object`].
     pub fn finish(mut self, out: &mut Vec<u8>) -> Vec<u8> {
@@ -329,8 +340,17 @@ impl<'a> Tracker<'a> {
         let pieces = &mut self.pieces;
         self.cutter
             .cut(&mut |hash, piece| pieces.note(previous, hash, piece, out));
-        for (stream, held) in self.kept.into_iter().chain(self.current) {
-            held.write(previous.key.stream(stream), &mut self.streams);
+        for (stream, held) in std::mem::take(&mut self.kept)
+            .into_iter()
+            .chain(self.current.take())
+        {
+            self.note_stream(stream, &held);
+        }
+        // The count serves to notice that a store lacks a group. An import that fails takes its groups back, so the count
+        // would then mislead.
+        if !self.pieces.has_marks {
+            StreamState::of_group_count(self.group_count)
+                .write(previous.key.group_count(), &mut self.streams);
         }
 
         let mut state = Vec::new();

@@ -46,6 +46,11 @@ impl Key {
         self.hash(&[&[stream.kind.0], &stream.key])
     }
 
+    /// The name of the entry that [counts a state's groups](StreamState::of_group_count).
+    pub(super) fn group_count(&self) -> u64 {
+        self.hash(&[b"groups"])
+    }
+
     /// Names a stream's origin together with its newest record. `None` if it has no record.
     pub(super) fn origin(&self, outline: &Outline) -> Option<u64> {
         let newest = outline.newest?;
@@ -138,6 +143,21 @@ impl State {
         !self.objects.is_empty()
     }
 
+    /// The number of the newest envelope that the state lists in this group.
+    pub fn last_envelope(&self, group: [u8; 32]) -> Option<u64> {
+        let stream = Stream {
+            kind: Kind::ENVELOPES,
+            key: group,
+        };
+        self.streams.get(&self.key.stream(stream))?.last()
+    }
+
+    /// The number of groups in which the state lists an envelope. It is `None` if release 0.12.0 or an earlier one has
+    /// read the store, or if a realm [was not whole](super::Rules::is_mark).
+    pub fn group_count(&self) -> Option<u32> {
+        self.streams.get(&self.key.group_count()).map(|entry| entry.check)
+    }
+
     /// Appends a media object, given by its name and length, to `next`: the encoded `State` after the archive that is
     /// being written. Returns `true` if `self`, the state before that archive, does not list the object.
     pub fn note_object(&self, name: &str, bytes: u64, next: &mut Vec<u8>) -> bool {
@@ -202,6 +222,14 @@ impl StreamState {
     /// The inverse of [`Self::of_receipt`].
     pub(super) fn promised_bytes(&self) -> u64 {
         u64::from(self.since) << u32::BITS | u64::from(self.check)
+    }
+
+    /// The entry that holds [`State::group_count`]. Like a receipt, it looks like a stream without records.
+    pub(super) fn of_group_count(count: u32) -> Self {
+        Self {
+            check: count,
+            ..Self::default()
+        }
     }
 
     /// How many of the records have a number below `end`.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `transfer`, `incarnations` | what a workspace has in the store; whether it was replaced during an export |
 //! | `exported` | which of a workspace's messages an increment need not look for again |
+//! | `numbering` | the number of each group's next envelope |
 //! | `adding` | writes an archived workspace into the store |
 //! | `removal` | deletes a workspace from the store |
 //! | `handoffs` | finds a workspace's encrypted first invite, from any node |
@@ -12,6 +13,7 @@ pub(crate) mod adding;
 pub(crate) mod exported;
 pub(crate) mod handoffs;
 pub(crate) mod incarnations;
+pub(crate) mod numbering;
 pub(crate) mod removal;
 pub(crate) mod transfer;
 
