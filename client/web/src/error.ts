@@ -17,6 +17,7 @@ export type ErrorCode =
   | "store-in-use"
   | "store-failed"
   | "invalid"
+  | "aborted"
   | "closed";
 
 interface Details {

@@ -1,5 +1,6 @@
 // What an application can do in any conversation, be it the room itself or one among some of its members.
 
+import { throwIfAborted, unlessAborted } from "../abort.js";
 import { EMPTY, hex, wellFormed } from "../bytes.js";
 import { Subgroup } from "../conversation/subgroup.js";
 import type { TransferOptions } from "../device/meter.js";
@@ -116,12 +117,16 @@ export class Conversation {
   /**
    * Encrypts and uploads a file of at most 50 MiB, and then sends it like a message. Files that are sent at once arrive
    * in the order in which their uploads end. Once begun, it waits out an outage and the relay's limit on requests.
-   * After a failure, pass the same `File` again, so that the relay does not reserve its storage twice.
+   * After a failure or an abort, pass the same `File` again, so that the relay does not reserve its storage twice.
    *
-   * `onProgress` gets the bytes as they leave only in a browser, and only without `fileOrigins`.
+   * If `signal` is aborted before the message is in the outbox, the call rejects with `aborted`, and nothing is posted.
+   * A message in the outbox cannot be withdrawn, so the call then resolves at once with the `pending` message.
+   *
+   * `onProgress` gets the bytes as they leave in Node, and in a browser unless the room has `fileOrigins`.
    */
   async sendFile(file: File, options: SendFileOptions = {}): Promise<Message> {
     const { runtime } = this;
+    const { signal } = options;
     const isFile =
       typeof (file as Partial<File> | undefined)?.name === "string" && typeof file.arrayBuffer === "function";
     if (!isFile) throw new RoomError("invalid", "Only a File can be sent. Wrap bytes in one, with a name.");
@@ -129,7 +134,11 @@ export class Conversation {
     const attachment = await runtime.transfer("a file to be sent", options, () => runtime.files.upload(file, options));
     // The listener's own errors must not keep the message from being sent.
     queueMicrotask(() => options.onUploaded?.({ ...attachment }));
-    return (await this.post({ type: "message", text: "", file: attachment })) as Message;
+
+    // The outbox has to wait for the store's earlier changes. Waiting for those here leaves the call open to an abort.
+    await runtime.progress.during("its store", unlessAborted(runtime.device.turns.settled(), signal));
+    throwIfAborted(signal);
+    return (await this.post({ type: "message", text: "", file: attachment }, signal)) as Message;
   }
 
   /**
@@ -154,8 +163,8 @@ export class Conversation {
     await this.runtime.progress.until("the relay to tell the others that it leaves", () => subgroup.hasLeft);
   }
 
-  /** Puts a message into the outbox, and waits until the relay has stored it. */
-  private async post(content: Content): Promise<Post> {
+  /** Puts a message into the outbox, and waits until the relay has stored it or `signal` is aborted. */
+  private async post(content: Content, signal?: AbortSignal): Promise<Post> {
     const { channel } = this;
     const { progress, session } = this.runtime;
     if (!channel.isRoom && channel.state.leaving)
@@ -164,8 +173,8 @@ export class Conversation {
     const message = await progress.during("its store", session.outboxOf(channel).add(content));
     // A conversation that the relay refuses for good is left at once, and its unsent messages stay pending.
     const isGivenUp = () => channel instanceof Subgroup && channel.hasLeft;
-    await progress.until("the relay to store a message", () => !message.pending || isGivenUp());
-    if (message.pending)
+    await progress.until("the relay to store a message", () => !message.pending || isGivenUp(), { signal });
+    if (message.pending && isGivenUp())
       throw new RoomError("refused", "This message was not sent, because the relay refuses its conversation.");
     return message;
   }

@@ -15,6 +15,12 @@ const WAIT_MS_QUIET = 2000;
  */
 export type Status = "connecting" | "waiting" | "online" | "removed" | "closed";
 
+/** What ends a wait although its condition does not hold. */
+interface Bounds {
+  timeoutMs?: number;
+  signal?: AbortSignal | undefined;
+}
+
 export class Progress {
   /** For each call that is taking long, the problem that says what it waits for. */
   private readonly slowCalls = new Set<RoomError>();
@@ -57,13 +63,14 @@ export class Progress {
   }
 
   /**
-   * Waits until `condition` holds or the time is over. Fails if the room stops, or if the relay shuts the device out.
+   * Waits until `condition` holds, the time is over or `signal` is aborted. Fails if the room stops, or if the relay
+   * shuts the device out.
    */
-  async until(what: string, condition: () => boolean, timeoutMs?: number): Promise<void> {
+  async until(what: string, condition: () => boolean, { timeoutMs, signal }: Bounds = {}): Promise<void> {
     const { device, session } = this;
     await this.during(
       what,
-      device.turns.until(() => condition() || session.exclusion !== undefined, timeoutMs),
+      device.turns.until(() => condition() || session.exclusion !== undefined, timeoutMs, signal),
     );
     if (session.exclusion && !condition()) throw session.exclusion;
   }

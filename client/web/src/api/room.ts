@@ -275,7 +275,7 @@ export class Room extends Conversation {
 
   /**
    * Fetches, checks and decrypts the file of a message in any conversation. Once begun, it waits out an outage and the
-   * relay's limit on requests, and goes on where it has stopped.
+   * relay's limit on requests, and goes on where it has stopped. If `signal` is aborted, it rejects with `aborted`.
    */
   download(file: Attachment, options: TransferOptions = {}): Promise<Uint8Array> {
     const { runtime } = this;

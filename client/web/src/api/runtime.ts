@@ -1,6 +1,7 @@
 // What a room and its conversations share while they are open: the device, its session, and the application's
 // listeners.
 
+import { throwIfAborted, unlessAborted } from "../abort.js";
 import type { AddedEntry, Device } from "../device/device.js";
 import { removed } from "../device/enrol.js";
 import { Files } from "../device/files.js";
@@ -57,19 +58,22 @@ export class Runtime {
   }
 
   /** Runs a transfer, which needs a connection to begin. If nobody watches its progress, it may become the problem. */
-  async transfer<T>(what: string, { onProgress }: TransferOptions, work: () => Promise<T>): Promise<T> {
+  async transfer<T>(what: string, { onProgress, signal }: TransferOptions, work: () => Promise<T>): Promise<T> {
     // A member that is up to date can transfer files, although it may be unable to write.
-    await this.connection(() => (this.device.room.isJoined ? this.session.live : undefined));
-    return onProgress ? this.progress.unlessAbandoned(work()) : this.progress.during(what, work());
+    await this.connection(() => (this.device.room.isJoined ? this.session.live : undefined), signal);
+    // The work ends on an abort too, but not while it reads, encrypts or decrypts the file.
+    const working = unlessAborted(work(), signal);
+    return onProgress ? this.progress.unlessAbandoned(working) : this.progress.during(what, working);
   }
 
   /** Waits a while until `usable` returns a connection, and otherwise throws the reason why there is none. */
-  private async connection(usable: () => Connection | undefined): Promise<Connection> {
+  private async connection(usable: () => Connection | undefined, signal?: AbortSignal): Promise<Connection> {
     const { device, progress, session } = this;
     // A connection may be dead if it has stalled, or if a jump of the clock suggests that the computer has slept. It is
     // then used only if no better one comes in time.
     const isReady = () => usable() !== undefined && !session.isStalled && !device.clock.hasJumped;
-    await progress.until("a connection", isReady, OFFLINE_WAIT_MS);
+    await progress.until("a connection", isReady, { timeoutMs: OFFLINE_WAIT_MS, signal });
+    throwIfAborted(signal);
     const connection = usable();
     if (connection) return connection;
 
@@ -102,13 +106,13 @@ export class Runtime {
   private handleChange(): void {
     const { device, files, lease, progress, session } = this;
     const { turns } = device;
-    // A commit that removes this device stops it for good. The relay's refusal to admit it (`exclusion`) may pass, and
-    // so only ends the transfers.
+    // A commit that removes this device stops it for good. The relay's refusal of its login may pass, and so
+    // only ends the transfers.
     if (device.room.state.isRemoved && !turns.failure) turns.stop(removed());
     if (turns.failure) session.disconnect();
     if (turns.failure?.code === "store-failed") lease.abandon();
 
-    const end = turns.failure ?? session.exclusion;
+    const end = turns.failure ?? session.lastingRefusal;
     if (end) files.abort(end);
 
     progress.noteChange();

@@ -6,14 +6,31 @@ import type { Watch } from "./transfers.js";
 
 const UNTRUSTED: RequestInit = { credentials: "omit", redirect: "error" };
 
+/** The size of the pieces in which Node sends a body. */
+const PIECE_BYTES = 64 * 1024;
+
 /** A download's buffer, which has the length that the file's sender has announced, and how much of it has arrived. */
 export interface Received {
   readonly bytes: Bytes;
   length: number;
 }
 
-/** A server has answered wrongly, or not in time. Unlike a broken connection, that would only happen again. */
-export class BadResponse extends Error {}
+/** A response whose status is not that of a success. */
+export class BadStatus extends Error {
+  /** The pause that the response asks for, or 0. */
+  readonly retryAfterMs: number;
+
+  /** `retryAfter` is the header `Retry-After`, which has either seconds or a date. */
+  constructor(
+    readonly status: number,
+    retryAfter: string | null,
+  ) {
+    super(`HTTP status ${status}`);
+    const text = retryAfter ?? "";
+    const pauseMs = /^\d+$/.test(text) ? 1000 * Number(text) : Date.parse(text) - Date.now();
+    this.retryAfterMs = pauseMs > 0 ? pauseMs : 0;
+  }
+}
 
 /** An upload's bytes, and the offset from which the server lacks them. */
 export interface Remainder {
@@ -26,8 +43,10 @@ export async function get(url: string, received: Received, watch: Watch, onChunk
   const { signal } = watch;
   const headers = received.length > 0 ? { range: `bytes=${received.length}-` } : {};
   const response = await fetch(url, { ...UNTRUSTED, headers, signal });
-  if (response.status === 404) throw lost();
-  requireSuccess(response.status);
+  if (!response.ok) {
+    await discardBody(response);
+    throw badStatusOf(response);
+  }
 
   // A server may ignore the range, and send the whole file.
   let offset = response.status === 206 ? received.length : 0;
@@ -41,6 +60,10 @@ export async function get(url: string, received: Received, watch: Watch, onChunk
   };
   // The pipe needs the signal too, because Node 20's `fetch` forgets it when its request is garbage collected.
   await response.body?.pipeTo(new WritableStream({ write }), { signal });
+
+  // A body without a length seems complete even if it was cut. Any other that is short fails the check of its hash.
+  const isShort = received.length < received.bytes.length;
+  if (isShort && !response.headers.has("content-length")) throw new Error("the response has ended early");
 }
 
 /**
@@ -61,27 +84,57 @@ export async function askKept(url: string, length: number, { signal }: Watch, ma
   const headers = { "content-range": `bytes */${length}` };
   const redirect = mayFollow ? "follow" : "manual";
   const response = await fetch(url, { ...UNTRUSTED, method: "PUT", headers, redirect, signal });
-  await response.body?.cancel();
-  if (response.redirected) throw new BadResponse("the upload was redirected");
+  await discardBody(response);
+  if (response.redirected) throw redirected();
   if (response.status === 200) return length;
+  // HTTP prescribes 400 for a server that does not take a range with PUT. Such a proxy may still take the whole file.
+  if (response.status > 400) throw badStatusOf(response);
 
   const last = /^bytes=0-(\d+)$/.exec(response.headers.get("range") ?? "")?.[1];
   const kept = response.status === 308 && last ? Number(last) + 1 : 0;
   return kept < length ? kept : 0;
 }
 
-export async function put(url: string, rest: Remainder, { signal }: Watch): Promise<void> {
-  const body = unshared(rest.bytes.subarray(rest.from));
-  const response = await fetch(url, { ...UNTRUSTED, method: "PUT", headers: headersOf(rest), body, signal });
-  await response.body?.cancel();
-  requireSuccess(response.status);
+/**
+ * Whether this is Node itself. Other runtimes imitate its `process`, but name themselves in `navigator`, which Node 20
+ * lacks.
+ */
+export function isNode(): boolean {
+  const { navigator, process } = globalThis as {
+    navigator?: { userAgent?: string };
+    process?: { versions?: { node?: string } };
+  };
+  if (process?.versions?.node === undefined) return false;
+  return navigator === undefined || navigator.userAgent?.startsWith("Node.js") === true;
 }
 
 /**
- * Like `put`, but calls `onSent` with the offset up to which bytes have left. Only a browser's `XMLHttpRequest` can tell.
- * That cannot refuse a redirect beforehand, but the browser sends the file only to a target that consents (CORS).
+ * Sends the rest of a file. In Node, it calls `onSent` with the offset up to which bytes have left.
+ *
+ * Node gets the body as a stream, because its `fetch` waits only 300 s for a response after the body's latest piece.
+ * All others get it whole. With a stream, browsers and some releases of Bun drop `Content-Length`, which S3 needs.
  */
-export async function putWithProgress(url: string, rest: Remainder, watch: Watch, onSent: (bytes: number) => void) {
+export async function put(url: string, rest: Remainder, watch: Watch, onSent: (offset: number) => void) {
+  const headers = headersOf(rest);
+  const bytes = unshared(rest.bytes.subarray(rest.from));
+  const content = isNode()
+    ? {
+        headers: { ...headers, "content-length": `${bytes.length}` },
+        body: streamOf(rest, watch, onSent),
+        duplex: "half",
+      }
+    : { headers, body: bytes };
+
+  const response = await fetch(url, { ...UNTRUSTED, method: "PUT", ...content, signal: watch.signal });
+  await discardBody(response);
+  if (!response.ok) throw badStatusOf(response);
+}
+
+/**
+ * Like `put`, but calls `onSent` in a browser, where only `XMLHttpRequest` can tell. That cannot refuse a redirect
+ * beforehand, but the browser sends the file only to a target that consents (CORS).
+ */
+export async function putWithXhr(url: string, rest: Remainder, watch: Watch, onSent: (offset: number) => void) {
   const request = new XMLHttpRequest();
   request.upload.onprogress = ({ loaded }) => {
     watch.noteProgress();
@@ -95,9 +148,18 @@ export async function putWithProgress(url: string, rest: Remainder, watch: Watch
     for (const [name, value] of Object.entries(headersOf(rest))) request.setRequestHeader(name, value);
     request.send(unshared(rest.bytes.subarray(rest.from)));
   });
-  if (request.status === 0) throw new Error("the connection has broken");
-  requireSuccess(request.status);
-  if (request.responseURL !== new URL(url).href) throw new BadResponse("the upload was redirected");
+  const { status } = request;
+  if (status === 0) throw new Error("the connection has broken");
+  if (status < 200 || status > 299) throw new BadStatus(status, request.getResponseHeader("retry-after"));
+  if (request.responseURL !== new URL(url).href) throw redirected();
+}
+
+/** The error for a transfer that may succeed later. */
+export function transferFailed(cause: unknown): RoomError {
+  const status = cause instanceof BadStatus ? ` (${cause.message})` : "";
+  const message = `The file could not be transferred${status}. If that keeps happening, tell the relay's operator.`;
+  const retryAfterMs = cause instanceof BadStatus ? cause.retryAfterMs : 0;
+  return new RoomError("unreachable", message, { cause, retryAfterMs });
 }
 
 export function lost(): RoomError {
@@ -108,6 +170,30 @@ function headersOf({ bytes: { length }, from }: Remainder): Record<string, strin
   return from > 0 ? { "content-range": `bytes ${from}-${length - 1}/${length}` } : {};
 }
 
-function requireSuccess(status: number): void {
-  if (status < 200 || status > 299) throw new BadResponse(`HTTP status ${status}`);
+/** Returns a stream of the remaining bytes. It is asked for a piece only when the one before it has left. */
+function streamOf({ bytes, from }: Remainder, watch: Watch, onSent: (offset: number) => void): ReadableStream<Bytes> {
+  let offset = from;
+  const pull = (controller: ReadableStreamDefaultController<Bytes>) => {
+    watch.noteProgress();
+    onSent(offset);
+    if (offset === bytes.length) return controller.close();
+
+    const piece = bytes.subarray(offset, offset + PIECE_BYTES);
+    offset += piece.length;
+    controller.enqueue(piece);
+  };
+  return new ReadableStream({ pull }, { highWaterMark: 0 });
+}
+
+/** Frees a response's connection. That fails if the connection has broken, which must not hide the status. */
+async function discardBody(response: Response): Promise<void> {
+  await response.body?.cancel().catch(() => undefined);
+}
+
+function badStatusOf({ status, headers }: Response): BadStatus {
+  return new BadStatus(status, headers.get("retry-after"));
+}
+
+function redirected(): RoomError {
+  return transferFailed(new Error("the upload was redirected"));
 }

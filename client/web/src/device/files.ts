@@ -1,25 +1,21 @@
 // Files (docs/operating/media.md). Each is encrypted with a key of its own, which travels only inside an MLS message.
 
-import { EMPTY, equal, fromUtf8, hex, unhex, type Bytes } from "../bytes.js";
+import { equal, hex, unhex, type Bytes } from "../bytes.js";
 import { Cipher, hash, NONCE_BYTES, random, TAG_BYTES } from "../crypto.js";
-import { isRefusal, malformed, RoomError } from "../error.js";
+import { malformed, RoomError } from "../error.js";
 import type { Attachment } from "../format/entries.js";
 import type { Venue } from "../format/statement.js";
 import type { Channel } from "../log/channel.js";
-import { askBlob, claim, holdsChain } from "../log/retention.js";
-import { asBytes, type Value } from "../relay/cbor.js";
+import { claim, holdsChain } from "../log/retention.js";
 import type { Connection } from "../relay/connection.js";
-import { GROUP_UNKNOWN } from "../relay/frames.js";
-import { askKept, BadResponse, get, isResumable, lost, put, putWithProgress, type Received } from "./file-requests.js";
+import { Download, Upload, type Means, type Origins } from "./file-directions.js";
+import { transfer } from "./file-loop.js";
 import { claimGroups } from "./groups.js";
 import { Meter, type TransferOptions } from "./meter.js";
 import { Patience } from "./patience.js";
 import type { Session } from "./session.js";
 import type { FilesState } from "./state.js";
-import { Transfers, type Kind, type Watch } from "./transfers.js";
-
-const Request = { PUT: 1, GET: 2 } as const;
-const Answer = { UPLOAD: 1, EXISTS: 2, DOWNLOAD: 4 } as const;
+import { Transfers } from "./transfers.js";
 
 /** A file is held in memory, and goes to the relay in one request. */
 const FILE_BYTES_MAX = 50 * 1024 * 1024;
@@ -27,35 +23,10 @@ const FILE_BYTES_MAX = 50 * 1024 * 1024;
 /** The nonce for every file. It can be constant, because each key encrypts only one file. */
 const NONCE = new Uint8Array(NONCE_BYTES);
 
-/** How often a file's request is made in a row without any gain, if an outage ends each. */
-const ATTEMPTS_MAX = 3;
-
-/** A file's address, and the connection on which the relay has named it. */
-interface Address {
-  url: string;
-  connection: Connection;
-}
-
-/** What decides where files may be sent to and fetched from. */
-interface Origins {
-  /** The relay's own origin. */
-  relay: string;
-  /** The option `fileOrigins`. */
-  listed: string[] | undefined;
-}
-
 /** A file's key, and the hash of the ciphertext that it has made. The relay reserves storage under that hash. */
 interface Sealing {
   key: Bytes;
   digest: Bytes;
-}
-
-/** An encrypted file that is to be stored. */
-interface Upload {
-  digest: Bytes;
-  ciphertext: Bytes;
-  /** Whether an earlier call may have left a part of it at the relay. */
-  isRepeated: boolean;
 }
 
 /** Uploaded files that one manifest will claim together. */
@@ -93,15 +64,16 @@ export class Files {
   async upload(file: File, options: TransferOptions): Promise<Attachment> {
     if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB. Choose a smaller one.");
     const meter = new Meter(file.size, options);
-    const venue = await this.patience.ask((connection) => this.venueOn(connection), meter.noteWait);
+    const venue = await this.patience.ask((connection) => this.venueOn(connection), meter);
 
     // The entry is taken out, so that two messages with the same file never share a key.
     const earlier = this.unfinished.get(file);
     this.unfinished.delete(file);
     const { key, digest, ciphertext } = await seal(await contentsOf(file), earlier);
 
+    const upload = new Upload(this.meansWith(meter), { group: venue.group, digest }, ciphertext, key === earlier?.key);
     try {
-      await this.storeAndClaim(venue, { digest, ciphertext, isRepeated: key === earlier?.key }, meter);
+      await this.storeAndClaim(upload, venue, digest, meter);
     } catch (error) {
       this.unfinished.set(file, { key, digest });
       throw error;
@@ -113,11 +85,17 @@ export class Files {
   /** Fetches a file, checks it against the hash in its message, and decrypts it. */
   async download(file: Attachment, options: TransferOptions): Promise<Bytes> {
     if (file.size > FILE_BYTES_MAX) throw new RoomError("invalid", "This file is over 50 MiB, which is too large.");
-    const ciphertext = await this.fetch(file, new Meter(file.size, options));
+    const meter = new Meter(file.size, options);
+    const group = file.group === undefined ? this.room.state.group : unhex(file.group);
+    const digest = unhex(file.hash);
+
+    const download = new Download(this.meansWith(meter), { group, digest }, file.size + TAG_BYTES);
+    await transfer(download, this.patience, meter);
+    const { ciphertext } = download;
 
     const damaged = (cause?: unknown) =>
       new RoomError("protocol", "This file arrived damaged. Ask for it again.", { cause });
-    if (!equal(hash(ciphertext), unhex(file.hash))) throw damaged();
+    if (!equal(hash(ciphertext), digest)) throw damaged();
     const cipher = await Cipher.fromKey(unhex(file.key));
     return cipher.decrypt(NONCE, ciphertext).catch((cause: unknown) => Promise.reject(damaged(cause)));
   }
@@ -127,122 +105,26 @@ export class Files {
     this.transfers.abort(reason);
   }
 
+  private meansWith(meter: Meter): Means {
+    const { origins, patience, session, transfers } = this;
+    return { meter, origins, patience, session, transfers };
+  }
+
   /**
    * Stores a file, and claims it on the same connection. In an outage between the two, the relay may have deleted the
    * file, and would accept its claim all the same. Storing it again takes only a question if it is still there.
    */
-  private async storeAndClaim(venue: Venue, upload: Upload, meter: Meter): Promise<void> {
-    for (;;) {
-      const storedOn = await this.store(venue, upload, meter);
-      meter.noteBytes(upload.ciphertext.length);
-
-      const claimUnlessReplaced = async (connection: Connection) => {
-        if (connection !== storedOn) return false;
-        await this.claimInTurn(connection, venue, upload.digest);
-        return true;
-      };
-      if (await this.patience.ask(claimUnlessReplaced, meter.noteWait)) return;
-    }
-  }
-
-  /**
-   * Sends a file's ciphertext to the address that the relay names. After a break, it sends the rest if it can. Returns
-   * the connection on which the relay was last asked about the file.
-   */
-  private async store(venue: Venue, { digest, ciphertext, isRepeated }: Upload, meter: Meter): Promise<Connection> {
-    const { length } = ciphertext;
-    const askForAddress = async (connection: Connection) => {
-      const { form, fields } = await askBlob(connection, Request.PUT, [EMPTY, venue.group, digest, length]);
-      // An earlier attempt has stored all of it.
-      if (form === Answer.EXISTS) return { url: undefined, connection };
-      if (form !== Answer.UPLOAD) throw malformed("no address for the upload");
-      return { url: this.urlIn(fields[0]), connection };
+  private async storeAndClaim(upload: Upload, venue: Venue, digest: Bytes, meter: Meter): Promise<void> {
+    const claimUnlessReplaced = async (connection: Connection) => {
+      if (connection !== upload.askedOn) return false;
+      await this.claimInTurn(connection, venue, digest);
+      return true;
     };
 
-    // A redirect could lead `putWithProgress` away from the listed origins.
-    const showsProgress = meter.isWatched && !this.origins.listed && typeof XMLHttpRequest !== "undefined";
-    const hiddenBytes = showsProgress ? 0 : length;
-
-    let failure: RoomError | undefined;
-    let attemptsLeft = ATTEMPTS_MAX;
-    let keptMax = 0;
-    for (;;) {
-      const { url, connection } = await this.patience.ask(askForAddress, meter.noteWait);
-      if (url === undefined) return connection;
-      const address = { url, connection };
-      const canResume = isResumable(url, length);
-
-      failure = await this.request(address, { isUpload: true, hiddenBytes, canResume }, async (watch) => {
-        const from = canResume && (failure || isRepeated) ? await askKept(url, length, watch, showsProgress) : 0;
-        if (from === length) return;
-        if (from > keptMax) attemptsLeft = ATTEMPTS_MAX;
-        if (failure && attemptsLeft === 0) throw failure;
-        keptMax = Math.max(keptMax, from);
-
-        meter.noteBytes(from);
-        const rest = { bytes: ciphertext, from };
-        await (showsProgress ? putWithProgress(url, rest, watch, meter.noteBytes) : put(url, rest, watch));
-      });
-      if (!failure) return connection;
-      if (attemptsLeft === 0) throw failure;
-
-      // Only the relay knows whether a broken attempt has gained anything, so it is asked even if no attempt is left.
-      const isOutage = await hasHadOutage(address);
-      const hasBroken = isOutage || !(failure.cause instanceof BadResponse);
-      attemptsLeft = isOutage ? attemptsLeft - 1 : 0;
-      if (attemptsLeft === 0 && !(canResume && hasBroken)) throw failure;
-    }
-  }
-
-  /** Fetches a file's ciphertext from the address that the relay names. After a break, it asks for the rest. */
-  private async fetch(file: Attachment, meter: Meter): Promise<Bytes> {
-    const group = file.group === undefined ? this.room.state.group : unhex(file.group);
-    const askForAddress = async (connection: Connection) => {
-      const asking = askBlob(connection, Request.GET, [EMPTY, group, unhex(file.hash)]);
-      // A restored relay may have forgotten the group in which the sender has stored the file.
-      const { form, fields } = await asking.catch((error: unknown) => {
-        throw isRefusal(error, GROUP_UNKNOWN) ? lost() : error;
-      });
-      if (form !== Answer.DOWNLOAD) throw lost();
-      return { url: this.urlIn(fields[0]), connection };
-    };
-
-    // The buffer is made late, because many downloads may be waiting for their addresses.
-    let received: Received | undefined;
-    for (let attempt = 1; ; attempt++) {
-      const address = await this.patience.ask(askForAddress, meter.noteWait);
-      const part = (received ??= { bytes: new Uint8Array(file.size + TAG_BYTES), length: 0 });
-      const lengthBefore = part.length;
-      const onChunk = () => meter.noteBytes(part.length);
-      const kind = { isUpload: false, canResume: true };
-      const failure = await this.request(address, kind, (watch) => get(address.url, part, watch, onChunk));
-      if (!failure || part.length === part.bytes.length) return part.bytes.subarray(0, part.length);
-
-      if (part.length > lengthBefore) attempt = 0;
-      else if (attempt === ATTEMPTS_MAX || !(await hasHadOutage(address))) throw failure;
-    }
-  }
-
-  /** Makes an HTTP request. Returns its failure if that may be the network's, and throws any other. */
-  private request(
-    { connection }: Address,
-    kind: Omit<Kind, "isAfterOutage">,
-    work: (watch: Watch) => Promise<void>,
-  ): Promise<RoomError | undefined> {
-    const isAfterOutage = () => connection.failure !== undefined && this.session.live !== undefined;
-    return this.transfers.run({ ...kind, isAfterOutage }, async (watch) => {
-      try {
-        await work(watch);
-        return undefined;
-      } catch (cause) {
-        // A request that `abort` has ended fails with the reason given there. A stall counts as a network failure.
-        if (watch.signal.reason instanceof RoomError) throw watch.signal.reason;
-        if (cause instanceof RoomError) throw cause;
-        const message = "The file could not be transferred. If that keeps happening, tell the relay's operator.";
-        const reason = watch.signal.aborted ? new BadResponse("the request has stalled", { cause }) : cause;
-        return new RoomError("unreachable", message, { cause: reason });
-      }
-    });
+    do {
+      await transfer(upload, this.patience, meter);
+      meter.noteBytes(upload.length);
+    } while (!(await this.patience.ask(claimUnlessReplaced, meter)));
   }
 
   /**
@@ -303,32 +185,6 @@ export class Files {
     await turns.change(() => (this.state.own = venue));
     return venue;
   }
-
-  /** Decodes a file's address from the relay. Throws unless it is a web address at an allowed origin. */
-  private urlIn(address: Value | undefined): string {
-    const url = fromUtf8(asBytes(address));
-    if (!/^https?:\/\//.test(url) || !URL.canParse(url)) throw malformed("a file's address that is not a web address");
-
-    const { origin } = new URL(url);
-    if (isAllowed(origin, this.origins)) return url;
-    const message = `The relay keeps its files at ${origin}, which the option fileOrigins does not list.`;
-    throw new RoomError("protocol", message);
-  }
-}
-
-/** Whether the connection to the relay has broken too. A request has then failed for a reason that passes. */
-async function hasHadOutage({ connection }: Address): Promise<boolean> {
-  await connection.ping().catch(() => undefined);
-  return connection.failure !== undefined;
-}
-
-/**
- * Whether files may be at an origin. Without a list, a relay that has TLS may name only origins that have it too, which
- * keeps a hostile one from the plain HTTP services of a bot's private network.
- */
-function isAllowed(origin: string, { relay, listed }: Origins): boolean {
-  if (listed) return listed.includes(origin);
-  return origin.startsWith("https:") || !relay.startsWith("https:");
 }
 
 /** Encrypts a file's contents under the `earlier` key if they are still the same, and otherwise under a new one. */

@@ -1,6 +1,6 @@
 // Tells the application how far a file's upload or download has got.
 
-import type { Wait } from "./patience.js";
+import type { Wait, Waiter } from "./patience.js";
 
 /** The state of a file's upload or download. */
 export interface TransferProgress {
@@ -13,16 +13,22 @@ export interface TransferProgress {
 export interface TransferOptions {
   /** Called whenever the transfer's state changes. The room's `problem` then does not report it as a slow call. */
   onProgress?: ((progress: TransferProgress) => unknown) | undefined;
+  /** Cancels the transfer, whatever it is waiting for. The call then rejects with `aborted`. */
+  signal?: AbortSignal | undefined;
 }
 
 /** The progress of one transfer. */
-export class Meter {
+export class Meter implements Waiter {
   private progress: TransferProgress = { bytes: 0, waitingFor: undefined };
 
   constructor(
     private readonly size: number,
     private readonly options: TransferOptions,
   ) {}
+
+  get signal(): AbortSignal | undefined {
+    return this.options.signal;
+  }
 
   get isWatched(): boolean {
     return this.options.onProgress !== undefined;
@@ -37,6 +43,8 @@ export class Meter {
     if (progress.bytes === this.progress.bytes && progress.waitingFor === this.progress.waitingFor) return;
     this.progress = progress;
     // The listener's own errors must not be taken for a failure of the transfer.
-    queueMicrotask(() => this.options.onProgress?.({ ...progress }));
+    queueMicrotask(() => {
+      if (!this.signal?.aborted) this.options.onProgress?.({ ...progress });
+    });
   }
 }

@@ -33,6 +33,9 @@ const RETRY_REFUSED_MS = 30_000;
  */
 const RETRY_EXCLUDED_MS_MAX = 60_000;
 
+/** The longest pause that the relay's limits on requests ask for. They count by the minute. */
+const RATE_LIMIT_PAUSE_MS_MAX = 60_000;
+
 /**
  * The timeouts that the attempts to connect during a call get in turn, each besides four of the old path's round trips.
  *
@@ -122,6 +125,19 @@ export class Session {
   get problem(): RoomError | undefined {
     const stall = this.isStalled ? unreachable(this.device.state.relay) : undefined;
     return this.exclusion ?? this.problems.get("connection") ?? stall ?? [...this.problems.values()][0];
+  }
+
+  /**
+   * Why the relay refuses this device's login, if that lasts until a person acts: for example, the workspace is suspended
+   * or deleted. The device keeps asking, but a transfer does not wait for that.
+   */
+  get lastingRefusal(): RoomError | undefined {
+    if (this.exclusion) return this.exclusion;
+    const failure = this.problems.get("connection");
+    // The relay does not know this device. It answers so for a deleted workspace as well as after a restore.
+    if (failure?.code === "waiting") return failure;
+    if (failure?.code !== "refused") return undefined;
+    return !failure.retryable || failure.retryAfterMs > RATE_LIMIT_PAUSE_MS_MAX ? failure : undefined;
   }
 
   outboxOf(channel: Channel): Outbox {

@@ -1,11 +1,12 @@
 // Ends the HTTP requests for files that have stalled. One that keeps progressing may take as long as it needs.
 
+import { aborted, throwIfAborted } from "../abort.js";
 import type { RoomError } from "../error.js";
 
 /** How long a download may get no bytes. */
 const DOWNLOAD_QUIET_MS_MAX = 2 * 60 * 1000;
 
-/** How long a small upload may show no progress. The system's buffers hide some of that, and `fetch` hides all. */
+/** How long a small upload may show no progress. The system's buffers hide some of that, and a browser's `fetch` all. */
 const UPLOAD_QUIET_MS_MAX = 10 * 60 * 1000;
 
 /** The slowest uplink that an upload with hidden progress is given time for, which is 64 kbit/s. */
@@ -26,6 +27,13 @@ const OUTAGE_RESTART_QUIET_MS_MAX = 60 * 1000;
 /** How often a request is checked against the limits after an outage. */
 const OUTAGE_TICK_MS = 2000;
 
+/** The failure of a request that has shown no progress for too long. */
+export class Stall extends Error {
+  constructor() {
+    super("the request has stalled");
+  }
+}
+
 /** What kind of request is made. */
 export interface Kind {
   isUpload: boolean;
@@ -39,7 +47,7 @@ export interface Kind {
 
 /** What a request gets from `Transfers`. */
 export interface Watch {
-  /** Aborted when the request has stalled, or by `Transfers.abort`. */
+  /** Aborted when the request has stalled, when its call is aborted, or by `Transfers.abort`. */
   signal: AbortSignal;
   noteProgress: () => void;
 }
@@ -58,9 +66,13 @@ export class Transfers {
   /** The requests that are under way, oldest first. */
   private readonly running = new Set<Transfer>();
 
-  /** Runs `work`, which makes one request, and watches it. */
-  async run<T>(kind: Kind, work: (watch: Watch) => Promise<T>): Promise<T> {
+  /** Runs `work`, which makes one request, and watches it. If the request is ended from here, it throws the reason. */
+  async run<T>(kind: Kind, work: (watch: Watch) => Promise<T>, callSignal?: AbortSignal): Promise<T> {
+    throwIfAborted(callSignal);
     const controller = new AbortController();
+    const onAbort = () => controller.abort(callSignal && aborted(callSignal));
+    callSignal?.addEventListener("abort", onAbort);
+
     const transfer = { ...kind, controller, hasProgressed: false, quietMs: 0, outageQuietMs: 0 };
     const timer = setInterval(() => this.judge(transfer), TICK_MS);
     const outageTimer = setInterval(() => this.judgeAfterOutage(transfer), OUTAGE_TICK_MS);
@@ -72,7 +84,10 @@ export class Transfers {
 
     try {
       return await work({ signal: controller.signal, noteProgress });
+    } catch (error) {
+      throw controller.signal.aborted ? controller.signal.reason : error;
     } finally {
+      callSignal?.removeEventListener("abort", onAbort);
       clearInterval(timer);
       clearInterval(outageTimer);
       this.running.delete(transfer);
@@ -96,7 +111,7 @@ export class Transfers {
     else transfer.quietMs += TICK_MS / sharers;
     transfer.hasProgressed = false;
 
-    if (transfer.quietMs >= quietMsMaxOf(transfer)) transfer.controller.abort();
+    if (transfer.quietMs >= quietMsMaxOf(transfer)) transfer.controller.abort(new Stall());
   }
 
   /** Aborts a request that an outage seems to have killed without a word, as when a phone changes its network. */
@@ -108,7 +123,7 @@ export class Transfers {
     const alive = [...this.running].filter(({ controller }) => !controller.signal.aborted);
     const mayBeQueued = alive.indexOf(transfer) >= BROWSER_CONNECTIONS;
     const quietMsMax = transfer.canResume ? OUTAGE_QUIET_MS_MAX : OUTAGE_RESTART_QUIET_MS_MAX;
-    if (transfer.outageQuietMs >= quietMsMax && !mayBeQueued) transfer.controller.abort();
+    if (transfer.outageQuietMs >= quietMsMax && !mayBeQueued) transfer.controller.abort(new Stall());
   }
 }
 

@@ -82,12 +82,16 @@ export class Turns {
     for (const waiter of [...this.waiters]) waiter();
   }
 
-  /** Waits until `condition` holds, and returns whether it did within the time. Fails if the device stops first. */
-  until(condition: () => boolean, timeoutMs?: number): Promise<boolean> {
+  /**
+   * Waits until `condition` holds, and returns whether it did within the time and before `signal` was aborted. Fails if
+   * the device stops first.
+   */
+  until(condition: () => boolean, timeoutMs?: number, signal?: AbortSignal): Promise<boolean> {
     return new Promise((resolve, reject) => {
       const timer = timeoutMs === undefined ? undefined : setTimeout(() => finish(false), timeoutMs);
       const finish = (outcome: boolean | RoomError) => {
         clearTimeout(timer);
+        signal?.removeEventListener("abort", check);
         this.waiters.delete(check);
         if (outcome instanceof RoomError) reject(outcome);
         else resolve(outcome);
@@ -95,7 +99,9 @@ export class Turns {
       const check = () => {
         if (condition()) finish(true);
         else if (this.failure) finish(this.failure);
+        else if (signal?.aborted) finish(false);
       };
+      signal?.addEventListener("abort", check);
       this.waiters.add(check);
       check();
     });
