@@ -219,10 +219,11 @@ export class Room extends Conversation {
 
   /**
    * The room's entries since this device joined, in the order of their arrival. That may differ between devices, unlike
-   * the order of `page`.
+   * the order of `page`. Another member's message appears just before its listeners are called, so a view that takes
+   * the history and adds a listener at the same moment gets each message once.
    */
   get history(): readonly Entry[] {
-    return this.self.room.history.all ?? [];
+    return this.runtime.history.entries;
   }
 
   /** A code for members to compare. Those who see the same have the same keys and members. Every commit changes it. */

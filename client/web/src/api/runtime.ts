@@ -8,6 +8,7 @@ import { Files } from "../device/files.js";
 import type { TransferOptions } from "../device/meter.js";
 import { Session } from "../device/session.js";
 import { RoomError } from "../error.js";
+import { isPost } from "../format/entries.js";
 import type { Channel } from "../log/channel.js";
 import type { Connection } from "../relay/connection.js";
 import { unreachable, type ConnectOptions } from "../relay/transport.js";
@@ -15,6 +16,7 @@ import { Lease } from "../store/lease.js";
 import type { Store } from "../store/store.js";
 import { newListeners, type Listeners } from "./listeners.js";
 import { Progress } from "./progress.js";
+import { ShownHistory } from "./shown-history.js";
 
 /** An operation that needs the relay waits this long for a connection. */
 const OFFLINE_WAIT_MS = 10_000;
@@ -24,6 +26,7 @@ export class Runtime {
   readonly progress: Progress;
   readonly files: Files;
   readonly lease: Lease;
+  readonly history: ShownHistory;
   private readonly listeners = new Map<Channel, Listeners>();
   private isChangeDue = false;
 
@@ -39,6 +42,7 @@ export class Runtime {
       listed: fileOrigins,
     });
     this.lease = new Lease(options.store, device.turns);
+    this.history = new ShownHistory(device.room.history.all ?? [], device.self);
     device.turns.onChange = () => this.handleChange();
     device.onEntries = (added) => this.emitEntries(added);
     this.session.appSignals.onSignal = (channel, signal) => this.listeners.get(channel)?.signal.emit(signal);
@@ -92,10 +96,11 @@ export class Runtime {
    */
   private async emitEntries(added: AddedEntry[]): Promise<void> {
     for (const { channel, entry } of added) {
-      if (entry.type !== "message" && entry.type !== "data") continue;
-      if (this.device.self.isOwn(entry.device)) continue;
+      const isReported = isPost(entry) && !this.device.self.isOwn(entry.device);
+      if (isReported) await nextTask();
+      if (channel.isRoom) this.history.show(entry);
+      if (!isReported) continue;
 
-      await nextTask();
       const listeners = this.listenersOf(channel);
       if (entry.type === "message") listeners.message.dispatch(entry);
       else listeners.data.dispatch(entry);
@@ -139,6 +144,9 @@ export function notLetIn(): RoomError {
  * delivers the messages of one port back to back, without letting timers and sockets in between.
  */
 async function nextTask(): Promise<void> {
+  // Some environments lack the channel, such as the jsdom in which apps are tested.
+  if (typeof MessageChannel === "undefined") return new Promise((resolve) => setTimeout(resolve));
+
   const { port1, port2 } = new MessageChannel();
   await new Promise((resolve) => {
     port1.onmessage = resolve;
