@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { fork, spawnSync } from "node:child_process";
 import cluster from "node:cluster";
-import { createHash } from "node:crypto";
 import { once, type EventEmitter } from "node:events";
 import {
   appendFile,
@@ -17,7 +16,7 @@ import {
   symlink,
   writeFile,
 } from "node:fs/promises";
-import { createServer, Server } from "node:net";
+import { Server } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test, type TestContext } from "node:test";
@@ -41,8 +40,6 @@ async function pathFor(t: TestContext): Promise<string> {
   return join(folder, "device");
 }
 
-const nameOf = (path: string) => `drover-${createHash("sha256").update(path).digest("hex")}`;
-
 const OPENER = new URL("opener.ts", import.meta.url);
 
 /** Returns a function that starts opener.ts in a process, with this program and these arguments before the file. */
@@ -55,6 +52,12 @@ const processOf = (execPath: string, execArgv: string[]) => (STORE: string) => {
 const WITH_TSX = ["--import", "tsx"];
 const ownNode = processOf(process.execPath, WITH_TSX);
 const container = processOf("unshare", [...OWN_NETWORK, process.execPath, ...WITH_TSX]);
+
+/** Returns how to start a program that shares this network, and has `volume` in place of the folder of its store. */
+const withVolume = (volume: string) => (path: string) => {
+  const mount = ["sh", "-c", 'mount --bind "$0" "$1" && shift && exec "$@"', volume, dirname(path)];
+  return processOf("unshare", ["--map-root-user", "--mount", ...mount, process.execPath, ...WITH_TSX])(path);
+};
 
 /** The ways in which Node runs one program several times. Each starts opener.ts, and returns how to kill it. */
 const WORKERS = {
@@ -113,6 +116,18 @@ test("of two containers only one gets a store, however long its path is", CONTAI
   await assertExcludes(t, container, ownNode, join("long".repeat(60), "name".repeat(60)));
 });
 
+test("containers that share a network and a path exclude each other only on one volume", CONTAINERS, async (t) => {
+  const path = await pathFor(t);
+  const [first, second] = [dirname(await pathFor(t)), dirname(await pathFor(t))];
+  const outcomes: unknown[] = [];
+  for (const volume of [first, second, first]) {
+    const { worker, kill } = withVolume(volume)(path);
+    t.after(kill);
+    outcomes.push((await once(worker, "message"))[0]);
+  }
+  assert.deepEqual(outcomes, ["open", "open", "store-in-use"]);
+});
+
 test("of several containers that start at once exactly one gets a store", CONTAINERS, async (t) => {
   const workers = [1, 2, 3].map(() => container(""));
   for (const { kill } of workers) t.after(kill);
@@ -168,26 +183,37 @@ test("a killed program's lock is cleared away, and a closed store leaves only it
   assert.deepEqual((await readdir(dirname(path))).sort(), ["device", "device.journal"]);
 });
 
-test("this release and 0.11.0 keep each other from a store", LINUX, async (t) => {
+/** Ways in which a program ends without closing its store, and the exit code or signal of each. */
+const ENDINGS = [
+  { last: "", ending: 0 },
+  { last: "process.exit(3)", ending: 3 },
+  { last: "throw new Error()", ending: 1 },
+  { last: "process.kill(process.pid, 'SIGINT'); setInterval(() => undefined, 1000)", ending: "SIGINT" },
+];
+
+test("a program that ends with open stores leaves no socket, unless a signal ends it", LINUX, async (t) => {
+  for (const { last, ending } of ENDINGS) {
+    const path = await pathFor(t);
+    const program = `import { fileStore } from "${new URL("../src/node.ts", import.meta.url).href}";
+      const stores = ["a", "b", "c"].map((end) => fileStore(process.argv[1] + end));
+      for (const store of stores) await store.open();
+      await stores[0].close();
+      ${last}`;
+    const { status, signal } = spawnSync(process.execPath, [...WITH_TSX, "--input-type=module", "-e", program, path]);
+
+    const sockets = (await readdir(dirname(path))).filter((name) => name.startsWith(".drover-lock-"));
+    assert.deepEqual([status ?? signal, sockets.length], [ending, signal ? 2 : 0]);
+  }
+});
+
+test("closed stores leave no listener on the process", async (t) => {
+  const before = process.listenerCount("exit");
   const path = await pathFor(t);
-  const earlier = createServer().unref();
-  const lockAsEarlier = () =>
-    once(earlier.listen(`\0${nameOf(path)}`), "listening").then(
-      () => "locked",
-      (error: unknown) => (error as NodeJS.ErrnoException).code,
-    );
-
-  assert.equal(await lockAsEarlier(), "locked");
-  const store = fileStore(path);
-  await assert.rejects(store.open(), { code: "store-in-use" });
-  await once(earlier.close(), "close");
-
-  // The refused attempt has kept no part of the lock.
-  await store.open();
-  assert.equal(await lockAsEarlier(), "EADDRINUSE");
-  await store.close();
-  assert.equal(await lockAsEarlier(), "locked");
-  earlier.close();
+  const stores = ["a", "b"].map((end) => fileStore(path + end));
+  for (const store of stores) await store.open();
+  await assert.rejects(fileStore(`${path}a`).open(), { code: "store-in-use" });
+  for (const store of stores) await store.close();
+  assert.equal(process.listenerCount("exit"), before);
 });
 
 test("without sockets a store opens, and a program that no lock can see takes it over", LINUX, async (t) => {

@@ -8,8 +8,8 @@
 
 import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { constants } from "node:fs";
-import { chmod, open, readdir, realpath, rm, utimes, writeFile } from "node:fs/promises";
+import { constants, rmSync } from "node:fs";
+import { chmod, open, readdir, realpath, rm, stat, utimes, writeFile } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { basename, dirname, isAbsolute, join, relative } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -30,6 +30,9 @@ const SOCKET_PATH_BYTES_MAX = 107;
 /** How often, and how far apart, the earliest of several programs that start at once looks whether the others are gone. */
 const LOOKS_MAX = 50;
 const LOOK_PAUSE_MS = 20;
+
+/** The paths of the claims that this program has made, and has not withdrawn. */
+const claimPaths = new Set<string>();
 
 type Release = () => Promise<unknown>;
 
@@ -74,9 +77,10 @@ async function takeSystemLock(path: string): Promise<Release> {
       return () => file.close();
     }
 
-    // Node has no file locks on these systems, but only one process can listen on a name. Releases up to 0.11.0 make no
-    // claim, so only this name keeps them out.
-    const name = `drover-${digestOf(path)}`;
+    // Node has no file locks on these systems, but only one process can listen on a name. The path would not do as that
+    // name, because two containers may have different volumes at one path.
+    const { dev, ino } = await stat(dirname(path), { bigint: true });
+    const name = `drover-${digestOf(`${dev}/${ino}/${basename(path)}`)}`;
     return await listen(process.platform === "linux" ? `\0${name}` : `\\\\.\\pipe\\${name}`);
   } catch (cause) {
     // These two codes mean that another process has the name or the file lock.
@@ -111,6 +115,9 @@ class Claim {
    * disk that has no room even for that.
    */
   async make(): Promise<void> {
+    if (claimPaths.size === 0) process.on("exit", discardClaims);
+    claimPaths.add(this.path);
+
     if (process.platform === "linux") {
       this.stopListening = await withAddressOf(this.path, listen).catch(() => undefined);
     }
@@ -160,6 +167,9 @@ class Claim {
     await this.stopListening?.();
     this.stopListening = undefined;
     await discard(this.path);
+
+    claimPaths.delete(this.path);
+    if (claimPaths.size === 0) process.off("exit", discardClaims);
   }
 
   /** Deletes the other claims that do not answer, and returns the names of those that do. */
@@ -207,6 +217,20 @@ async function answers(address: string): Promise<boolean> {
 /** Deletes a claim if that is possible. A dead one that stays, such as another user's in `/tmp`, keeps nobody out. */
 function discard(path: string): Promise<void> {
   return rm(path, { force: true }).catch(() => undefined);
+}
+
+/**
+ * Deletes the claims of a program that ends without closing its stores, because tools that copy a folder fail on a
+ * socket. A signal ends a program without this. A handler for signals would keep Ctrl-C from ending it.
+ */
+function discardClaims(): void {
+  for (const path of claimPaths) {
+    try {
+      rmSync(path, { force: true });
+    } catch {
+      // As with `discard`, a dead claim that stays does no harm.
+    }
+  }
 }
 
 function inUse(path: string, cause?: unknown): RoomError {
