@@ -1,7 +1,7 @@
 // The programs of each page in docs/clients work, twice, with just the steps on that page.
 
 import assert from "node:assert/strict";
-import { cp, mkdir, mkdtemp, rm } from "node:fs/promises";
+import { cp, mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { after, test, type TestContext } from "node:test";
@@ -42,6 +42,21 @@ async function startProject(t: TestContext, pageName: string): Promise<Reader> {
   await reader.run(`'${modules}/.bin/tsc' ${options} --typeRoots '${modules}/@types' ${names.join(" ")}`, project);
   return reader;
 }
+
+test("a project with CommonJS modules finds the package and its types", SLOW, async (t) => {
+  await (installation ??= install(t));
+  const reader = await Reader.of(t, "typescript.md");
+  const program = `import { Room } from "drover-client";
+    import { fileStore } from "drover-client/node";
+    Room.open({ store: fileStore("empty.store") }).catch((error) => console.log(error.code));`;
+  await writeFile(join(project, "common.cts"), program);
+
+  // Before TypeScript 6, `"module": "commonjs"` implies this resolution, which does not read `exports`.
+  const modules = join(SOURCES, "node_modules");
+  const options = `--strict --skipLibCheck --module commonjs --moduleResolution node10 --ignoreDeprecations 6.0`;
+  await reader.run(`'${modules}/.bin/tsc' ${options} --target es2023 common.cts`, project);
+  assert.match(await reader.run("node common.cjs", project), /^no-room$/m);
+});
 
 test("the first client in TypeScript runs again and again, without TLS and with it", SLOW, async (t) => {
   const reader = await startProject(t, "typescript.md");
