@@ -1,10 +1,11 @@
-// A transfer fails when it has stalled, but not while it progresses or may be waiting behind others.
+// A request for a file is ended when it has stalled, but not while it progresses or may be waiting behind others.
 
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { Transfers, type Kind, type Watch } from "../src/device/transfers.js";
 import type { RoomError } from "../src/index.js";
+import { poseAs } from "./file-path.js";
 import { SLOW, until, World } from "./support.js";
 
 const MINUTE_MS = 60_000;
@@ -13,6 +14,8 @@ const MINUTE_MS = 60_000;
 interface Held {
   /** Lets the request through to the relay. */
   release(): void;
+  /** Whether the library has given the request up. */
+  isEnded(): boolean;
   /** Answers with a body to which the test adds the bytes. */
   answer(): ReadableStreamDefaultController<Uint8Array>;
 }
@@ -36,6 +39,7 @@ async function withHeldTransfers(t: TestContext) {
         body.error(new Error("aborted"));
       });
       requests.push({
+        isEnded: () => options?.signal?.aborted ?? false,
         release: () => resolve(realFetch(url, options)),
         answer: () => (resolve(new Response(stream)), body),
       });
@@ -58,6 +62,7 @@ async function withHeldTransfers(t: TestContext) {
   const download = () => begin(alice.download(file));
 
   return {
+    requests,
     download,
     upload: (contents = picture) => begin(alice.sendFile(contents)),
     downloads: async (count: number) => {
@@ -77,18 +82,18 @@ async function withHeldTransfers(t: TestContext) {
 
 const outcomesOf = (calls: { outcome?: string }[]) => [...new Set(calls.map(({ outcome }) => outcome))];
 
-test("stalled downloads fail after two minutes each, however many there are", SLOW, async (t) => {
-  const { download, downloads, pass } = await withHeldTransfers(t);
+test("stalled downloads are tried every two minutes and fail after ten, however many there are", SLOW, async (t) => {
+  const { requests, downloads, pass } = await withHeldTransfers(t);
   const stalled = await downloads(8);
-  await pass(1);
-  const later = await download();
-  assert.deepEqual(outcomesOf(stalled), [undefined]);
+  for (let attempt = 1; attempt <= 5; attempt++) {
+    await until("all are tried", () => requests.length === 8 * attempt);
+    await pass(1);
+    assert.deepEqual([requests.filter((held) => !held.isEnded()).length, outcomesOf(stalled)], [8, [undefined]]);
+    await pass(1);
+  }
 
-  await pass(1);
   await Promise.all(stalled.map(({ ended }) => ended));
-  assert.deepEqual([outcomesOf(stalled), later.outcome], [["unreachable"], undefined]);
-  await pass(1);
-  assert.equal(await later.ended, "unreachable");
+  assert.deepEqual(outcomesOf(stalled), ["unreachable"]);
 });
 
 test("downloads go on for as long as they get bytes, and so does one that is queued behind them", SLOW, async (t) => {
@@ -101,6 +106,7 @@ test("downloads go on for as long as they get bytes, and so does one that is que
     await pass(1);
   }
 
+  assert.ok(![...slow, queued].some((held) => held.isEnded()));
   queued.release();
   assert.deepEqual([await queued.ended, outcomesOf(slow)], ["done", [undefined]]);
 });
@@ -113,6 +119,7 @@ test("a download waits behind six uploads, whose progress cannot be seen", SLOW,
   await pass(25);
 
   const all = [...uploads, queued];
+  assert.ok(!all.some((held) => held.isEnded()));
   for (const held of all) held.release();
   await Promise.all(all.map(({ ended }) => ended));
   assert.deepEqual(outcomesOf(all), ["done"]);
@@ -123,17 +130,18 @@ test("a stalled download does not wait for an upload beside it", SLOW, async (t)
   const sending = await upload();
   const stalled = await download();
   await pass(2);
-  await until("the download has failed", () => stalled.outcome === "unreachable");
-  assert.equal(sending.outcome, undefined);
+  assert.deepEqual([stalled.isEnded(), sending.isEnded()], [true, false]);
 
   await pass(8);
-  assert.equal(await sending.ended, "unreachable");
+  assert.ok(sending.isEnded());
 });
 
 test("an upload whose progress cannot be seen has the time that a slow uplink needs", SLOW, async (t) => {
   const { upload, pass } = await withHeldTransfers(t);
+  poseAs(t, "Mozilla/5.0");
   const large = await upload(new File([new Uint8Array(10_000_000)], "large"));
   await pass(20);
+  assert.ok(!large.isEnded());
   large.release();
   assert.equal(await large.ended, "done");
 });

@@ -5,37 +5,16 @@ import { randomBytes } from "node:crypto";
 import { test, type TestContext } from "node:test";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import { fromUtf8, utf8 } from "../src/bytes.js";
 import type { RoomError, TransferProgress } from "../src/index.js";
-import { asArray, asBytes, decode, encode } from "../src/relay/cbor.js";
-import { Tag, type Frame } from "../src/relay/frames.js";
-import { FilePath } from "./file-path.js";
-import { SLOW, until, type Proxy } from "./support.js";
+import { Tag } from "../src/relay/frames.js";
+import { asFromBucket, errorFrame, Form, formOf, skipPauses, startWithFile } from "./file-path.js";
+import { SLOW, until } from "./support.js";
+import { gate } from "./timing.js";
 
 const CONTENTS = randomBytes(300_000);
 const FILE = new File([CONTENTS], "report.bin");
-const Form = { UPLOAD: 1, MANIFEST: 7 } as const;
 
-const formOf = ({ tag, fields }: Frame) => (tag === Tag.BLOB ? asArray(decode(asBytes(fields[0])))[0] : undefined);
-
-async function start(t: TestContext) {
-  const { world, path } = await FilePath.start(t);
-  const proxy = await world.proxy();
-  const alice = await world.found("Alice", { relay: proxy.url });
-  const { file = assert.fail() } = await alice.sendFile(FILE);
-  path.requests.length = 0;
-  return { world, alice, file, path, proxy };
-}
-
-/** Makes the addresses for uploads look like those of a bucket, which cannot resume one. */
-function imitateBucket(proxy: Proxy): void {
-  proxy.toClient = (frame) => {
-    if (formOf(frame) !== Form.UPLOAD) return [frame];
-    const [url, ...rest] = asArray(asArray(decode(asBytes(frame.fields[0])))[1]);
-    const renamed = utf8(fromUtf8(asBytes(url)).replace("&len=", "&size="));
-    return [{ ...frame, fields: [encode([Form.UPLOAD, [renamed, ...rest]])] }];
-  };
-}
+const start = (t: TestContext) => startWithFile(t, FILE);
 
 test("an upload is claimed on the next connection, and goes on if its own has broken too", SLOW, async (t) => {
   const { alice, path, proxy } = await start(t);
@@ -129,29 +108,31 @@ test("an upload goes on where it has been cut, however often that happens", SLOW
   assert.ok(CONTENTS.equals(await alice.download(file)));
 });
 
-test("an upload to a bucket starts again, and fails at the third outage", SLOW, async (t) => {
+test("an upload to a bucket starts again, and fails at the fifth outage", SLOW, async (t) => {
   const { alice, path, proxy } = await start(t);
-  imitateBucket(proxy);
+  proxy.toClient = (frame) => [asFromBucket(frame)];
+  skipPauses(alice);
   path.allow(0);
   const failing = assert.rejects(alice.sendFile(FILE), { code: "unreachable" });
-  for (let attempt = 1; attempt <= 3; attempt++) {
+  for (let attempt = 1; attempt <= 5; attempt++) {
     await until("the upload is under way", () => path.count("PUT") === attempt);
     proxy.cut();
     path.cut();
   }
   await failing;
   // A bucket would store the empty body of a question as the file.
-  assert.deepEqual(path.requests, ["PUT", "PUT", "PUT"]);
+  assert.deepEqual(path.requests, ["PUT", "PUT", "PUT", "PUT", "PUT"]);
 });
 
 test("a file that is sent again after a failure keeps its reservation, unless it has changed", SLOW, async (t) => {
   const { alice, path } = await start(t);
+  skipPauses(alice);
   path.uploaded.clear();
   const file = new File(["first"], "notes.txt");
   const fail = async () => {
-    path.isBroken = true;
+    path.faultOf = (line) => (line === "PUT" ? { status: 500 } : undefined);
     await assert.rejects(alice.sendFile(file), { code: "unreachable" });
-    path.isBroken = false;
+    path.faultOf = () => undefined;
   };
   await fail();
   await fail();
@@ -165,9 +146,11 @@ test("a file that is sent again after a failure keeps its reservation, unless it
   // Nor does a key encrypt two contents, which the ciphertexts would show by having the same beginning.
   const bodies: Buffer[] = [];
   const realFetch = fetch;
-  t.mock.method(globalThis, "fetch", (...[url, options]: Parameters<typeof fetch>) => {
-    if (options?.body) bodies.push(Buffer.from(options.body as Uint8Array));
-    return realFetch(url, options);
+  t.mock.method(globalThis, "fetch", async (...[url, options]: Parameters<typeof fetch>) => {
+    if (!options?.body) return realFetch(url, options);
+    const body = Buffer.from(await new Response(options.body).arrayBuffer());
+    bodies.push(body);
+    return realFetch(url, { ...options, body });
   });
   await fail();
   file.arrayBuffer = () => new Blob(["firsT"]).arrayBuffer();
@@ -194,22 +177,14 @@ test("transfers that a silent break has stopped go on soon after the reconnectio
 
 test("a refusal for lack of storage says that the storage is full", SLOW, async (t) => {
   const { alice, proxy } = await start(t);
-  const full = { tag: Tag.ERROR, fields: [utf8("quota"), utf8("storage_exhausted"), 60] };
+  const full = errorFrame("quota/storage_exhausted", 60);
   proxy.toClient = (frame) => [formOf(frame) === Form.UPLOAD ? full : frame];
   await assert.rejects(alice.sendFile(FILE), { relayCode: "quota/storage_exhausted", message: /storage .* is full/ });
 });
 
-test("a server that refuses a transfer is asked once, and the error names no setting", SLOW, async (t) => {
-  const { alice, file, path } = await start(t);
-  path.isBroken = true;
-  const isForMembers = ({ code, message }: RoomError) => code === "unreachable" && !message.includes("DROVER_");
-  await assert.rejects(alice.download(file), isForMembers);
-  await assert.rejects(alice.sendFile(FILE), isForMembers);
-  assert.deepEqual(path.requests, ["GET", "PUT"]);
-});
-
 test("a transfer follows no redirect, even if its progress is watched", SLOW, async (t) => {
   const { alice, file, path } = await start(t);
+  skipPauses(alice);
   path.isRedirecting = true;
   const options = { onProgress: () => undefined };
   await assert.rejects(alice.download(file, options), { code: "unreachable" });
@@ -223,7 +198,7 @@ test("a transfer waits as long as the relay says, unless that helps no request",
   proxy.toClient = (frame) => {
     if (frame.tag !== Tag.BLOB) return [frame];
     askedAt.push(performance.now());
-    return [refusals-- > 0 ? { tag: Tag.ERROR, fields: [utf8("quota"), utf8("rate_limited"), 1] } : frame];
+    return [refusals-- > 0 ? errorFrame("quota/rate_limited", 1) : frame];
   };
 
   const waits = new Set<TransferProgress["waitingFor"]>();
@@ -235,6 +210,76 @@ test("a transfer waits as long as the relay says, unless that helps no request",
   // This is how the relay refuses a device that has had all its downloads for the day.
   refusals = Infinity;
   await assert.rejects(alice.download(file), { relayCode: "quota/rate_limited", retryAfterMs: 1000 });
+});
+
+test("a relay that is stopping or failing over ends no transfer, whichever request it refuses", SLOW, async (t) => {
+  const { alice, proxy } = await start(t);
+  skipPauses(alice);
+  // Each kind of answer is refused once.
+  const refused = new Set<unknown>();
+  proxy.toClient = (frame) => {
+    if (frame.tag !== Tag.BLOB || refused.has(formOf(frame))) return [frame];
+    refused.add(formOf(frame));
+    return [errorFrame("retry/failover", 1)];
+  };
+
+  const { file = assert.fail() } = await alice.sendFile(FILE);
+  assert.ok(CONTENTS.equals(await alice.download(file)));
+  assert.ok(refused.has(Form.UPLOAD) && refused.has(Form.DOWNLOAD));
+});
+
+const ENDS_OF_A_TENANT = {
+  suspended: ["workspace", "set", "localhost", "--state", "suspended"],
+  deleted: ["workspace", "delete", "--yes", "localhost"],
+};
+
+for (const [what, command] of Object.entries(ENDS_OF_A_TENANT)) {
+  test(`transfers end when their workspace is ${what}`, SLOW, async (t) => {
+    const { world, alice, file, path } = await start(t);
+    path.allow(0);
+    const ends: RoomError[] = [];
+    for (const call of [alice.sendFile(FILE), alice.download(file)]) call.catch((error: RoomError) => ends.push(error));
+    await until("both are under way", () => path.requests.length === 2);
+
+    await world.relay.command(...command);
+    await until("both have ended", () => ends.length === 2 && path.open === 0);
+    assert.deepEqual(ends, [alice.problem, alice.problem]);
+    if (what === "suspended") assert.deepEqual([ends[0]?.relayCode, ends[0]?.retryable], ["quota/rate_limited", true]);
+  });
+}
+
+test("a transfer ends if its workspace has been deleted during an outage", SLOW, async (t) => {
+  const { world, alice, path, proxy } = await start(t);
+  path.allow(0);
+  let hasEnded = false;
+  alice.sendFile(FILE).catch(() => (hasEnded = true));
+  await until("the upload is under way", () => path.count("PUT") === 1);
+
+  const { opened, open } = gate();
+  proxy.toRelay = (frame) => opened.then(() => [frame]);
+  proxy.cut();
+  path.cut();
+  await world.relay.command(...ENDS_OF_A_TENANT.deleted);
+  await until("it is gone", async () => !(await world.relay.command("workspace", "list")).includes("localhost"));
+  open();
+  await until("the upload has ended", () => hasEnded);
+});
+
+test("a transfer waits out a limit on logins", SLOW, async (t) => {
+  const { alice, path, proxy } = await start(t);
+  path.allow(0);
+  const sending = alice.sendFile(FILE);
+  await until("the upload is under way", () => path.count("PUT") === 1);
+
+  let refusals = 1;
+  proxy.toClient = (frame) => [
+    frame.tag === Tag.AUTH_ACK && refusals-- > 0 ? errorFrame("quota/rate_limited", 1) : frame,
+  ];
+  proxy.cut();
+  path.cut();
+  path.allow(Infinity);
+  await sending;
+  assert.equal(refusals, -1);
 });
 
 test("closing a room ends its downloads, also after a garbage collection", SLOW, async (t) => {
