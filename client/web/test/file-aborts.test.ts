@@ -103,9 +103,9 @@ for (const [what, matches] of Object.entries(SHARED)) {
 }
 
 test("a file that is uploaded is not posted if the abort comes while the store is busy", SLOW, async (t) => {
-  const { alice } = await start(t);
+  const { world, alice } = await start(t);
   const { opened, open } = gate();
-  t.after(open);
+  world.atEnd(open);
   const controller = new AbortController();
   let isUploaded = false;
   const sending = alice.sendFile(named("second"), { signal: controller.signal, onUploaded: () => (isUploaded = true) });

@@ -236,23 +236,26 @@ const ENDS_OF_A_TENANT = {
 for (const [what, command] of Object.entries(ENDS_OF_A_TENANT)) {
   test(`transfers end when their workspace is ${what}`, SLOW, async (t) => {
     const { world, alice, file, path } = await start(t);
+    const bob = await world.add(alice, "Bob");
     path.allow(0);
     const ends: RoomError[] = [];
-    for (const call of [alice.sendFile(FILE), alice.download(file)]) call.catch((error: RoomError) => ends.push(error));
+    for (const call of [bob.sendFile(FILE), bob.download(file)])
+      call.catch((error: unknown) => ends.push(error as RoomError));
     await until("both are under way", () => path.requests.length === 2);
 
     await world.relay.command(...command);
     await until("both have ended", () => ends.length === 2 && path.open === 0);
-    assert.deepEqual(ends, [alice.problem, alice.problem]);
+    assert.deepEqual(ends, [bob.problem, bob.problem]);
     if (what === "suspended") assert.deepEqual([ends[0]?.relayCode, ends[0]?.retryable], ["quota/rate_limited", true]);
   });
 }
 
 test("a transfer ends if its workspace has been deleted during an outage", SLOW, async (t) => {
   const { world, alice, path, proxy } = await start(t);
+  const bob = await world.add(alice, "Bob", { relay: proxy.url });
   path.allow(0);
   let hasEnded = false;
-  alice.sendFile(FILE).catch(() => (hasEnded = true));
+  bob.sendFile(FILE).catch(() => (hasEnded = true));
   await until("the upload is under way", () => path.count("PUT") === 1);
 
   const { opened, open } = gate();
