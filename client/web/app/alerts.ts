@@ -2,8 +2,8 @@
 // conversation. The service worker handles a click on a notification, and asks each window whether it has that device.
 
 import type { Conversation, Room } from "../src/index.js";
-import { titleOf } from "./conversations.js";
 import { excerptOf, type Shown } from "./reply.js";
+import { titleOf } from "./titles.js";
 
 const TITLE = document.title;
 

@@ -1,7 +1,7 @@
 // A file in the history: saving it, and showing it small or large if it is a picture.
 
 import type { Attachment, Room } from "../src/index.js";
-import { byId, create, onSingleClick, setText, whenInSight } from "./dom.js";
+import { byId, create, setText, whenInSight } from "./dom.js";
 import { download, keep, keptContentsOf, PICTURE_TYPES } from "./downloads.js";
 import { FETCHING, labelOf, list, statusView } from "./transfer-list.js";
 import type { Transfer } from "./transfer.js";
@@ -17,7 +17,7 @@ export function fileView(room: Room, file: Attachment): HTMLElement {
   const button = create("button", "", labelOf(file));
   const view = create("div", "file", button);
   if (!PICTURE_TYPES.includes(file.type)) {
-    onSingleClick(button, () => void fetchAndSave(room, file));
+    button.onclick = () => void fetchAndSave(room, file);
     return view;
   }
 
@@ -30,7 +30,7 @@ export function fileView(room: Room, file: Attachment): HTMLElement {
     button.replaceChildren(picture);
     button.className = "picture";
     button.title = "Enlarge or save";
-    onSingleClick(button, () => enlarge(file, contents));
+    button.onclick = () => enlarge(file, contents);
 
     // A damaged picture shows its name, and can still be saved.
     await picture.decode().catch(() => undefined);
@@ -90,7 +90,7 @@ function enlarge(file: Attachment, contents: Blob): void {
   };
   setFullSize(false);
   picture.onclick = byId("zoom").onclick = () => setFullSize(!picture.classList.contains("full-size"));
-  onSingleClick(byId("save"), () => save(file, contents));
+  byId("save").onclick = () => save(file, contents);
 
   setText("viewer-title", file.name);
   byId("viewed").replaceChildren(picture);

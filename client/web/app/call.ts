@@ -2,7 +2,9 @@
 
 import type { Call, Entry, Member, Room, Transport } from "../src/index.js";
 import { Audio, missingForCalls } from "./audio.js";
-import { attempt, byId, setText } from "./dom.js";
+import { focusComposer } from "./composer.js";
+import { byId, keepFocusOff, setText } from "./dom.js";
+import { attempt, showError } from "./errors.js";
 import { Ringer } from "./ringer.js";
 
 const TRANSPORT_NAMES = { websocket: "WebSocket", webtransport: "WebTransport" };
@@ -10,6 +12,12 @@ const FIGURES_MS = 250;
 
 /** How long a device must be online to know whether there is a call. Those in one say so every three seconds. */
 const LISTENING_MS = 4000;
+
+/**
+ * How long the button stays disabled after hanging up, since it would then join again with an open microphone. That
+ * covers the second presses which a browser does not report as a double click, such as those of a key.
+ */
+const REJOIN_PAUSE_MS = 1000;
 
 /** Whoever starts a call sends an empty message of this kind, which notifies the others and stays in the history. */
 const KIND = "call";
@@ -22,6 +30,7 @@ export function isCallStart(entry: Entry): boolean {
 export function showCall(room: Room): () => void {
   const toggle = byId("toggle-call", HTMLButtonElement);
   const mute = byId("mute");
+  const silence = byId("silence");
   const transport = byId("choose-transport", HTMLSelectElement);
   const ringer = new Ringer(render);
   let active: { call: Call; audio: Audio; timer: ReturnType<typeof setInterval> } | undefined;
@@ -29,6 +38,7 @@ export function showCall(room: Room): () => void {
   /** The device whose call has not rung here yet. */
   let starter: string | undefined;
   let isJoining = false;
+  let hasJustHungUp = false;
   let canCall = false;
   /** Whether this device has been online for long enough to have heard of a running call. */
   let knowsOfCalls = false;
@@ -41,7 +51,7 @@ export function showCall(room: Room): () => void {
     ringer.stop();
     let audio: Audio | undefined;
     try {
-      audio = await Audio.open((error) => setText("error", `${error} Leave the call and join it again.`));
+      audio = await Audio.open((error) => showError(`${error} Leave the call and join it again.`));
       const isFirst = !room.members.some((member) => member.isInCall);
       const call = await room.joinCall(audio.play);
       audio.onFrame = (frame) => call.send(frame);
@@ -63,6 +73,16 @@ export function showCall(room: Room): () => void {
     mayHaveStarted = false;
     keepScreenAwake();
     render();
+  }
+
+  function hangUp(): void {
+    hasJustHungUp = true;
+    setTimeout(() => {
+      hasJustHungUp = false;
+      render();
+    }, REJOIN_PAUSE_MS);
+    leave();
+    focusComposer();
   }
 
   /** A phone stops the audio when its screen locks. The browser drops the wake lock whenever the page is hidden. */
@@ -132,6 +152,8 @@ export function showCall(room: Room): () => void {
     toggle.className = active ? "danger" : "";
     toggle.classList.toggle("primary", !active && callers.length > 0);
     toggle.disabled = !active && (!isOnline || !canCall);
+    // A click on a button that is truly disabled would take the focus from the box for writing.
+    toggle.ariaDisabled = String(hasJustHungUp);
     mute.hidden = !active || active.audio.whyOnlyListening !== "";
     setText("listening", active?.audio.whyOnlyListening ?? "");
 
@@ -162,13 +184,15 @@ export function showCall(room: Room): () => void {
     render();
   });
   document.addEventListener("visibilitychange", keepScreenAwake);
+  for (const button of [toggle, mute, silence]) keepFocusOff(button);
   toggle.onclick = () => {
-    if (!isJoining) attempt(active ? leave : join);
+    if (!isJoining && !hasJustHungUp) attempt(active ? hangUp : join);
   };
-  byId("silence").onclick = () => {
+  silence.onclick = () => {
+    // The button is about to be hidden, and the keyboard would start over at the top.
+    if (document.activeElement === silence) toggle.focus();
     ringer.stop();
     render();
-    toggle.focus();
   };
   mute.onclick = () => active?.audio.toggleMute();
   transport.onchange = () => room.useTransport(transport.value === "" ? undefined : (transport.value as Transport));

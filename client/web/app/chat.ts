@@ -4,8 +4,9 @@ import type { Conversation, Data, Message, Room } from "../src/index.js";
 import { onNotificationClick } from "./alerts.js";
 import { isCallStart } from "./call.js";
 import { Composer, focusComposer } from "./composer.js";
-import { ConversationList, isDeserted } from "./conversations.js";
-import { attempt, byId, setText } from "./dom.js";
+import { ConversationList } from "./conversations.js";
+import { byId, setText } from "./dom.js";
+import { attempt, clearError } from "./errors.js";
 import { showPanels } from "./people.js";
 import { nameRecipients } from "./preview.js";
 import { asShown, type Shown } from "./reply.js";
@@ -24,7 +25,7 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
   /** Whether the reader has missed a message of the open conversation since last looking at its end. */
   let hasMissed = false;
   const followed = new Map<Conversation, Typists>();
-  const list = new ConversationList(room, open);
+  const list = new ConversationList(room, open, (starting) => composer.writeAhead(starting, open));
   const composer = new Composer(room, savedId, () => attempt(skipToEnd));
   const timeline = new Timeline(room, (message) => composer.replyTo(message));
   const unread = new Unread(room, savedId);
@@ -50,6 +51,7 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
   }
 
   function open(conversation: Conversation): void {
+    if (conversation !== current) clearError();
     current = conversation;
     saveOpenConversation(savedId, conversation.id);
     composer.open(conversation);
@@ -152,7 +154,7 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
   }
 
   function render(): void {
-    if (room.status === "closed") return disable(true);
+    if (room.status === "closed") return composer.render();
     noteConnection();
     const all = [room, ...room.conversations];
     if (!all.includes(current)) {
@@ -167,12 +169,8 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     followed.get(current)?.render();
     renderCounts();
     nameRecipients(room, current);
-    disable(room.status === "removed" || isDeserted(room, current));
+    composer.render();
   }
 
   return render;
-}
-
-function disable(isDisabled: boolean): void {
-  for (const id of ["text", "send", "attach"]) byId(id).toggleAttribute("disabled", isDisabled);
 }

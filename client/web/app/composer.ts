@@ -1,10 +1,12 @@
 // The box for writing, which sends to the conversation that is open.
 
 import type { Conversation, Message, Room } from "../src/index.js";
-import { attempt, byId, nameOf } from "./dom.js";
+import { byId, keepFocusOff, nameOf } from "./dom.js";
+import { attempt, messageOf } from "./errors.js";
 import { cancelFiles, confirmFiles } from "./preview.js";
 import { asShown, excerptOf, sendReply, type Shown } from "./reply.js";
 import { loadAnswered, loadDrafts, saveAnswered, saveDraft, type Answered } from "./saved.js";
+import { isDeserted, titleOf } from "./titles.js";
 import { signalTyping } from "./typing.js";
 import { upload } from "./uploads.js";
 
@@ -15,6 +17,8 @@ export class Composer {
   private readonly text = byId("text", HTMLTextAreaElement);
   private conversation: Conversation;
   private answered: Answered | undefined;
+  /** Set while the box belongs to a conversation that is still being started, and not to the open one. */
+  private starting: Promise<Conversation> | undefined;
 
   constructor(
     private readonly room: Room,
@@ -25,9 +29,10 @@ export class Composer {
     const form = byId("compose", HTMLFormElement);
     form.onsubmit = (event) => {
       event.preventDefault();
-      attempt(() => this.send());
+      attempt(() => (this.starting ? this.sendAhead(this.starting) : this.send()));
     };
     this.text.oninput = () => {
+      if (this.starting) return;
       this.keepDraft();
       if (this.text.value) signalTyping(this.conversation);
     };
@@ -40,7 +45,7 @@ export class Composer {
     byId("cancel-reply").onclick = () => this.keepAnswered(undefined);
 
     // The focus stays in the box, and so a phone's keyboard stays open.
-    byId("send").onmousedown = (event) => event.preventDefault();
+    keepFocusOff(byId("send"));
     this.acceptFiles();
   }
 
@@ -81,9 +86,47 @@ export class Composer {
   open(conversation: Conversation): void {
     cancelFiles();
     this.conversation = conversation;
+    this.starting = undefined;
     this.text.value = loadDrafts(this.savedId)[conversation.id] ?? "";
     this.fitHeight();
     this.showAnswered(loadAnswered(this.savedId, conversation.id));
+  }
+
+  /**
+   * Gives the box to a conversation that is being started, and calls `open` once that exists, unless the user has opened
+   * another by then. Starting takes a moment, and what is typed in it must not go to the conversation that is still open.
+   */
+  async writeAhead(starting: Promise<Conversation>, open: (conversation: Conversation) => void): Promise<void> {
+    this.starting = starting;
+    this.text.value = "";
+    this.showAnswered(undefined);
+    this.render();
+    this.text.focus();
+
+    try {
+      const conversation = await starting;
+      if (this.starting !== starting) return;
+      const typed = this.text.value;
+      open(conversation);
+      this.text.value += typed;
+      this.keepDraft();
+    } catch (error) {
+      if (this.starting === starting) {
+        // The rest of the line must not go to the open conversation either.
+        this.text.blur();
+        this.open(this.conversation);
+        this.render();
+      }
+      throw error;
+    }
+  }
+
+  /** Disables the box if nobody would get its message. */
+  render(): void {
+    const { room } = this;
+    const hasStopped = room.status === "removed" || room.status === "closed";
+    const isDisabled = hasStopped || (!this.starting && isDeserted(room, this.conversation));
+    for (const id of ["text", "send", "attach"]) byId(id).toggleAttribute("disabled", isDisabled);
   }
 
   replyTo(message: Shown): void {
@@ -138,6 +181,14 @@ export class Composer {
     });
   }
 
+  /** Sends the box's text as soon as its conversation has been started. */
+  private async sendAhead(starting: Promise<Conversation>): Promise<void> {
+    const text = this.text.value;
+    if (!text.trim()) return;
+    this.text.value = "";
+    await (await starting).send(text);
+  }
+
   private async send(): Promise<void> {
     const { answered, conversation } = this;
     const text = this.text.value;
@@ -153,7 +204,13 @@ export class Composer {
       // A message that has got into the history is sent when the device is back, and must not be written twice.
       const latest = (await conversation.page().catch(() => [])).map(asShown);
       const isSaved = latest.some((message) => message?.pending && message.text === text);
-      if (!isSaved && conversation === this.conversation && !this.text.value) {
+      if (isSaved) throw error;
+
+      // The user may have gone on to another conversation, where the error would seem to be about that one.
+      if (conversation !== this.conversation || this.starting) {
+        throw new Error(`Not sent to ${titleOf(this.room, conversation)}. ${messageOf(error)}`, { cause: error });
+      }
+      if (!this.text.value) {
         this.text.value = text;
         this.keepDraft();
         this.keepAnswered(answered);

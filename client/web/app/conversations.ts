@@ -1,30 +1,10 @@
 // The list of conversations, and starting and leaving one.
 
 import type { Conversation, Room } from "../src/index.js";
-import { attempt, byId, create, nameOf, replaceKeepingFocus, setText, shortKeyOf } from "./dom.js";
-
-/**
- * What a conversation is called. A direct message, like any other without a name, is called after its other members,
- * also when they have gone.
- */
-export function titleOf(room: Room, conversation: Conversation): string {
-  if (conversation === room) return "Everyone";
-  const others = conversation.members.filter(({ device }) => device !== room.device);
-  return conversation.name || namesOf(others) || namesOf(goneFrom(room, conversation)) || "Only you";
-}
-
-/** Whether all the others have gone from a conversation, so that nobody would read a message. */
-export function isDeserted(room: Room, conversation: Conversation): boolean {
-  return goneFrom(room, conversation).length > 0 && conversation.members.every(({ device }) => device === room.device);
-}
-
-function goneFrom(room: Room, conversation: Conversation): { name: string }[] {
-  return conversation.formerMembers.filter(({ device }) => device !== room.device);
-}
-
-function namesOf(members: { name: string }[]): string {
-  return members.map(({ name }) => name).join(", ");
-}
+import { focusComposer } from "./composer.js";
+import { byId, create, nameOf, replaceKeepingFocus, setText, shortKeyOf } from "./dom.js";
+import { attempt } from "./errors.js";
+import { goneFrom, isDeserted, isNameOfRoom, namesOf, othersIn, titleOf, titlesOf, type Title } from "./titles.js";
 
 function buttonIdOf({ id }: Conversation): string {
   return `conversation-${id}`;
@@ -36,6 +16,7 @@ export class ConversationList {
   constructor(
     private readonly room: Room,
     private readonly open: (conversation: Conversation) => void,
+    private readonly openOnceStarted: (starting: Promise<Conversation>) => Promise<void>,
   ) {
     byId("new-conversation").onclick = () => this.askForMembers();
     // Enter presses a form's first submit button, so this one is none.
@@ -48,7 +29,7 @@ export class ConversationList {
     const leave = byId("leave-conversation");
     leave.hidden = current.name === "";
     leave.onclick = () => {
-      if (confirm(`Leave “${current.name}” for good? You will no longer see its messages.`))
+      if (confirm(`Leave “${titleOf(room, current)}” for good? You will no longer see its messages.`))
         attempt(() => current.leave());
     };
     byId("new-conversation").hidden = room.members.length === 0 || room.status === "removed";
@@ -63,7 +44,7 @@ export class ConversationList {
     setText("has-gone", gone.length === 1 ? "has" : "have");
 
     const all = [room, ...room.conversations];
-    this.renderButtons(all, current, unreadIn);
+    this.renderButtons(current, unreadIn);
 
     // A narrow screen cannot show all buttons, so one that is always in sight leads to the unread ones.
     const unread = all.filter((one) => one !== current && unreadIn(one) > 0);
@@ -77,18 +58,20 @@ export class ConversationList {
   }
 
   /** The buttons are replaced only when they differ, because a click on a replaced button is lost. */
-  private renderButtons(all: Conversation[], current: Conversation, unreadIn: (one: Conversation) => number): void {
-    const { room } = this;
-    const state = JSON.stringify([current.id, all.map((one) => [one.id, titleOf(room, one), unreadIn(one)])]);
+  private renderButtons(current: Conversation, unreadIn: (one: Conversation) => number): void {
+    const titles = [...titlesOf(this.room)];
+    const state = JSON.stringify([current.id, titles.map(([one, title]) => [one.id, title, unreadIn(one)])]);
     if (state === this.shown) return;
     this.shown = state;
-    const buttons = all.map((one) => this.button(one, one === current, unreadIn(one)));
+    const buttons = titles.map(([one, title]) => this.button(one, title, one === current, unreadIn(one)));
     replaceKeepingFocus("conversations", buttons);
     document.querySelector("#conversations [aria-current]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
   }
 
-  private button(conversation: Conversation, isCurrent: boolean, unread: number): HTMLElement {
-    const button = create("button", "", create("bdi", "name", titleOf(this.room, conversation)));
+  private button(conversation: Conversation, title: Title, isCurrent: boolean, unread: number): HTMLElement {
+    const button = create("button", "", create("bdi", "name", title.name));
+    // A long name is cut short, but not its note.
+    if (title.note) button.append(" ", create("span", "quiet small", title.note));
     button.id = buttonIdOf(conversation);
     if (unread > 0) button.append(create("span", "badge good", String(unread)));
     if (isCurrent) button.ariaCurrent = "true";
@@ -100,8 +83,7 @@ export class ConversationList {
     const { room } = this;
     const dialog = byId("starting", HTMLDialogElement);
     const name = byId("conversation-name", HTMLInputElement);
-    const others = room.members.filter(({ device }) => device !== room.device);
-    const choices = others.map((member) => {
+    const choices = othersIn(room, room).map((member) => {
       const facts = `${member.isOnline ? "online" : "away"} · ${shortKeyOf(member)}`;
       const box = Object.assign(create("input", ""), { type: "checkbox", value: member.device });
       return create("label", "bar", box, nameOf(member), create("span", "key quiet", facts));
@@ -109,18 +91,25 @@ export class ConversationList {
     byId("candidates").replaceChildren(...choices);
 
     name.value = "";
-    dialog.oninput = () =>
+    dialog.oninput = () => {
       byId("start").toggleAttribute("disabled", !name.value.trim() && !dialog.querySelector(":checked"));
+      name.setCustomValidity(isNameOfRoom(name.value) ? "That is the name of the whole room. Choose another." : "");
+    };
     dialog.dispatchEvent(new Event("input"));
-    dialog.returnValue = "";
-    dialog.onclose = () => {
-      if (dialog.returnValue !== "start") return;
+
+    // The dialog's `close` event would come too late for a line that is typed at once.
+    dialog.onsubmit = (event) => {
+      event.preventDefault();
+      dialog.close();
       const devices = [...dialog.querySelectorAll<HTMLInputElement>("input:checked")].map(({ value }) => value);
 
       // Only a direct message goes without a name.
       const title = name.value.trim() || (devices.length === 1 ? "" : "Untitled");
-      attempt(async () => this.open(await room.startConversation(devices, title)));
+      attempt(() => this.openOnceStarted(room.startConversation(devices, title)));
     };
+
+    // A dialog returns the focus to where it was. On New, a space in a typed line would open the dialog again.
+    focusComposer();
     dialog.showModal();
   }
 }

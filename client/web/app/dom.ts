@@ -33,11 +33,26 @@ export function replaceKeepingFocus(id: string, children: Node[]): void {
   if (focused) document.getElementById(focused.id)?.focus();
 }
 
-/** Calls `action` for a click on the element, but not for the second half of a double click. */
-export function onSingleClick(element: HTMLElement, action: () => void): void {
-  element.onclick = ({ detail }) => {
-    if (detail < 2) action();
+/**
+ * Makes a double click on any button or picture count as one click. By its second half, the button may do the opposite,
+ * as Mute does, or something else may have come under the pointer, which would be pressed or take the focus.
+ */
+export function ignoreSecondClicks(): void {
+  let beganOnButton = false;
+  const filter = (event: MouseEvent) => {
+    const { detail: clickCount, target } = event;
+    if (clickCount === 1) beganOnButton = target instanceof Element && target.closest("button, summary, img") !== null;
+    if (clickCount < 2 || !beganOnButton) return;
+    event.preventDefault();
+    event.stopPropagation();
   };
+  document.addEventListener("mousedown", filter, { capture: true });
+  document.addEventListener("click", filter, { capture: true });
+}
+
+/** Lets a click on the button leave the keyboard's focus where it is, so that a space in a typed line cannot press it. */
+export function keepFocusOff(button: HTMLElement): void {
+  button.onmousedown = (event) => event.preventDefault();
 }
 
 /** Calls `action` when the element first comes into view. */
@@ -67,14 +82,4 @@ export function avatarOf({ name, device }: { name: string; device: string }): HT
   avatar.style.setProperty("--hue", String(parseInt(device.slice(0, 4), 16) % 360));
   avatar.ariaHidden = "true";
   return avatar;
-}
-
-export function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
-}
-
-/** Runs something that the user has asked for, and shows its failure. */
-export function attempt(action: () => unknown, errorId = "error"): void {
-  setText(errorId, "");
-  (async () => await action())().catch((error: unknown) => setText(errorId, messageOf(error)));
 }

@@ -2,7 +2,8 @@
 
 import { browserStore, type Room } from "../src/index.js";
 import { showTotal, withdrawNotifications } from "./alerts.js";
-import { attempt, byId } from "./dom.js";
+import { byId } from "./dom.js";
+import { attempt } from "./errors.js";
 import { forgetDevice, isLeaving, noteLeaving } from "./saved.js";
 
 /** Sets the buttons up, and returns the function that brings them up to date. */

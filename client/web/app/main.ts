@@ -9,11 +9,13 @@ import { showCall } from "./call.js";
 import { showChat } from "./chat.js";
 import { focusComposer } from "./composer.js";
 import { showDevice } from "./device.js";
-import { attempt, byId, create, setText } from "./dom.js";
+import { byId, create, ignoreSecondClicks, setText } from "./dom.js";
 import { retryDownloads } from "./downloads.js";
+import { attempt } from "./errors.js";
 import { showLeaving } from "./leave.js";
 import { showPeople } from "./people.js";
 import { forgetDevice, lastUsedId, loadOpenConversation, noteJoined, noteUsed, savedDevices } from "./saved.js";
+import { showStatus } from "./status.js";
 import { isSafariTab, whyUnsupported } from "./support.js";
 import { keepOfflineCopy, showUpgrade } from "./upgrade.js";
 
@@ -91,7 +93,7 @@ function showRoom(room: Room, id: string): void {
   };
 
   const views = [
-    showStatus(room),
+    showStatus(room, id),
     showChat(room, id, wantedId ?? loadOpenConversation(id)),
     showPeople(room),
     showCall(room),
@@ -104,23 +106,6 @@ function showRoom(room: Room, id: string): void {
   room.on("change", render);
   render();
   focusComposer();
-}
-
-function showStatus(room: Room): () => void {
-  const tones = { online: "good", connecting: "warn", waiting: "warn", removed: "bad", closed: "bad" };
-  const badge = byId("status");
-  badge.hidden = false;
-
-  // An installed app has no button of the browser for this.
-  byId("restart").onclick = () => location.reload();
-
-  return () => {
-    setText("status", room.status);
-    badge.className = `badge ${tones[room.status]}`;
-    setText("problem", room.problem?.message ?? "");
-    byId("problem").classList.toggle("warn", tones[room.status] !== "bad");
-    byId("stopped").hidden = room.problem?.code !== "store-failed";
-  };
 }
 
 function showEntrance(): void {
@@ -168,6 +153,7 @@ function start(fragment: string): void {
   attempt(() => opening.finally(() => byId("room").hidden && showEntrance()), "join-error");
 }
 
+ignoreSecondClicks();
 keepOfflineCopy();
 const obstacle = await whyUnsupported();
 if (obstacle) {

@@ -1,17 +1,8 @@
 // The list of members, and what a host does with it: inviting, promoting, removing and readmitting.
 
 import type { Member, OpenInvite, Readmission, Room } from "../src/index.js";
-import {
-  attempt,
-  avatarOf,
-  byId,
-  create,
-  nameOf,
-  onSingleClick,
-  replaceKeepingFocus,
-  setText,
-  shortKeyOf,
-} from "./dom.js";
+import { avatarOf, byId, create, nameOf, replaceKeepingFocus, setText, shortKeyOf } from "./dom.js";
+import { attempt } from "./errors.js";
 
 /** Sets the list up, and returns the function that brings it up to date. */
 export function showPeople(room: Room): () => void {
@@ -22,8 +13,8 @@ export function showPeople(room: Room): () => void {
     isInviting = true;
     attempt(() => showInvite(room, host).finally(() => (isInviting = false)));
   };
-  onSingleClick(invite, () => inviteOnce(false));
-  for (const id of ["invite-host", "add-host"]) onSingleClick(byId(id), () => inviteOnce(true));
+  invite.onclick = () => inviteOnce(false);
+  for (const id of ["invite-host", "add-host"]) byId(id).onclick = () => inviteOnce(true);
 
   // The warning comes back at the next start, for as long as it is true.
   let isWarningPutOff = false;

@@ -2,9 +2,9 @@
 // a drop may be a slip.
 
 import type { Conversation, Room } from "../src/index.js";
-import { titleOf } from "./conversations.js";
 import { byId, create, setText } from "./dom.js";
 import { PICTURE_TYPES } from "./downloads.js";
+import { namesOf, othersIn, titleOf } from "./titles.js";
 import { labelOf } from "./transfer-list.js";
 
 /** Resolves to whether the user wants the files sent. Files that come while the dialog is open are added to it. */
@@ -30,9 +30,8 @@ export function cancelFiles(): void {
  * whatever its starter has chosen, so the members are listed too.
  */
 export function nameRecipients(room: Room, conversation: Conversation): void {
-  const others = conversation.members.filter(({ device }) => device !== room.device);
   setText("preview-conversation", titleOf(room, conversation));
-  setText("recipient-names", others.map(({ name }) => name).join(", ") || "nobody else");
+  setText("recipient-names", namesOf(othersIn(room, conversation)) || "nobody else");
 }
 
 function figureOf(file: File): HTMLElement {

@@ -1,5 +1,4 @@
 // What the app keeps in `localStorage` about the devices in this browser. Their keys and histories are in their stores.
-// Only the open conversation is in `sessionStorage`, because each tab has its own.
 
 /** The key of the name with which a device has joined is this prefix, followed by the device's id. */
 const NAME = "drover-device-";
@@ -99,13 +98,13 @@ export function saveAnswered(id: string, conversation: string, answered: Answere
   saveDraft(id, conversation + ANSWERED, answered ? JSON.stringify(answered) : "");
 }
 
-/** The id of the conversation that was last open in this tab. */
+/** The id of the conversation that was last open. Releases up to 0.12.0 saved it only for the tab. */
 export function loadOpenConversation(id: string): string | undefined {
-  return sessionStorage.getItem(OPEN + id) ?? undefined;
+  return localStorage.getItem(OPEN + id) ?? sessionStorage.getItem(OPEN + id) ?? undefined;
 }
 
 export function saveOpenConversation(id: string, conversation: string): void {
-  sessionStorage.setItem(OPEN + id, conversation);
+  keep(OPEN, id, conversation);
 }
 
 export function isLeaving(id: string): boolean {
@@ -117,7 +116,8 @@ export function noteLeaving(id: string, isAsked: boolean): void {
 }
 
 export function forgetDevice(id: string): void {
-  for (const prefix of [NAME, UNREAD, FIRST_UNREAD, UNREAD_IDS, DRAFTS, LEAVING]) localStorage.removeItem(prefix + id);
+  for (const prefix of [NAME, UNREAD, FIRST_UNREAD, UNREAD_IDS, DRAFTS, LEAVING, OPEN])
+    localStorage.removeItem(prefix + id);
   sessionStorage.removeItem(OPEN + id);
   if (lastUsedId() === id) localStorage.removeItem(LAST_USED);
 }

@@ -3,7 +3,8 @@
 
 import type { Conversation, Entry, Room } from "../src/index.js";
 import { Dividers } from "./dividers.js";
-import { byId, messageOf, setText } from "./dom.js";
+import { byId } from "./dom.js";
+import { showError } from "./errors.js";
 import { hasId, pagesBefore, type Shown } from "./reply.js";
 import { createRow, joinRows, quoteFiles, updateRow } from "./rows.js";
 
@@ -187,7 +188,7 @@ export class Timeline {
         this.noteUnreadShown();
         this.onMove();
       })
-      .catch((error: unknown) => setText("error", messageOf(error)));
+      .catch((error: unknown) => showError(error));
     return this.lastRender;
   }
 

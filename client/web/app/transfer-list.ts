@@ -1,7 +1,8 @@
 // What a transfer's state looks like, and the list above the box for writing. That has the transfers which the user has
 // asked for, in all conversations, until they are done or given up.
 
-import { byId, create, messageOf, setText } from "./dom.js";
+import { byId, create, setText } from "./dom.js";
+import { messageOf } from "./errors.js";
 import type { Transfer } from "./transfer.js";
 
 const WAITS = {
@@ -22,10 +23,11 @@ export const FETCHING: Purpose = { isUpload: false, doing: "Fetching", failure: 
 
 const listed = new Map<Transfer, Purpose>();
 
-// A file is saved only once it has been uploaded. Leaving also loses one that has failed and could be tried again.
+// No transfer outlives the page. Leaving also loses the file of an upload that has failed and could be tried again.
 addEventListener("beforeunload", (event) => {
-  const hasFailedUpload = [...listed].some(([{ mayRetry }, { isUpload }]) => isUpload && mayRetry);
-  if (unsentCount() > 0 || hasFailedUpload) event.preventDefault();
+  for (const [{ state, mayRetry }, { isUpload }] of listed) {
+    if (state.name !== "failed" || (isUpload && mayRetry)) event.preventDefault();
+  }
 });
 
 export function labelOf({ name, size }: { name: string; size: number }): string {

@@ -1,9 +1,9 @@
 // Sends the files that the user has chosen, each as a transfer.
 
 import type { Attachment, Conversation, Message, Room } from "../src/index.js";
-import { titleOf } from "./conversations.js";
 import { keep, PICTURE_TYPES } from "./downloads.js";
 import { withoutMetadata } from "./photo.js";
+import { titleOf } from "./titles.js";
 import { list } from "./transfer-list.js";
 import { Queue, Transfer } from "./transfer.js";
 

@@ -134,3 +134,44 @@ test(
     assert.deepEqual(ben.errors, []);
   },
 );
+
+test("an error ends with its outage, and stays behind in its conversation", SLOW, async (t) => {
+  const { link, ana, ben, page, bensKey } = await start(t);
+  await ana.makeHost(bensKey);
+  await ana.startConversation([bensKey], "Plans");
+  await page.getByRole("button", { name: "Plans" }).click();
+
+  await ben.say("x".repeat(70_000));
+  await ben.shows("#error", /64 KiB/);
+  await page.getByRole("button", { name: "Everyone" }).click();
+  assert.equal(await page.locator("#error").textContent(), "");
+
+  // An error that comes after the user has gone on names its conversation.
+  await page.locator("#text").fill("x".repeat(70_000));
+  await page.evaluate(
+    `["#send", "#conversations button:last-child"].forEach((one) => document.querySelector(one).click())`,
+  );
+  await ben.shows("#error", /^Not sent to Everyone\. .*64 KiB/);
+
+  link.isDown = true;
+  link.cut();
+  await ben.shows("#status", "connecting");
+  await page.locator("#invite").click();
+  await ben.shows("#error", "cannot be reached");
+  link.isDown = false;
+  await ben.shows("#status", "online");
+  assert.doesNotMatch(await page.locator("body").innerText(), /cannot be reached/);
+  assert.deepEqual(ben.errors, []);
+});
+
+test("a member who has left is told so, and not that the device was removed", SLOW, async (t) => {
+  const { ben, page } = await start(t);
+  await ben.openSettings();
+  await page.locator("#leave-room").click();
+  for (const isReloaded of [false, true]) {
+    if (isReloaded) await page.reload();
+    await ben.shows("#problem", "You have left the room");
+    assert.doesNotMatch(await page.locator("body").innerText(), /removed/);
+  }
+  assert.deepEqual(ben.errors, []);
+});
