@@ -165,6 +165,21 @@ impl Browser {
             .await;
     }
 
+    /// Moves the pointer onto an element, and leaves it there.
+    pub(crate) async fn point_at(&mut self, selector: &str) {
+        let element = format!("$({})", json!(selector));
+        let scrolled = format!("{element}.scrollIntoView({{ block: 'center' }})");
+        let area = self
+            .until(&format!("{scrolled}, {element}.getBoundingClientRect().toJSON()"))
+            .await;
+        let middle =
+            |start: &str, end: &str| (area[start].as_f64().unwrap() + area[end].as_f64().unwrap()) / 2.0;
+        let event =
+            json!({ "type": "mouseMoved", "x": middle("left", "right"), "y": middle("top", "bottom") });
+        self.call("Input.dispatchMouseEvent", event).await;
+        self.until(&format!("{element}.matches(':hover')")).await;
+    }
+
     /// Gives the page a width, in CSS pixels.
     pub(crate) async fn resize(&mut self, width: u32) {
         let metrics = json!({ "width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false });

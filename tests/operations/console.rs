@@ -1,7 +1,10 @@
 //! A tenant's life on a running relay: in the console, with the commands, and by the manual's `curl` lines.
 
+mod changes;
 mod identity;
+mod lists;
 mod outages;
+mod steps;
 
 use crate::browser::Browser;
 use crate::operator::session;
@@ -217,9 +220,9 @@ async fn exported_usage_has_a_byte_order_mark_only_if_a_name_is_not_ascii() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs chromium"]
-async fn the_search_ignores_case() {
+async fn the_search_ignores_case_and_accents() {
     let relay = start();
-    for name in ["Café Müller", "Große Straße"] {
+    for name in ["Café Müller", "Große Straße", "İstanbul", "Αθήνα", "Rene\u{301}e"] {
         workspace(&relay, &["new", name]);
     }
     let mut page = open_console(&relay).await;
@@ -228,6 +231,10 @@ async fn the_search_ignores_case() {
         ("müller", "Café Müller"),
         ("STRASSE", "Große Straße"),
         ("CAFÉ", "Café Müller"),
+        ("istanbul", "İstanbul"),
+        ("ΑΘΗΝΑ", "Αθήνα"),
+        ("cafe\u{301} muller", "Café Müller"),
+        ("renée", "Rene\u{301}e"),
     ] {
         page.fill("#search", search).await;
         page.until(&format!("all('#tenants .name').join() === '{name}'"))
@@ -248,6 +255,25 @@ async fn a_token_in_curly_quotes_is_refused_as_a_token() {
         error,
         "The relay does not accept that token. Try it without the quotation marks."
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn a_replaced_token_signs_out_with_the_reason() {
+    const NEW_TOKEN: &str = "the-token-that-replaces-the-first-0123456789";
+    let mut relay = start();
+    let mut page = open_console(&relay).await;
+    page.sees("#health", "live").await;
+
+    relay.set("WEALD_RELAY_OPERATOR_TOKEN", NEW_TOKEN);
+    relay.kill_and_restart();
+    page.until("$('#sign-in').innerText.includes('no longer accepts your token')")
+        .await;
+
+    sign_in(&mut page, NEW_TOKEN).await;
+    page.click("#sign-out").await;
+    page.until("!$('#sign-in').hidden && !$('#sign-in .error').textContent")
+        .await;
 }
 
 /// Opens the console and signs in as the operator.

@@ -6,6 +6,7 @@ use super::metrics::sum;
 use super::{Surface, peers, process};
 use crate::base::http::sorted;
 use crate::config::{Config, Key};
+use crate::protocols::weald::inspect;
 use crate::server::running::Running;
 use axum::extract::State;
 use axum::http::Method;
@@ -77,6 +78,7 @@ pub(super) async fn all(
     };
     sorted(json!({
         "hostname": surface.running.config.hostname(),
+        "first_workspace": surface.running.first().as_ref().map(inspect::name),
         "may_change": role.may_change(),
         "default_limits": default_limits(&surface.running.current()),
         "nodes": nodes,

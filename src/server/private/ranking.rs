@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
+use unicode_normalization::UnicodeNormalization as _;
+use unicode_normalization::char::canonical_combining_class;
 
 /// Workspaces on a page, unless the request says otherwise.
 const PAGE_DEFAULT: usize = 100;
@@ -56,7 +58,7 @@ type Place = (Reverse<u64>, RealmId);
 pub(super) struct Selection {
     pub(super) sort: Sort,
     state: Option<State>,
-    /// The text that a name must contain, in upper case. Unlike lower case, that also makes `ß` match `ss`.
+    /// The text that a name must contain, once both are [`folded`].
     search: String,
     after: Option<Place>,
     limit: usize,
@@ -96,7 +98,7 @@ impl Selection {
         Ok(Self {
             sort,
             state: query.word("state", STATES.map(|state| (state.as_str(), state)))?,
-            search: query.text("search").unwrap_or_default().to_uppercase(),
+            search: folded(query.text("search").unwrap_or_default()),
             after: query
                 .text("after")
                 .map(|after| place(after).ok_or_else(refusal))
@@ -116,9 +118,9 @@ impl Selection {
         self.state.is_some() || !matches!(self.sort, Sort::Name | Sort::Rate)
     }
 
-    /// Whether the workspace's name contains the search text, in any case.
+    /// Whether the workspace's name contains the search text, whatever the case and the accents.
     fn matches_search(&self, realm: &RealmId) -> bool {
-        self.search.is_empty() || inspect::name(realm).to_uppercase().contains(&self.search)
+        self.search.is_empty() || folded(inspect::name(realm)).contains(&self.search)
     }
 
     /// The value by which the row is sorted. `None` if the row fails the state filter or lacks the figures that are
@@ -260,6 +262,13 @@ impl Selection {
             _ => format!("{figure}:{name}"),
         })
     }
+}
+
+/// A text as the search compares it: without accents, and in upper case. Unlike lower case, that makes `ß` match `ss`.
+fn folded(text: &str) -> String {
+    // Decomposing turns each accent into a character of its own, whose combining class is not 0.
+    let letters = text.nfkd().filter(|&it| canonical_combining_class(it) == 0);
+    letters.flat_map(char::to_uppercase).collect()
 }
 
 fn ranked(((Reverse(figure), realm), rates): (Place, [u64; 2])) -> Ranked {

@@ -1,43 +1,11 @@
 //! A tenant's dialog stays with its tenant, also when that is deleted, its name is used again, or an answer comes late.
 
-use super::{Founder, TOKEN, open_console, start, workspace};
-use crate::browser::Browser;
-use crate::operator::{ask, eventually};
+use super::steps::{close_tenant, delete, hold, open_tenant, release};
+use super::{Founder, open_console, start, workspace};
+use crate::operator::eventually;
 use drover_client::{Connection, Hello};
-use drover_test_support::relay::{Banner, Relay};
+use drover_test_support::relay::Banner;
 use serde_json::json;
-
-async fn open_tenant(page: &mut Browser, name: &str) {
-    page.click(&format!("#tenants .name[value='{name}']")).await;
-    page.until("$('#usage dd')").await;
-}
-
-async fn close_tenant(page: &mut Browser) {
-    page.click("#tenant [method=dialog] button").await;
-}
-
-/// Deletes a tenant outside the console, and waits until its name is free.
-async fn delete(relay: &Relay, name: &str) {
-    workspace(relay, &["delete", name, "--yes"]);
-    eventually(async || ask(relay, TOKEN, &format!("GET /workspaces/{name}"), "").status == 404).await;
-}
-
-/// Delays the page's requests of one method until [`release`], as a slow network would. `held` counts them.
-async fn hold(page: &mut Browser, method: &str) {
-    let script = format!(
-        "(send => {{
-            const gate = new Promise(open => window.release = open);
-            window.held = 0;
-            window.fetch = (url, init) => init.method === '{method}' ? (held++, gate.then(() => send(url, init))) : send(url, init);
-            return true;
-        }})(fetch)"
-    );
-    page.until(&script).await;
-}
-
-async fn release(page: &mut Browser) {
-    page.until("(release(), true)").await;
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs chromium"]

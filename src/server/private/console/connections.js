@@ -28,8 +28,18 @@ export function showOfTenant(target, connections) {
   table(target, [TRANSPORT, ...figures('in')], connections, 'No connections');
 }
 
-/** The rows keep their order while the pointer is on a button, so that a click hits the connection that was meant. */
-export const isPointedAt = (place) => Boolean($(`${place} td button:hover`));
+/** The places whose tables have left out their latest poll. */
+const paused = new Set();
+
+/**
+ * Whether the table in `place` leaves out this poll. It does while the pointer is on a button, so that a click hits the connection
+ * that was meant. It never leaves out two in a row, because its figures would then be old without being marked.
+ */
+export function skipsPoll(place) {
+  if (paused.delete(place) || !$(`${place} td button:hover`)) return false;
+  paused.add(place);
+  return true;
+}
 
 /** Calls `act` with the id of each connection whose button is pressed in `place`. */
 export function onCloseButton(place, act) {
@@ -40,7 +50,7 @@ export function onCloseButton(place, act) {
 export const close = (id) => ask('DELETE', `connections/${encodeURIComponent(id)}`).catch((error) => error.status === 404 || Promise.reject(error));
 
 function show({ total, connections }, { isPoll } = {}) {
-  if (isPoll && isPointedAt('#connections')) return;
+  if (isPoll && skipsPoll('#connections')) return;
   $('#total').textContent = `${connections.length} of ${exact(total)}`;
   table($('#connections table'), [TENANT, [...TRANSPORT, 'left wider'], ...figures($('#sort').value)], connections, 'No connections');
 }

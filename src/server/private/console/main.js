@@ -8,7 +8,7 @@ import { ask, hasToken, setToken } from './relay.js';
 import * as restarts from './restarts.js';
 import * as tenant from './tenant.js';
 import * as tenants from './tenants.js';
-import { $, badge, defaultLimits, reporting, update } from './view.js';
+import { $, badge, defaultLimits, relayNames, reporting, update } from './view.js';
 
 // `drover bench hosted --parts console` repeats this polling.
 const FIGURES_EVERY_MS = 2000;
@@ -24,8 +24,10 @@ async function repeat(pause, work) {
   }
 }
 
-function signOut() {
+/** Loads the page again, so that nothing of the relay's stays in it. The form for signing in then shows `reason`. */
+function signOut(reason = '') {
   setToken(null);
+  sessionStorage.setItem('sign-out-reason', reason);
   location.reload();
 }
 
@@ -35,13 +37,14 @@ async function askForFigures() {
   try {
     return await ask('GET', 'nodes');
   } catch (error) {
-    if (error.status === 401) signOut();
+    if (error.status === 401) signOut('You were signed out, because the relay no longer accepts your token. It may have been replaced.');
     figures.add({});
     throw error;
   }
 }
 
-function showFigures({ hostname, may_change, nodes, default_limits }) {
+function showFigures({ hostname, first_workspace, may_change, nodes, default_limits }) {
+  Object.assign(relayNames, { hostname, firstTenant: first_workspace ?? hostname });
   Object.assign(defaultLimits, default_limits);
   document.title = `${hostname} · Drover`;
   $('#hostname').textContent = hostname;
@@ -73,7 +76,7 @@ async function start() {
   for (const list of LISTS) repeat(LISTS_EVERY_MS, () => refreshList(list));
 }
 
-$('#sign-out').onclick = signOut;
+$('#sign-out').onclick = () => signOut();
 $('main').onclick = ({ target }) => target.matches('.name') && tenant.open(target);
 $('#sign-in').onsubmit = async (event) => {
   event.preventDefault();
@@ -92,5 +95,7 @@ if (hasToken()) {
   start();
 } else {
   $('#sign-in').hidden = false;
+  $('#sign-in .error').textContent = sessionStorage.getItem('sign-out-reason');
+  sessionStorage.removeItem('sign-out-reason');
   $('#token').focus();
 }

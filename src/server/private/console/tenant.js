@@ -5,7 +5,7 @@ import * as failures from './failures.js';
 import { loader, marking } from './loading.js';
 import { ask, list, nullIfGone, pathOf } from './relay.js';
 import * as tenants from './tenants.js';
-import { $, bytes, defaultLimits, exact, exactBytes, facts, mayChange, parseBytes, returnTo, update } from './view.js';
+import { $, bytes, defaultLimits, exact, exactBytes, facts, mayChange, parseBytes, relayNames, returnTo, update } from './view.js';
 
 const CONNECTIONS = 5;
 const UNLIMITED = Number.MAX_SAFE_INTEGER;
@@ -21,6 +21,10 @@ const fields = [...$('#limits').querySelectorAll('input')];
  * - `state`: the tenant's state as it is shown.
  * - `bill`: the tenant with its final usage, once it has been deleted. Its later answers lack what has been removed.
  * - `isInviting`: whether a new invite has been asked for, and has not arrived yet.
+ * - `edited`: the fields of limits that have been typed in since the relay last confirmed them. Their text does not tell, because
+ *   a save without an answer may have changed the limit.
+ * - `pending`: how many of its actions are waiting for the relay.
+ * - `lastChange`: resolves when its latest change has ended, in whatever way.
  * - `load`: refreshes the dialog.
  */
 let current;
@@ -53,8 +57,7 @@ function showLimits(limits) {
   for (const field of fields) {
     const limit = limits[field.name];
     if (field.name in defaultLimits) field.placeholder = `default: ${limitText(field, defaultLimits[field.name] ?? UNLIMITED)}`;
-    // A field that has been edited keeps its text.
-    if (field.value === field.defaultValue) field.value = field.defaultValue = limit === null ? '' : limitText(field, limit);
+    if (!current.edited.has(field)) field.value = limit === null ? '' : limitText(field, limit);
   }
 }
 
@@ -66,6 +69,8 @@ function showTenant(tenant) {
   for (const button of $('#states').children) button.ariaPressed = button.value === state;
   for (const control of dialog.querySelectorAll('[data-changes]')) control.disabled = !mayChange() || isDeleted(state);
   $('#unclaimed').hidden = tenant.founded || isDeleted(state);
+  $('#first-tenant').hidden = current.name !== relayNames.firstTenant || isDeleted(state);
+  update($('#first-tenant bdi'), [new Text(relayNames.hostname)]);
 
   $('#usage-title').textContent = isDeleted(state) ? 'Final usage' : 'Usage';
   showUsage(tenant.usage);
@@ -78,7 +83,7 @@ function showTenant(tenant) {
 function show({ tenant, rows, isNameReused }, { isPoll } = {}) {
   showTenant(tenant);
   $('#name-reused').hidden = !isNameReused;
-  const keepsRows = isPoll && connections.isPointedAt('#tenant') && !isDeleted(tenant.state);
+  const keepsRows = isPoll && connections.skipsPoll('#tenant') && !isDeleted(tenant.state);
   if (!keepsRows) connections.showOfTenant($('#tenant table'), rows);
 }
 
@@ -108,10 +113,10 @@ async function request(visit) {
 export const refresh = () => dialog.open && current.load({ isPoll: true });
 
 function clear() {
-  for (const part of ['#suspension', '#name-reused', '#unclaimed', '#new-invite']) $(part).hidden = true;
-  for (const part of ['#state', '#usage', '#refusals', '#tenant-failures', '#saved', '#new-invite dl', '#tenant table', '#tenant .error']) $(part).replaceChildren();
+  for (const part of ['#suspension', '#name-reused', '#unclaimed', '#new-invite', '#first-tenant']) $(part).hidden = true;
+  for (const part of ['#state', '#usage', '#refusals', '#tenant-failures', '#saved', '#pending', '#new-invite dl', '#tenant table', '#tenant .error']) $(part).replaceChildren();
   for (const control of dialog.querySelectorAll('[data-changes]')) control.disabled = true;
-  for (const input of dialog.querySelectorAll('input')) input.value = input.defaultValue = '';
+  for (const input of dialog.querySelectorAll('input')) input.value = '';
   for (const button of $('#states').children) button.ariaPressed = false;
   $('#usage-title').textContent = 'Usage';
   marking('#tenant')('');
@@ -119,7 +124,7 @@ function clear() {
 
 /** Opens the tenant that a button of a table names. If the button has no id, the first answer supplies it. */
 export function open(button) {
-  const visit = { name: button.value, id: button.dataset.id };
+  const visit = { name: button.value, id: button.dataset.id, edited: new Set(), pending: 0, lastChange: Promise.resolve() };
   const ifOnShow = (step) => (...values) => isOnShow(visit) && step(...values);
   visit.load = loader(() => request(visit), ifOnShow(show), ifOnShow(marking('#tenant')));
   current = visit;
@@ -137,6 +142,12 @@ export function open(button) {
   visit.load();
 }
 
+/** Counts an action of a visit in or out, and says whether any is waiting. */
+function countPending(visit, step) {
+  visit.pending += step;
+  if (isOnShow(visit)) $('#pending').textContent = visit.pending ? 'Waiting for the relay to confirm the change…' : '';
+}
+
 /**
  * Runs `work` for the visit that is on show, and passes its result to `done` if the visit still is. A failure after the end of
  * the visit goes above the list of tenants, so that it is neither lost nor taken for another tenant's.
@@ -144,6 +155,7 @@ export function open(button) {
 async function act(work, done) {
   const visit = current;
   $('#tenant .error').textContent = '';
+  countPending(visit, 1);
   try {
     const result = await work(visit);
     if (isOnShow(visit)) done?.(result);
@@ -152,11 +164,18 @@ async function act(work, done) {
     else $('#tenants .error').textContent = `${visit.name}: ${error.message}`;
   }
 
+  countPending(visit, -1);
   if (isOnShow(visit)) visit.load();
   tenants.refresh();
 }
 
-const change = ({ name, id }, body) => ask('PATCH', pathOf(name), { id, ...body });
+/** Changes a visit's tenant. A change waits for the one before it, which could otherwise arrive later and undo it. */
+function change(visit, body) {
+  const answer = visit.lastChange.then(() => ask('PATCH', pathOf(visit.name), { id: visit.id, ...body }));
+  visit.lastChange = answer.catch(() => {});
+  return answer;
+}
+
 const setState = (state) => act((visit) => change(visit, { state }));
 
 for (const button of $('#states').children) {
@@ -202,21 +221,34 @@ function limitOf(field) {
   throw new Error(`${field.labels[0].textContent.trim()}: "${text}" is not ${isSize ? 'a size such as 500 MiB' : 'a whole number'}.`);
 }
 
-$('#limits').oninput = () => $('#saved').replaceChildren();
+$('#limits').oninput = ({ target }) => {
+  current.edited.add(target);
+  $('#saved').replaceChildren();
+};
 $('#limits').onsubmit = (event) => {
   event.preventDefault();
   // Only the edited limits are sent, so that another operator's change of the rest stays.
-  const edits = fields.filter((field) => field.value !== field.defaultValue).map((field) => ({ field, text: field.value }));
-  const save = (visit) => edits.length && change(visit, { limits: Object.fromEntries(edits.map(({ field }) => [field.name, limitOf(field)])) });
+  const { edited } = current;
+  const edits = [...edited].map((field) => ({ field, text: field.value }));
+  $('#saved').textContent = edits.length ? '' : 'Nothing to save';
+  if (!edits.length) return;
+
+  const save = (visit) => change(visit, { limits: Object.fromEntries(edits.map(({ field }) => [field.name, limitOf(field)])) });
   act(save, () => {
-    for (const { field, text } of edits) field.defaultValue = text;
     // A field may have been edited again meanwhile.
-    if (fields.every((field) => field.value === field.defaultValue)) $('#saved').textContent = 'Saved';
+    for (const { field, text } of edits) {
+      if (field.value === text) edited.delete(field);
+      else edited.add(field);
+    }
+    $('#saved').textContent = edited.size ? '' : 'Saved';
   });
 };
 
+/** A name as a keyboard types it. One that was pasted may have a no-break space, or an accent as a character of its own. */
+const asTyped = (name) => name.normalize('NFKC').trim();
+
 async function deleteTenant(visit) {
-  if ($('#confirmation').value.trim() !== visit.name) throw new Error("Nothing was deleted: type the tenant's name to confirm.");
+  if (asTyped($('#confirmation').value) !== asTyped(visit.name)) throw new Error("Nothing was deleted: type the tenant's name to confirm.");
   visit.bill = await ask('DELETE', pathOf(visit.name), { id: visit.id });
   return visit.bill;
 }

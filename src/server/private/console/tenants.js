@@ -26,23 +26,34 @@ export function lastActive({ connections, last_active }) {
 
 const sum = (numbers = {}) => Object.values(numbers).reduce((a, b) => a + b, 0);
 
+/** How much a tenant has used of its nearest limit on storage. Like a size, it is marked from nine tenths on. */
+function fullness({ fullness: { percent } = {} }) {
+  if (percent === undefined) return '–';
+  const text = `${exact(percent)}%`;
+  return percent >= 90 ? badge('full', text) : text;
+}
+
 function show(answer) {
+  // The last page has lost its tenants, so the one before it is the last now.
+  if (!answer.workspaces.length && answer.next === null && trail.length > 1) return turn(trail.slice(0, -1));
+
   const [before, at] = [earlier, performance.now()];
   earlier = { at, bytesIn: new Map(answer.workspaces.map(({ id, usage }) => [id, usage.bytes_in])) };
   const growth = ({ id, usage }) => (Math.max(0, usage.bytes_in - before.bytesIn.get(id)) / (at - before.at)) * 1000;
   // A size, which is marked from nine tenths of its limit.
   const size = (field) => ({ usage, limits }) => (usage[field] >= (limits[field] ?? defaultLimits[field] ?? Infinity) * 0.9 ? badge('full', bytes(usage[field])) : bytes(usage[field]));
-  // The figure that the list is sorted by stays in a narrow table.
+  // The figure that the list is sorted by stays in a narrow table, and the connections yield their place to it.
   const figure = {
     rate: ['In and out', ({ rate }) => byteRate(sum(rate)), 'rate'],
     traffic: ['Traffic', ({ usage }) => bytes(usage.bytes_in + usage.bytes_out), 'rate'],
     size: ['Size', ({ usage }) => bytes(usage.log_bytes + usage.media_bytes), 'rate'],
+    fullness: ['Full', fullness, 'rate'],
     refusals: ['Refusals', ({ refusals }) => count(sum(refusals)), 'rate'],
   }[$('#order').value];
   const columns = [
     ['Name', ({ name, id }) => nameButton(name, id)],
     ['State', stateBadge, 'left'],
-    ['Conns', ({ usage }) => exact(usage.connections)],
+    ['Conns', ({ usage }) => exact(usage.connections), figure && 'yields'],
     figure ?? ['In', (tenant) => byteRate(growth(tenant)), 'rate wide'],
     ['Envelopes', ({ usage }) => count(usage.envelopes), 'wider'],
     ['Log', size('log_bytes'), 'wide'],

@@ -17,6 +17,9 @@ export function badge(state, text = state.replace('_', '-')) {
 /** The relay's limits for a tenant without its own. Null is no limit. */
 export const defaultLimits = {};
 
+/** The relay's `hostname`, and the name of its `firstTenant`, for which the next start creates another if it is deleted. */
+export const relayNames = {};
+
 export const mayChange = () => $('#view-only').hidden;
 
 /** Runs `work`, and shows its failure in the section or dialog `place`. Returns whether it succeeded. */
