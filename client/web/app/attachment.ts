@@ -58,7 +58,7 @@ export function fileView(room: Room, file: Attachment): HTMLElement {
   return view;
 }
 
-/** Returns a file's contents, or `undefined` if the user gives its download up. `onDownload` gets that, if one is needed. */
+/** Returns a file's contents, or `undefined` if the user cancels its download. `onDownload` gets that, if one is needed. */
 async function contentsOf(room: Room, file: Attachment, onDownload: (transfer: Transfer) => void) {
   const contents = keptContentsOf(file);
   if (contents) return contents;

@@ -26,8 +26,8 @@ export function download(room: Room, file: Attachment): Transfer<Blob> {
   known?.retry();
   if (known) return known;
 
-  const transfer = new Transfer(room, file, async (onProgress) => {
-    const bytes = await room.download(file, { onProgress });
+  const transfer = new Transfer(room, file, async ({ onProgress, signal }) => {
+    const bytes = await room.download(file, { onProgress, signal });
     return keep(file, new Blob([new Uint8Array(bytes)])).contents;
   });
   downloads.set(id, transfer);

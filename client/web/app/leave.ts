@@ -5,6 +5,7 @@ import { showTotal, withdrawNotifications } from "./alerts.js";
 import { byId } from "./dom.js";
 import { attempt } from "./errors.js";
 import { forgetDevice, isLeaving, noteLeaving } from "./saved.js";
+import { cancelTransfers } from "./transfer-list.js";
 
 /** Sets the buttons up, and returns the function that brings them up to date. */
 export function showLeaving(room: Room, savedId: string): () => void {
@@ -66,6 +67,7 @@ function consequenceFor(room: Room): string {
 }
 
 async function erase(room: Room, savedId: string): Promise<void> {
+  cancelTransfers();
   await room.close();
   const store = browserStore(savedId);
   try {

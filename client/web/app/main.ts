@@ -17,6 +17,7 @@ import { showPeople } from "./people.js";
 import { forgetDevice, lastUsedId, loadOpenConversation, noteJoined, noteUsed, savedDevices } from "./saved.js";
 import { showStatus } from "./status.js";
 import { isSafariTab, whyUnsupported } from "./support.js";
+import { cancelTransfers } from "./transfer-list.js";
 import { keepOfflineCopy, showUpgrade } from "./upgrade.js";
 
 /** The optional file settings.json beside the page. `npm start` supplies one. */
@@ -84,7 +85,10 @@ function showRoom(room: Room, id: string): void {
   // A tab that has been taken over can save nothing more, and must not keep showing a history that may get erased.
   const tabs = new BroadcastChannel(`tabs-of-${id}`);
   tabs.postMessage("opened");
-  tabs.onmessage = () => location.replace("#rooms");
+  tabs.onmessage = () => {
+    cancelTransfers();
+    location.replace("#rooms");
+  };
 
   // Closing tells the others at once that this device has gone.
   onpagehide = () => void room.close();

@@ -1,5 +1,5 @@
 // What a transfer's state looks like, and the list above the box for writing. That has the transfers which the user has
-// asked for, in all conversations, until they are done or given up.
+// asked for, in all conversations, until they are done, cancelled or dismissed.
 
 import { byId, create, setText } from "./dom.js";
 import { messageOf } from "./errors.js";
@@ -39,16 +39,19 @@ export function list(transfer: Transfer, purpose: Purpose): void {
   if (listed.has(transfer)) return;
   listed.set(transfer, purpose);
 
+  const cancel = create("button", "", "Cancel");
   const dismiss = create("button", "", "Dismiss");
-  dismiss.onclick = () => transfer.giveUp();
+  cancel.onclick = dismiss.onclick = () => transfer.cancel();
   const status = statusView(transfer, purpose);
-  status.append(dismiss);
+  status.append(cancel, dismiss);
   const row = create("li", "", create("bdi", "name", labelOf(transfer.file)), status);
   byId("transfer-rows").append(row);
 
   transfer.watch(() => {
     const { name } = transfer.state;
     row.hidden = name === "queued";
+    cancel.hidden = name === "failed";
+    cancel.disabled = !transfer.mayCancel;
     dismiss.hidden = name !== "failed";
     if (name === "ended") {
       row.remove();
@@ -56,6 +59,11 @@ export function list(transfer: Transfer, purpose: Purpose): void {
     }
     renderSummary();
   });
+}
+
+/** Ends all transfers in the list, for a page that has to go without asking the user. */
+export function cancelTransfers(): void {
+  for (const transfer of listed.keys()) transfer.cancel();
 }
 
 /** Makes an element that shows a transfer's state, and offers another attempt after a failure. */
@@ -87,21 +95,20 @@ export function statusView(transfer: Transfer, { doing, failure }: Purpose): HTM
   return view;
 }
 
-/** Shows how many files are still to be sent, and the buttons for all failures if there are several. */
+/** Shows how many files are still to be sent, and the buttons for all of them and for all failures if there are several. */
 function renderSummary(): void {
   byId("transfers").hidden = listed.size === 0;
-  const unsent = unsentCount();
-  byId("uploading").hidden = unsent === 0;
-  setText("uploading", `Sending ${unsent === 1 ? "a file" : `${unsent} files`}. Keep this page open.`);
+  const uploads = [...listed].filter(([, { isUpload }]) => isUpload).map(([transfer]) => transfer);
+  const unsent = uploads.filter(({ state }) => state.name !== "failed");
+  byId("uploading").hidden = unsent.length === 0;
+  setText("upload-count", `Sending ${unsent.length === 1 ? "a file" : `${unsent.length} files`}. Keep this page open.`);
+  byId("cancel-all").hidden = unsent.length < 2;
+  byId("cancel-all").onclick = () => unsent.filter(({ mayCancel }) => mayCancel).forEach((one) => one.cancel());
 
   const failed = [...listed.keys()].filter(({ state }) => state.name === "failed");
   byId("failures").hidden = failed.length < 2;
   setText("failure-count", `${failed.length} files have failed.`);
   byId("retry-all").hidden = !failed.some(({ mayRetry }) => mayRetry);
   byId("retry-all").onclick = () => failed.forEach((transfer) => transfer.retry());
-  byId("dismiss-all").onclick = () => failed.forEach((transfer) => transfer.giveUp());
-}
-
-function unsentCount(): number {
-  return [...listed].filter(([{ state }, { isUpload }]) => isUpload && state.name !== "failed").length;
+  byId("dismiss-all").onclick = () => failed.forEach((transfer) => transfer.cancel());
 }

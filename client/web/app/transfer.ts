@@ -5,15 +5,23 @@ import { RoomError, type Room, type TransferProgress } from "../src/index.js";
 export type State =
   | { name: "queued" }
   | { name: "waiting"; for: NonNullable<TransferProgress["waitingFor"]> }
-  | { name: "running"; bytes: number }
+  | { name: "running"; bytes: number; isCommitted?: true }
   | { name: "failed"; error: unknown }
   | { name: "ended" };
 
 /** The errors after which another attempt is pointless, because of the file or because the room has stopped. */
 const FINAL_CODES = ["invalid", "removed", "closed", "store-failed"];
 
+/** What an attempt reports to, and what stops it. */
+interface Controls {
+  onProgress: (progress: TransferProgress) => void;
+  /** To be called when it is too late to cancel, as for an upload whose message is being posted. */
+  onCommitted: () => void;
+  signal: AbortSignal;
+}
+
 /** One attempt at a transfer. */
-type Work<Result> = (onProgress: (progress: TransferProgress) => void) => Promise<Result>;
+export type Work<Result> = (controls: Controls) => Promise<Result>;
 
 /** Transfers that run one after the other. */
 export class Queue {
@@ -27,10 +35,11 @@ export class Queue {
 
 export class Transfer<Result = unknown> {
   state: State = { name: "queued" };
-  /** Resolves with the result once an attempt has succeeded, or with `undefined` if the user gives the transfer up. */
+  /** Resolves with the result once an attempt has succeeded, or with `undefined` if the transfer is cancelled. */
   readonly ended: Promise<Result | undefined>;
 
   private result: Result | undefined;
+  private readonly stopper = new AbortController();
   private readonly watchers = new Set<() => void>();
 
   /** Begins a transfer, as soon as it has its turn in `queue`. */
@@ -53,6 +62,12 @@ export class Transfer<Result = unknown> {
     return state.name === "failed" && !(state.error instanceof RoomError && FINAL_CODES.includes(state.error.code));
   }
 
+  /** Whether it is on its way or waiting, and cancelling would still keep the file from arriving. */
+  get mayCancel(): boolean {
+    const { state } = this;
+    return state.name === "running" ? !state.isCommitted : state.name === "queued" || state.name === "waiting";
+  }
+
   /** Whether it has failed for a reason that passes by itself, such as the network. */
   get isWorthRetrying(): boolean {
     const { state } = this;
@@ -72,31 +87,45 @@ export class Transfer<Result = unknown> {
     this.queue.add(() => this.attempt());
   }
 
-  /** Ends the transfer without a result, if it has failed. */
-  giveUp(): void {
-    if (this.state.name === "failed") this.end(undefined);
+  /** Ends the transfer without a result, whatever its state. */
+  cancel(): void {
+    this.stopper.abort();
+    this.end(undefined);
+  }
+
+  /** Makes the transfer fail for good, with `reason` as its message. An upload that has been posted still succeeds. */
+  forbid(reason: string): void {
+    if (this.stopper.signal.aborted) return;
+    const error = new RoomError("invalid", reason);
+    this.stopper.abort(error);
+
+    // An attempt that is under way reports its own end.
+    if (this.state.name === "queued" || this.state.name === "failed") this.enter({ name: "failed", error });
   }
 
   private async attempt(): Promise<void> {
+    const { signal } = this.stopper;
     const seen = { hasBegun: false };
     const onProgress = ({ bytes, waitingFor }: TransferProgress) => {
       seen.hasBegun = true;
       this.enter(waitingFor ? { name: "waiting", for: waitingFor } : { name: "running", bytes });
     };
+    const onCommitted = () => this.enter({ name: "running", bytes: this.file.size, isCommitted: true });
 
     // The library waits out an outage in the middle of a transfer, but only a short one before its start.
-    const isOffline = () => this.room.status === "connecting";
-    if (isOffline()) this.enter({ name: "waiting", for: "connection" });
-    while (isOffline()) await nextChange(this.room);
+    const mustWait = () => this.room.status === "connecting" && !signal.aborted;
+    if (mustWait()) this.enter({ name: "waiting", for: "connection" });
+    while (mustWait()) await nextChange(this.room, signal);
 
     try {
+      signal.throwIfAborted();
       this.enter({ name: "running", bytes: 0 });
-      this.end(await this.work(onProgress));
+      this.end(await this.work({ onProgress, onCommitted, signal }));
     } catch (error) {
       // Once a transfer has begun, the library makes the further attempts, and knows when to give up.
       const isUnreachable = error instanceof RoomError && error.code === "unreachable";
-      if (isUnreachable && isOffline() && !seen.hasBegun) return this.attempt();
-      this.enter({ name: "failed", error });
+      if (isUnreachable && mustWait() && !seen.hasBegun) return this.attempt();
+      this.enter({ name: "failed", error: signal.aborted ? signal.reason : error });
     }
   }
 
@@ -107,16 +136,22 @@ export class Transfer<Result = unknown> {
   }
 
   private enter(state: State): void {
+    // The attempt of a cancelled transfer ends a moment after it.
+    if (this.state.name === "ended") return;
     this.state = state;
     for (const watcher of this.watchers) watcher();
   }
 }
 
-function nextChange(room: Room): Promise<void> {
+/** Resolves with the room's next change, or when `signal` is aborted. */
+function nextChange(room: Room, signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
-    const stop = room.on("change", () => {
-      stop();
+    const finish = () => {
+      stopListening();
+      signal.removeEventListener("abort", finish);
       resolve();
-    });
+    };
+    const stopListening = room.on("change", finish);
+    signal.addEventListener("abort", finish);
   });
 }

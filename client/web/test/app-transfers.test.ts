@@ -89,7 +89,7 @@ test("an upload that gains nothing between outages fails, and all attempts share
   path.allow(0);
   await choose(document("report.pdf"));
   const attempts = () => path.requests.filter((line) => line === "PUT").length;
-  for (let attempt = 1; attempt <= 3; attempt++) {
+  for (let attempt = 1; attempt <= 5; attempt++) {
     await until("the upload is under way", () => attempts() >= attempt);
     await goOffline();
     path.cut();
@@ -98,7 +98,7 @@ test("an upload that gains nothing between outages fails, and all attempts share
     await ben.shows("#status", "online");
   }
   await ben.shows("#transfers li", /report.pdf.*Not sent/);
-  assert.equal(attempts(), 3);
+  assert.equal(attempts(), 5);
 
   path.allow(Infinity);
   await page.getByRole("button", { name: "Try again" }).click();

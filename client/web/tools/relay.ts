@@ -119,8 +119,9 @@ export class Relay {
     return stdout;
   }
 
-  async kill(): Promise<void> {
-    if (this.child?.kill("SIGKILL")) await once(this.child, "close");
+  /** Ends the process, and waits for that. With SIGTERM it stops gracefully. */
+  async kill(signal: NodeJS.Signals = "SIGKILL"): Promise<void> {
+    if (this.child?.kill(signal)) await once(this.child, "close");
   }
 
   async remove(): Promise<void> {
