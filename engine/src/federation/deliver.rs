@@ -290,7 +290,7 @@ impl Hub {
     }
 
     /// Applies the cursor of a connecting edge, which says how far the edge has received its outbox, as an
-    /// acknowledgement. If the outbox is new, was restored or is behind the cursor, starts a new epoch instead: a
+    /// acknowledgement. If the outbox is new, was restored or cannot have sent that much, starts a new epoch instead: a
     /// numbering of the outbox under a new id, for which older cursors do not count.
     pub(super) fn resume_from(&mut self, now: Now, id: EdgeId, cursor: Option<Cursor>) {
         let epoch = self.new_id(now);
@@ -313,7 +313,8 @@ impl Hub {
         } else if numbering.first_seq != first_seq {
             // The store was copied, repaired or imported since the epoch began.
             edge.outbox.renew(epoch, first_seq);
-        } else if seq > edge.outbox.last_durable(self.journal.durable) {
+        } else if seq > edge.outbox.cursor_max() {
+            // The edge has received entries that this store does not know, as after a rollback of the hub's disk.
             edge.outbox.renew(epoch, first_seq);
             if self.warnings.due(now.mono_ms).is_some() {
                 tracing::warn!(edge = %edge.name, "an edge's cursor is ahead of its outbox; starting a new epoch");

@@ -71,6 +71,10 @@ impl Hub {
         match self.advance(now, step, answer) {
             Ok(Some(next)) => self.request(next, fx),
             Ok(None) => {
+                for id in self.edges.ids() {
+                    let outbox = &mut self.edges[id].outbox;
+                    outbox.last_at_load = outbox.numbering.last;
+                }
                 self.phase = Phase::Serving;
                 self.metrics.ready.set(1);
                 for conn in self.sessions.ids() {

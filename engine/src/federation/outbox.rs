@@ -35,6 +35,9 @@ pub(super) struct Outbox {
     pub(super) bytes: u64,
     /// The highest sequence number sent on any connection since the hub was loaded.
     pub(super) ever_sent: u64,
+    /// The outbox's last sequence number when the hub was loaded. An earlier process or another node may have sent the
+    /// entries up to it.
+    pub(super) last_at_load: u64,
     /// The journal positions of removed entries and of the records with earlier values of `numbering`. A load needs
     /// these records to recover the sequence numbers, so they are kept until `numbering` has been stored again.
     pub(super) released: Vec<u64>,
@@ -106,8 +109,16 @@ impl Outbox {
         }
     }
 
-    /// The highest sequence number that the edge can have seen. The journal is durable up to the position `durable`,
-    /// and entries after that position have not been sent.
+    /// The highest sequence number that the edge's cursor can have, unless the store has lost entries that were sent.
+    ///
+    /// The outbox's present end is no such bound: after the store was rolled back, new entries reuse the lost numbers.
+    pub(super) fn cursor_max(&self) -> u64 {
+        // A cursor is at `base` when its epoch begins, although the entries up to there may have been dropped unsent.
+        self.last_at_load.max(self.ever_sent).max(self.numbering.base)
+    }
+
+    /// The highest sequence number that may be sent. The journal is durable up to the position `durable`, and entries
+    /// after that position have to wait.
     pub(super) fn last_durable(&self, durable: u64) -> u64 {
         let pending = self
             .entries

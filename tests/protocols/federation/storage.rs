@@ -81,6 +81,52 @@ fn a_hub_that_may_have_lost_data_starts_a_new_epoch_once() {
     }
 }
 
+/// The edge's cursor is 5, as if it had received three entries that the rollback has taken from the store.
+#[test]
+fn a_rolled_back_hub_delivers_new_entries_whose_numbers_the_cursor_has_passed() {
+    for new_entries in [1, 3, 6] {
+        let (mut hub, alpha, old) = start(|_| ());
+        hub.fill(alpha, BETA, 2);
+        hub.ack(old, 2);
+        hub.crash();
+        let alpha = hub.join(ALPHA);
+        let accepted = hub.fill(alpha, BETA, new_entries);
+
+        let beta = hub.join_at(BETA, hub.cursor(old, 5));
+        assert_eq!(hub.envelopes(beta), accepted);
+        assert_ne!(hub.cursor(beta, 0), hub.cursor(old, 0));
+    }
+}
+
+#[test]
+fn a_restart_keeps_the_epoch_for_what_was_sent_before_it_or_since() {
+    let (mut hub, alpha, old) = start(|_| ());
+    hub.fill(alpha, BETA, 3);
+    hub.crash();
+    let alpha = hub.join(ALPHA);
+    hub.fill(alpha, BETA, 2);
+
+    for (cursor, rest) in [(3, &[4, 5][..]), (4, &[5])] {
+        let beta = hub.join_at(BETA, hub.cursor(old, cursor));
+        assert_eq!(hub.seqs(beta), rest);
+        assert_eq!(hub.cursor(beta, 0), hub.cursor(old, 0));
+    }
+}
+
+#[test]
+fn an_epoch_that_begins_after_expired_entries_is_kept() {
+    let (mut hub, _, old) = start(|config| config.outbox_retention_ms = HOUR_MS);
+    hub.crash();
+    let alpha = hub.join(ALPHA);
+    hub.fill(alpha, BETA, 2);
+    hub.pass(2 * HOUR_MS);
+
+    let renewed = hub.join_at(BETA, hub.cursor(old, 1));
+    assert_ne!(hub.cursor(renewed, 0), hub.cursor(old, 0));
+    let again = hub.join_at(BETA, hub.cursor(renewed, 0));
+    assert_eq!(hub.cursor(again, 0), hub.cursor(renewed, 0));
+}
+
 #[test]
 fn only_the_route_remains_after_delivery_and_only_for_a_week() {
     let (mut hub, alpha, beta) = start(|_| ());
