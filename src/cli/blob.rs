@@ -8,7 +8,7 @@ use super::context::Context;
 use crate::base::output::Output;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::protocols::weald::blob::orphans::{PATH, report};
+use crate::protocols::weald::blob::orphans::{Action, Error, PATH, report};
 use crate::protocols::weald::blob::{open_existing, unavailable};
 use crate::server::remote::{StoreAccess, open_for_reading, request_with_retries, unexpected};
 use drover_wire::id::Hash;
@@ -50,6 +50,9 @@ pub(crate) enum Maintenance {
         /// Delete them too
         #[arg(long)]
         delete: bool,
+        /// Delete them even if the restore marker is set, or no workspace has been founded
+        #[arg(long, requires = "delete")]
+        force: bool,
     },
 }
 
@@ -58,18 +61,33 @@ impl Command {
         match self {
             Self::Put { file, device } => transfer::put(&device, &file, out),
             Self::Get { hash, file, device } => transfer::get(&device, hash, file, out),
-            Self::Blob(Maintenance::Orphans { delete }) => orphans(&context.config_for_data()?, delete, out),
+            Self::Blob(Maintenance::Orphans { delete, force }) => {
+                let action = match (delete, force) {
+                    (false, _) => Action::List,
+                    (true, false) => Action::Delete,
+                    (true, true) => Action::ForceDelete,
+                };
+                orphans(&context.config_for_data()?, action, out)
+            }
         }
     }
 }
 
-fn orphans(config: &Config, delete: bool, out: &mut Output<'_>) -> Result<(), Failure> {
+fn orphans(config: &Config, action: Action, out: &mut Output<'_>) -> Result<(), Failure> {
     let report = match open_for_reading(config)? {
         StoreAccess::Frozen(store) | StoreAccess::Live(store) => {
-            report(&*store, &open_existing(config)?, delete).map_err(|error| unavailable(config, &error))?
+            report(&*store, &open_existing(config)?, action).map_err(|error| match error {
+                Error::Refused(reason) => Failure::unavailable(reason),
+                Error::Unavailable(error) => unavailable(config, &error),
+            })?
         }
         StoreAccess::Locked => {
-            match request_with_retries(config, if delete { "DELETE" } else { "GET" }, PATH, "", TIMEOUT)? {
+            let (method, body) = match action {
+                Action::List => ("GET", ""),
+                Action::Delete => ("DELETE", ""),
+                Action::ForceDelete => ("DELETE", r#"{"force":true}"#),
+            };
+            match request_with_retries(config, method, PATH, body, TIMEOUT)? {
                 answer if answer.status == 200 => answer.body,
                 answer => return Err(unexpected(&answer)),
             }

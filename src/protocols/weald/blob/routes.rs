@@ -4,7 +4,8 @@
 //! object store's listing in which objects without a record are kept instead of deleted. `/media/quota` overrides one
 //! workspace's quota. `/media/orphans` lists the objects that no workspace references, and with DELETE removes them.
 
-use super::{Media, orphans};
+use super::Media;
+use super::orphans::{self, Action};
 use crate::base::http::body::{Body, Refusal};
 use crate::base::http::peers::{RequestParts, at_owner};
 use crate::protocols::weald::workspace;
@@ -98,11 +99,20 @@ async fn find_orphans(
     method: Method,
     body: Bytes,
 ) -> Result<String, Refusal> {
-    let body = Body::parse(&body, &[])?;
-    let delete = method == Method::DELETE;
-    let report = spawn_blocking(move || orphans::report(&*media.records, &media.objects, delete));
+    let deletes = method == Method::DELETE;
+    let body = Body::parse(&body, if deletes { &["force"] } else { &[] })?;
+    let action = if !deletes {
+        Action::List
+    } else if body.optional("force", "true or false")? == Some(true) {
+        Action::ForceDelete
+    } else {
+        Action::Delete
+    };
+
+    let report = spawn_blocking(move || orphans::report(&*media.records, &media.objects, action));
     match report.await {
         Ok(Ok(report)) => Ok(body.reply_text(report)),
+        Ok(Err(orphans::Error::Refused(reason))) => Err((StatusCode::CONFLICT, format!("{reason}\n"))),
         _ => Err((
             StatusCode::SERVICE_UNAVAILABLE,
             "the database or the object store failed\n".to_owned(),

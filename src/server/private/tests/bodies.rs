@@ -16,7 +16,7 @@ async fn every_route_refuses_a_bad_body_and_names_the_fields_that_it_ignores() {
             "/media/quota",
             r#""workspace": "a", "limit_bytes": null,"#,
         ),
-        ("DELETE", "/media/orphans", ""),
+        ("DELETE", "/media/orphans", r#""force": true,"#),
         ("POST", "/workspaces", r#""name": "a","#),
         ("POST", "/snapshot", &copy),
     ] {

@@ -2,7 +2,7 @@
 //! waits for the store, so no shard may call it.
 
 use super::multipart::tagged;
-use super::operator::{batch, marker, marker_partition};
+use super::operator::{MARKER, batch, marker, marker_partition};
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::ledger::{OBJECT, Object, Upload};
 use crate::weald::realm::names::DELETING;
@@ -114,6 +114,28 @@ impl References<'_> {
         Ok(Some(
             manifest.is_none_or(|manifest| manifest.blobs.contains(&hash)),
         ))
+    }
+
+    /// Whether the restore marker is set.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn is_restore_marker_set(&self) -> Result<bool, StoreError> {
+        Ok(self.get(marker_partition(), MARKER.to_vec())?.is_some())
+    }
+
+    /// Whether any workspace has been founded, and so has an access set. A relay's first start makes a workspace that
+    /// has none.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn has_founded_workspace(&self) -> Result<bool, StoreError> {
+        for workspace in self.workspaces()? {
+            if self.has_record(workspace.realm, records::HEAD.to_vec())? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// A sample of the objects that the object store should have, because a manifest has listed (claimed) them. One

@@ -13,7 +13,7 @@ use drover_storage::{Partition, RealmId};
 /// The default count at which the restore marker starts. After a restore, this many of the collector's passes that
 /// would list the object store leave objects without a record alone.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
-const MARKER: &[u8] = b"restore-marker";
+pub(super) const MARKER: &[u8] = b"restore-marker";
 
 /// The realm that holds the restore marker. In a cluster only its owner may write it.
 pub fn restore_marker_realm() -> RealmId {
