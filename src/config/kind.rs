@@ -26,6 +26,8 @@ pub(crate) enum Off {
     Unlimited,
     /// `unlimited`, or the number 0.
     UnlimitedOrZero,
+    /// The word `never`, in upper or lower case. It suits the time after which something happens.
+    WordNever,
 }
 
 /// The type of a setting's value.
@@ -273,8 +275,11 @@ fn parse_checked(text: &str, check: fn(&str) -> Result<(), String>) -> Result<St
 }
 
 fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, String> {
-    if off != Off::Never && size::is_unlimited(text) {
+    if matches!(off, Off::Unlimited | Off::UnlimitedOrZero) && size::is_unlimited(text) {
         return Ok(Value::Unlimited);
+    }
+    if off == Off::WordNever && text.eq_ignore_ascii_case("never") {
+        return Ok(Value::Word("never"));
     }
 
     // `parse` alone would accept a leading `+`.
@@ -295,13 +300,14 @@ fn parse_number(text: &str, min: u64, max: u64, off: Off) -> Result<Value, Strin
     } else {
         format!("from {min} to {max}")
     };
-    let or_unlimited = match off {
+    let or_off = match off {
         Off::Never => "",
         Off::Unlimited => ", or unlimited",
         Off::UnlimitedOrZero => ", or unlimited (as 0 is)",
+        Off::WordNever => ", or never",
     };
     // For a size, which may have a unit, `typed::with_unit` finds the text `PLAIN` in this message and replaces it.
-    Err(format!("must be a whole number {range}{or_unlimited}, {PLAIN}"))
+    Err(format!("must be a whole number {range}{or_off}, {PLAIN}"))
 }
 
 /// Parses a duration such as `1h30m`, in the syntax of Go's `time.ParseDuration` with `d` for days added. Returns

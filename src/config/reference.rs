@@ -163,6 +163,7 @@ fn allowed(row: &Row) -> String {
                 Off::Never => range,
                 Off::Unlimited => format!("{range}, `unlimited`"),
                 Off::UnlimitedOrZero => format!("{range}; 0 or `unlimited`: off"),
+                Off::WordNever => format!("{range}, `never`"),
             }
         }
     }

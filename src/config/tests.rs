@@ -164,7 +164,7 @@ fn every_name_has_its_default_and_refuses_what_it_must() {
         ("PUSH_COALESCE_MS", "2000", "2000", any_count),
         ("PUSH_QUEUE", "unset", "1024", count),
         ("JANITOR_INTERVAL_MS", "900000", "1", count),
-        ("GC_MIN_OBJECT_AGE_SECONDS", "172800", "0", any_count),
+        ("GC_MIN_OBJECT_AGE_SECONDS", "never", "0", any_count),
         ("MEDIA_UNCLAIMED_GRACE_SECONDS", "86400", "0", any_count),
         ("TRUSTED_PROXY_HOPS", "0", "2", any_count),
         ("LIVE_FRAMES_PER_MINUTE", "60", "900", count),

@@ -93,7 +93,7 @@ pub mod workspaces;
 mod zeros;
 
 pub use answer::{wait, wait_all};
-pub use segments::beyond as first_seq_of_copy;
+pub use segments::{beyond as first_seq_of_copy, copied_at_ms};
 use std::fmt;
 use std::sync::Arc;
 pub use store::{Appended, ERASE_INTERVAL, ERASE_RETRY, Health, Partition, Records, Store, UNLISTED_KINDS};

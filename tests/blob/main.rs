@@ -9,6 +9,7 @@ mod double;
 mod drill;
 mod incoming;
 mod names;
+mod orphans;
 mod places;
 mod providers;
 mod s3;

@@ -3,6 +3,7 @@
 mod calling;
 mod nodes;
 mod unmoved;
+mod unrecorded;
 
 use crate::world::*;
 use bytes::Bytes;
@@ -34,9 +35,14 @@ struct Media {
 }
 
 fn attach(w: &World) -> Receiver<(Job, Completion)> {
+    attach_with_stray_age(w, None)
+}
+
+fn attach_with_stray_age(w: &World, stray_age_ms: Option<u64>) -> Receiver<(Job, Completion)> {
     let (sender, jobs) = channel();
     let mut blobs = Blobs::new(move |job, completion| sender.send((job, completion)).unwrap());
     blobs.limit_bytes = Some(LIMIT);
+    blobs.stray_age_ms = stray_age_ms;
     w.directory.attach_blobs(blobs);
     jobs
 }
@@ -62,6 +68,15 @@ impl Media {
             objects,
             folder,
         }
+    }
+
+    /// As [`Media::new`], on a relay that deletes objects without a record after two days.
+    fn deleting_strays() -> Self {
+        let mut m = Self::new();
+        m.w.restart();
+        m.jobs = attach_with_stray_age(&m.w, Some(2 * DAY_MS));
+        m.c = m.login();
+        m
     }
 
     fn restart(&mut self) {
@@ -475,7 +490,7 @@ fn a_manifest_and_its_claims_are_one_commit() {
 
 #[test]
 fn the_collector_deletes_only_what_is_due() {
-    let mut m = Media::new();
+    let mut m = Media::deleting_strays();
     let (named, omitted, unclaimed, stray) = (1, 10, 100, 1000);
     [named, omitted, unclaimed]
         .into_iter()
@@ -502,7 +517,7 @@ fn the_collector_deletes_only_what_is_due() {
 
 #[test]
 fn the_restore_marker_suppresses_listings() {
-    let mut m = Media::new();
+    let mut m = Media::deleting_strays();
     m.store(1, 1);
     m.claim(&[1]);
     m.plant(2, 1);

@@ -95,8 +95,8 @@ settings! {
         "Maximum number of queued wakes. When it is full, the workspace with the most wakes loses its oldest, but keeps those for calls. Unset: room for one wake for each registered device.";
     JanitorIntervalMs "WEALD_RELAY_JANITOR_INTERVAL_MS": AT_LEAST_1, Some("900000"), Plain,
         "Time between garbage collection passes, plus up to 10% jitter.";
-    GcMinObjectAgeSeconds "WEALD_RELAY_GC_MIN_OBJECT_AGE_SECONDS": FROM_0, Some("172800"), Plain,
-        "Minimum age at which a stored object that no record refers to is deleted.";
+    GcMinObjectAgeSeconds "WEALD_RELAY_GC_MIN_OBJECT_AGE_SECONDS": Kind::Number { min: 0, max: U64, off: Off::WordNever }, Some("never"), Plain,
+        "Age at which an [orphaned object](../operating/media.md#clean-up) is deleted. With a number, a restored relay deletes the files that are newer than its backup.";
     MediaUnclaimedGraceSeconds "WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS": FROM_0, Some("86400"), Plain,
         "How long an uploaded blob is kept if nobody claims it.";
     TrustedProxyHops "WEALD_RELAY_TRUSTED_PROXY_HOPS": FROM_0, Some("0"), Plain,

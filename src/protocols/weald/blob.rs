@@ -331,7 +331,9 @@ impl Media {
         blobs.unclaimed_grace_ms = config
             .number(Key::MediaUnclaimedGraceSeconds)
             .saturating_mul(1000);
-        blobs.stray_age_ms = config.number(Key::GcMinObjectAgeSeconds).saturating_mul(1000);
+        blobs.stray_age_ms = config
+            .limit(Key::GcMinObjectAgeSeconds)
+            .map(|seconds| seconds.saturating_mul(1000));
         // This runs after each pass of the garbage collector.
         blobs.on_pass = Box::new(move |collected| {
             self.objects_deleted.fetch_add(collected.blobs_deleted, Relaxed);

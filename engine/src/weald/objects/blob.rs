@@ -12,6 +12,7 @@
 //! | `multipart` | Part, Complete and Abort |
 //! | `claim` | turns reservations into claims when a manifest lists them |
 //! | `collect` | the collector's media step |
+//! | `due` | when the collector may delete an object |
 //! | `deletion` | deletes objects, safely beside a former owner |
 //! | `operator` | the restore marker |
 //! | `blocking` | the operator's work outside the shards, such as finding orphans |
@@ -20,6 +21,7 @@ pub(crate) mod blocking;
 mod claim;
 mod collect;
 pub(crate) mod deletion;
+mod due;
 pub(crate) mod multipart;
 pub(crate) mod object;
 pub(crate) mod operator;

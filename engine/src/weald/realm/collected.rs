@@ -21,7 +21,7 @@ pub struct Overdue {
 /// The counts of one pass of the collector, which deletes expired records and media.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Collected {
-    /// The number of groups with media objects that the pass examined.
+    /// The number of groups whose media objects the pass examined.
     #[n(0)]
     pub scopes: u64,
     /// Objects deleted.
@@ -51,7 +51,7 @@ pub struct Collected {
     /// Invites that expired.
     #[n(9)]
     pub invites_expired: u64,
-    /// Listings of the object store: one for each group with media.
+    /// Listings of the object store: one for each group with media, a policy or a destruction.
     #[n(10)]
     pub storage_listings: u64,
     /// Whether the collector's pass should have listed the object store, but did not because the restore marker was

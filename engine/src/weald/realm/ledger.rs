@@ -37,6 +37,16 @@ pub fn ledger_prefixes(partition: &drover_storage::Partition) -> &'static [&'sta
 /// Identifies an object in its workspace.
 pub(crate) type Key = (GroupId, Hash);
 
+/// The lowest key that an object of the group can have.
+pub(crate) fn first_key(group: GroupId) -> Key {
+    (group, Hash([0; 32]))
+}
+
+/// The highest key that an object of the group can have.
+pub(crate) fn last_key(group: GroupId) -> Key {
+    (group, Hash([0xff; 32]))
+}
+
 /// An object's record: a reservation at first, and a claim once a manifest lists the object.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(crate) struct Object {
@@ -303,6 +313,12 @@ impl Ledger {
             .filter(is_uploadable)
             .map(|object| object.bytes)
             .sum()
+    }
+
+    /// Whether any object of the group has a record.
+    pub(crate) fn has_objects_in(&self, group: GroupId) -> bool {
+        let mut records = self.objects.range(first_key(group)..=last_key(group));
+        records.next().is_some()
     }
 
     /// The object's record, if no retention manifest has claimed the object yet.

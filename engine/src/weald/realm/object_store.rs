@@ -14,8 +14,9 @@ pub struct Blobs {
     pub limit_bytes: Option<u64>,
     /// How long an object that no manifest has claimed is kept after its last Put.
     pub unclaimed_grace_ms: u64,
-    /// How long an object without a record is kept.
-    pub stray_age_ms: u64,
+    /// The age at which an object without a record is deleted. With `None`, only its group's policy or a destruction
+    /// deletes it.
+    pub stray_age_ms: Option<u64>,
     /// False if `submit` fails every deletion. The collector then does not mark objects as being deleted.
     pub may_delete: bool,
     /// Called on a shard's thread after each pass of the collector. In a cluster only the node that has led the pass gets
@@ -33,7 +34,7 @@ impl Blobs {
         Self {
             limit_bytes: None,
             unclaimed_grace_ms: DAY_MS,
-            stray_age_ms: 2 * DAY_MS,
+            stray_age_ms: None,
             may_delete: true,
             on_pass: Box::new(|_| {}),
             submit: Box::new(submit),

@@ -54,8 +54,8 @@ pub(crate) struct Depth {
     /// frequent, because what they delete (expired values, and leftovers of a crash) only wastes space.
     #[n(0)]
     pub(crate) listing: bool,
-    /// Whether the object store is listed too, to delete objects without a record. It is not while the restore marker
-    /// is set, which protects such objects after a restore.
+    /// Whether the object store is listed too, to find objects without a record that are due. It is not while the
+    /// restore marker is set, which protects such objects after a restore.
     #[n(1)]
     pub(crate) lists_objects: bool,
 }

@@ -304,3 +304,19 @@ fn a_handoff_is_found_by_a_node_that_has_seen_nothing() {
     );
     assert_eq!(find(&w, Some("second")), None);
 }
+
+#[test]
+fn a_later_owner_applies_the_policy_to_an_object_without_a_record() {
+    let mut m = Media::on(world());
+    m.plant(1, 10);
+    let not_before_s = (m.w.now.wall_ms + 8 * DAY_MS) / 1000;
+    m.expect(
+        policy(&a_policy(group(1), 1, not_before_s, &[&m.ws.founder])),
+        "Ack",
+    );
+    m.move_to(1);
+
+    assert_eq!(m.later(29 * DAY_MS).run_pass(Pass::Listing).blobs_deleted, 0);
+    assert_eq!(m.later(DAY_MS).run_pass(Pass::Listing).blobs_deleted, 1);
+    assert_eq!((m.marks(), m.has(1)), (0, false));
+}

@@ -46,6 +46,14 @@ pub fn beyond(first: u64, now: SystemTime) -> u64 {
     }
 }
 
+/// When a store or a workspace with this first sequence number was restored, repaired or copied, in Unix milliseconds.
+/// It is the inverse of [`first_seq_of_copy`](crate::first_seq_of_copy), and 0 for an original.
+///
+/// If the clock was behind an earlier copy's time, the result is about 70 minutes after that time.
+pub fn copied_at_ms(first_seq: u64) -> u64 {
+    first_seq / SEQS_PER_MS
+}
+
 /// Special writer number for segments produced by an import or a compaction.
 pub(crate) const REWRITTEN: u64 = u32::MAX as u64;
 

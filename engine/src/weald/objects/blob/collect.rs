@@ -2,39 +2,38 @@
 //! objects that are due. It handles one page per turn. An object is deleted before its record, so a failure leaves the
 //! record for the next pass.
 //!
-//! An unclaimed object is due a grace period after its last Put, unless it has an open upload with parts. A claimed one
-//! is due when its destruction says so, but no sooner than 7 days after that was recorded; without a destruction, when
-//! the group's policy says so; and never while the group is frozen. A pass that lists the object store also deletes old
-//! objects that have no record, but only in groups that have some object with one. Whatever the group's latest manifest
-//! lists is kept.
+//! A pass that lists the object store also examines the objects that have no record. It lists each group that has an
+//! object's record, a policy or a destruction. Whatever the group's latest manifest lists is kept, even if it is
+//! [due](super::due).
 
 use super::deletion::{delete, sweep_marks};
+use super::due::{is_recorded_due, is_unrecorded_due, may_have_lost_its_claim};
 use super::task::{Notice, Objects, Running, Step, StepResult, Task, UNAVAILABLE};
 use crate::core::{Answer, Request};
 use crate::weald::context::Context;
 use crate::weald::context::operation::Requester;
 use crate::weald::limits::DAY_MS;
 use crate::weald::realm::collected::Collected;
-use crate::weald::realm::ledger::{Key, LIFETIME_MS, Upload, UploadState};
+use crate::weald::realm::ledger::{Key, LIFETIME_MS, Object, Upload, UploadState, first_key, last_key};
 use crate::weald::realm::object_store::Blobs;
-use crate::weald::realm::retention::{chains_partition, destruction_name, manifest_key};
+use crate::weald::realm::retention::{chains_partition, manifest_key};
 use crate::weald::realm::sweep::Sweep;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use drover_storage::blob;
 use drover_storage::blob::{Job, ObjectName, Output, UploadId};
 use drover_wire::id::{GroupId, Hash};
-use drover_wire::weald::retention::{Destruction, Manifest, Policy};
-use std::collections::BTreeSet;
+use drover_wire::weald::retention::Manifest;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 /// Objects or uploads examined in one turn.
 const PAGE: usize = 256;
-/// The minimum time from recording a destruction, which is a signed permission to delete an object, to the deletion.
-const RECOVERY_MS: u64 = 7 * DAY_MS;
-const LAST_HASH: Hash = Hash([0xff; 32]);
+
+/// Tells whether an object may be deleted now, provided that the latest manifest omits it.
+type IsDue = Box<dyn Fn(&Running<'_>, Key) -> bool + Send>;
 
 impl Objects {
     /// Starts to delete the workspace's stored objects that are due. This is one step of the collector's sweep, and
@@ -48,6 +47,9 @@ impl Objects {
     ) {
         let mut task = Task::new(realm, blobs, Requester::Collector(Sweep::Blobs));
         task.lists_objects = lists_objects;
+        if lists_objects {
+            task.groups_with_deletions = realm.groups_with_deletions();
+        }
         task.run(self, realm, cx, |cx| {
             sweep_marks(cx, Unbounded, Box::new(|cx| sweep_uploads(cx, Unbounded)))
         });
@@ -67,7 +69,7 @@ fn sweep_uploads(cx: Running<'_>, from: Bound<UploadId>) -> StepResult {
     let wall_ms = cx.wall_ms;
     let page = cx.ledger().uploads.range((from, Unbounded)).take(PAGE);
     let Some((&last, _)) = page.clone().last() else {
-        return next_group(cx, Unbounded);
+        return next_group(cx, None);
     };
     let (ids, keys): (Vec<_>, _) = page
         .filter(|(_, upload)| is_upload_due(upload, wall_ms))
@@ -130,12 +132,16 @@ fn end_uploads(
     })
 }
 
-/// Starts to collect the next group, which is that of the first object record at or after `from`. Ends the media step
-/// if there is no such record, or if the shard is draining.
-fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
-    let next = cx.ledger().objects.range((from, Unbounded)).next();
-    let (first, group) = match next {
-        Some((&first @ (group, _), _)) if !cx.env().draining => (first, group),
+/// Starts to collect the group that follows `after`, or the first group. Ends the media step if there is none, or if
+/// the shard is draining.
+fn next_group(mut cx: Running<'_>, after: Option<GroupId>) -> StepResult {
+    let from = after.map_or(Unbounded, Excluded);
+    let mut records = cx.ledger().objects.range((from.map(last_key), Unbounded));
+    let with_records = records.next().map(|((group, _), _)| group);
+    let with_deletions = cx.task.groups_with_deletions.range((from, Unbounded)).next();
+
+    let group = match with_records.into_iter().chain(with_deletions).min() {
+        Some(&group) if !cx.env().draining => group,
         _ => {
             // `Swept` only says that this step has ended, even if a drain has cut it short.
             cx.tell(Notice::Swept(cx.realm.index));
@@ -150,7 +156,7 @@ fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
         ..Collected::default()
     }));
     if !lists {
-        return delete_recorded(cx, group, Included(first));
+        return delete_recorded(cx, group, Included(first_key(group)));
     }
 
     let list = Job::List(ObjectName::prefix(&cx.realm.id, &group.0), usize::MAX);
@@ -160,83 +166,42 @@ fn next_group(mut cx: Running<'_>, from: Bound<Key>) -> StepResult {
     })
 }
 
-/// Deletes the objects in `listed`, the object store's listing of `group`, that have no record and are old enough. Then
-/// goes on to the group's recorded objects.
+/// Deletes the objects in `listed`, the object store's listing of `group`, that have no record and are due. Then goes on
+/// to the group's recorded objects.
 fn delete_orphans(cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Object>) -> StepResult {
     if listed.is_empty() || cx.env().draining {
-        return delete_recorded(cx, group, Included((group, Hash([0; 32]))));
+        return delete_recorded(cx, group, Included(first_key(group)));
     }
 
-    let is_old = |ms| cx.wall_ms.saturating_sub(ms) >= cx.task.blobs.stray_age_ms;
-    let page = listed
-        .drain(listed.len().saturating_sub(PAGE)..)
-        .filter(|object| object.modified_ms.is_some_and(is_old));
-    let keys = page
+    let page = listed.drain(listed.len().saturating_sub(PAGE)..);
+    let stored_ms: BTreeMap<Key, u64> = page
         .filter_map(|object| {
             let (_, _, hash) = object.name.split()?;
-            Some((group, Hash(hash)))
+            Some(((group, Hash(hash)), object.modified_ms?))
         })
         .collect();
+    let keys = stored_ms.keys().copied().collect();
 
-    let is_stray = |cx: &Running<'_>, key| !cx.ledger().objects.contains_key(&key);
+    let is_due: IsDue = Box::new(move |cx, key| is_unrecorded_due(cx, key, stored_ms[&key]));
     let next_page: Step = Box::new(move |cx| delete_orphans(cx, group, listed));
-    delete_due(cx, group, keys, is_stray, next_page)
+    delete_due(cx, group, keys, is_due, next_page)
 }
 
-/// Deletes the group's recorded objects for which the time given by `due_ms` has come, page by page.
+/// Deletes the group's recorded objects that are due, page by page.
 fn delete_recorded(cx: Running<'_>, group: GroupId, from: Bound<Key>) -> StepResult {
     let page = cx
         .ledger()
         .objects
-        .range((from, Included((group, LAST_HASH))))
+        .range((from, Included(last_key(group))))
         .take(PAGE);
     let keys: BTreeSet<_> = page.map(|(key, _)| *key).collect();
     let last = match keys.last() {
         Some(&last) if !cx.env().draining => last,
-        _ => return next_group(cx, Excluded((group, LAST_HASH))),
+        _ => return next_group(cx, Some(group)),
     };
 
-    let is_due = |cx: &Running<'_>, key| due_ms(cx, key).is_some_and(|due_ms| cx.wall_ms >= due_ms);
     let next_page: Step = Box::new(move |cx| delete_recorded(cx, group, Excluded(last)));
-    delete_due(cx, group, keys, is_due, next_page)
-}
-
-/// When a recorded object may be deleted, provided that the latest manifest omits it. `None` if it has to be kept.
-fn due_ms(cx: &Running<'_>, key @ (group, hash): Key) -> Option<u64> {
-    let realm = &*cx.realm;
-    let object = realm.ledger.objects.get(&key)?;
-
-    // An object is claimed once a manifest has listed it.
-    let Some(claimed_ms) = object.claimed_ms else {
-        let in_use = realm
-            .ledger
-            .open_upload(object)
-            .is_some_and(|(_, upload)| !upload.parts.is_empty());
-        if in_use {
-            return None;
-        }
-        return Some(
-            object
-                .last_put_ms
-                .saturating_add(cx.task.blobs.unclaimed_grace_ms),
-        );
-    };
-
-    let chain = realm.retention(&group)?;
-    if chain.frozen.is_some() {
-        return None;
-    }
-
-    let name = destruction_name(Destruction::BLOB, &hash);
-    if let Some(destruction) = realm.destructions.get(&(group, name)) {
-        let not_before_ms = destruction.not_before_s.saturating_mul(1000);
-        return Some(not_before_ms.max(destruction.recorded_ms + RECOVERY_MS));
-    }
-
-    let policy = chain.policy.as_ref()?;
-    let days = u64::from(policy.media_after_days.max(Policy::MEDIA_DAYS_MIN));
-    let not_before_ms = policy.not_before_s.saturating_mul(1000);
-    Some(not_before_ms.max(claimed_ms + days * DAY_MS))
+    delete_due(cx, group, keys, Box::new(is_recorded_due), next_page)
 }
 
 /// Deletes those of `keys` that are due and that the group's latest manifest does not name.
@@ -244,7 +209,7 @@ fn delete_due(
     cx: Running<'_>,
     group: GroupId,
     mut keys: BTreeSet<Key>,
-    is_due: fn(&Running<'_>, Key) -> bool,
+    is_due: IsDue,
     then: Step,
 ) -> StepResult {
     // An object that is still marked as being deleted is left to `sweep_marks`.
@@ -262,7 +227,7 @@ fn delete_due(
 
         let realm = &*cx.realm;
         let Some((sequence, _)) = realm.retention(&group).and_then(|chain| chain.manifest) else {
-            return delete(cx, keys, then);
+            return delete_or_forget(cx, keys, then);
         };
         let request = Request::Get(chains_partition(&realm.id), manifest_key(&group, sequence));
         cx.read(request, move |cx, answer| {
@@ -275,8 +240,21 @@ fn delete_due(
             for hash in manifest.blobs {
                 keys.remove(&(group, hash));
             }
-            delete(cx, keys, then)
+            delete_or_forget(cx, keys, then)
         })
     };
     cx.lock(locked, Box::new(check))
+}
+
+/// Deletes these objects, which are due and locked. One whose claim a restore may have lost stays in the object store,
+/// and loses only its reservation.
+fn delete_or_forget(cx: Running<'_>, keys: BTreeSet<Key>, then: Step) -> StepResult {
+    let (kept, unused): (BTreeSet<_>, _) = keys
+        .into_iter()
+        .partition(|key| may_have_lost_its_claim(&cx, *key));
+    let removals = kept
+        .into_iter()
+        .map(|key| records::remove(Object::record_key(key)))
+        .collect();
+    cx.commit(removals, |cx| delete(cx, unused, then))
 }

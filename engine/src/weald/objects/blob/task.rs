@@ -19,6 +19,7 @@ use crate::weald::refusal::{FrameTag, Refusal};
 use drover_storage::Generation;
 use drover_storage::blob::{Access, Job, ObjectName, Output, url_lifetime_s};
 use drover_storage::control::Write;
+use drover_wire::id::GroupId;
 use drover_wire::weald::blob::Response;
 use drover_wire::weald::error::{Code, Detail};
 use std::collections::BTreeSet;
@@ -119,6 +120,9 @@ pub(crate) struct Task {
     lock: Option<Arc<BTreeSet<Key>>>,
     /// Whether the collector also enumerates the object store, to find objects without a record. False in other tasks.
     pub(super) lists_objects: bool,
+    /// The groups that had a policy or a destruction when the task began. The collector lists them even if they have no
+    /// object's record. Empty unless `lists_objects` is set.
+    pub(super) groups_with_deletions: BTreeSet<GroupId>,
 }
 
 impl Task {
@@ -130,6 +134,7 @@ impl Task {
             generation: realm.generation,
             lock: None,
             lists_objects: false,
+            groups_with_deletions: BTreeSet::new(),
         }
     }
 
