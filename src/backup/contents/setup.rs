@@ -278,7 +278,7 @@ impl Setup {
         {
             reporter.notice(format_args!(
                 "warning: the archive does not hold the media objects, which were in {storage}. {} must name that place \
-                 or a copy of it",
+                 or a copy of it. For a rehearsal, use a copy or an empty object store, because a relay may delete objects there",
                 Key::StorageUrl.name()
             ));
         }
