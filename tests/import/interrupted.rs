@@ -172,6 +172,29 @@ async fn the_list_the_log_and_a_metric_tell_of_an_unfinished_import() {
     assert_eq!(site.relay.metric(LEFT_OUT), 0);
 }
 
+/// A relay that was running when the import began still has the workspace among its names. Here the store lists it instead.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_that_fails_for_an_unfinished_import_names_that_workspace() {
+    let mut site = Site::embedded();
+    Team::found(&site, "a").await;
+    interrupt_import_of_a(&mut site);
+    let store = Embedded::open(site.store()).unwrap();
+    let realm = RealmId("ws:a".into());
+    let listing = ControlBatch {
+        directory: vec![(realm_key(&realm), Some(bytes::Bytes::new()))],
+        ..ControlBatch::default()
+    };
+    wait(|done| store.commit(Partition::main(realm), Generation::FIRST, listing, done)).unwrap();
+    drop(store);
+    site.relay.restart();
+
+    let cause = ["workspace a: the import of this workspace has not finished"];
+    for option in ["--usage", "--search=a"] {
+        site.refuses(&["workspace", "list", option], 69, &cause);
+    }
+    site.relay.command(&["workspace", "list", "--search=old"]);
+}
+
 /// The first export is held by a pipe that nobody reads. Its archive has the mark, but counts the workspace as deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_increment_names_a_workspace_whose_mark_the_archive_before_it_had_too() {

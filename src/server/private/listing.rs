@@ -6,7 +6,7 @@ use super::Surface;
 use super::peers::{self, NoAnswer};
 use super::ranking::{Ranking, Selection, Sort};
 use crate::base::http::body::Refusal;
-use crate::protocols::weald::inspect::{self, Summary};
+use crate::protocols::weald::inspect::{self, IMPORTING, Summary};
 use crate::server::rows::{self, ROWS_MAX};
 use crate::server::running::Running;
 use axum::body::Bytes;
@@ -217,7 +217,11 @@ pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) 
     let next = selection.cut(&mut ranking);
 
     let realms = Vec::from_iter(ranking.first.iter().map(|ranked| workspace_id(&ranked.name)));
-    let documents: Vec<Value> = gather(running, realms).await?;
+    let documents: Vec<Value> = match gather(running, realms).await {
+        Ok(documents) => documents,
+        Err(error) if error.is::<NoAnswer>() => return Err(error),
+        Err(error) => return Err(find_importing(running, &ranking).await.map_or(error, Into::into)),
+    };
     let named = |document: Value| Some((document["name"].as_str()?.to_owned(), document));
     let mut documents: HashMap<_, _> = documents.into_iter().filter_map(named).collect();
 
@@ -240,6 +244,22 @@ pub(super) async fn page(surface: &Surface, selection: &Selection, query: &str) 
     let mut page = json!({ "next": next, "total": ranking.total });
     page["workspaces"] = Value::Array(workspaces);
     Ok(page)
+}
+
+/// A page has failed because the workspace of this name has no document until its import has finished.
+#[derive(Debug, thiserror::Error)]
+#[error("workspace {0}: {IMPORTING}")]
+struct Importing(String);
+
+/// The first workspace of a page whose import has not finished. A node that knew a workspace before its import began
+/// may still have its name. `None` also if the store does not answer.
+async fn find_importing(running: &Running, page: &Ranking) -> Option<Importing> {
+    for ranked in &page.first {
+        if running.is_importing(&workspace_id(&ranked.name)).await.ok()? {
+            return Some(Importing(ranked.name.clone()));
+        }
+    }
+    None
 }
 
 /// A node's answer at [`RANKING_PATH`]: the slots that it serves, and the ranking of their workspaces.
@@ -333,6 +353,11 @@ async fn of_owner<D: Detail>(link: &Link, realms: &[RealmId]) -> anyhow::Result<
 
 /// The answer for a listing that has failed.
 pub(super) fn refusal(error: anyhow::Error) -> Refusal {
+    // Every restore of a workspace can cause this error, so it gets no warning in the log.
+    if error.is::<Importing>() {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
+    }
+
     tracing::warn!(%error, "a listing of workspaces failed");
     if error.is::<NoAnswer>() {
         let (status, text) = peers::UNREACHED;
