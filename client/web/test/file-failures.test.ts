@@ -192,3 +192,18 @@ test("only Node streams an upload, and it states the length", SLOW, async (t) =>
   poseAs(t, "Bun/1.1.0");
   assert.deepEqual(await send(), { isStream: false, length: null, showsProgress: false });
 });
+
+test("an upload that breaks reports no progress beyond the break", SLOW, async (t) => {
+  const { alice, path } = await start(t);
+  // The file is larger than what the system's buffers take.
+  const large = new File([new Uint8Array(30_000_000)], "large.bin");
+  const reported: number[] = [];
+  path.faultOf = () => ({ cutAfter: 1000 });
+  path.isForgetful = true;
+
+  await assert.rejects(alice.sendFile(large, { onProgress: ({ bytes }) => reported.push(bytes) }), {
+    code: "unreachable",
+  });
+  assert.ok(reported.length > 0);
+  assert.ok(!reported.includes(large.size));
+});

@@ -117,15 +117,24 @@ export function isNode(): boolean {
 export async function put(url: string, rest: Remainder, watch: Watch, onSent: (offset: number) => void) {
   const headers = headersOf(rest);
   const bytes = unshared(rest.bytes.subarray(rest.from));
+
+  // When a request has failed, Node still reads its stream to the end, and sends none of that.
+  let isSending = true;
+  const onRead = (offset: number) => {
+    if (!isSending) return;
+    watch.noteProgress();
+    onSent(offset);
+  };
   const content = isNode()
     ? {
         headers: { ...headers, "content-length": `${bytes.length}` },
-        body: streamOf(rest, watch, onSent),
+        body: streamOf(rest, onRead),
         duplex: "half",
       }
     : { headers, body: bytes };
 
-  const response = await fetch(url, { ...UNTRUSTED, method: "PUT", ...content, signal: watch.signal });
+  const sending = fetch(url, { ...UNTRUSTED, method: "PUT", ...content, signal: watch.signal });
+  const response = await sending.finally(() => (isSending = false));
   await discardBody(response);
   if (!response.ok) throw badStatusOf(response);
 }
@@ -171,11 +180,10 @@ function headersOf({ bytes: { length }, from }: Remainder): Record<string, strin
 }
 
 /** Returns a stream of the remaining bytes. It is asked for a piece only when the one before it has left. */
-function streamOf({ bytes, from }: Remainder, watch: Watch, onSent: (offset: number) => void): ReadableStream<Bytes> {
+function streamOf({ bytes, from }: Remainder, onRead: (offset: number) => void): ReadableStream<Bytes> {
   let offset = from;
   const pull = (controller: ReadableStreamDefaultController<Bytes>) => {
-    watch.noteProgress();
-    onSent(offset);
+    onRead(offset);
     if (offset === bytes.length) return controller.close();
 
     const piece = bytes.subarray(offset, offset + PIECE_BYTES);
