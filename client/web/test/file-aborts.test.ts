@@ -6,7 +6,7 @@ import { test, type TestContext } from "node:test";
 import type { Room } from "../src/index.js";
 import { Tag, type Frame } from "../src/relay/frames.js";
 import { errorFrame, Form, formOf, startWithFile } from "./file-path.js";
-import { deviceOf, SLOW, until, type Proxy } from "./support.js";
+import { deviceOf, SLOW, texts, until, type Proxy } from "./support.js";
 import { gate } from "./timing.js";
 
 const ABORTED = { name: "RoomError", code: "aborted", retryable: false };
@@ -111,12 +111,38 @@ test("a file that is uploaded is not posted if the abort comes while the store i
   const sending = alice.sendFile(named("second"), { signal: controller.signal, onUploaded: () => (isUploaded = true) });
   void deviceOf(alice).turns.read(() => opened);
   await until("the file is uploaded", () => isUploaded);
+  const last = alice.send("last");
 
   controller.abort();
   await assert.rejects(sending, ABORTED);
   open();
-  await alice.send("last");
+  assert.equal((await last).text, "last");
   assert.deepEqual(posted(alice), ["first"]);
+});
+
+test("a store that stays busy never lets a message into the outbox after its abort", SLOW, async (t) => {
+  const { world, alice } = await start(t);
+  const { turns } = deviceOf(alice);
+  const [earlier, later] = [gate(), gate()];
+  world.atEnd(() => (earlier.open(), later.open()));
+
+  // The store is busy when the upload ends, and has got more to do by the time that this is done.
+  const controller = new AbortController();
+  let isUploaded = false;
+  const sending = alice.sendFile(named("second"), { signal: controller.signal, onUploaded: () => (isUploaded = true) });
+  void turns.read(() => earlier.opened);
+  await until("the file is uploaded", () => isUploaded);
+  const text = alice.send("text");
+  void turns.read(() => later.opened);
+  earlier.open();
+  await until("the text is in the outbox", () => texts(alice).includes("text"));
+
+  const isInOutbox = posted(alice).includes("second");
+  controller.abort();
+  later.open();
+  await (isInOutbox ? sending : assert.rejects(sending, ABORTED));
+  await text;
+  assert.equal(posted(alice).includes("second"), isInOutbox);
 });
 
 test("once the message is in the outbox, an abort resolves with it, and it is still sent", SLOW, async (t) => {

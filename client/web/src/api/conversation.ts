@@ -1,6 +1,5 @@
 // What an application can do in any conversation, be it the room itself or one among some of its members.
 
-import { throwIfAborted, unlessAborted } from "../abort.js";
 import { EMPTY, hex, wellFormed } from "../bytes.js";
 import { Subgroup } from "../conversation/subgroup.js";
 import type { TransferOptions } from "../device/meter.js";
@@ -126,7 +125,6 @@ export class Conversation {
    */
   async sendFile(file: File, options: SendFileOptions = {}): Promise<Message> {
     const { runtime } = this;
-    const { signal } = options;
     const isFile =
       typeof (file as Partial<File> | undefined)?.name === "string" && typeof file.arrayBuffer === "function";
     if (!isFile) throw new RoomError("invalid", "Only a File can be sent. Wrap bytes in one, with a name.");
@@ -134,11 +132,7 @@ export class Conversation {
     const attachment = await runtime.transfer("a file to be sent", options, () => runtime.files.upload(file, options));
     // The listener's own errors must not keep the message from being sent.
     queueMicrotask(() => options.onUploaded?.({ ...attachment }));
-
-    // The outbox has to wait for the store's earlier changes. Waiting for those here leaves the call open to an abort.
-    await runtime.progress.during("its store", unlessAborted(runtime.device.turns.settled(), signal));
-    throwIfAborted(signal);
-    return (await this.post({ type: "message", text: "", file: attachment }, signal)) as Message;
+    return (await this.post({ type: "message", text: "", file: attachment }, options.signal)) as Message;
   }
 
   /**
@@ -170,7 +164,7 @@ export class Conversation {
     if (!channel.isRoom && channel.state.leaving)
       throw new RoomError("invalid", "This device has left the conversation.");
 
-    const message = await progress.during("its store", session.outboxOf(channel).add(content));
+    const message = await progress.during("its store", session.outboxOf(channel).add(content, signal));
     // A conversation that the relay refuses for good is left at once, and its unsent messages stay pending.
     const isGivenUp = () => channel instanceof Subgroup && channel.hasLeft;
     await progress.until("the relay to store a message", () => !message.pending || isGivenUp(), { signal });

@@ -5,6 +5,7 @@
 // device cannot read it, and every member can. A payload called a *reset* tells the readers which counters were
 // withdrawn.
 
+import { unlessAborted } from "../abort.js";
 import { EMPTY } from "../bytes.js";
 import { RoomError } from "../error.js";
 import { encodeContent, messageIdOf, type Content } from "../format/content.js";
@@ -41,9 +42,17 @@ export interface Reading {
   noteStored(seq: number): void;
 }
 
+/** A call of `Outbox.add`. */
+interface Addition {
+  content: Content;
+  signal: AbortSignal | undefined;
+  /** The message's entry in the history. Once it has one, it cannot be withdrawn. */
+  entry?: Post;
+}
+
 export class Outbox {
-  /** The messages of calls to `add` that are waiting for the same change. */
-  private batch: { contents: Content[]; saved: Promise<Post[]> } | undefined;
+  /** The calls of `add` that are waiting for the same change. */
+  private batch: { additions: Addition[]; saved: Promise<void> } | undefined;
   private unsavedBytes = 0;
   /** The envelopes that are known never to have left this device. */
   private readonly unsent = new WeakSet<Sealed>();
@@ -68,8 +77,11 @@ export class Outbox {
     return this.hasUnsealed && channel.mayWrite && channel.writingGroup !== undefined;
   }
 
-  /** Saves a message as a draft, and returns its entry in the history. */
-  async add(content: Content): Promise<Post> {
+  /**
+   * Saves a message as a draft, and returns its entry in the history. If `signal` is aborted while the message waits
+   * for the store's earlier changes, this fails at once, and nothing is saved.
+   */
+  async add(content: Content, signal?: AbortSignal): Promise<Post> {
     const { state, history } = this.channel;
     const size = sizeOf(content);
     if (size > BODY_BYTES_MAX) throw new RoomError("invalid", "This message is over 64 KiB. Send it as a file.");
@@ -83,9 +95,18 @@ export class Outbox {
 
     this.unsavedBytes += size;
     this.batch ??= this.startBatch();
-    const { contents, saved } = this.batch;
-    const position = contents.push(content) - 1;
-    return (await saved)[position] as Post;
+    const { additions, saved } = this.batch;
+    const addition: Addition = { content, signal };
+    additions.push(addition);
+
+    try {
+      await unlessAborted(saved, signal);
+    } catch (error) {
+      if (!addition.entry) throw error;
+      // An abort has come too late, or the save has failed.
+      await saved;
+    }
+    return addition.entry as Post;
   }
 
   /** Records that a connection has begun, on which the next attestation need not wait for a full round. */
@@ -161,14 +182,16 @@ export class Outbox {
   /** Queues one change, which saves all messages that have been added to `contents` by the time that it runs. */
   private startBatch() {
     const { channel } = this;
-    const contents: Content[] = [];
+    const additions: Addition[] = [];
     const saved = channel.context.turns.change(() => {
       this.batch = undefined;
       this.unsavedBytes = 0;
       channel.state.owesAttestation = true;
-      return contents.map((content) => this.saveDraft(content));
+      for (const addition of additions) {
+        if (!addition.signal?.aborted) addition.entry = this.saveDraft(addition.content);
+      }
     });
-    return { contents, saved };
+    return { additions, saved };
   }
 
   /** Gives a message its time, order and id, and adds it to the history as pending. */
