@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { test, type TestContext } from "node:test";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import type { RoomError, TransferProgress } from "../src/index.js";
+import type { Room, RoomError, TransferProgress } from "../src/index.js";
 import { Tag } from "../src/relay/frames.js";
 import { asFromBucket, errorFrame, Form, formOf, skipPauses, startWithFile } from "./file-path.js";
 import { SLOW, until } from "./support.js";
@@ -228,6 +228,38 @@ test("a relay that is stopping or failing over ends no transfer, whichever reque
   assert.ok(refused.has(Form.UPLOAD) && refused.has(Form.DOWNLOAD));
 });
 
+/** Whether the relay says that it does not know the device. */
+const isForgotten = (room: Room) => room.status === "connecting" && room.problem?.code === "waiting";
+
+/** Makes ten seconds pass whenever the relay says that it does not know the device. */
+function hurryWhileForgotten(t: TestContext, room: Room): void {
+  const now = performance.now.bind(performance);
+  let aheadMs = 0;
+  t.mock.method(performance, "now", () => now() + aheadMs);
+  room.on("change", () => isForgotten(room) && (aheadMs += 10_000));
+}
+
+test("transfers wait for a host to tell a restored relay of their device", SLOW, async (t) => {
+  const { world, alice, file, path } = await start(t);
+  const restore = await world.backUp();
+  const bob = await world.add(alice, "Bob");
+  path.allow(0);
+  const calls = Promise.all([bob.sendFile(FILE), bob.download(file)]);
+  await until("both are under way", () => path.requests.length === 2);
+
+  await alice.close();
+  const comeBack = async () => {
+    await restore();
+    path.cut();
+    path.allow(Infinity);
+    await until("the relay has forgotten Bob", () => isForgotten(bob));
+    return world.reopen("Alice");
+  };
+  const [[sent, downloaded], host] = await Promise.all([calls, comeBack()]);
+  assert.ok(CONTENTS.equals(downloaded));
+  assert.ok(CONTENTS.equals(await host.download(sent.file ?? assert.fail())));
+});
+
 const ENDS_OF_A_TENANT = {
   suspended: ["workspace", "set", "localhost", "--state", "suspended"],
   deleted: ["workspace", "delete", "--yes", "localhost"],
@@ -243,6 +275,7 @@ for (const [what, command] of Object.entries(ENDS_OF_A_TENANT)) {
       call.catch((error: unknown) => ends.push(error as RoomError));
     await until("both are under way", () => path.requests.length === 2);
 
+    hurryWhileForgotten(t, bob);
     await world.relay.command(...command);
     await until("both have ended", () => ends.length === 2 && path.open === 0);
     assert.deepEqual(ends, [bob.problem, bob.problem]);
@@ -264,6 +297,7 @@ test("a transfer ends if its workspace has been deleted during an outage", SLOW,
   path.cut();
   await world.relay.command(...ENDS_OF_A_TENANT.deleted);
   await until("it is gone", async () => !(await world.relay.command("workspace", "list")).includes("localhost"));
+  hurryWhileForgotten(t, bob);
   open();
   await until("the upload has ended", () => hasEnded);
 });

@@ -37,6 +37,12 @@ const RETRY_EXCLUDED_MS_MAX = 60_000;
 const RATE_LIMIT_PAUSE_MS_MAX = 60_000;
 
 /**
+ * How long a transfer waits while the relay does not know the device. After a restore, a host that is online has to
+ * reconnect and tell the relay, and then the device has to try again. Each may first pause for `RETRY_MS_MAX`.
+ */
+const FORGOTTEN_WAIT_MS = 4 * RETRY_MS_MAX;
+
+/**
  * The timeouts that the attempts to connect during a call get in turn, each besides four of the old path's round trips.
  *
  * The short ones are for an outage. The system repeats an unanswered first packet after a second, and then ever more
@@ -79,6 +85,8 @@ export class Session {
   private current: { connection: Connection; subscriptions: Subscriptions } | undefined;
   /** A connection that has been opened to take over from a stalled one. */
   private replacement: Connection | undefined;
+  /** Since when the relay has answered every login by saying that it does not know this device. */
+  private forgottenSince: number | undefined;
   private isReplacing = false;
   private isComparingClocks = false;
   /**
@@ -134,8 +142,9 @@ export class Session {
   get lastingRefusal(): RoomError | undefined {
     if (this.exclusion) return this.exclusion;
     const failure = this.problems.get("connection");
-    // The relay does not know this device. It answers so for a deleted workspace as well as after a restore.
-    if (failure?.code === "waiting") return failure;
+    // The relay gives the same answer for a deleted workspace as after a restore, so only time tells them apart.
+    if (this.forgottenSince !== undefined && performance.now() - this.forgottenSince > FORGOTTEN_WAIT_MS)
+      return failure;
     if (failure?.code !== "refused") return undefined;
     return !failure.retryable || failure.retryAfterMs > RATE_LIMIT_PAUSE_MS_MAX ? failure : undefined;
   }
@@ -175,6 +184,7 @@ export class Session {
       // An attempt that has outlasted the longest pause starts the backoff again.
       if (performance.now() - startedAt > RETRY_MS_MAX) failures = 0;
       if (isRefusal(failure, NOT_ADMITTED)) failure = await this.explainExclusion();
+      this.forgottenSince = failure.code === "waiting" ? (this.forgottenSince ?? performance.now()) : undefined;
 
       this.isStalled = false;
       if (isRunning()) this.diagnose("a connection has ended", failure);
