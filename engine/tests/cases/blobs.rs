@@ -330,6 +330,19 @@ fn the_length_decides_the_kind_of_upload() {
     }
 }
 
+/// An Abort removes the reservation, so the earlier URL would then store an object that no quota counts.
+#[test]
+fn an_object_gets_no_multipart_upload_while_its_single_url_is_valid() {
+    let mut m = Media::new();
+    m.expect(put(1, PART_BYTES), "Upload");
+    m.claim(&[1]);
+
+    m.later(15 * MINUTE_MS)
+        .refuses(put(1, PART_BYTES + 1), Backpressure);
+    m.uses(PART_BYTES, 0);
+    m.later(1).expect(put(1, PART_BYTES + 1), "Multipart");
+}
+
 #[test]
 fn parts_are_checked_and_an_abort_releases_once() {
     let mut m = Media::new();
@@ -381,6 +394,23 @@ fn completion_joins_the_parts_and_can_be_retried() {
         assert!(!m.path(&id.part(1)).parent().unwrap().exists());
         m.uses(0, PART_BYTES + 3);
     }
+}
+
+#[test]
+fn an_upload_that_is_aborted_after_its_parts_were_joined_is_counted_and_collected() {
+    let mut m = Media::new();
+    let id = m.session(1, PART_BYTES + 3);
+    m.send_part(id, 1, &vec![7; PART_BYTES as usize]);
+    m.send_part(id, 2, b"end");
+    m.w.store.fail_next(Kind::Commit, Fault::NotCommitted);
+    m.refuses(complete(id, &[1, 2]), Backpressure);
+
+    m.restart();
+    m.expect(abort(id), "Aborted");
+    assert!(m.has(1));
+    m.uses(0, PART_BYTES + 3);
+    m.later(DAY_MS).run_pass(Pass::Ordinary);
+    assert!(!m.has(1));
 }
 
 #[test]

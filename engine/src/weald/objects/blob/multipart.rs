@@ -2,7 +2,7 @@
 //!
 //! Put opens the upload. Part returns a signed URL for one numbered part, and extends the reservation. Complete checks
 //! that the named parts exist and add up to the reserved size, and joins them into the object. Abort deletes the parts
-//! and, unless the object is claimed, its reservation. A repeated Complete or Abort gets the same answer.
+//! and, unless the object is claimed or stored, its reservation. A repeated Complete or Abort gets the same answer.
 
 use super::deletion::lock_unmarked;
 use super::task::{Running, Step, StepResult, UNAVAILABLE};
@@ -154,13 +154,19 @@ pub(crate) fn abort(id: UploadId) -> Step {
         };
 
         upload.state = UploadState::Aborted;
-        let mut writes = vec![upload.record(id)];
-        if object.claimed_ms.is_none() {
-            writes.push(records::remove(Object::record_key(upload.object())));
-        }
-        cx.job(Job::DeleteParts(id), |cx, output| match output {
-            Output::Done => cx.commit(writes, |cx| cx.answer(Response::Aborted)),
-            _ => Err(UNAVAILABLE),
+        let key = upload.object();
+        let name = cx.name(key)?;
+        cx.lengths(vec![name], move |cx, lengths| {
+            // A Complete that failed may have joined the parts already. That object keeps its reservation, without
+            // which the quota would not count it and the collector would not delete it.
+            let mut writes = vec![upload.record(id)];
+            if object.claimed_ms.is_none() && lengths == [None] {
+                writes.push(records::remove(Object::record_key(key)));
+            }
+            cx.job(Job::DeleteParts(id), |cx, output| match output {
+                Output::Done => cx.commit(writes, |cx| cx.answer(Response::Aborted)),
+                _ => Err(UNAVAILABLE),
+            })
         })
     })
 }

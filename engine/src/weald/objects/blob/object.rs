@@ -54,11 +54,14 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     if reserved.is_some_and(|reserved| reserved.bytes != bytes) {
         return Err(Refusal::malformed(Cause::ObjectSizeChanged));
     }
-    // A claimed object has no reservation, so its size may change. But under a quota it may not shrink while an earlier
-    // upload URL is valid. That URL could still store the larger size, which the quota would not count. The quota is
-    // the workspace's own, or else the relay's default.
-    let may_be_larger = |before: &Object| before.bytes > bytes && cx.wall_ms <= before.expires_ms;
-    if ledger.objects.get(&key).is_some_and(may_be_larger) && ledger.limit(cx.task.blobs.limit()).is_some() {
+    // A claimed object has no reservation, so its size may change. But an earlier upload URL that is still valid must
+    // not store bytes that the quota would not count. So the object may neither shrink, nor change to a multipart
+    // upload, whose Abort removes the record. The quota is the workspace's own, or else the relay's default.
+    let evades_quota = |before: &Object| {
+        let becomes_multipart = before.bytes <= PART_BYTES && bytes > PART_BYTES;
+        (before.bytes > bytes || becomes_multipart) && cx.wall_ms <= before.expires_ms
+    };
+    if ledger.objects.get(&key).is_some_and(evades_quota) && ledger.limit(cx.task.blobs.limit()).is_some() {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
     }
     require_room(&cx, key, bytes)?;
