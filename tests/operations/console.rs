@@ -7,7 +7,7 @@ mod outages;
 mod steps;
 
 use crate::browser::Browser;
-use crate::operator::session;
+use crate::operator::{ask, session};
 use crate::{assert_ends, until};
 use drover_client::wire::id::{CallId, GroupId};
 use drover_client::{Call, Connection, Hello, SealedEnvelope, call};
@@ -239,6 +239,36 @@ async fn the_search_ignores_case_and_accents() {
         page.fill("#search", search).await;
         page.until(&format!("all('#tenants .name').join() === '{name}'"))
             .await;
+    }
+}
+
+#[test]
+fn the_search_keeps_the_marks_that_are_no_accents() {
+    let relay = start();
+    let names = [
+        "バス",
+        "パス",
+        "ハス",
+        "กุ้ง",
+        "กง",
+        "कर्म",
+        "करम",
+        "한",
+        "하",
+        "שָׁלוֹם",
+    ];
+    for name in names {
+        workspace(&relay, &["new", name]);
+    }
+
+    // The points of Hebrew are optional, as accents are.
+    let others = [("ハ\u{3099}ス", "バス"), ("שלום", "שָׁלוֹם")];
+    for (search, name) in names.map(|name| (name, name)).into_iter().chain(others) {
+        let encoded: Vec<_> = search.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let request = format!("GET /workspaces?search={}", encoded.concat());
+        let found = ask(&relay, TOKEN, &request, "").json();
+        assert_eq!(found["total"], 1, "{search}");
+        assert_eq!(found["workspaces"][0]["name"], name);
     }
 }
 

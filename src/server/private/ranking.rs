@@ -266,9 +266,17 @@ impl Selection {
 
 /// A text as the search compares it: without accents, and in upper case. Unlike lower case, that makes `ß` match `ss`.
 fn folded(text: &str) -> String {
-    // Decomposing turns each accent into a character of its own, whose combining class is not 0.
-    let letters = text.nfkd().filter(|&it| canonical_combining_class(it) == 0);
+    // Decomposing turns each accent into a character of its own. Composing again keeps a search from matching a part
+    // of a Japanese or Korean syllable.
+    let letters = text.nfkd().filter(|&it| !is_accent(it)).nfc();
     letters.flat_map(char::to_uppercase).collect()
+}
+
+/// Whether a character is a mark that people leave out when they type a word, unlike one that makes it another word.
+fn is_accent(character: char) -> bool {
+    // Class 0 is no mark, 8 voices a kana, and 9 is a virama. From 84 to 132 are the vowels and tones of Telugu, Thai,
+    // Lao and Tibetan.
+    !matches!(canonical_combining_class(character), 0 | 8 | 9 | 84..=132)
 }
 
 fn ranked(((Reverse(figure), realm), rates): (Place, [u64; 2])) -> Ranked {
