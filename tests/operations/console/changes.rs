@@ -2,6 +2,9 @@
 
 use super::steps::{close_tenant, hold, open_tenant, release};
 use super::{open_console, start, workspace};
+use crate::browser::Browser;
+
+const IS_PENDING: &str = "$('#tenant').innerText.includes('to confirm the change')";
 
 /// Runs in the page. Its next PATCH reaches the relay, but the answer is lost.
 const LOSE_NEXT_ANSWER: &str = "(send => window.fetch = async (url, init) => {
@@ -39,7 +42,6 @@ async fn a_limit_can_be_cleared_after_a_save_without_an_answer() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs chromium"]
 async fn pending_changes_are_shown_and_keep_their_order() {
-    const IS_PENDING: &str = "$('#tenant').innerText.includes('to confirm the change')";
     let relay = start();
     workspace(&relay, &["new", "team"]);
     let mut page = open_console(&relay).await;
@@ -62,6 +64,43 @@ async fn pending_changes_are_shown_and_keep_their_order() {
         team["state"] == "read_only" && team["limits"]["calls"] == 4,
         "{team}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn pending_changes_stay_with_their_tenant_when_its_dialog_is_closed() {
+    let relay = start();
+    for name in ["team", "other"] {
+        workspace(&relay, &["new", name]);
+    }
+    let mut page = open_console(&relay).await;
+    let save = async |page: &mut Browser, calls| {
+        page.fill("[name=calls]", calls).await;
+        page.click("#limits button").await;
+    };
+
+    // The second change waits in the page for the first.
+    hold(&mut page, "PATCH").await;
+    open_tenant(&mut page, "team").await;
+    save(&mut page, "3").await;
+    save(&mut page, "4").await;
+    close_tenant(&mut page).await;
+
+    open_tenant(&mut page, "other").await;
+    page.until(&format!("!{IS_PENDING}")).await;
+    save(&mut page, "9").await;
+    page.until("held === 2").await;
+    close_tenant(&mut page).await;
+
+    open_tenant(&mut page, "team").await;
+    page.until(IS_PENDING).await;
+    save(&mut page, "5").await;
+    assert_eq!(page.until("held").await, 2);
+    release(&mut page).await;
+    page.sees("#saved", "Saved").await;
+    page.until("held === 4").await;
+    page.until(&format!("!{IS_PENDING}")).await;
+    assert_eq!(workspace(&relay, &["show", "team"])["limits"]["calls"], 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]

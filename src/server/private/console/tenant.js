@@ -23,11 +23,15 @@ const fields = [...$('#limits').querySelectorAll('input')];
  * - `isInviting`: whether a new invite has been asked for, and has not arrived yet.
  * - `edited`: the fields of limits that have been typed in since the relay last confirmed them. Their text does not tell, because
  *   a save without an answer may have changed the limit.
- * - `pending`: how many of its actions are waiting for the relay.
- * - `lastChange`: resolves when its latest change has ended, in whatever way.
  * - `load`: refreshes the dialog.
  */
 let current;
+
+/**
+ * The actions that are waiting for the relay, by their tenant's name. They outlast a visit, since the dialog may be opened again.
+ * Each entry has their `count`, and `lastChange`, which resolves when the latest change has ended, in whatever way.
+ */
+const pending = new Map();
 
 const isOnShow = (visit) => visit === current && dialog.open;
 const isDeleted = (state) => state === 'deleting' || state === 'deleted';
@@ -124,13 +128,14 @@ function clear() {
 
 /** Opens the tenant that a button of a table names. If the button has no id, the first answer supplies it. */
 export function open(button) {
-  const visit = { name: button.value, id: button.dataset.id, edited: new Set(), pending: 0, lastChange: Promise.resolve() };
+  const visit = { name: button.value, id: button.dataset.id, edited: new Set() };
   const ifOnShow = (step) => (...values) => isOnShow(visit) && step(...values);
   visit.load = loader(() => request(visit), ifOnShow(show), ifOnShow(marking('#tenant')));
   current = visit;
 
   clear();
   $('#name').textContent = visit.name;
+  showPending();
   const refocus = returnTo(button);
   dialog.onclose = () => {
     // This event comes late, so the next visit may have begun.
@@ -142,10 +147,17 @@ export function open(button) {
   visit.load();
 }
 
-/** Counts an action of a visit in or out, and says whether any is waiting. */
-function countPending(visit, step) {
-  visit.pending += step;
-  if (isOnShow(visit)) $('#pending').textContent = visit.pending ? 'Waiting for the relay to confirm the change…' : '';
+function showPending() {
+  $('#pending').textContent = pending.has(current.name) ? 'Waiting for the relay to confirm the change…' : '';
+}
+
+/** Counts an action for a visit's tenant in or out. */
+function countPending({ name }, step) {
+  const actions = pending.get(name) ?? { count: 0, lastChange: Promise.resolve() };
+  actions.count += step;
+  if (actions.count) pending.set(name, actions);
+  else pending.delete(name);
+  showPending();
 }
 
 /**
@@ -165,14 +177,15 @@ async function act(work, done) {
   }
 
   countPending(visit, -1);
-  if (isOnShow(visit)) visit.load();
+  if (dialog.open && current.name === visit.name) current.load();
   tenants.refresh();
 }
 
 /** Changes a visit's tenant. A change waits for the one before it, which could otherwise arrive later and undo it. */
 function change(visit, body) {
-  const answer = visit.lastChange.then(() => ask('PATCH', pathOf(visit.name), { id: visit.id, ...body }));
-  visit.lastChange = answer.catch(() => {});
+  const actions = pending.get(visit.name);
+  const answer = actions.lastChange.then(() => ask('PATCH', pathOf(visit.name), { id: visit.id, ...body }));
+  actions.lastChange = answer.catch(() => {});
   return answer;
 }
 
