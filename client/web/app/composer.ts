@@ -8,17 +8,25 @@ import { asShown, excerptOf, sendReply, type Shown } from "./reply.js";
 import { loadAnswered, loadDrafts, saveAnswered, saveDraft, type Answered } from "./saved.js";
 import { isDeserted, titleOf } from "./titles.js";
 import { signalTyping } from "./typing.js";
+import { keepUnsent } from "./unsent.js";
 import { upload } from "./uploads.js";
 
 /** The `keyCode` of a key that an input method has taken, such as the Enter that confirms a Japanese word. */
 const INPUT_METHOD_KEY = 229;
+
+/** What has been written for a conversation that is still being started. */
+interface Ahead {
+  /** The lines that are sent once it exists. */
+  lines: string[];
+  draft: string;
+}
 
 export class Composer {
   private readonly text = byId("text", HTMLTextAreaElement);
   private conversation: Conversation;
   private answered: Answered | undefined;
   /** Set while the box belongs to a conversation that is still being started, and not to the open one. */
-  private starting: Promise<Conversation> | undefined;
+  private ahead: Ahead | undefined;
 
   constructor(
     private readonly room: Room,
@@ -29,12 +37,11 @@ export class Composer {
     const form = byId("compose", HTMLFormElement);
     form.onsubmit = (event) => {
       event.preventDefault();
-      attempt(() => (this.starting ? this.sendAhead(this.starting) : this.send()));
+      attempt(() => this.send());
     };
     this.text.oninput = () => {
-      if (this.starting) return;
       this.keepDraft();
-      if (this.text.value) signalTyping(this.conversation);
+      if (this.text.value && !this.ahead) signalTyping(this.conversation);
     };
     this.text.onkeydown = (event) => {
       if (event.key === "Escape") this.keepAnswered(undefined);
@@ -42,6 +49,8 @@ export class Composer {
       event.preventDefault();
       form.requestSubmit();
     };
+    // When a click closes a dialog, Chromium gives the box its focus back but no cursor, and drops what is typed.
+    this.text.onfocus = () => this.text.setSelectionRange(this.text.selectionStart, this.text.selectionEnd);
     byId("cancel-reply").onclick = () => this.keepAnswered(undefined);
 
     // The focus stays in the box, and so a phone's keyboard stays open.
@@ -66,7 +75,7 @@ export class Composer {
     const offer = (event: Event, files: File[]) => {
       if (files.length === 0) return;
       event.preventDefault();
-      if (this.text.disabled) return;
+      if (byId("attach", HTMLButtonElement).disabled) return;
       const { conversation } = this;
       attempt(async () => {
         if (await confirmFiles(files)) this.sendFiles(conversation, files);
@@ -86,7 +95,7 @@ export class Composer {
   open(conversation: Conversation): void {
     cancelFiles();
     this.conversation = conversation;
-    this.starting = undefined;
+    this.ahead = undefined;
     this.text.value = loadDrafts(this.savedId)[conversation.id] ?? "";
     this.fitHeight();
     this.showAnswered(loadAnswered(this.savedId, conversation.id));
@@ -97,36 +106,54 @@ export class Composer {
    * another by then. Starting takes a moment, and what is typed in it must not go to the conversation that is still open.
    */
   async writeAhead(starting: Promise<Conversation>, open: (conversation: Conversation) => void): Promise<void> {
-    this.starting = starting;
+    const ahead: Ahead = { lines: [], draft: "" };
+    this.ahead = ahead;
     this.text.value = "";
     this.showAnswered(undefined);
     this.render();
     this.text.focus();
 
+    let conversation: Conversation;
     try {
-      const conversation = await starting;
-      if (this.starting !== starting) return;
-      const typed = this.text.value;
-      open(conversation);
-      this.text.value += typed;
-      this.keepDraft();
+      conversation = await starting;
     } catch (error) {
-      if (this.starting === starting) {
-        // The rest of the line must not go to the open conversation either.
-        this.text.blur();
-        this.open(this.conversation);
-        this.render();
-      }
+      this.giveUp(ahead);
       throw error;
     }
+
+    // The conversation may have a draft already, and the user may have opened it by its button meanwhile.
+    const otherDraft = loadDrafts(this.savedId)[conversation.id] ?? "";
+    saveDraft(this.savedId, conversation.id, otherDraft + ahead.draft);
+    if (this.ahead === ahead || this.belongsTo(conversation)) open(conversation);
+    await Promise.all(ahead.lines.map((line) => this.deliver(conversation, line, undefined)));
+  }
+
+  /** Sets aside what was written for a conversation that could not be started, and gives the box back to the open one. */
+  private giveUp(ahead: Ahead): void {
+    const text = [...ahead.lines, ahead.draft].join("\n");
+    if (this.ahead !== ahead) {
+      if (text) keepUnsent(text);
+      return;
+    }
+
+    // The focus goes with the text, because the rest of the line must not go to the open conversation either.
+    keepUnsent(text).focus();
+    this.open(this.conversation);
+    this.render();
+  }
+
+  private belongsTo(conversation: Conversation): boolean {
+    return conversation === this.conversation && !this.ahead;
   }
 
   /** Disables the box if nobody would get its message. */
   render(): void {
     const { room } = this;
     const hasStopped = room.status === "removed" || room.status === "closed";
-    const isDisabled = hasStopped || (!this.starting && isDeserted(room, this.conversation));
-    for (const id of ["text", "send", "attach"]) byId(id).toggleAttribute("disabled", isDisabled);
+    const isDisabled = hasStopped || (!this.ahead && isDeserted(room, this.conversation));
+    for (const id of ["text", "send"]) byId(id).toggleAttribute("disabled", isDisabled);
+    // A file would go to the conversation that is still open.
+    byId("attach").toggleAttribute("disabled", isDisabled || this.ahead !== undefined);
   }
 
   replyTo(message: Shown): void {
@@ -151,7 +178,8 @@ export class Composer {
    * Saves the open conversation's unsent text. Each conversation has its own, so that none goes to the wrong people.
    */
   private keepDraft(): void {
-    saveDraft(this.savedId, this.conversation.id, this.text.value);
+    if (this.ahead) this.ahead.draft = this.text.value;
+    else saveDraft(this.savedId, this.conversation.id, this.text.value);
     this.fitHeight();
   }
 
@@ -181,23 +209,24 @@ export class Composer {
     });
   }
 
-  /** Sends the box's text as soon as its conversation has been started. */
-  private async sendAhead(starting: Promise<Conversation>): Promise<void> {
-    const text = this.text.value;
-    if (!text.trim()) return;
-    this.text.value = "";
-    await (await starting).send(text);
-  }
-
   private async send(): Promise<void> {
     const { answered, conversation } = this;
     const text = this.text.value;
     if (!text.trim()) return;
     this.text.value = "";
     this.keepDraft();
+    if (this.ahead) {
+      this.ahead.lines.push(text);
+      return;
+    }
+
     this.keepAnswered(undefined);
     this.onSend();
+    await this.deliver(conversation, text, answered);
+  }
 
+  /** Sends a text. If that fails, the text goes back into the box, or is set aside if the box has another use by then. */
+  private async deliver(conversation: Conversation, text: string, answered: Answered | undefined): Promise<void> {
     try {
       await (answered ? sendReply(conversation, { replyTo: answered.messageId, text }) : conversation.send(text));
     } catch (error) {
@@ -207,10 +236,13 @@ export class Composer {
       if (isSaved) throw error;
 
       // The user may have gone on to another conversation, where the error would seem to be about that one.
-      if (conversation !== this.conversation || this.starting) {
+      if (!this.belongsTo(conversation)) {
+        keepUnsent(text);
         throw new Error(`Not sent to ${titleOf(this.room, conversation)}. ${messageOf(error)}`, { cause: error });
       }
-      if (!this.text.value) {
+      if (this.text.value) {
+        keepUnsent(text);
+      } else {
         this.text.value = text;
         this.keepDraft();
         this.keepAnswered(answered);

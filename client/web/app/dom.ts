@@ -48,6 +48,9 @@ export function ignoreSecondClicks(): void {
   };
   document.addEventListener("mousedown", filter, { capture: true });
   document.addEventListener("click", filter, { capture: true });
+
+  // A browser goes on counting clicks while the user writes, but the next click on Send is then meant.
+  document.addEventListener("input", () => (beganOnButton = false));
 }
 
 /** Lets a click on the button leave the keyboard's focus where it is, so that a space in a typed line cannot press it. */

@@ -101,6 +101,19 @@ test("a double click on any other button that switches acts once", SLOW, async (
   assert.deepEqual(ben.errors, []);
 });
 
+test("a second click on Send counts if something was written since the first", SLOW, async (t) => {
+  const { ben, page } = await start(t);
+  await page.locator("#text").focus();
+  await page.locator("#send").hover();
+  for (const clickCount of [1, 2]) {
+    await page.keyboard.insertText(`pasted ${clickCount}`);
+    await page.mouse.down({ clickCount });
+    await page.mouse.up({ clickCount });
+    assert.equal(await page.locator("#text").inputValue(), "");
+  }
+  await ben.shows(".message", "pasted 2");
+});
+
 test("lines that are typed right after Start go to the new conversation, however slow the store", SLOW, async (t) => {
   const { world, ana, ben, page } = await start(t);
   const cleo = await world.add(ana, "Cleo");
@@ -130,7 +143,69 @@ test("lines that are typed right after Start go to the new conversation, however
   assert.deepEqual([texts(ana), ana.conversations, ben.errors], [["to everyone a line"], [], []]);
 });
 
-test("a line for a conversation that cannot be started goes nowhere", SLOW, async (t) => {
+test("an empty box takes what is typed after the dialog for a new conversation, however that ends", SLOW, async (t) => {
+  const { page } = await start(t);
+  const endings = {
+    cancel: () => page.locator("#cancel-start").click(),
+    escape: () => page.keyboard.press("Escape"),
+    start: () => page.locator("#start").click(),
+    enter: () => page.keyboard.press("Enter"),
+  };
+
+  const typed = [];
+  for (const [name, end] of Object.entries(endings)) {
+    await page.locator("#text").fill("");
+    await page.locator("#new-conversation").click();
+    await page.locator("#conversation-name").click();
+    await page.keyboard.type(name);
+    await end();
+    await page.keyboard.type(name);
+    typed.push(await page.locator("#text").inputValue());
+  }
+  assert.deepEqual(typed, Object.keys(endings));
+});
+
+test("a box that waits for its conversation takes no files, and keeps its draft if it is left", SLOW, async (t) => {
+  const { world, ana, ben, page } = await start(t);
+  await world.add(ana, "Cleo");
+  await ben.shows("#members", "Cleo");
+  await page.locator("#new-conversation").click();
+  await page.getByRole("checkbox", { name: "Cleo" }).check();
+  await page.evaluate(HOLD_STORE);
+  await page.locator("#start").click();
+  await page.keyboard.type("half a line");
+  assert.ok(await page.locator("#attach").isDisabled());
+
+  await page.getByRole("button", { name: "Everyone" }).click();
+  await page.evaluate("release()");
+  await page.locator("#conversations button", { hasText: "Cleo" }).click();
+  await until("the draft is there", async () => (await page.locator("#text").inputValue()) === "half a line");
+  assert.ok(await page.locator("#attach").isEnabled());
+  assert.deepEqual(ben.errors, []);
+});
+
+test("a line that fails goes back into its own box, or is set aside if that has been left", SLOW, async (t) => {
+  const { ana, ben, page } = await start(t);
+  const tooLong = "long ".repeat(400_000);
+  await page.locator("#new-conversation").click();
+  await page.getByRole("checkbox", { name: "Ana" }).check();
+  await page.evaluate(HOLD_STORE);
+  await page.locator("#start").click();
+  await ben.say(tooLong);
+  await page.evaluate("release()");
+  await page.locator("#error:not(:empty)").waitFor();
+  assert.ok((await page.locator("#text").inputValue()) === tooLong, "it is back in the box");
+
+  await page.evaluate(`{
+    document.querySelector("#send").click();
+    document.querySelector("#conversations button").click();
+  }`);
+  await ben.shows("#error", "Not sent to Ana");
+  assert.ok((await page.locator("#unsent-text").inputValue()) === tooLong, "it is set aside");
+  assert.deepEqual([await page.locator("#text").inputValue(), texts(ana), ben.errors], ["", [], []]);
+});
+
+test("lines for a conversation that cannot be started go nowhere, and stay to be copied", SLOW, async (t) => {
   const { world, ana, ben, page } = await start(t);
   const cleo = await world.add(ana, "Cleo");
   await ben.shows("#members", "Cleo");
@@ -139,12 +214,19 @@ test("a line for a conversation that cannot be started goes nowhere", SLOW, asyn
   await ana.remove(cleo.device);
   await ben.shows(".notice", "Cleo was removed");
 
+  await page.evaluate(HOLD_STORE);
   await page.locator("#start").click();
-  await page.keyboard.type("I am leaving soon\n");
+  await page.keyboard.type("I am leaving soon\nand so");
+  await page.evaluate("release()");
   await page.locator("#error:not(:empty)").waitFor();
+  await page.keyboard.type(" is Dan\n");
   await ben.say("last");
   await until("Ana has the last", () => texts(ana).includes("last"));
   assert.deepEqual([texts(ana), ana.conversations, ben.errors], [["last"], [], []]);
+
+  assert.equal(await page.locator("#unsent-text").inputValue(), "I am leaving soon\nand so is Dan\n");
+  await page.locator("#dismiss-unsent").click();
+  assert.ok(await page.locator("#unsent").isHidden());
 });
 
 test("a new tab opens the last conversation, and so does the reload that brings this release", SLOW, async (t) => {
