@@ -29,7 +29,7 @@ impl QueuedFrame {
     }
 }
 
-/// One recipient's MEDIA queue. It holds references to complete wire messages and never copies them.
+/// One recipient's MEDIA queue for a byte stream. It holds references to complete wire messages and never copies them.
 #[derive(Debug, Default)]
 pub struct Lane {
     /// Everything that leaves ahead of `videos`: a partly written frame of any kind, pinned messages, and unmarked frames.
@@ -127,7 +127,6 @@ impl Lane {
     fn has_room_for(&self, frame: &QueuedFrame) -> bool {
         match self.limit {
             LaneLimit::Frames => self.frames.len() < LANE_FRAMES_MAX + self.pinned,
-            LaneLimit::Bytes(bytes_max) => self.cost + frame.cost() <= bytes_max,
             LaneLimit::Lab => self.cost + self.videos.cost() + frame.cost() <= LANE_BYTES_MAX,
         }
     }
@@ -204,20 +203,6 @@ impl Lane {
         bytes
     }
 
-    /// The length of the frame that [`Self::pop`] would take.
-    #[inline]
-    pub fn first_len(&self) -> Option<usize> {
-        self.frames.front().map(|frame| frame.bytes.len())
-    }
-
-    /// Takes the first unmarked frame, for a writer that takes only whole ones.
-    pub fn pop(&mut self) -> Option<Bytes> {
-        let frame = self.frames.pop_front()?;
-        self.cost -= frame.cost();
-        self.pinned = self.pinned.saturating_sub(1);
-        Some(frame.bytes)
-    }
-
     /// Drops all queued frames, but keeps a partly written one if `keep_begun` is set.
     pub fn clear(&mut self, keep_begun: bool) {
         let kept = if keep_begun && self.is_begun() { 1 } else { 0 };
@@ -276,8 +261,6 @@ pub enum LaneLimit {
     /// [`LANE_FRAMES_MAX`] frames, which suits voice.
     #[default]
     Frames,
-    /// This many bytes.
-    Bytes(usize),
     /// 4 MiB, since a video's key frame is a burst of hundreds of frames, and needs all of them. Only such a lane reads
     /// the mark of video.
     Lab,
@@ -289,7 +272,7 @@ impl LaneLimit {
     pub fn video_in(self, frame: &[u8]) -> Option<VideoPiece> {
         match self {
             Self::Lab => VideoPiece::of(frame),
-            Self::Frames | Self::Bytes(_) => None,
+            Self::Frames => None,
         }
     }
 }

@@ -151,9 +151,14 @@ impl UnsentLimit {
         self.wait_ms = if is_narrow { wait_ms } else { 0 };
     }
 
+    /// When bytes that are handed over now will probably reach the network.
+    pub(crate) fn departure_ms(&self, now_ms: u64) -> u64 {
+        now_ms + self.wait_ms
+    }
+
     /// Drops the frames of `lane` that would be too old when they reach the network, and returns their number.
     pub(crate) fn expire(&mut self, lane: &mut Lane, now_ms: u64) -> usize {
-        let shed = lane.expire(now_ms + self.wait_ms);
+        let shed = lane.expire(self.departure_ms(now_ms));
         self.unconfirmed.note_shed(shed, now_ms);
         shed
     }

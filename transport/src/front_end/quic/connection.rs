@@ -312,7 +312,7 @@ impl QuicConnection {
         let Some(gate) = &mut self.output.gate else {
             return false;
         };
-        let is_renewed = mem::take(&mut gate.is_renewed);
+        let is_renewed = gate.take_renewed();
         self.due.writable |= is_renewed;
         is_renewed
     }

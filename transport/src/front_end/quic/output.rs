@@ -175,7 +175,9 @@ impl Output {
         let downloads = self.download_class();
         let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
         gate.limit_streams(downloads);
-        gate.caps_slow_path = self.may_cap_window;
+        if self.may_cap_window {
+            gate.cap_slow_path();
+        }
     }
 
     /// The priority class of the streams that carry downloads: the group streams if the client has negotiated them, and
@@ -226,11 +228,9 @@ impl Output {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
             gate.limit_streams(downloads);
-            // Output whose arrival the peer has not confirmed is limited only during a call, which this frame prolongs.
-            gate.limit.unconfirmed.note_media(now_ms);
+            gate.note_media(now_ms);
         }
-        gate.push(datagram, now_ms);
-        Some(gate.take_shed())
+        Some(gate.push(datagram, now_ms))
     }
 
     /// Queues a MEDIA frame as a datagram or for the media stream. `None` if it has to go through the control stream's
@@ -261,7 +261,7 @@ impl Output {
     /// Notes that so many MEDIA frames were dropped when another was queued for a stream.
     pub(super) fn note_shed(&mut self, frames: usize, now_ms: u64) {
         if let Some(gate) = &mut self.gate {
-            gate.limit.unconfirmed.note_shed(frames, now_ms);
+            gate.note_shed(frames, now_ms);
         }
     }
 
@@ -302,28 +302,14 @@ impl Output {
     ) -> (usize, usize) {
         let mut shed = 0;
         if let Some(gate) = &mut self.gate {
-            // This drops the outbox's MEDIA frames that would be too old by the time they reach the network.
-            shed += gate.limit.before_write(outbox, now_ms);
-            if let Some(MediaStream { queue, .. }) = self.media.as_deref_mut()
-                && !queue.is_empty()
-            {
-                // The call goes on, so keep limiting the output whose arrival the peer has not confirmed.
-                gate.limit.unconfirmed.note_media(now_ms);
-                shed += gate.limit.expire(queue, now_ms);
-            }
-
-            // The time until a PING is acknowledged shows whether earlier output is queueing in the network.
-            gate.ask_for_confirmation(quic, now_ms);
+            let queue = self.media.as_mut().map(|media| &mut media.queue);
+            shed = gate.before_write(quic, outbox, queue, now_ms);
         }
 
         let do_groups_wait = !self.active.is_empty();
         let bytes = self.write(quic, outbox, framed, copies, is_memory_short);
         if let Some(gate) = &mut self.gate {
-            if do_groups_wait || gate.limit.had_durable() {
-                gate.limit.wrote_durable(bytes, now_ms);
-            }
-            // Note whether durable messages are stalled, in which case media gives way to them in a later flush.
-            gate.limit.after_write(outbox, now_ms);
+            gate.after_write(outbox, bytes, do_groups_wait, now_ms);
         }
         (bytes, shed)
     }
@@ -353,7 +339,7 @@ impl Output {
         // A whole picture in one chunk costs least. But frames in a chunk cannot expire, so voice keeps its chunks short.
         let media_chunk_bytes = match self.lane_limit {
             LaneLimit::Lab => RUN_BYTES_MAX,
-            LaneLimit::Frames | LaneLimit::Bytes(_) => CHUNK_BYTES,
+            LaneLimit::Frames => CHUNK_BYTES,
         };
 
         let mut bytes = 0;

@@ -262,9 +262,8 @@ impl Connections {
         port.stats().sample(connection, now);
         // `mono_ms` rounds down, so add one to keep the timer from firing early.
         let timeout_ms = connection.timeout().map(|at| clock::mono_ms(at) + 1);
-        // The frames that a pause holds back must leave after it, even if no further frame comes.
         let gate = connection.output.gate.as_ref();
-        let pause_due_ms = gate.and_then(|gate| gate.limit.unconfirmed.pause_due_ms());
+        let pause_due_ms = gate.and_then(|gate| gate.pause_due_ms());
         let mut timer_ms = timeout_ms.into_iter().chain(pause_due_ms).min();
         if is_blocked {
             timer_ms = timer_ms.map(|at_ms| at_ms.max(clock::mono_ms(now) + STALLED_TIMER_MS));
