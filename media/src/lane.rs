@@ -137,6 +137,12 @@ impl Lane {
         self.expire_unmarked(mono_ms) + self.videos.expire(mono_ms)
     }
 
+    /// How long the oldest frame of marked video has waited, or 0 if none waits.
+    #[inline]
+    pub fn video_wait_ms(&self, mono_ms: u64) -> u64 {
+        self.videos.longest_wait_ms(mono_ms)
+    }
+
     fn expire_unmarked(&mut self, mono_ms: u64) -> usize {
         let first = self.kept();
         let is_old = |frame: &&QueuedFrame| mono_ms.saturating_sub(frame.queued_ms) > LANE_AGE_MS_MAX;

@@ -55,6 +55,9 @@ const WINDOW_KEPT_PERCENT: u64 = 85;
 /// back for this long when `State::Windowed` reaches its `until_ms`, it is no longer needed and sending becomes
 /// unlimited.
 const QUIET_MS: u64 = 2_000;
+/// A video counts as having a backlog for this long after one of its frames was found to have waited [`LATE_MS`]. That
+/// bridges the time after it has skipped to a key frame.
+const BACKLOG_FOR_MS: u64 = 2_000;
 /// If an answer is overdue for this long and nothing else arrives from the peer either, the path counts as down. A
 /// shorter silence may be a large message on the way back, with the answers behind it.
 const SILENCE_MS: u64 = 4_000;
@@ -124,6 +127,8 @@ pub struct Unconfirmed {
     window_bytes: u64,
     /// When the call counts as ended, unless another frame is sent.
     call_until_ms: u64,
+    /// Until this time, a video counts as having a [backlog](BACKLOG_FOR_MS).
+    backlog_until_ms: u64,
     /// Whether pings are answered by WebSocket pongs rather than by QUIC acknowledgements. TCP delays a pong behind
     /// each lost segment, so one late pong is allowed to shrink the window only a little. A loss does not delay
     /// QUIC's acknowledgements.
@@ -172,6 +177,14 @@ impl Unconfirmed {
             // The path is still too narrow, even if the transport's own limit happens to be below the window.
             State::Windowed { full_ms, .. } => *full_ms = now_ms,
             _ => {}
+        }
+    }
+
+    /// Notes for how long the oldest frame of marked video has been waiting. Only the relay has such a queue.
+    #[inline]
+    pub fn note_video_wait(&mut self, waited_ms: u64, now_ms: u64) {
+        if waited_ms >= LATE_MS {
+            self.backlog_until_ms = now_ms + BACKLOG_FOR_MS;
         }
     }
 
@@ -403,6 +416,9 @@ impl Unconfirmed {
             // The result of a check that overlapped an earlier one comes too late to matter.
             _ if self.is_narrow() => {}
             Some(Finding::OwnQueue) => self.state = State::Draining,
+            // A video's backlog fills the congestion window, behind which a check cannot show the sender's own queue.
+            // So the checks go on. Speech alone needs them to end, since each of them pauses it.
+            Some(Finding::LongerPath) if now_ms < self.backlog_until_ms => {}
             Some(Finding::LongerPath) => self.round_trip_ms = Some(taken_ms),
             None => {}
         }

@@ -176,6 +176,13 @@ impl Videos {
         frames.len()
     }
 
+    /// How long the oldest frame of all has waited.
+    #[inline]
+    pub(super) fn longest_wait_ms(&self, now_ms: u64) -> u64 {
+        let waits_ms = (0..self.queues.len()).map(|place| self.waited_ms(place, now_ms));
+        waits_ms.max().unwrap_or(0)
+    }
+
     /// How long the oldest frame of a queue has waited.
     fn waited_ms(&self, place: usize, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.queues[place].frames[0].queued_ms)

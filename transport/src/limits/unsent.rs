@@ -160,6 +160,8 @@ impl UnsentLimit {
     pub(crate) fn expire(&mut self, lane: &mut Lane, now_ms: u64) -> usize {
         let shed = lane.expire(self.departure_ms(now_ms));
         self.unconfirmed.note_shed(shed, now_ms);
+        self.unconfirmed
+            .note_video_wait(lane.video_wait_ms(now_ms), now_ms);
         shed
     }
 

@@ -1,5 +1,7 @@
-//! Calls and downloads through a bottleneck with a drop-tail queue. The path has 20 ms each way.
+//! Calls and downloads through a bottleneck with a drop-tail queue. The path usually has 20 ms each way.
 
+mod camera;
+mod link;
 mod video;
 
 use super::super::Congestion;
@@ -8,6 +10,7 @@ use super::*;
 use crate::front_end::framing::{Framed, Framer};
 use crate::front_end::multiplexer::TakenMedia;
 use bytes::Bytes;
+use camera::Camera;
 use drover_engine::Inbound;
 use drover_engine::core::outbox::{Outbound, Outbox, cost};
 use drover_engine::core::streams::{Lane, StreamNumber};
@@ -15,6 +18,7 @@ use drover_media::LaneLimit;
 use drover_test_features::runs::usual_or_long;
 use drover_wire::quic::{self, Features};
 use drover_wire::weald::frame::Frame;
+use link::Link;
 use quinn_proto::{Dir, EcnCodepoint, StreamId};
 use std::ops::Range;
 
@@ -36,6 +40,19 @@ struct Setup {
     features: Features,
     kbit_per_s: u64,
     queue_ms: u32,
+    /// The delay of each direction, if it is not [`DELAY`].
+    delay_ms: Option<u32>,
+    /// The delay of each packet varies by up to this much in either direction.
+    jitter_ms: u32,
+    /// The share of packets that each direction loses at random, and how many in a row the way down loses.
+    loss_percent: u32,
+    burst: u32,
+    seed: u64,
+    /// Packets beyond this rate are dropped, without a queue.
+    policer_kbit_per_s: Option<u64>,
+    has_codel: bool,
+    /// A bulk transfer shares the bottleneck.
+    has_rival: bool,
     /// Every other packet takes this much longer.
     reorder_ms: u32,
     outage_ms: Range<u64>,
@@ -50,8 +67,10 @@ struct Setup {
     has_video: bool,
     /// The video's frames have the mark, and are numbered.
     is_marked: bool,
-    /// The marked video has only one piece for each picture, which is 220 kbit/s.
+    /// The video has only one piece for each picture, which is 220 kbit/s.
     is_light: bool,
+    /// During this time, a [`Camera`] takes the place of that video.
+    camera_ms: Range<u64>,
     /// Every so many packets, one is lost on the way down.
     loss_period: Option<u32>,
     /// During this time, the bottleneck marks packets as congested.
@@ -60,12 +79,20 @@ struct Setup {
     envelope_gap_ms: Option<u64>,
 }
 
+impl Setup {
+    fn delay(&self) -> Duration {
+        self.delay_ms.map_or(DELAY, |ms| MS * ms)
+    }
+}
+
 #[derive(Default)]
 struct Outcome {
     /// When each frame arrived, and its age.
     frames_ms: Vec<(u64, u64)>,
     /// The `seq` of each marked frame that has arrived.
     marked: Vec<u64>,
+    /// When each picture of the [`Camera`] was whole.
+    shown_ms: Vec<u64>,
     envelopes: u64,
     /// The bytes that the bottleneck passed and dropped.
     passed: u64,
@@ -80,9 +107,10 @@ impl Outcome {
         ages_ms[(ages_ms.len() - 1) * percentile / 100]
     }
 
-    fn arrive(&mut self, message: &[u8], now_ms: u64) {
+    fn arrive(&mut self, message: &[u8], camera: &Camera, now_ms: u64) {
         if let Ok(Frame::Media { seq, .. }) = Frame::decode(message) {
             self.marked.push(seq);
+            self.shown_ms.extend(camera.ends_picture(seq).then_some(now_ms));
             return;
         }
 
@@ -128,11 +156,12 @@ struct World {
     pair: Pair,
     outbox: Outbox,
     framed: Box<Framed>,
-    /// The client's streams, with the bytes of their header that are still to come, and what is not parsed yet.
-    streams: Vec<(StreamId, usize, Vec<u8>)>,
-    /// When the bottleneck's queue will be empty.
-    free_at: Instant,
-    packets: u32,
+    /// The client's streams, with whether their header is still to come, and what is not parsed yet.
+    streams: Vec<(StreamId, bool, Vec<u8>)>,
+    link: Link,
+    camera: Camera,
+    /// The time since the start.
+    ms: u64,
     pieces: u64,
     envelopes: u64,
     outcome: Outcome,
@@ -149,11 +178,13 @@ impl World {
         {
             messages.push(message(ms, FRAME_BYTES));
         }
-        if setup.is_marked {
-            let pieces = video_pieces(ms).min(if setup.is_light { 1 } else { usize::MAX });
+        let pieces = video_pieces(ms).min(if setup.is_light { 1 } else { usize::MAX });
+        if setup.camera_ms.contains(&ms) {
+            messages.extend(self.camera.frames(ms - setup.camera_ms.start));
+        } else if setup.is_marked {
             messages.extend(video::marked_picture(ms, pieces, &mut self.pieces));
-        } else if setup.has_video {
-            messages.extend(vec![message(ms, PIECE_BYTES); video_pieces(ms)]);
+        } else if setup.has_video && setup.camera_ms.is_empty() {
+            messages.extend(vec![message(ms, PIECE_BYTES); pieces]);
         }
         for message in messages {
             let frame = framed(&message).bytes;
@@ -198,75 +229,68 @@ impl World {
     fn transmit(&mut self, ms: u64) {
         let (pair, setup, buffer) = (&mut self.pair, &self.setup, &mut Vec::new());
         while let Some(transmit) = pair.connection.transmit(pair.now, 1, buffer) {
-            let (bytes, packet) = (transmit.size as u64 + HEADER_BYTES, BytesMut::from(&buffer[..]));
-            buffer.clear();
-            let kbit_per_s = if setup.dip_ms.contains(&ms) {
-                DIP_KBIT_PER_S
-            } else {
-                setup.kbit_per_s
-            };
-            let leaves_at = self.free_at.max(pair.now) + Duration::from_micros(bytes * 8000 / kbit_per_s);
-            if setup.outage_ms.contains(&ms) || leaves_at > pair.now + MS * setup.queue_ms {
-                self.outcome.dropped += bytes;
-                continue;
-            }
-            (self.free_at, self.packets) = (leaves_at, self.packets + 1);
-            if setup
-                .loss_period
-                .is_some_and(|period| self.packets.is_multiple_of(period))
-            {
-                continue;
-            }
-            self.outcome.passed += bytes;
             let mut ecn = transmit.ecn;
             if ecn.is_some() && setup.congested_ms.contains(&ms) {
                 ecn = Some(EcnCodepoint::Ce);
             }
-            let delay = DELAY + MS * setup.reorder_ms * (self.packets % 2);
-            pair.packets.push((leaves_at + delay, 0, ecn, packet));
-        }
-        while let Some(transmit) = pair.client.poll_transmit(pair.now, 1, buffer) {
-            let queued_ms =
-                (ms.clamp(setup.upload_ms.start, setup.upload_ms.end) - setup.upload_ms.start) / 2;
-            pair.packets.push((
-                pair.now + DELAY + MS * queued_ms as u32,
-                1,
-                transmit.ecn,
-                buffer[..].into(),
-            ));
+            if let Some(at) = self.link.down(setup, transmit.size, pair.now, ms) {
+                pair.packets.push((at, CLIENT, ecn, buffer[..].into()));
+            }
             buffer.clear();
         }
+        while let Some(transmit) = pair.client.poll_transmit(pair.now, 1, buffer) {
+            if let Some(at) = self.link.up(setup, pair.now, ms) {
+                pair.packets.push((at, SERVER, transmit.ecn, buffer[..].into()));
+            }
+            buffer.clear();
+        }
+    }
+
+    /// Runs on until so many ms after the start.
+    fn run_until(&mut self, end_ms: u64) {
+        for ms in self.ms..end_ms {
+            self.pair.connection.quic.handle_timeout(self.pair.now);
+            self.pair.client.handle_timeout(self.pair.now);
+            self.link.advance(&self.setup, self.pair.now, ms);
+            self.send(ms);
+            self.pair.now += MS;
+            self.pair.deliver();
+            self.receive(ms + 1);
+        }
+        self.ms = end_ms;
     }
 
     fn receive(&mut self, ms: u64) {
         let client = &mut self.pair.client;
         while let Some(datagram) = client.datagrams().recv() {
-            self.outcome.arrive(&datagram, ms);
+            self.outcome.arrive(&datagram, &self.camera, ms);
         }
         while let Some(id) = client.streams().accept(Dir::Uni) {
-            // A group's stream names its group, and the media stream only its kind.
-            let header_bytes = if self.setup.features.contains(STREAMS) {
-                33
-            } else {
-                1
-            };
-            self.streams.push((id, header_bytes, Vec::new()));
+            self.streams.push((id, true, Vec::new()));
         }
-        for (id, header_bytes, buffer) in &mut self.streams {
+        for (id, awaits_header, buffer) in &mut self.streams {
             read(client, *id, usize::MAX, |bytes| buffer.extend_from_slice(bytes));
-            *header_bytes -= buffer.drain(..buffer.len().min(*header_bytes)).len();
+            if *awaits_header {
+                // A group's stream names its group, and the media stream only its kind.
+                let header_bytes = if buffer.first() == Some(&2) { 1 } else { 33 };
+                if buffer.len() < header_bytes {
+                    continue;
+                }
+                buffer.drain(..header_bytes);
+                *awaits_header = false;
+            }
             while let Some((len, at)) = quic::varint(buffer)
                 && let Some(message) = buffer.get(at..at + len as usize)
             {
-                self.outcome.arrive(message, ms);
+                self.outcome.arrive(message, &self.camera, ms);
                 buffer.drain(..at + len as usize);
             }
         }
     }
 }
 
-/// Runs a setup for so long.
-fn run(seconds: u64, setup: Setup) -> Outcome {
+/// Connects a client over the path of a setup.
+fn start(setup: Setup) -> World {
     crate::clock::begin();
     let mut pair = Pair::start_tuned(
         quic::ALPN,
@@ -276,7 +300,7 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
     );
     let control = loop {
         // The handshake's packets are delayed too, or the connection would take the path's delay for queueing.
-        pair.step_by(DELAY, &mut Script(&[]));
+        pair.step_by(setup.delay(), &mut Script(&[]));
         if let Some(control) = pair.connection.output.control.id {
             break control;
         } else if !pair.client.is_handshaking() && pair.client.streams().send_streams() == 0 {
@@ -291,13 +315,14 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
         unreachable!()
     };
     let mut world = World {
+        link: Link::new(&setup, pair.now),
+        camera: Camera::new(setup.seed),
+        ms: 0,
         setup,
-        free_at: pair.now,
         pair,
         outbox: Outbox::default(),
         framed,
-        streams: vec![(control, 0, Vec::new())],
-        packets: 0,
+        streams: vec![(control, false, Vec::new())],
         pieces: 0,
         envelopes: 0,
         outcome: Outcome::default(),
@@ -306,16 +331,19 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
         world.outbox.limit_media(LaneLimit::Lab);
         world.pair.connection.output.lane_limit = LaneLimit::Lab;
     }
-    for ms in 0..seconds * 1000 {
-        world.pair.connection.quic.handle_timeout(world.pair.now);
-        world.pair.client.handle_timeout(world.pair.now);
-        world.send(ms);
-        world.pair.now += MS;
-        world.pair.deliver();
-        world.receive(ms + 1);
+    world
+}
+
+/// Runs a setup for so long.
+fn run(seconds: u64, setup: Setup) -> Outcome {
+    let mut world = start(setup);
+    world.run_until(seconds * 1000);
+    Outcome {
+        passed: world.link.passed,
+        dropped: world.link.dropped,
+        window: world.pair.connection.quic.congestion_state().window(),
+        ..world.outcome
     }
-    world.outcome.window = world.pair.connection.quic.congestion_state().window();
-    world.outcome
 }
 
 fn call(features: Features, kbit_per_s: u64, frame_gap_ms: u64) -> Setup {

@@ -8,22 +8,25 @@ use drover_wire::weald::video::{COUNTER_MASK, Mark};
 /// A viewer without features gets video on the control stream, and one who takes datagrams on the media stream.
 const VIEWERS: [Features; 2] = [Features::NONE, Features::MEDIA_DATAGRAMS];
 
+pub(super) fn marked_frame(seq: u64, payload_bytes: usize) -> Vec<u8> {
+    let mut frame = Vec::new();
+    Frame::Media {
+        call_id: CallId([1; 16]),
+        stream: [0; 4],
+        seq,
+        ct: &vec![0; payload_bytes],
+    }
+    .encode(&mut frame);
+    frame
+}
+
 /// The frames of the picture that is due at this time, numbered from `next` on.
 pub(super) fn marked_picture(ms: u64, pieces: usize, next: &mut u64) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     for place in 0..pieces {
         let begins_group = place == 0 && ms.is_multiple_of(2000);
         let mark = if begins_group { Mark::KeyFrame } else { Mark::Other };
-
-        let mut frame = Vec::new();
-        Frame::Media {
-            call_id: CallId([1; 16]),
-            stream: [0; 4],
-            seq: mark.seq(*next),
-            ct: &[0; PIECE_BYTES - 40],
-        }
-        .encode(&mut frame);
-        frames.push(frame);
+        frames.push(marked_frame(mark.seq(*next), PIECE_BYTES - 40));
         *next += 1;
     }
     frames
@@ -34,6 +37,18 @@ fn marked(features: Features, kbit_per_s: u64) -> Setup {
         is_marked: true,
         ..video(features, kbit_per_s)
     }
+}
+
+/// The video of a [`Camera`] on a path with a queue of 64 KiB.
+pub(super) fn filmed(features: Features, kbit_per_s: u64, seed: u64) -> Setup {
+    let mut setup = Setup {
+        camera_ms: 0..u64::MAX,
+        queue_ms: (65_536 * 8 / kbit_per_s) as u32,
+        seed,
+        ..video(features, kbit_per_s)
+    };
+    setup.tuning.time_threshold_permille = 1125;
+    setup
 }
 
 /// The number of gaps in what has arrived. Each must end with a key frame.
@@ -71,6 +86,16 @@ fn a_video_that_exceeds_the_path_loses_only_the_ends_of_its_groups() {
             outcome.frames_ms.len()
         );
         assert!(outcome.age_ms(50) < 200, "{features:?}: {}", outcome.age_ms(50));
+    }
+}
+
+/// In these runs, three checks behind a full congestion window find no queue of the relay's own.
+#[test]
+fn a_videos_backlog_is_not_taken_for_a_longer_path() {
+    for seed in [0, 18] {
+        let outcome = run(34, filmed(STREAMS, 730, seed));
+        let percent = camera::frozen_percent(&outcome.shown_ms, 4000);
+        assert!(percent < 33.0, "seed {seed}: {percent}");
     }
 }
 
