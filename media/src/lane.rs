@@ -94,10 +94,14 @@ impl Lane {
         let mut shed = self.expire_unmarked(mono_ms);
         if let Some(piece) = piece {
             shed += self.videos.skip_if_behind(piece, mono_ms);
+            if self.videos.is_skipping(piece, mono_ms) {
+                return shed + 1;
+            }
         }
         shed += self.make_room_for(&frame, mono_ms);
 
         match piece {
+            // Making room may have given up this very video.
             Some(piece) if self.videos.is_skipping(piece, mono_ms) => shed += 1,
             Some(piece) if self.videos.has_place_for(piece) => self.videos.push(piece, frame),
             _ => {

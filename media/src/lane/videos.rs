@@ -334,6 +334,19 @@ mod tests {
     }
 
     #[test]
+    fn a_piece_that_is_skipped_evicts_no_other_video() {
+        let mut lane = lab([key(1, 10)]);
+        while lane.push(0, piece(1, 11)) == 0 {}
+
+        let fitting = LANE_BYTES_MAX / (size_of::<QueuedFrame>() + key(2, 20).len());
+        for _ in 0..fitting {
+            assert_eq!(lane.push(0, key(2, 20)), 0);
+        }
+        assert_eq!(lane.push(0, piece(1, 12)), 1);
+        assert_eq!(lane.len(), fitting);
+    }
+
+    #[test]
     fn thousands_of_streams_stay_within_the_bounds() {
         let mut lane = lab([]);
         for stream in 0..20_000 {
