@@ -2,12 +2,14 @@
 //! recipient loses frames and affects nobody else. In the lab, the queue bounds its bytes in place of its frames, and
 //! marked video waits behind all other frames, under the rules of the module `videos`.
 
+mod share;
 mod videos;
 
 use crate::frame::VideoPiece;
 use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
 use bytes::Bytes;
 use drover_wire::ws;
+use share::Share;
 use std::collections::VecDeque;
 use videos::Videos;
 
@@ -44,8 +46,7 @@ pub struct Lane {
     cost: usize,
     limit: LaneLimit,
     videos: Videos,
-    /// See [`Self::give_way`].
-    is_video_held: bool,
+    share: Share,
 }
 
 impl Lane {
@@ -60,7 +61,7 @@ impl Lane {
     /// Whether there is nothing to write now.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.frames.is_empty() && (self.is_video_held || self.videos.is_empty())
+        self.frames.is_empty() && (self.share.is_video_held() || self.videos.is_empty())
     }
 
     /// The number of queued frames.
@@ -159,17 +160,25 @@ impl Lane {
         old
     }
 
-    /// Lets the connection's other output go first, until [`Self::resume_video`]. Unmarked frames are shed for that, and
+    /// Lets the connection's other output go first, until [`Self::share_path`]. Unmarked frames are shed for that, and
     /// their number is returned. Video only waits, since dropping any of it would spoil a whole group of pictures.
     pub fn give_way(&mut self) -> usize {
-        self.is_video_held = true;
+        self.share.hold_video();
         self.expire_unmarked(u64::MAX)
     }
 
-    /// Ends [`Self::give_way`].
+    /// Holds video back or lets it go on, so that it leaves half of the path to stored messages. Call it after each write,
+    /// with all bytes that the connection has written, and whether stored messages still wait for the path.
     #[inline]
-    pub fn resume_video(&mut self) {
-        self.is_video_held = false;
+    pub fn share_path(&mut self, written_bytes: usize, do_stored_wait: bool) {
+        self.share
+            .settle(written_bytes, do_stored_wait && self.has_video());
+    }
+
+    /// Whether marked video is queued, even if it is held back.
+    #[inline]
+    pub fn has_video(&self) -> bool {
+        !self.videos.is_empty()
     }
 
     /// The unwritten bytes of each frame, in order.
@@ -182,7 +191,15 @@ impl Lane {
 
     /// Removes `bytes` bytes from the front of the queue, after they were written to the socket. If the queue held
     /// fewer, returns how many of `bytes` are left over.
-    pub fn advance(&mut self, mut bytes: usize) -> usize {
+    pub fn advance(&mut self, bytes: usize) -> usize {
+        let after_frames = self.advance_frames(bytes);
+        let left = self.advance_videos(after_frames);
+        self.share.count(bytes - left, after_frames - left);
+        left
+    }
+
+    /// The part of [`Self::advance`] for what leaves ahead of video.
+    fn advance_frames(&mut self, mut bytes: usize) -> usize {
         while let Some(frame) = self.frames.front() {
             let left = frame.bytes.len() - self.written;
             if bytes < left {
@@ -196,9 +213,13 @@ impl Lane {
             self.cost -= frame.cost();
             self.frames.pop_front();
         }
+        bytes
+    }
 
+    /// The part of [`Self::advance`] for video.
+    fn advance_videos(&mut self, mut bytes: usize) -> usize {
         while bytes > 0
-            && !self.is_video_held
+            && !self.share.is_video_held()
             && let Some(frame) = self.videos.pop()
         {
             if bytes < frame.bytes.len() {
@@ -227,7 +248,7 @@ impl Lane {
 
     /// Drops all video that is not partly written, and returns the number of its frames.
     pub fn drop_video(&mut self) -> usize {
-        self.is_video_held = false;
+        self.share = Share::default();
         std::mem::take(&mut self.videos).len()
     }
 
@@ -238,7 +259,7 @@ impl Lane {
 
     /// The queued messages in order, each whole even if it is partly written.
     pub fn messages(&self) -> impl Iterator<Item = &Bytes> + Clone {
-        let rounds = if self.is_video_held {
+        let rounds = if self.share.is_video_held() {
             0
         } else {
             self.videos.rounds()

@@ -116,6 +116,26 @@ impl Outbox {
         self.media.as_deref().filter(|lane| !lane.is_empty())
     }
 
+    /// Whether anything waits in the durable lane.
+    #[inline]
+    pub fn has_durable(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    /// Whether marked video waits, even if it is [held back](Lane::share_path).
+    #[inline]
+    pub fn has_video(&self) -> bool {
+        self.media.as_ref().is_some_and(|lane| lane.has_video())
+    }
+
+    /// Calls [`Lane::share_path`] for the MEDIA lane, if there is one.
+    #[inline]
+    pub fn share_path(&mut self, written_bytes: usize, do_stored_wait: bool) {
+        if let Some(lane) = &mut self.media {
+            lane.share_path(written_bytes, do_stored_wait);
+        }
+    }
+
     /// Whether the outbox has a MEDIA lane, which it gets with its first MEDIA frame.
     pub fn carries_media(&self) -> bool {
         self.media.is_some()
@@ -131,7 +151,7 @@ impl Outbox {
         self.media.as_mut().map_or(0, |lane| lane.expire(mono_ms))
     }
 
-    /// Clears the way for the durable lane's messages in the next write ([`Lane::give_way`]), if it has any. Returns how
+    /// Clears the way for the durable lane's messages until [`Self::share_path`] ([`Lane::give_way`]), if it has any. Returns how
     /// many frames were dropped for that.
     pub fn give_way(&mut self) -> usize {
         match &mut self.media {
@@ -210,8 +230,6 @@ impl Outbox {
 
     /// Takes `bytes` written bytes off the front. Nothing may have been queued since [`Outbox::pieces`].
     pub fn advance(&mut self, mut bytes: usize) {
-        let has_written = bytes > 0;
-
         // The bytes are taken in the order in which `pieces` gave them.
         if self.waiting_media().is_some() {
             let lead = self.lead().min(bytes);
@@ -222,17 +240,6 @@ impl Outbox {
             }
         }
         self.advance_durable(bytes);
-        if has_written {
-            self.resume_video();
-        }
-    }
-
-    /// Ends [`Self::give_way`], after durable messages have had their turn.
-    #[inline]
-    fn resume_video(&mut self) {
-        if let Some(lane) = &mut self.media {
-            lane.resume_video();
-        }
     }
 
     /// Takes `bytes` written bytes off the front of the durable lane, and releases their room.
@@ -352,7 +359,6 @@ impl Outbox {
             let bytes = run.bytes.clone();
             self.advance_durable(bytes.len());
             self.put_first(bytes);
-            self.resume_video();
         }
     }
 }

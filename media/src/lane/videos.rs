@@ -306,7 +306,7 @@ mod tests {
         assert!(lane.is_empty());
         assert_eq!(lane.advance(7), 7);
 
-        lane.resume_video();
+        lane.share_path(7, false);
         assert_eq!(waiting(&lane), [10]);
     }
 

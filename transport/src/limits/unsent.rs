@@ -169,7 +169,7 @@ impl UnsentLimit {
     /// Returns the number of frames dropped.
     pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> usize {
         self.sent(0, self.blocked_since_ms.is_some(), now_ms);
-        if outbox.has_media() {
+        if outbox.has_media() || outbox.has_video() {
             self.unconfirmed.note_media(now_ms);
         }
         self.unconfirmed.advance(now_ms);

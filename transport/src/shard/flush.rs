@@ -122,6 +122,7 @@ impl<D: Driver> ShardIo<D> {
             }
             // Note whether durable messages are stalled, in which case media gives way to them in a later write.
             limit.after_write(&conn.outbox, self.now.mono_ms);
+            conn.outbox.share_path(bytes, conn.outbox.has_durable());
             // The round-trip time matters only on a slow path and costs system calls, so it is read once, when the
             // socket first fills. If it is unknown, 0 leaves the minimum size of a write at its default.
             if conn.blocked && limit.rtt_ms.is_none() {

@@ -186,7 +186,7 @@ impl Gate {
     ) -> usize {
         let mut shed = self.limit.before_write(outbox, now_ms);
         if let Some(queue) = queue
-            && !queue.is_empty()
+            && (!queue.is_empty() || queue.has_video())
         {
             self.note_media(now_ms);
             shed += self.limit.expire(queue, now_ms);

@@ -307,11 +307,39 @@ impl Output {
         }
 
         let do_groups_wait = !self.active.is_empty();
-        let bytes = self.write(quic, outbox, framed, copies, is_memory_short);
+        let mut bytes = self.write(quic, outbox, framed, copies, is_memory_short);
+        // Nothing else would wake a video that was held back for stored messages which no longer wait.
+        if self.share_path(outbox, bytes) {
+            let more_bytes = self.write(quic, outbox, framed, copies, is_memory_short);
+            self.share_path(outbox, more_bytes);
+            bytes += more_bytes;
+        }
         if let Some(gate) = &mut self.gate {
             gate.after_write(outbox, bytes, do_groups_wait, now_ms);
         }
         (bytes, shed)
+    }
+
+    /// Lets video and stored messages [share the path](Lane::share_path) after a write. Returns whether that has released
+    /// a video which now has the path to itself.
+    fn share_path(&mut self, outbox: &mut Outbox, written_bytes: usize) -> bool {
+        let Some(gate) = &self.gate else {
+            return false;
+        };
+        // A stream that waits for its reader, and not for the gate, must not hold video back.
+        let has_stored_chunk = self.media.is_some() && !self.control.unsent.is_empty();
+        let does_control_wait =
+            (outbox.has_durable() || has_stored_chunk) && gate.allowance(Class::Control) == 0;
+        let do_groups_wait = !self.active.is_empty() && gate.allowance(Class::Groups) == 0;
+        let do_stored_wait = does_control_wait || do_groups_wait;
+
+        let mut is_released = false;
+        let queue = self.media.as_mut().map(|media| &mut media.queue);
+        for lane in queue.into_iter().chain(outbox.lane()) {
+            is_released |= lane.is_empty() && lane.has_video() && !do_stored_wait;
+            lane.share_path(written_bytes, do_stored_wait);
+        }
+        is_released
     }
 
     /// Passes as much queued output to quinn-proto as it takes: first media, then the control stream, then the groups.

@@ -77,6 +77,8 @@ struct Setup {
     congested_ms: Range<u64>,
     /// The time between two envelopes of a group, as far as it has room.
     envelope_gap_ms: Option<u64>,
+    /// The client does not read the group's stream.
+    ignores_groups: bool,
 }
 
 impl Setup {
@@ -266,7 +268,10 @@ impl World {
             self.outcome.arrive(&datagram, &self.camera, ms);
         }
         while let Some(id) = client.streams().accept(Dir::Uni) {
-            self.streams.push((id, true, Vec::new()));
+            // The group's stream is opened first.
+            if !(self.setup.ignores_groups && id.index() == 0) {
+                self.streams.push((id, true, Vec::new()));
+            }
         }
         for (id, awaits_header, buffer) in &mut self.streams {
             read(client, *id, usize::MAX, |bytes| buffer.extend_from_slice(bytes));

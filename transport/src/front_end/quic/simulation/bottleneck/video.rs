@@ -111,6 +111,55 @@ fn messages_pass_a_video_that_is_behind_and_cost_it_no_piece() {
 }
 
 #[test]
+fn stored_messages_and_a_video_that_exceeds_the_path_each_get_half_of_what_voice_leaves() {
+    for features in [Features::NONE, STREAMS, Features::MEDIA_DATAGRAMS, Features::ALL] {
+        for queue_ms in [100, 1000] {
+            let beside = |envelope_gap_ms| {
+                let setup = Setup {
+                    queue_ms,
+                    envelope_gap_ms,
+                    frame_gap_ms: Some(20),
+                    ..marked(features, 2000)
+                };
+                run(8, setup)
+            };
+            let outcome = beside(Some(50));
+
+            let stored_bytes = outcome.envelopes as usize * ENVELOPE_BYTES;
+            let stored_percent = 100 * stored_bytes / (stored_bytes + outcome.marked.len() * PIECE_BYTES);
+            let voice_percent = 100 * outcome.frames_ms.len() / beside(None).frames_ms.len();
+            let used_percent = outcome.passed * 100 / 2_000_000;
+            let found = (stored_percent, voice_percent, used_percent);
+            assert!(
+                (40..=60).contains(&stored_percent) && voice_percent >= 95 && used_percent >= 85,
+                "{features:?}, {queue_ms} ms: {found:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_group_that_its_client_does_not_read_holds_no_video_back() {
+    for features in [STREAMS, Features::ALL] {
+        let pieces_beside = |envelope_gap_ms| {
+            let setup = Setup {
+                envelope_gap_ms,
+                ignores_groups: true,
+                ..marked(features, 2500)
+            };
+            // The group's flow-control window is full after about 8 s.
+            let mut world = start(setup);
+            world.run_until(10_000);
+            world.outcome.marked.clear();
+            world.run_until(14_000);
+            world.outcome.marked.len()
+        };
+        let (beside, alone) = (pieces_beside(Some(50)), pieces_beside(None));
+        assert!(beside * 10 >= alone * 9, "{features:?}: {beside} of {alone}");
+    }
+}
+
+#[test]
 fn under_random_loss_video_keeps_its_window_and_all_its_pieces() {
     for features in VIEWERS {
         let lossy = || Setup {
