@@ -7,6 +7,7 @@
 //! | [`allowances`] | From the first MEDIA frame on, streams hand over only what the path carries in a short time. |
 //! | [`silence`] | After a probe timeout, nothing is handed over until the peer acknowledges a packet. |
 //! | [`slow_path`] | On a very slow path, the congestion window is capped, unless there is video. |
+//! | [`video`] | A connection carries video from its first marked frame until long after its last. |
 //!
 //! Nothing is handed over either while too many bytes are [unconfirmed](Unconfirmed), if they are known to fill a queue
 //! in the network. The congestion controller would keep that queue full.
@@ -15,6 +16,7 @@ mod allowances;
 mod datagrams;
 mod silence;
 mod slow_path;
+mod video;
 
 pub(super) use allowances::Class;
 
@@ -30,6 +32,7 @@ use quinn_proto::{Connection, Transmit};
 use silence::Silence;
 use slow_path::SlowPath;
 use std::time::Instant;
+use video::Video;
 
 /// Limits how much of a QUIC connection's output is passed to quinn-proto at a time, and queues its datagrams until
 /// then. A connection gets a gate with its first datagram or MEDIA frame.
@@ -39,10 +42,9 @@ pub(super) struct Gate {
     allowances: Allowances,
     silence: Silence,
     slow_path: SlowPath,
+    video: Video,
     /// Whether the congestion window is capped if the path proves slow.
     caps_slow_path: bool,
-    /// Whether the connection carries marked video. Datagrams then never pause for the media stream, so that voice goes first.
-    carries_video: bool,
     /// Whether quinn-proto has data that the congestion window or pacing keeps it from sending.
     is_blocked: bool,
     /// How many packets quinn-proto had declared lost when it last built one.
@@ -58,8 +60,8 @@ impl Gate {
             allowances: Allowances::unlimited(),
             silence: Silence::new(&stats),
             slow_path: SlowPath::default(),
+            video: Video::default(),
             caps_slow_path: false,
-            carries_video: false,
             is_blocked: false,
             lost_packets: stats.path.lost_packets,
         })
@@ -92,13 +94,13 @@ impl Gate {
         self.caps_slow_path
     }
 
-    /// Notes that the connection carries marked video, after which its path never counts as slow.
+    /// Notes that a frame of marked video is to be sent. A path that carries video never counts as slow.
     ///
     /// The end of an outage looks like a slow path, and so does a queue that another flow has filled: little is sent,
     /// packets are lost, and the round trip is long. The cap on the congestion window then holds the rate down, and so
     /// confirms itself. A video would stay frozen on a path that can carry it.
-    pub(super) fn carry_video(&mut self) {
-        self.carries_video = true;
+    pub(super) fn carry_video(&mut self, quic: &Connection, now_ms: u64) {
+        self.video.offer(quic, now_ms);
         self.slow_path.lift_cap();
     }
 
@@ -197,7 +199,16 @@ impl Gate {
     }
 
     /// Notes a write of `bytes` to the streams. `did_groups_wait` says whether a group's stream had output before it.
-    pub(super) fn after_write(&mut self, outbox: &Outbox, bytes: usize, did_groups_wait: bool, now_ms: u64) {
+    pub(super) fn after_write(
+        &mut self,
+        outbox: &Outbox,
+        queue: Option<&Lane>,
+        bytes: usize,
+        did_groups_wait: bool,
+        now_ms: u64,
+    ) {
+        self.video
+            .set_queued(outbox.has_video() || queue.is_some_and(Lane::has_video));
         if did_groups_wait || self.limit.had_durable() {
             self.limit.wrote_durable(bytes, now_ms);
         }
@@ -245,11 +256,12 @@ impl Gate {
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
         let now_ms = clock::mono_ms(now);
+        self.video.advance(quic, now_ms);
         self.ask_for_confirmation(quic, now_ms);
 
         // Streams get a new allowance only when quinn-proto has sent everything, which a steady supply of datagrams
-        // would prevent for ever. So datagrams pause for streams that wait for one.
-        let first_class = if self.carries_video {
+        // would prevent for ever. So datagrams pause for streams that wait for one, but voice does not pause for video.
+        let first_class = if self.video.is_carried() {
             Class::Control
         } else {
             Class::Media
@@ -297,7 +309,7 @@ impl Gate {
         let has_overflowed = self
             .slow_path
             .note_losses(quic, lost, self.limit.bytes_per_s(), now_ms);
-        if has_overflowed && self.caps_slow_path && !self.carries_video {
+        if has_overflowed && self.caps_slow_path && !self.video.is_carried() {
             self.slow_path.cap(now_ms);
             self.limit.shrink();
         }

@@ -11,7 +11,6 @@ use self::groups::Group;
 use self::sender::Sender;
 use super::gate::{Class, Gate};
 use super::listener::QuicListener;
-use super::quinn_internals::controller;
 use super::quinn_internals::fence::{Fence, fenced};
 use super::udp::{LARGE_BYTES, SEND_BYTES};
 use super::webtransport;
@@ -38,9 +37,6 @@ const RUN_BYTES_MAX: usize = 64 << 10;
 const BURST_BYTES: u64 = 1 << 20;
 /// Takes the place of [`BURST_BYTES`] while outbound memory is short.
 const SHORT_MEMORY_BURST_BYTES: u64 = 32 << 10;
-/// How often a connection that carries video tells its congestion controller so. A change of the path replaces the
-/// controller.
-const VIDEO_REMINDER_MS: u64 = 1000;
 /// The priority of the control stream. Group streams have 0.
 const CONTROL_PRIORITY: i32 = 1;
 /// The priority of the media stream, which is the highest.
@@ -112,8 +108,6 @@ pub(crate) struct Output {
     /// chunk of the control stream gets clones of these fences, so the groups' streams wait for its acknowledgement.
     fences: Vec<Fence>,
     media: Option<Box<MediaStream>>,
-    /// From this time on, the next frame of video is reported to the congestion controller.
-    video_reminder_ms: u64,
 }
 
 impl Output {
@@ -244,7 +238,8 @@ impl Output {
     ) -> Option<TakenMedia> {
         // Video needs a stream. A group of pictures has hundreds of pieces, and one that is lost spoils the rest.
         if self.lane_limit.video_in(payload(message)).is_some() {
-            self.carry_video(quic, now_ms);
+            let gate = self.gate.get_or_insert_with(|| Gate::new(quic, now_ms));
+            gate.carry_video(quic, now_ms);
         } else if let Some(shed) = self.datagram(quic, message, copies, now_ms) {
             return Some(TakenMedia::Sent { shed });
         }
@@ -263,19 +258,6 @@ impl Output {
         if let Some(gate) = &mut self.gate {
             gate.note_shed(frames, now_ms);
         }
-    }
-
-    /// Notes that a frame of marked video is to be sent.
-    fn carry_video(&mut self, quic: &mut Connection, now_ms: u64) {
-        if now_ms < self.video_reminder_ms {
-            return;
-        }
-        self.video_reminder_ms = now_ms + VIDEO_REMINDER_MS;
-
-        controller::carry_video(quic);
-        self.gate
-            .get_or_insert_with(|| Gate::new(quic, now_ms))
-            .carry_video();
     }
 
     /// The queue of the media stream. `None` if media uses the control stream.
@@ -315,7 +297,8 @@ impl Output {
             bytes += more_bytes;
         }
         if let Some(gate) = &mut self.gate {
-            gate.after_write(outbox, bytes, do_groups_wait, now_ms);
+            let queue = self.media.as_ref().map(|media| &media.queue);
+            gate.after_write(outbox, queue, bytes, do_groups_wait, now_ms);
         }
         (bytes, shed)
     }

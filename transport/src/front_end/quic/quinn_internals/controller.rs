@@ -92,8 +92,13 @@ pub(crate) fn set_handshaking(quic: &Connection, is_handshaking: bool) {
 /// Gives a connection the larger minimum congestion window for video, until its path changes. The connection must have
 /// the settings of [`Tuning::transport`](crate::quic::Tuning::transport). With RFC 9002's recovery, this does nothing.
 pub fn carry_video(quic: &Connection) {
+    set_carries_video(quic, true);
+}
+
+/// Does or undoes [`carry_video`].
+pub(crate) fn set_carries_video(quic: &Connection, carries_video: bool) {
     if let Some(flags) = flags_of(quic) {
-        flags.carries_video.store(true, Relaxed);
+        flags.carries_video.store(carries_video, Relaxed);
     }
 }
 

@@ -223,3 +223,46 @@ fn an_ecn_mark_withdraws_the_window_for_video() {
     };
     assert!(run(3, setup).window < 32_768);
 }
+
+/// A call with voice, in which a camera is on for the first two seconds.
+fn after_a_camera(features: Features) -> World {
+    start(Setup {
+        camera_ms: 0..2000,
+        frame_gap_ms: Some(20),
+        loss_period: Some(50),
+        ..video(features, 100_000)
+    })
+}
+
+#[test]
+fn the_window_for_video_ends_30_s_after_the_camera_and_returns_with_it() {
+    for features in VIEWERS {
+        let mut world = after_a_camera(features);
+        let window_at = |world: &mut World, ms| {
+            world.run_until(ms);
+            world.pair.connection.quic.congestion_state().window()
+        };
+        assert_eq!(window_at(&mut world, 31_500), 65_536, "{features:?}");
+        assert!(window_at(&mut world, 32_500) < 32_768, "{features:?}");
+
+        world.setup.camera_ms.end = u64::MAX;
+        assert_eq!(window_at(&mut world, 32_501), 65_536, "{features:?}");
+    }
+}
+
+#[test]
+fn voice_gets_the_cap_for_a_slow_path_back_after_the_camera() {
+    let mut world = after_a_camera(STREAMS);
+    world.run_until(33_000);
+
+    world.setup = Setup {
+        queue_ms: 60,
+        ..call(STREAMS, 240, 5)
+    };
+    world.run_until(38_000);
+    let dropped_before = world.link.dropped;
+    world.run_until(43_000);
+    let dropped_percent = (world.link.dropped - dropped_before) * 100 / (5 * 30_000);
+    // Without the cap, the queue drops as many bytes as the path carries.
+    assert!(dropped_percent < 60, "{dropped_percent}");
+}

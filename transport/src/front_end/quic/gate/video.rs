@@ -1,0 +1,54 @@
+//! Whether a connection carries marked video. That gives it a larger minimum congestion window, and exempts it from the
+//! cap for slow paths.
+
+use crate::front_end::quic::quinn_internals::controller;
+use quinn_proto::Connection;
+
+/// How often the congestion controller is told of the video. A change of the path replaces the controller.
+const REMINDER_MS: u64 = 1000;
+/// A video counts as ended once no frame has been offered for this long, and none is queued. That outlasts a sender's
+/// outage, at whose end the cap for slow paths would keep the video frozen.
+const ENDED_AFTER_MS: u64 = 30_000;
+
+/// What one connection knows of its video.
+#[derive(Default)]
+pub(super) struct Video {
+    /// When a frame was last offered. `None` while the connection carries no video.
+    offered_ms: Option<u64>,
+    is_queued: bool,
+    /// From this time on, the next frame is reported to the congestion controller.
+    reminder_ms: u64,
+}
+
+impl Video {
+    pub(super) fn is_carried(&self) -> bool {
+        self.offered_ms.is_some()
+    }
+
+    /// Notes that a frame is to be sent.
+    pub(super) fn offer(&mut self, quic: &Connection, now_ms: u64) {
+        self.offered_ms = Some(now_ms);
+        self.is_queued = true;
+        if now_ms >= self.reminder_ms {
+            self.reminder_ms = now_ms + REMINDER_MS;
+            controller::set_carries_video(quic, true);
+        }
+    }
+
+    /// Notes whether a write has left frames queued.
+    pub(super) fn set_queued(&mut self, is_queued: bool) {
+        self.is_queued = is_queued;
+    }
+
+    /// Ends the video when its time has come.
+    pub(super) fn advance(&mut self, quic: &Connection, now_ms: u64) {
+        if !self.is_queued
+            && self
+                .offered_ms
+                .is_some_and(|at_ms| now_ms >= at_ms + ENDED_AFTER_MS)
+        {
+            self.offered_ms = None;
+            controller::set_carries_video(quic, false);
+        }
+    }
+}
