@@ -222,7 +222,7 @@ impl Output {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
             gate.limit_streams(downloads);
-            gate.note_media(now_ms);
+            gate.note_media_datagram(now_ms);
         }
         Some(gate.push(datagram, now_ms))
     }

@@ -63,6 +63,8 @@ struct Setup {
     /// The time between two frames, and the times in which there are none.
     frame_gap_ms: Option<u64>,
     pause_ms: Range<u64>,
+    /// Once a second, there is also a frame that is too large for a datagram.
+    has_large_frames: bool,
     /// A video of 2.8 Mbit/s is sent: see [`video_pieces`].
     has_video: bool,
     /// The video's frames have the mark, and are numbered.
@@ -179,6 +181,9 @@ impl World {
         if setup.frame_gap_ms.is_some_and(|gap_ms| ms.is_multiple_of(gap_ms)) && !setup.pause_ms.contains(&ms)
         {
             messages.push(message(ms, FRAME_BYTES));
+        }
+        if setup.has_large_frames && ms.is_multiple_of(1000) {
+            messages.push(message(ms, 1400));
         }
         let pieces = video_pieces(ms).min(if setup.is_light { 1 } else { usize::MAX });
         if setup.camera_ms.contains(&ms) {
@@ -467,6 +472,25 @@ fn a_video_that_exceeds_the_path_does_not_grow_old_in_the_larger_queue() {
         let age_ms = outcome.age_ms(90);
         assert!(age_ms <= 500, "{features:?}: {age_ms}");
     }
+}
+
+#[test]
+fn datagrams_recover_from_a_dip_behind_a_queue_that_a_rival_fills() {
+    let setup = Setup {
+        is_light: true,
+        has_large_frames: true,
+        has_rival: true,
+        queue_ms: 300,
+        dip_ms: 2000..5000,
+        ..video(Features::ALL, 6000)
+    };
+    let mut outcome = run(20, setup);
+    outcome.frames_ms.retain(|(at_ms, _)| *at_ms >= 12_000);
+    assert!(
+        outcome.frames_ms.len() >= 190,
+        "{} of 200",
+        outcome.frames_ms.len()
+    );
 }
 
 #[test]
