@@ -156,6 +156,12 @@ impl Unconfirmed {
         self.call_until_ms = now_ms + QUIET_MS;
     }
 
+    /// Whether a MEDIA frame was sent so recently that the call still counts as going on.
+    #[inline]
+    pub fn is_in_call(&self, now_ms: u64) -> bool {
+        now_ms < self.call_until_ms
+    }
+
     /// Counts bytes of any kind that were sent, since all of them share the path's queues.
     #[inline]
     pub fn sent(&mut self, bytes: usize) {

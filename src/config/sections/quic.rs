@@ -4,7 +4,7 @@
 
 use crate::config::table::*;
 use crate::config::{Source, Value};
-use drover_transport::quic::{Congestion, Qlog, QlogFilter, Recovery, Tuning};
+use drover_transport::quic::{Congestion, Qlog, QlogFilter, Recovery, Repeating, Tuning};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ pub(crate) const SECTION: Section = Section {
 pub(crate) const PROFILE_KEYS: &[Key] = &[
     Key::QuicListen,
     Key::QuicRecovery,
+    Key::QuicRepeats,
     Key::QuicCongestion,
     Key::QuicInitialWindow,
     Key::QuicMinWindow,
@@ -84,6 +85,8 @@ settings! {
     QuicListen "DROVER_QUIC_LISTEN": Kind::HostPort, None, Plain, "The UDP address. Unset: that of the TCP listener.";
     QuicRecovery "DROVER_QUIC_RECOVERY": Kind::Word(&["calls", "rfc9002"]), Some("calls"), Plain,
         "The loss recovery. `rfc9002` is for experiments, and turns off all but one of [the departures from the RFC and from quinn](quic.md#loss-and-congestion). The minimum window and the ACK frequency then default to 0, and the two thresholds to 3 and 1125.";
+    QuicRepeats "DROVER_QUIC_REPEATS": Kind::Word(&["video", "calls", "off"]), Some("video"), Plain,
+        "Which connections [get each packet twice](quic.md#repeated-packets) while their path loses packets at random: those that receive the lab's video, all that receive a call, or none. With a congestion controller that a program has added, the default is `off`.";
     QuicCongestion "DROVER_QUIC_CONGESTION": CONTROLLER, Some("cubic"), Plain,
         "The congestion controller. A program that embeds Drover can [add its own](../lab/quic-experiments.md#your-own-congestion-controller).";
     QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
@@ -151,6 +154,33 @@ fn recovery(profile: &Config) -> Recovery {
 pub(crate) fn apply_dependent_defaults(profile: &mut Config) {
     apply_recovery_defaults(profile);
     apply_lab_defaults(profile);
+    apply_repeats_default(profile);
+}
+
+fn congestion(profile: &Config) -> Option<Congestion> {
+    profile.text(Key::QuicCongestion).and_then(Congestion::named)
+}
+
+/// Sets the default of `DROVER_QUIC_REPEATS`. Copies are outside the congestion window, so they would spoil an experiment
+/// with a controller of one's own.
+fn apply_repeats_default(profile: &mut Config) {
+    let key = Key::QuicRepeats;
+    if profile.is_stated(key) {
+        return;
+    }
+    let is_experiment = congestion(profile).is_some_and(Congestion::is_registered);
+    set_default(
+        profile,
+        key,
+        if is_experiment { Some("off") } else { key.default },
+    );
+}
+
+fn set_default(profile: &mut Config, key: Key, default: Option<&str>) {
+    let value = default.and_then(|text| key.kind.parse(text).ok());
+    profile
+        .values
+        .insert(key.name, (value.unwrap_or(Value::Unset), Source::Default));
 }
 
 /// Sets the defaults that depend on the profile's `DROVER_QUIC_RECOVERY`.
@@ -163,10 +193,7 @@ fn apply_recovery_defaults(profile: &mut Config) {
             Recovery::Calls => key.default,
             Recovery::Rfc9002 => Some(of_rfc),
         };
-        let value = default.and_then(|text| key.kind.parse(text).ok());
-        profile
-            .values
-            .insert(key.name, (value.unwrap_or(Value::Unset), Source::Default));
+        set_default(profile, key, default);
     }
 }
 
@@ -220,8 +247,12 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
     let number = |key| profile.number(key) as u32;
     let mut tuning = Tuning::default();
     tuning.set_recovery(recovery(profile));
-    let congestion = profile.text(Key::QuicCongestion).and_then(Congestion::named);
-    tuning.congestion = congestion.expect("the setting has a default, and was checked");
+    tuning.repeating = match profile.word(Key::QuicRepeats) {
+        "off" => Repeating::Off,
+        "calls" => Repeating::Calls,
+        _ => Repeating::Video,
+    };
+    tuning.congestion = congestion(profile).expect("the setting has a default, and was checked");
     tuning.initial_window_bytes = number(Key::QuicInitialWindow);
     tuning.min_window_bytes = number(Key::QuicMinWindow);
     tuning.packet_threshold = number(Key::QuicPacketThreshold);
@@ -286,6 +317,28 @@ mod tests {
             buffers("on"),
             [[65_536, 4 << 20], [65_536, 4 << 20], [65_536, 5000]]
         );
+    }
+
+    #[test]
+    fn video_is_repeated_by_default_and_nothing_with_rfc_9002_or_unasked_with_an_added_controller() {
+        use drover_transport::quic::Call;
+        Congestion::register("added", |_, _| unreachable!("no connection is made"));
+        let repeated = |settings: &str| {
+            let pairs = settings
+                .split_whitespace()
+                .filter_map(|pair| pair.split_once('='));
+            let environment = pairs.map(|(name, value)| (format!("DROVER_QUIC_{name}").into(), value.into()));
+            let tuning = tuning(&Config::without_file(&environment.collect()).unwrap());
+            [Call::Video, Call::Voice].map(|call| tuning.repeats(call))
+        };
+
+        assert_eq!(repeated(""), [true, false]);
+        assert_eq!(repeated("REPEATS=calls"), [true, true]);
+        assert_eq!(repeated("REPEATS=off"), [false, false]);
+        assert_eq!(repeated("REPEATS=calls RECOVERY=rfc9002"), [false, false]);
+        assert_eq!(repeated("CONGESTION=bbr"), [true, false]);
+        assert_eq!(repeated("CONGESTION=added"), [false, false]);
+        assert_eq!(repeated("CONGESTION=added REPEATS=video"), [true, false]);
     }
 
     /// Otherwise a measurement in the lab would not describe a production relay.

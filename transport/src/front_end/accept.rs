@@ -69,6 +69,8 @@ pub(crate) struct Context<'a> {
     /// This shard's counters.
     pub(crate) metrics: &'a Metrics,
     pub(crate) now_ms: u64,
+    /// Whether the shard has lately had little time to spare.
+    pub(crate) is_saturated: bool,
     /// Set while new connections are refused, because the relay is stopping or is a cluster node that takes no clients.
     pub(crate) draining: bool,
     /// The cause to report for a refusal while `draining`. It tells a stopping relay from a node that takes no clients.

@@ -13,6 +13,7 @@
 //! | `connections` | one shard's QUIC connections: packet routing between shards, timers, panic isolation |
 //! | `connection`, `output`, `webtransport` | one connection without I/O: input and closing; streams and datagrams; HTTP/3 |
 //! | `gate` | holds back the output of a connection in a call until it can leave |
+//! | `repeats` | sends a call's packets twice on a path that loses them at random |
 //! | `video_floor` | the minimum congestion window for video, and its guard |
 //! | `quinn_internals` | all that relies on what the library does not promise; read it before updating quinn |
 //! | `ecn`, `reset_key` | the fallback for paths that drop ECN-marked packets; the key of stateless resets |
@@ -39,6 +40,7 @@ mod overload_tests;
 mod port;
 mod qlog;
 pub(crate) mod quinn_internals;
+mod repeats;
 mod reset_key;
 mod serve;
 #[cfg(any(test, feature = "simulation"))]
@@ -57,6 +59,7 @@ pub use quinn_internals::controller::carry_video;
 pub use quinn_internals::pacing::Pacer;
 /// The QUIC library, whose traits a congestion controller implements.
 pub use quinn_proto;
+pub use repeats::{Call, Repeats};
 pub(crate) use serve::{Posted, Quic};
 pub use stats::{COUNTERS, HISTOGRAMS, PathReport, ProfileReport};
-pub use tuning::{Congestion, NewController, Recovery, Tuning};
+pub use tuning::{Congestion, NewController, Recovery, Repeating, Tuning};

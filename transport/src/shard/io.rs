@@ -57,6 +57,8 @@ pub(crate) struct ShardIo<D: Driver> {
     pub(crate) commits_in_flight: usize,
     /// The relay is stopping, and the engine has been told.
     pub(crate) draining: bool,
+    /// Whether the shard has lately had little time to spare.
+    pub(crate) is_saturated: bool,
     /// The node takes no clients at present. See [`drover_storage::cluster::View::has_clients`].
     pub(crate) refuses_clients: bool,
     /// Effects that concern other nodes, and are not carried out yet.
@@ -119,6 +121,7 @@ impl<D: Driver> ShardIo<D> {
             unflushed_media: 0,
             commits_in_flight: 0,
             draining: false,
+            is_saturated: false,
             refuses_clients: false,
             peer_effects: VecDeque::new(),
             flushed_forwarded: Vec::new(),
@@ -146,6 +149,7 @@ impl<D: Driver> ShardIo<D> {
             shards: &*self.shared,
             metrics: &self.metrics,
             now_ms: self.now.mono_ms,
+            is_saturated: self.is_saturated,
             draining: self.draining || self.refuses_clients,
             why_draining: self.why_draining(),
         };

@@ -25,6 +25,11 @@ const RISE: Duration = Duration::from_millis(60);
 const FALL: Duration = Duration::from_millis(500);
 /// The level falls below zero, so that one busy window, as for a video's key frame, delays nothing.
 const LEVEL_MIN: f64 = -0.4;
+/// A shard counts as *saturated* while it is awake for more than this share of its time, whatever its work is. That is below
+/// [`AWAKE_MAX`], to which the waits hold a shard that is full of calls.
+const SATURATED_AWAKE: f64 = 0.7;
+/// That share is a moving average over about this time, so that a key frame or one long turn does not count.
+const SATURATION_SPAN: Duration = Duration::from_millis(500);
 
 /// What one turn has cost.
 #[derive(Clone, Copy, Default)]
@@ -39,6 +44,8 @@ pub(crate) struct Work {
 pub(crate) struct Pressure {
     /// From [`LEVEL_MIN`] to 1. Calls wait while it is positive.
     level: f64,
+    /// The moving average of the share of its time for which the shard is awake.
+    awake_share: f64,
     window_began: Instant,
     window_work: Work,
     /// Whether the thread's time awake was read at the start of the window.
@@ -49,6 +56,7 @@ impl Pressure {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             level: LEVEL_MIN,
+            awake_share: 0.0,
             window_began: now,
             window_work: Work::default(),
             has_reading: false,
@@ -58,6 +66,11 @@ impl Pressure {
     /// The fraction of their longest waits that calls get now, from 0 to 1.
     pub(crate) fn fraction(&self) -> f64 {
         self.level.max(0.0)
+    }
+
+    /// Whether the shard is [saturated](SATURATED_AWAKE) or nearly so.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.awake_share > SATURATED_AWAKE
     }
 
     /// Records a turn that has ended `now`. `awake` reads how long the thread has been awake since its last call.
@@ -84,6 +97,7 @@ impl Pressure {
 
         // The reading costs as much as several frames, which a shard with hardly any calls would notice.
         if work.media_writes < window / 50 {
+            self.average(work.total, window);
             return -1.0;
         }
         let since_reading = awake();
@@ -95,6 +109,8 @@ impl Pressure {
         } else {
             work.total
         };
+        self.average(awake, window);
+
         let awake_share = awake.div_duration_f64(window).min(1.0);
         let awake_excess = if awake_share > AWAKE_MAX {
             (awake_share - AWAKE_MAX) / (1.0 - AWAKE_MAX)
@@ -103,6 +119,12 @@ impl Pressure {
         };
         let media_excess = work.media_writes.div_duration_f64(work.total) / MEDIA_WRITES_MIN - 1.0;
         awake_excess.min(media_excess)
+    }
+
+    /// Adds a window in which the shard was `awake` for so long to the moving average.
+    fn average(&mut self, awake: Duration, window: Duration) {
+        let weight = window.div_duration_f64(SATURATION_SPAN).min(1.0);
+        self.awake_share += weight * (awake.div_duration_f64(window).min(1.0) - self.awake_share);
     }
 }
 
@@ -163,6 +185,22 @@ mod tests {
                 highest = highest.max(self.pressure.fraction());
             }
             lowest..=highest
+        }
+    }
+
+    #[test]
+    fn any_lasting_load_saturates_a_shard_and_a_short_one_does_not() {
+        // The calls, and the cores of other work.
+        for (calls, other) in [(150.0, 0.0), (1.0, 0.9), (20.0, 0.6)] {
+            let mut core = Core::new(1.0);
+            core.run(50.0, 0.0, 3000);
+            core.run(calls, other, 100);
+            assert!(!core.pressure.is_saturated(), "{calls}, {other}");
+
+            core.run(calls, other, 2000);
+            assert!(core.pressure.is_saturated(), "{calls}, {other}");
+            core.run(50.0, 0.0, 1000);
+            assert!(!core.pressure.is_saturated(), "{calls}, {other}");
         }
     }
 

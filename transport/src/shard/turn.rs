@@ -213,6 +213,7 @@ impl<D: Driver> Turn<D> {
             .note_turn(ended, work, || self.awake.lap(cpu_quota()));
         let fraction = self.pressure.fraction().max(self.io.shared.policy.pressure_min);
         self.io.hold.set_pressure(fraction);
+        self.io.is_saturated = self.pressure.is_saturated();
 
         let had_media = self.io.turn_media > 0 || !work.media_writes.is_zero();
         if !had_media {

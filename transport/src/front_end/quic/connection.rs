@@ -13,8 +13,10 @@ use super::quinn_internals::new_address::NewAddress;
 use super::quinn_internals::pacing::Pacer;
 use super::quinn_internals::probes::Probes;
 use super::quinn_internals::{controller, hooks};
+use super::repeats::Repeats;
 use super::stats::Sampled;
 use super::webtransport::{self, Progress, WebTransport};
+use crate::clock;
 use crate::limits::connections::Permit;
 use crate::limits::half_open::HalfOpenPermit;
 use crate::limits::timeouts::{FLUSH_MS, LINGER_MS};
@@ -145,6 +147,12 @@ pub(crate) struct QuicConnection {
     /// The round trip of the old path, from a change of the client's address until the next [`Self::advance`].
     round_trip_before_move: Option<Duration>,
     new_address: Option<Box<NewAddress>>,
+    /// Whether a packet to the client's present address was acknowledged after that address had been validated.
+    pub(super) is_address_proven: bool,
+    /// Made with the first packet that the settings allow to be repeated, and dropped when the client's address changes.
+    repeats: Option<Box<Repeats>>,
+    /// The copies of packets that were sent since the listener's statistics last took this number.
+    pub(super) copies_sent: u64,
     due: Due,
     /// The number of malformed datagrams since the last well-formed one.
     malformed: u8,
@@ -193,6 +201,9 @@ impl QuicConnection {
             probes: is_for_calls.then(Probes::default),
             round_trip_before_move: None,
             new_address: None,
+            is_address_proven: false,
+            repeats: None,
+            copies_sent: 0,
             peer: quic.remote_address(),
             state: State::Handshake(began + Duration::from_millis(config.handshake_timeout_ms)),
             // The connection closes with the generic error code unless a more specific reason replaces it.
@@ -249,21 +260,57 @@ impl QuicConnection {
         if let Some(gate) = &mut self.output.gate {
             gate.receive(seen);
         }
+        self.is_address_proven |= seen.acknowledged.is_some();
         if self.quic.remote_address() != address && self.config.tuning.is_for_calls() {
             self.round_trip_before_move = Some(round_trip);
+            self.is_address_proven = false;
+            self.repeats = None;
         }
 
         self.has_received = true;
         self.due.writable |= self.output.has_backlog();
     }
 
-    /// Builds the next packets to send in `buffer`, at most `segments` of them.
+    /// Puts the next packets to send into `buffer`: at most `segments` new ones, or else the copy of an earlier send.
     pub(super) fn transmit(
         &mut self,
         now: Instant,
         segments: usize,
         buffer: &mut Vec<u8>,
     ) -> Option<Transmit> {
+        if let Some(transmit) = self.build_packets(now, segments, buffer) {
+            self.offer_for_repeating(&transmit, buffer, now);
+            return Some(transmit);
+        }
+
+        let copy = self.repeats.as_mut()?.transmit(&self.quic, now, buffer)?;
+        self.copies_sent += copy.size.div_ceil(copy.segment_size.unwrap_or(copy.size)) as u64;
+        Some(copy)
+    }
+
+    /// Tells [`Repeats`] of new packets, if the connection receives a call whose packets may be repeated.
+    fn offer_for_repeating(&mut self, transmit: &Transmit, buffer: &[u8], now: Instant) {
+        if let Some(gate) = &self.output.gate
+            && let Some(call) = gate.call(clock::mono_ms(now))
+            && self.config.tuning.repeats(call)
+            && self.is_address_proven
+        {
+            let repeats = self
+                .repeats
+                .get_or_insert_with(|| Box::new(Repeats::new(&self.quic)));
+            repeats.sent(&self.quic, gate.path(), call, transmit, buffer, now);
+        }
+    }
+
+    /// [Suspends](Repeats::suspend) the repeating of packets.
+    pub(super) fn suspend_repeats(&mut self, now: Instant) {
+        if let Some(repeats) = &mut self.repeats {
+            repeats.suspend(now);
+        }
+    }
+
+    /// Builds at most `segments` new packets in `buffer`.
+    fn build_packets(&mut self, now: Instant, segments: usize, buffer: &mut Vec<u8>) -> Option<Transmit> {
         let mut does_call_wait = false;
         if let Some(gate) = &mut self.output.gate {
             // A call's steady packets put off the probe timeout until the window is full, which may take a minute.
@@ -602,7 +649,7 @@ impl QuicConnection {
             && self.quic.stats().udp_rx.bytes > self.bytes_read / 8 * 9 + UNREADABLE_BYTES_MAX
     }
 
-    /// When the library's timers, the pacer, a probe or [`Self::advance`] are due.
+    /// When the library's timers, the pacer, a probe, a copy or [`Self::advance`] are due.
     pub(super) fn timeout(&mut self) -> Option<Instant> {
         let own = match self.state {
             State::Handshake(at) | State::Closing(at) | State::SessionClosed(at) | State::Closed(at) => {
@@ -617,6 +664,7 @@ impl QuicConnection {
             paced,
             validation,
             self.probes.as_ref().and_then(Probes::timeout),
+            self.repeats.as_deref().and_then(Repeats::timeout),
             self.quic.poll_timeout(),
         ];
         timers.into_iter().flatten().min()

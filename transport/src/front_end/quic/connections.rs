@@ -157,6 +157,8 @@ pub(crate) struct Connections {
     messages: Vec<Vec<ShardMessage>>,
     /// The time of this turn.
     pub(super) now_ms: u64,
+    /// Whether the shard has little time to spare in this turn.
+    pub(super) is_shard_saturated: bool,
     receive_buffer: Vec<u8>,
     send_buffer: Vec<u8>,
 }

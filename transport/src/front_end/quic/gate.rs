@@ -21,6 +21,7 @@ mod video;
 pub(super) use allowances::Class;
 
 use super::quinn_internals::hooks::{Observed, observe, with_window_max};
+use super::repeats::Call;
 use crate::clock;
 use crate::limits::unsent::UnsentLimit;
 use allowances::Allowances;
@@ -28,7 +29,7 @@ use bytes::Bytes;
 use datagrams::Datagrams;
 use drover_engine::core::outbox::Outbox;
 use drover_media::{Lane, Unconfirmed};
-use quinn_proto::{Connection, Transmit};
+use quinn_proto::{Connection, PathStats, Transmit};
 use silence::Silence;
 use slow_path::SlowPath;
 use std::time::Instant;
@@ -47,8 +48,8 @@ pub(super) struct Gate {
     caps_slow_path: bool,
     /// Whether quinn-proto has data that the congestion window or pacing keeps it from sending.
     is_blocked: bool,
-    /// How many packets quinn-proto had declared lost when it last built one.
-    lost_packets: u64,
+    /// The path's statistics when quinn-proto had last built a packet.
+    path: PathStats,
 }
 
 impl Gate {
@@ -63,7 +64,7 @@ impl Gate {
             video: Video::default(),
             caps_slow_path: false,
             is_blocked: false,
-            lost_packets: stats.path.lost_packets,
+            path: stats.path,
         })
     }
 
@@ -102,6 +103,20 @@ impl Gate {
     pub(super) fn carry_video(&mut self, quic: &Connection, now_ms: u64) {
         self.video.offer(quic, now_ms);
         self.slow_path.lift_cap();
+    }
+
+    /// The call that the connection receives at this time, if any.
+    pub(super) fn call(&self, now_ms: u64) -> Option<Call> {
+        if self.video.is_running(now_ms) {
+            Some(Call::Video)
+        } else {
+            self.limit.unconfirmed.is_in_call(now_ms).then_some(Call::Voice)
+        }
+    }
+
+    /// The path's statistics after the last packets that [`Self::transmit`] has returned.
+    pub(super) fn path(&self) -> &PathStats {
+        &self.path
     }
 
     /// Whether some class of streams has used up its allowance, so that its streams may be waiting for a new one.
@@ -309,8 +324,8 @@ impl Gate {
         let stats = quic.stats();
         self.silence.note_packets(&stats, has_asked_window);
 
-        let lost = stats.path.lost_packets - self.lost_packets;
-        self.lost_packets = stats.path.lost_packets;
+        let lost = stats.path.lost_packets - self.path.lost_packets;
+        self.path = stats.path;
         let has_overflowed = self
             .slow_path
             .note_losses(quic, lost, self.limit.bytes_per_s(), now_ms);

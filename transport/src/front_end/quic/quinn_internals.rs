@@ -6,6 +6,7 @@
 //! | [`hooks`] | It reads the window anew for each packet, and sends only if a full packet fits. | `poll_transmit` | `data_leaves_only_if_the_window_has_room_for_a_full_packet` |
 //! | [`hooks`] | After a probe timeout, it sends two packets without asking for the window. | `poll_transmit`, `on_loss_detection_timeout` | `two_loss_probes_leave_without_consulting_the_window` |
 //! | [`hooks`] | It tells the controller of new acknowledgements within `handle_event`. | `on_ack_received` | `the_controller_hears_of_new_acknowledgements_at_once` |
+//! | [`hooks`] | While it validates a new address, it tells the controller of no acknowledged packet. | `on_packet_acked` | `nothing_is_repeated_to_an_address_that_is_not_validated` |
 //! | [`controller`] | `congestion_state` returns our wrapper, whose window is all that holds back a lost ServerHello. | `congestion_state`, `poll_transmit` | `a_long_chain_survives_the_loss_of_any_packet` |
 //! | [`controller`] | Only an ECN mark is a congestion event without lost bytes. | `process_ecn`, `detect_lost_packets` | `an_ecn_mark_withdraws_the_window_for_video` |
 //! | [`pacing`] | A window of zero holds data back, and never reaches its own pacer, which would panic. | `poll_transmit`, `Pacer::delay` | `packets_leave_evenly_at_the_controllers_rate` |

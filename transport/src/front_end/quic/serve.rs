@@ -318,6 +318,7 @@ impl Multiplexer for Quic {
     /// Sends the turn's packets, posts its messages to other shards, and reports the handshakes that have failed.
     fn transmit(&mut self, context: &Context<'_>, sender: Option<&mut dyn PacketSender>) {
         self.copies.clear();
+        self.connections.is_shard_saturated = context.is_saturated;
         self.connections.transmit(sender, |shard, messages| {
             context
                 .shards

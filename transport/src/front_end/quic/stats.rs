@@ -28,6 +28,7 @@ counters! {
     WebTransport "webtransport_connections" "Connections that negotiated HTTP/3.",
     PacketsReceived "packets_received" "UDP packets received.",
     PacketsSent "packets_sent" "UDP packets sent.",
+    PacketsRepeated "packets_repeated" "Sent UDP packets that were copies of earlier ones, by `DROVER_QUIC_REPEATS`.",
     PacketsLost "packets_lost" "Sent packets declared lost.",
     PacketsForwarded "packets_forwarded" "Received packets passed to another shard.",
     PacketsDropped "packets_dropped" "Packets dropped because sending failed or a shard's queue was full.",

@@ -2,6 +2,7 @@
 
 use super::quinn_internals::bbr::BoundedBbr;
 use super::quinn_internals::controller::Floor;
+use super::repeats::Call;
 use quinn_proto::congestion::{BbrConfig, Controller, ControllerFactory, CubicConfig, NewRenoConfig};
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,6 +43,17 @@ pub enum Recovery {
     Calls,
     /// Only the departures that the numbers in [`Tuning`] ask for apply.
     Rfc9002,
+}
+
+/// Which connections [send their packets twice](super::Repeats) on a path that loses them at random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repeating {
+    /// None.
+    Off,
+    /// Those that carry marked video.
+    Video,
+    /// All that carry a call.
+    Calls,
 }
 
 /// Makes a connection's controller from the initial window and the MTU, both in bytes.
@@ -100,7 +112,7 @@ impl Congestion {
     }
 
     /// Whether [`Self::register`] added this controller.
-    pub(super) fn is_registered(self) -> bool {
+    pub fn is_registered(self) -> bool {
         CUSTOM.contains(&self)
     }
 }
@@ -154,6 +166,8 @@ pub struct Tuning {
     pub connection_window_bytes: u32,
     /// Whether to send with segmentation offload (GSO).
     pub offload: bool,
+    /// Which connections repeat their packets. With RFC 9002's recovery, none does.
+    pub repeating: Repeating,
     pub(super) recovery: Recovery,
 }
 
@@ -174,6 +188,7 @@ impl Default for Tuning {
             stream_window_bytes: 2 << 20,
             connection_window_bytes: 8 << 20,
             offload: true,
+            repeating: Repeating::Video,
             recovery: Recovery::Calls,
         }
     }
@@ -192,6 +207,16 @@ impl Tuning {
     /// Whether the relay's own additions to quinn's loss recovery apply.
     pub(super) fn is_for_calls(&self) -> bool {
         self.recovery == Recovery::Calls
+    }
+
+    /// Whether a connection that carries such a call may repeat its packets.
+    pub fn repeats(&self, call: Call) -> bool {
+        let is_chosen = match self.repeating {
+            Repeating::Off => false,
+            Repeating::Video => call == Call::Video,
+            Repeating::Calls => true,
+        };
+        is_chosen && self.is_for_calls()
     }
 
     /// These settings in quinn's form, for either end of a connection.

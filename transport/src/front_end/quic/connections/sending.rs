@@ -7,6 +7,7 @@ use crate::driver::PacketSender;
 use crate::front_end::quic::batch::Offload;
 use crate::front_end::quic::connection::QuicConnection;
 use crate::front_end::quic::port::Port;
+use crate::front_end::quic::stats::Count;
 use crate::front_end::quic::udp::LARGE_BYTES;
 use drover_wire::quic::CloseCode;
 use std::mem;
@@ -220,8 +221,15 @@ impl Connections {
         let connection = &mut entry.connection;
         let port = &mut self.ports[usize::from(id.port)];
         connection.advance(now);
+        // What a saturated shard drops or delays looks like random loss, and copies would add to its load.
+        if self.is_shard_saturated {
+            connection.suspend_repeats(now);
+        }
 
         let sent = send_packets(connection, port, now, &mut self.send_buffer, sender);
+        if connection.copies_sent > 0 {
+            port.stats()[Count::PacketsRepeated].add(mem::take(&mut connection.copies_sent));
+        }
 
         // Sending may have made room for streams that were held back. Poll the connection, so that it reports them
         // writable.

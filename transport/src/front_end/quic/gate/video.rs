@@ -9,6 +9,8 @@ const REMINDER_MS: u64 = 1000;
 /// A video counts as ended once no frame has been offered for this long, and none is queued. That outlasts a sender's
 /// outage, at whose end the cap for slow paths would keep the video frozen.
 const ENDED_AFTER_MS: u64 = 30_000;
+/// A video is *running* for this long after a frame, which covers the retransmissions of its last picture.
+const RUNNING_MS: u64 = 2_000;
 
 /// What one connection knows of its video.
 #[derive(Default)]
@@ -23,6 +25,11 @@ pub(super) struct Video {
 impl Video {
     pub(super) fn is_carried(&self) -> bool {
         self.offered_ms.is_some()
+    }
+
+    /// Whether frames are coming now.
+    pub(super) fn is_running(&self, now_ms: u64) -> bool {
+        self.offered_ms.is_some_and(|at_ms| now_ms < at_ms + RUNNING_MS)
     }
 
     /// Notes that a frame is to be sent.

@@ -2,6 +2,7 @@
 
 mod camera;
 mod link;
+mod repeats;
 mod video;
 
 use super::super::Congestion;
@@ -101,6 +102,9 @@ struct Outcome {
     /// The bytes that the bottleneck passed and dropped.
     passed: u64,
     dropped: u64,
+    rival_bytes: u64,
+    /// The packets that the relay has sent a second time.
+    copies: u64,
     window: u64,
 }
 
@@ -256,6 +260,7 @@ impl World {
     /// Runs on until so many ms after the start.
     fn run_until(&mut self, end_ms: u64) {
         for ms in self.ms..end_ms {
+            self.pair.connection.advance(self.pair.now);
             self.pair.connection.quic.handle_timeout(self.pair.now);
             self.pair.client.handle_timeout(self.pair.now);
             self.link.advance(&self.setup, self.pair.now, ms);
@@ -351,6 +356,8 @@ fn run(seconds: u64, setup: Setup) -> Outcome {
     Outcome {
         passed: world.link.passed,
         dropped: world.link.dropped,
+        rival_bytes: world.link.rival_bytes,
+        copies: world.pair.connection.copies_sent,
         window: world.pair.connection.quic.congestion_state().window(),
         ..world.outcome
     }
