@@ -44,7 +44,7 @@ mod server;
 
 pub use base::error::Error;
 pub use base::interruption::abandon;
-pub use base::options::quic_client::{HandleEvent, NewQuicClient, QuicClient, QuicPacer};
+pub use base::options::quic_client::{HandleEvent, NewQuicClient, QuicClient, QuicPacer, QuicRepeater};
 pub use cli::command::BenchCommand;
 pub use cli::help::help;
 pub use cli::runner::{run, run_with};

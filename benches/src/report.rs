@@ -45,6 +45,7 @@ pub(crate) mod machine;
 pub(crate) mod merge;
 mod origin;
 pub(crate) mod page;
+mod repeats;
 pub(crate) mod text;
 mod threads;
 pub(crate) mod tones;
@@ -217,6 +218,7 @@ pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn W
         limits::remarks(rows),
         drift::remarks(rows),
         held::remarks(rows),
+        repeats::remarks(rows),
         calls::remarks(rows),
     ]
     .concat()

@@ -3,9 +3,9 @@
 use crate::config::Config;
 use crate::config::Key;
 use crate::config::sections::quic as settings;
-use drover_benches::{HandleEvent, QuicClient, QuicPacer};
+use drover_benches::{HandleEvent, QuicClient, QuicPacer, QuicRepeater};
 use drover_transport::quic::quinn_proto::{Connection, Side, Transmit, TransportConfig};
-use drover_transport::quic::{Pacer, QlogFilter, Tuning, carry_video};
+use drover_transport::quic::{Call, Pacer, QlogFilter, Repeats, Tuning, carry_video};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -65,6 +65,31 @@ impl QuicClient for Client {
 
     fn carry_video(&self, connection: &Connection) {
         carry_video(connection);
+    }
+
+    fn repeater(&self, connection: &Connection) -> Option<Box<dyn QuicRepeater>> {
+        if !self.tuning.repeats(Call::Video) {
+            return None;
+        }
+        Some(Box::new(ClientRepeater(Repeats::new(connection))))
+    }
+}
+
+/// Adapts the relay's repeating of packets for use by the bench's senders of video.
+struct ClientRepeater(Repeats);
+
+impl QuicRepeater for ClientRepeater {
+    fn sent(&mut self, connection: &Connection, transmit: &Transmit, buffer: &[u8], now: Instant) {
+        let path = connection.stats().path;
+        self.0.sent(connection, &path, Call::Video, transmit, buffer, now);
+    }
+
+    fn transmit(&mut self, connection: &Connection, now: Instant, buffer: &mut Vec<u8>) -> Option<Transmit> {
+        self.0.transmit(connection, now, buffer)
+    }
+
+    fn timeout(&self) -> Option<Instant> {
+        self.0.timeout()
     }
 }
 

@@ -233,6 +233,7 @@ catalogue! {
         REPLAYED_MB = Figure::new("replayed_mb", "replayed", "MB", 1, Neither, Sum);
         OLDER_THAN_500_MS = Figure::new("older_than_500_ms", "frames older than 500 ms", "", 0, Less, Sum);
         HELD = Figure::new("held", "held by the relay", "", 0, Neither, Shared);
+        REPEATED_PERCENT = Figure::new("repeated_percent", "packets that the relay sent twice", "%", 1, Neither, Shared);
         COPIED_BYTES = Figure::new("copied_bytes", "copied by the relay", "B", 0, Neither, Shared);
         FORWARDED_BYTES = Figure::new("forwarded_bytes", "forwarded by the relay", "B", 0, Neither, Shared);
         SERVER_KERNEL_DROPS = Figure::new("server_kernel_drops", "dropped by the relay's kernel", "", 0, Neither, Shared);

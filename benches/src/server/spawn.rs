@@ -3,7 +3,7 @@
 use crate::base::children;
 use crate::base::error::{Doing, Error};
 use crate::base::keys::{hex, random};
-use crate::base::options::network::quic_settings;
+use crate::base::options::network::{REPEATS, adapts_without_repeats, quic_settings};
 use crate::base::options::{Options, TOKEN_FILE, Transport};
 use crate::base::wait;
 use crate::link;
@@ -149,9 +149,12 @@ impl Relay {
             .env("WEALD_RELAY_TLS", if tls { "dev" } else { "off" })
             .stderr(log);
         // `LAB` lifts the caps on calls, but earlier releases and the hosted profile refuse it.
-        if takes_lab(command.get_program(), &args.env) {
+        if takes_setting(command.get_program(), &args.env, LAB, "on") {
             command.env(LAB, "on");
             tune_for_video(args, &mut command);
+        }
+        if adapts_without_repeats(args) && takes_setting(command.get_program(), &args.env, REPEATS, "off") {
+            command.env(REPEATS, "off");
         }
         for pair in &args.env {
             let (name, value) = pair
@@ -384,15 +387,15 @@ fn tune_for_video(args: &Options, serve: &mut Command) {
     );
 }
 
-/// Whether a relay's executable accepts the setting [`LAB`] together with `settings`. Earlier releases refuse it, and so
-/// does a relay that is configured with the hosted profile.
-fn takes_lab(program: &std::ffi::OsStr, settings: &[String]) -> bool {
+/// Whether a relay's executable accepts the setting `name` with this value, together with `settings`. A release refuses
+/// the settings of later ones, and a relay with the hosted profile refuses [`LAB`].
+fn takes_setting(program: &std::ffi::OsStr, settings: &[String], name: &str, value: &str) -> bool {
     let checked = Command::new(program)
         .arg("--check-config")
         .envs(settings.iter().filter_map(|pair| pair.split_once('=')))
-        .env(LAB, "on")
+        .env(name, value)
         .output();
-    checked.is_ok_and(|done| done.status.success() || !String::from_utf8_lossy(&done.stderr).contains(LAB))
+    checked.is_ok_and(|done| done.status.success() || !String::from_utf8_lossy(&done.stderr).contains(name))
 }
 
 /// If the transport is QUIC, adds the relay's QUIC settings to the report. It also tells the emulated link, if there is

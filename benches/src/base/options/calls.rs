@@ -27,6 +27,10 @@ pub(crate) struct CallOptions {
     #[arg(long, value_name = "ALGORITHM", value_parser = Algorithm::parse)]
     pub(crate) adapt: Option<&'static Algorithm>,
 
+    /// Do not let a video's sender repeat its QUIC packets on a lossy link, so that only the relay does
+    #[arg(long)]
+    pub(crate) no_sender_repeats: bool,
+
     /// Write a CSV file with one line for each picture and viewer
     #[arg(long, value_name = "FILE")]
     pub(crate) pictures: Option<PathBuf>,

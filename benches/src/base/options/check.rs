@@ -159,6 +159,9 @@ impl Options {
         if call.key_frame.is_some() && call.main_traffic() != Traffic::VIDEO {
             return usage("--key-frame is for --traffic video");
         }
+        if call.no_sender_repeats && !self.sends_video() {
+            return usage("--no-sender-repeats is for video, since senders of voice never repeat");
+        }
         if call.pictures.is_some() && !self.sends_video() {
             return usage("--pictures needs --traffic video, or a clip with key frames");
         }

@@ -11,6 +11,8 @@ use std::path::PathBuf;
 
 /// The relay's setting for QUIC's congestion controller.
 pub(crate) const CONGESTION: &str = "DROVER_QUIC_CONGESTION";
+/// The relay's setting for which QUIC connections repeat their packets.
+pub(crate) const REPEATS: &str = "DROVER_QUIC_REPEATS";
 /// The relay's setting for the folder of qlog traces.
 pub(crate) const QLOG_DIR: &str = "DROVER_QUIC_QLOG_DIR";
 
@@ -81,6 +83,12 @@ pub(crate) fn quic_settings(args: &Options) -> BTreeMap<String, String> {
     inherited_quic_settings()
         .chain(given.map(|(name, value)| (name.to_owned(), value.to_owned())))
         .collect()
+}
+
+/// Whether `--adapt` turns off the repeating of packets at both ends, as it does unless the user has set [`REPEATS`].
+/// Copies would hide loss from the rate controller that is being measured, and double its rate.
+pub(crate) fn adapts_without_repeats(args: &Options) -> bool {
+    args.call.adapt.is_some() && !quic_settings(args).contains_key(REPEATS)
 }
 
 /// Whether a variant is measured over the emulated link.

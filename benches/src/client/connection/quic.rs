@@ -136,6 +136,7 @@ impl Quic {
             source: share.as_ref().and_then(|share| share.source(address)),
             uses_ecn: link::marks_ecn(),
             pacer: target.quic_client.as_ref().and_then(|client| client.pacer()),
+            repeater: None,
             refused: 0,
         };
         let udp = match share {
@@ -213,11 +214,13 @@ impl Quic {
         poller::watch(poll, self, number, mio::Interest::READABLE)
     }
 
-    /// Gives the connection the minimum window that the relay gives to video. A change of path undoes that, so call it for
-    /// each picture.
-    pub(crate) fn carry_video(&self) {
-        if let Some(client) = &self.client {
-            client.carry_video(&self.connection);
+    /// Gives the connection the minimum window that the relay gives to video, and lets it repeat packets as the relay
+    /// does. A change of path undoes both, so call it for each picture.
+    pub(crate) fn carry_video(&mut self) {
+        let Some(client) = &self.client else { return };
+        client.carry_video(&self.connection);
+        if self.sending.repeater.is_none() {
+            self.sending.repeater = client.repeater(&self.connection);
         }
     }
 
@@ -237,6 +240,8 @@ impl Quic {
     pub(crate) fn migrate(&mut self, target: &Target) -> io::Result<()> {
         self.udp = Arc::new(own_socket(target, self.connection.remote_address())?);
         self.connection.local_address_changed();
+        // What it knows is about the old path.
+        self.sending.repeater = None;
         Ok(())
     }
 
@@ -256,10 +261,10 @@ impl Quic {
         self.sending.refused
     }
 
-    /// When the next timer of quinn or of the pacer fires.
+    /// When the next timer of quinn, of the pacer or of the repeater fires.
     pub(crate) fn timeout(&mut self) -> Option<Instant> {
-        let paced = self.sending.pacer.as_ref().and_then(|pacer| pacer.timeout());
-        paced.into_iter().chain(self.connection.poll_timeout()).min()
+        let timers = [self.sending.timeout(), self.connection.poll_timeout()];
+        timers.into_iter().flatten().min()
     }
 
     /// Feeds one received UDP packet to the connection. Call [`Self::receive`] afterwards to read the frames that it

@@ -1,6 +1,6 @@
 //! A non-blocking UDP socket for quinn-proto, with batched reads and segmentation offload.
 
-use crate::base::options::quic_client::QuicPacer;
+use crate::base::options::quic_client::{QuicPacer, QuicRepeater};
 use bytes::BytesMut;
 use quinn_proto::{Connection, EcnCodepoint};
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
@@ -32,8 +32,41 @@ pub(super) struct Sending {
     /// Whether the packets are sent as ECN-capable, so that a congested queue may mark them instead of dropping them.
     pub(super) uses_ecn: bool,
     pub(super) pacer: Option<Box<dyn QuicPacer>>,
+    /// Only a connection that sends video has one.
+    pub(super) repeater: Option<Box<dyn QuicRepeater>>,
     /// The batches of packets for which the socket's buffer had no room.
     pub(super) refused: u64,
+}
+
+impl Sending {
+    /// Puts the connection's next packets into `buffer`, or else a copy of earlier ones that is due.
+    fn next(
+        &mut self,
+        connection: &mut Connection,
+        now: Instant,
+        segments: usize,
+        buffer: &mut Vec<u8>,
+    ) -> Option<quinn_proto::Transmit> {
+        let transmit = match &mut self.pacer {
+            Some(pacer) => pacer.transmit(connection, now, segments, buffer),
+            None => connection.poll_transmit(now, segments, buffer),
+        };
+        let Some(repeater) = &mut self.repeater else {
+            return transmit;
+        };
+        let Some(transmit) = transmit else {
+            return repeater.transmit(connection, now, buffer);
+        };
+        repeater.sent(connection, &transmit, buffer, now);
+        Some(transmit)
+    }
+
+    /// When the pacer or the repeater has something to send.
+    pub(super) fn timeout(&self) -> Option<Instant> {
+        let paced = self.pacer.as_ref().and_then(|pacer| pacer.timeout());
+        let repeated = self.repeater.as_ref().and_then(|repeater| repeater.timeout());
+        paced.into_iter().chain(repeated).min()
+    }
 }
 
 /// The socket and its offload capabilities.
@@ -93,15 +126,12 @@ impl Udp {
         self.transmit_as(&mut Sending::default(), connection, now);
     }
 
-    /// As [`Self::transmit`], with the source address, ECN marks and pacer of `sending`.
+    /// As [`Self::transmit`], with the source address, ECN marks, pacer and repeater of `sending`.
     pub(super) fn transmit_as(&self, sending: &mut Sending, connection: &mut Connection, now: Instant) {
         let fitting = SEND_BYTES / usize::from(connection.current_mtu());
         let segments = self.state.max_gso_segments().min(fitting);
         SEND_BUFFER.with_borrow_mut(|buffer| {
-            while let Some(transmit) = match &mut sending.pacer {
-                Some(pacer) => pacer.transmit(connection, now, segments, buffer),
-                None => connection.poll_transmit(now, segments, buffer),
-            } {
+            while let Some(transmit) = sending.next(connection, now, segments, buffer) {
                 let ecn = transmit
                     .ecn
                     .and_then(|ecn| quinn_udp::EcnCodepoint::from_bits(ecn as u8));

@@ -473,14 +473,19 @@ struct Counters {
     kernel_drops: Option<f64>,
     /// The packets that the relay itself has dropped there.
     socket_drops: Option<f64>,
+    /// The QUIC packets that the relay has sent, and the copies among them, if it reports them.
+    packets: Option<f64>,
+    repeats: Option<f64>,
 }
 
 impl Counters {
     fn of(page: &Metrics) -> Option<Self> {
         Some(Self {
-            // The relay reports these two for each of its QUIC profiles.
+            // The relay reports these four for each of its QUIC profiles.
             kernel_drops: page.sum("drover_quic_kernel_drops_total"),
             socket_drops: page.sum("drover_quic_packets_dropped_total"),
+            packets: page.sum("drover_quic_packets_sent_total"),
+            repeats: page.sum("drover_quic_packets_repeated_total"),
             shed: page.value("weald_relay_media_frames_total{result=\"shed\"}")?,
             held: page.value("drover_media_frames_held_total"),
             copied: page.value("weald_relay_copied_bytes_total"),
@@ -488,11 +493,20 @@ impl Counters {
         })
     }
 
+    /// The share of the relay's QUIC packets that it has sent twice since `before`. `None` if it has sent none.
+    fn repeated_percent(&self, before: &Self) -> Option<f64> {
+        let repeats = self.repeats? - before.repeats?;
+        let originals = self.packets? - before.packets? - repeats;
+        (originals > 0.0).then(|| 100.0 * repeats / originals)
+    }
+
     fn since(&self, before: &Self) -> Vec<(Figure, f64)> {
         let difference = |name, after: Option<f64>, before: Option<f64>| Some((name, after? - before?));
         [
             difference(figure::SHED, Some(self.shed), Some(before.shed)),
             difference(figure::HELD, self.held, before.held),
+            self.repeated_percent(before)
+                .map(|percent| (figure::REPEATED_PERCENT, percent)),
             difference(figure::COPIED_BYTES, self.copied, before.copied),
             difference(figure::FORWARDED_BYTES, self.forwarded, before.forwarded),
             difference(
@@ -590,6 +604,16 @@ mod tests {
             [(figure::SHED, 10.0), (figure::COPIED_BYTES, 0.0)]
         );
         assert!(counters("nothing").is_none());
+
+        let sent = |packets: u32, repeats: u32| {
+            let name = "drover_quic_packets";
+            let lines = format!(
+                "{name}_sent_total{{profile=\"a\"}} {packets}\n{name}_repeated_total{{profile=\"a\"}} {repeats}\n"
+            );
+            counters(&format!("{page}{lines}")).expect("counters")
+        };
+        assert_eq!(sent(200, 50).repeated_percent(&sent(60, 10)), Some(40.0));
+        assert_eq!(sent(60, 10).repeated_percent(&sent(60, 10)), None);
 
         let dropped = |[first, second]: [u32; 2]| {
             let name = "drover_quic_kernel_drops_total";

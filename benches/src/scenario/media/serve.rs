@@ -166,6 +166,9 @@ fn options(setup: &Setup) -> Result<Options, Error> {
     if setup.key_frame != KEY_FRAME {
         words.push(format!("--key-frame={}", setup.key_frame));
     }
+    if setup.no_sender_repeats {
+        words.push("--no-sender-repeats".into());
+    }
     let parser = Options::augment_args(clap::Command::new("bench")).no_binary_name(true);
     let mut args = parser
         .try_get_matches_from(words)

@@ -79,6 +79,7 @@ impl Remote {
             frames_per_s: plan.frames_per_s,
             size_bytes: plan.size_bytes,
             key_frame: plan.key_frame,
+            no_sender_repeats: args.call.no_sender_repeats,
             playout_ms: plan.playout_ms,
             is_round_trip: plan.latency == Latency::RoundTrip,
             share,
