@@ -390,9 +390,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
         });
     }
 
-    let is_default = |transport| scenario.default_transports.contains(transport);
     let transports = match &args.transports[..] {
-        stated @ [_, ..] if stated.iter().all(is_default) => stated,
         _ if scenario.is_matched => scenario.default_transports,
         [] if args.is_spawned() => scenario.default_transports,
         stated => stated,

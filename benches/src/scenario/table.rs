@@ -44,7 +44,7 @@ pub(crate) struct Scenario {
     /// its own for every combination of `--vary`.
     pub(crate) peers: &'static [(&'static str, Measure)],
     /// Whether the relay and the `peers` are given the same settings. If so, the relay runs over the `default_transports`
-    /// unless `--transports` names only some of those, and the peers follow `--vary` even without a link.
+    /// whatever `--transports` says, and the peers follow `--vary` even without a link.
     pub(crate) is_matched: bool,
     /// Whether a variant can be measured. If it cannot, the function may report it as skipped.
     pub(crate) is_possible: fn(&Options, &mut Report) -> bool,

@@ -28,8 +28,8 @@ const VIEWERS: &str = "With --viewers, the search finds how many viewers of one 
 const PEERS: &str = "The servers redis-server, nats-server, turnserver (coturn) and moq-relay are measured if they are on the \
     PATH. With --link, each server for calls gets that link with the same seed, and a row for each value of --vary.";
 
-const MOQ: &str = "Compare moq-relay with the rows media-beside-moq, in which Drover runs over QUIC, in three ways unless \
-    --transports names only some of them. Both servers then have packets of 1350 bytes, and a thread for each workspace up to the number of cores, unless \
+const MOQ: &str = "Compare moq-relay with the rows media-beside-moq, in which Drover runs over QUIC whatever --transports \
+    says. Both servers then have packets of 1350 bytes, and a thread for each workspace up to the number of cores, unless \
     DROVER_SHARDS is set. Each keeps its own congestion controller, unless --congestion names one for both. On moq-relay, each \
     picture is one frame, and each key frame begins a group, which is given up 200 ms after the next one began. Other traffic \
     has a group for each frame, on a stream or, in the row moq-relay-datagrams, in a datagram.";
