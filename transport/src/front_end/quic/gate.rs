@@ -90,6 +90,12 @@ impl Gate {
         self.caps_slow_path = true;
     }
 
+    /// Undoes [`Self::cap_slow_path`].
+    pub(super) fn uncap_slow_path(&mut self) {
+        self.caps_slow_path = false;
+        self.slow_path.lift_cap();
+    }
+
     #[cfg(test)]
     pub(super) fn caps_slow_path(&self) -> bool {
         self.caps_slow_path
@@ -150,14 +156,9 @@ impl Gate {
         self.allowances.take_renewed()
     }
 
-    /// Notes that a MEDIA frame is to be sent in a datagram, which prolongs the call and undoes [`Self::cap_slow_path`].
-    ///
-    /// Datagrams gain nothing from the cap, and behind a queue that another flow fills, it would hold their rate down and
-    /// so confirm itself. A few frames that are too large for a datagram must not bring that on the whole call.
-    pub(super) fn note_media_datagram(&mut self, now_ms: u64) {
+    /// Notes that a MEDIA frame is to be sent, which prolongs the call. Unconfirmed bytes are limited only during a call.
+    pub(super) fn note_media(&mut self, now_ms: u64) {
         self.limit.unconfirmed.note_media(now_ms);
-        self.caps_slow_path = false;
-        self.slow_path.lift_cap();
     }
 
     /// Notes that so many MEDIA frames were dropped because they had waited too long.
@@ -210,7 +211,7 @@ impl Gate {
         if let Some(queue) = queue
             && (!queue.is_empty() || queue.has_video())
         {
-            self.limit.unconfirmed.note_media(now_ms);
+            self.note_media(now_ms);
             shed += self.limit.expire(queue, now_ms);
         }
 

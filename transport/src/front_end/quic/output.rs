@@ -222,7 +222,14 @@ impl Output {
             // Limit the streams too. Datagrams overtake a download inside quinn-proto, but not in the network's queue,
             // which an unlimited download would fill.
             gate.limit_streams(downloads);
-            gate.note_media_datagram(now_ms);
+            gate.note_media(now_ms);
+
+            // In the lab, datagrams may be unmarked video, of which a few frames are too large and open the media stream.
+            // Behind a queue that another flow fills, the cap would then hold the rate down, and so confirm itself.
+            // Speech keeps the cap, without which a download beside it fills a slow path's queue.
+            if matches!(self.lane_limit, LaneLimit::Lab) {
+                gate.uncap_slow_path();
+            }
         }
         Some(gate.push(datagram, now_ms))
     }

@@ -501,6 +501,19 @@ fn datagrams_recover_from_a_dip_behind_a_queue_that_a_rival_fills() {
 }
 
 #[test]
+fn outside_the_lab_a_call_with_some_large_frames_keeps_the_cap_beside_a_download() {
+    let setup = Setup {
+        has_large_frames: true,
+        envelope_gap_ms: Some(50),
+        queue_ms: 400,
+        ..call(Features::ALL, 200, 20)
+    };
+    let frames_ms = run(12, setup).frames_ms;
+    let young = frames_ms.iter().filter(|(_, age_ms)| *age_ms <= 400).count();
+    assert!(young >= 350, "{young} of 600");
+}
+
+#[test]
 fn a_deep_queue_in_the_network_is_not_filled() {
     for features in [Features::NONE, STREAMS, Features::ALL] {
         let paths = [(160, 5), (64, 20), (240, 5)];
