@@ -492,6 +492,6 @@ export class Room extends Conversation {
   }
 
   private requireMember(device: string): void {
-    if (!this.self.roster.has(device)) throw new RoomError("invalid", "This device is not a member of the room.");
+    if (!this.self.roster.has(device)) throw new RoomError("invalid", "That device is not a member of the room.");
   }
 }

@@ -149,7 +149,7 @@ export class Conversations {
    */
   private sealKeyOf(key: string): Bytes {
     const { roster } = this.room.context;
-    if (!roster.may(key, "read")) throw new RoomError("invalid", "This device is not a member of the room.");
+    if (!roster.may(key, "read")) throw new RoomError("invalid", "That device is not a member of the room.");
     const profile = this.room.leafOf(key)?.profile;
     if (!profile?.conversationPackage) {
       throw new RoomError(
