@@ -92,7 +92,9 @@ test("transfers that share the network have as much time as they would one after
   const alone = sendNote(alice, 4);
   await until("it is under way", () => responses.length === 1);
   t.mock.timers.tick(tenMinutesMs);
-  await assert.rejects(alone, { code: "unreachable" });
+  await until("it has stalled, and is tried again", () => responses.length === 2);
+  responses[1]?.end();
+  await alone;
 });
 
 test("invites, joins, conversations and changes of the members can be made at once", SLOW, async (t) => {

@@ -24,10 +24,13 @@ const WAIT_MS = Number(process.env.WAIT_MS ?? 60_000);
 /** The options of every test that waits for something. */
 export const SLOW = { timeout: 5 * WAIT_MS };
 
+/** The real clock, also in a test that makes the library's run faster. */
+const realNow = performance.now.bind(performance);
+
 export async function until(what: string, condition: () => unknown): Promise<void> {
-  const deadline = performance.now() + WAIT_MS;
+  const deadline = realNow() + WAIT_MS;
   while (!(await condition())) {
-    if (performance.now() > deadline) throw new Error(`timed out waiting until ${what}`);
+    if (realNow() > deadline) throw new Error(`timed out waiting until ${what}`);
     await sleep(20);
   }
 }
@@ -80,9 +83,15 @@ export function deviceOf(room: Room): Device {
 }
 
 /** Waits until the rooms are online with the same keys. */
-export function agree(...rooms: Room[]): Promise<void> {
+export async function agree(...rooms: Room[]): Promise<void> {
   const agrees = (room: Room) => room.status === "online" && room.safetyCode === rooms[0]?.safetyCode;
-  return until("the devices have the same keys", () => rooms.every(agrees));
+  await until("the devices have the same keys", () => rooms.every(agrees));
+  await Promise.all(rooms.filter((room) => room instanceof Room).map(reported));
+}
+
+/** Returns when `room.history` has all messages that the device has read so far. A page waits for their listeners. */
+export async function reported(room: Room): Promise<void> {
+  await room.page({ limit: 1 });
 }
 
 /** Returns when `reader` has dealt with everything that the relay stored before now. */

@@ -19,7 +19,7 @@ import {
   type Envelope,
   type Frame,
 } from "../src/relay/frames.js";
-import { agree, clockOf, deviceOf, flush, SLOW, texts, until, warnings, World } from "./support.js";
+import { agree, clockOf, deviceOf, flush, reported, SLOW, texts, until, warnings, World } from "./support.js";
 
 /** Two rounds that pass in one step would look like a sleep. */
 const STEP_MS = ROUND_MS / 3;
@@ -130,6 +130,7 @@ test("withheld messages are all read when they arrive later, however many", SLOW
   await until("Bob has a gap", () => gaps(bob).length === 1);
   for (const frame of held) proxy.inject(frame);
   await until("the gap is filled", () => gaps(bob).length === 0);
+  await reported(bob);
   assert.equal(new Set(texts(bob)).size, 1102);
 });
 
