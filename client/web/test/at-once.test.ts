@@ -91,7 +91,8 @@ test("transfers that share the network have as much time as they would one after
 
   const alone = sendNote(alice, 4);
   await until("it is under way", () => responses.length === 1);
-  t.mock.timers.tick(tenMinutesMs);
+  // Handing the body to the system counts as progress in the first minute.
+  t.mock.timers.tick(tenMinutesMs + 60_000);
   await until("it has stalled, and is tried again", () => responses.length === 2);
   responses[1]?.end();
   await alone;
