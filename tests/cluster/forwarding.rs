@@ -80,9 +80,10 @@ fn the_manual_lists_the_metrics_of_a_node(node: &Node) {
         page.lines()
             .filter_map(move |line| line.strip_prefix(mark)?.split_once(' '))
     };
-    let rows = families("# HELP drover_cluster_")
-        .zip(families("# TYPE drover_cluster_"))
-        .map(|((name, help), (_, kind))| format!("| `drover_cluster_{name}` | {kind} | {help} |\n"));
+    let rows = families("# HELP drover_")
+        .zip(families("# TYPE drover_"))
+        .filter(|((name, _), _)| name.starts_with("cluster_") || name.starts_with("database_"))
+        .map(|((name, help), (_, kind))| format!("| `drover_{name}` | {kind} | {help} |\n"));
     let mut rows = Vec::from_iter(rows);
     rows.sort();
     let table = format!("| --- |\n{}\n", rows.concat());
