@@ -94,6 +94,18 @@ fn voice_crosses_moq_relay_and_is_compared_only_with_drover_over_quic() {
 
 #[test]
 #[ignore = "needs moq-relay"]
+fn the_part_moq_measures_only_moq_relay_and_the_stated_transport() {
+    let options = format!("peers --spawn --parts moq --runs 1 --transports quic-streams {VIDEO}");
+    let report = report_of(command(&options));
+
+    let measured = report["rows"].as_array().unwrap();
+    let names: Vec<_> = measured.iter().map(|row| row["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["media-beside-moq", "moq-relay"]);
+    assert_eq!(measured[0]["settings"]["transport"], "quic-streams");
+}
+
+#[test]
+#[ignore = "needs moq-relay"]
 fn video_recordings_and_echoes_cross_moq_relay_whole() {
     let files = Files::new();
     fs::write(
@@ -309,5 +321,5 @@ fn on_a_narrow_path_moq_relay_skips_to_a_later_key_frame() {
 #[test]
 fn only_the_calls_of_peers_run_behind_the_link() {
     let done = crate::bench::bench("peers --spawn --parts fanout,media --link delay=5", 64);
-    assert!(String::from_utf8_lossy(&done.stderr).contains("only media runs over the emulated link"));
+    assert!(String::from_utf8_lossy(&done.stderr).contains("only media and moq run over the emulated link"));
 }

@@ -391,7 +391,7 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
     }
 
     let transports = match &args.transports[..] {
-        _ if scenario.is_matched => scenario.default_transports,
+        _ if scenario.ignores_transports => scenario.default_transports,
         [] if args.is_spawned() => scenario.default_transports,
         stated => stated,
     };

@@ -43,9 +43,10 @@ pub(crate) struct Scenario {
     /// The other servers that are measured once per round, each with its name. On the emulated link, each gets a link of
     /// its own for every combination of `--vary`.
     pub(crate) peers: &'static [(&'static str, Measure)],
-    /// Whether the relay and the `peers` are given the same settings. If so, the relay runs over the `default_transports`
-    /// whatever `--transports` says, and the peers follow `--vary` even without a link.
+    /// Whether the relay and the `peers` are given the same settings. If so, the peers follow `--vary` even without a link.
     pub(crate) is_matched: bool,
+    /// Whether the relay runs over the `default_transports` whatever `--transports` says.
+    pub(crate) ignores_transports: bool,
     /// Whether a variant can be measured. If it cannot, the function may report it as skipped.
     pub(crate) is_possible: fn(&Options, &mut Report) -> bool,
     /// Returns how many client connections `run` has open at once, so that the bench can check the machine's limits.
@@ -83,6 +84,7 @@ impl Scenario {
             baselines: nothing,
             peers: &[],
             is_matched: false,
+            ignores_transports: false,
             is_possible: |_, _| true,
             demand: Demand::stated,
             needs: |_, _| Ok(()),
@@ -198,7 +200,7 @@ impl Scenario {
             "peers" => {
                 let beside = |part: Part, name, baselines: Measure| {
                     // Only calls run over the emulated link.
-                    let is_possible = part == Part::Media || !sweeps_link(args);
+                    let is_possible = part.has_calls() || !sweeps_link(args);
                     (is_possible && part.is_selected(args)).then(|| Self {
                         baselines,
                         needs_baselines: true,
@@ -222,6 +224,13 @@ impl Scenario {
                         ..calls
                     });
                     parts.push(calls.beside_moq());
+                } else if let Some(calls) = beside(Part::Moq, "media", nothing) {
+                    let matched = calls.beside_moq();
+                    parts.push(Self {
+                        transports: matched.default_transports,
+                        ignores_transports: false,
+                        ..matched
+                    });
                 }
                 parts
             }
@@ -239,6 +248,7 @@ impl Scenario {
                 ("moq-relay-datagrams", beside_moq::datagrams),
             ],
             is_matched: true,
+            ignores_transports: true,
             is_possible: beside_moq::is_possible,
             default_transports: &[
                 Transport::QuicStreams,

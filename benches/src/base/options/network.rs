@@ -3,7 +3,6 @@
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::base::options::heading::{LINK, TRANSPORTS};
-use crate::base::options::part::Part;
 use crate::base::options::usage::Usage;
 use clap::Args;
 use std::collections::BTreeMap;
@@ -116,8 +115,8 @@ pub(crate) fn check(args: &Options) -> Result<(), Error> {
         name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
         ))),
-        "peers" if args.parts.iter().any(|part| *part != Part::Media) => Err(Error::Usage(
-            "of the parts of peers, only media runs over the emulated link".into(),
+        "peers" if args.parts.iter().any(|part| !part.has_calls()) => Err(Error::Usage(
+            "of the parts of peers, only media and moq run over the emulated link".into(),
         )),
         _ if args.is_spawned() => Ok(()),
         _ => Err(Error::Usage(

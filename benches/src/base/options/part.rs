@@ -40,6 +40,8 @@ pub(crate) enum Part {
     FanoutPaced,
     /// peers: calls, beside coturn, NATS and moq-relay
     Media,
+    /// peers: of those calls, only the rows beside moq-relay, and only over the --transports that are stated
+    Moq,
     /// call-paths: the listener is behind the link
     Listener,
     /// call-paths: the speaker is behind the link, and uses the Rust client library
@@ -65,7 +67,7 @@ impl Part {
     pub(crate) fn scenario(self) -> &'static str {
         match self {
             Self::Console | Self::Pages | Self::Flood | Self::Delete | Self::Scale => "hosted",
-            Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media => "peers",
+            Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media | Self::Moq => "peers",
             Self::Listener | Self::Speaker => "call-paths",
             Self::Sends
             | Self::Replays
@@ -76,6 +78,11 @@ impl Part {
             | Self::Forwarding => "shards",
             _ => "cluster",
         }
+    }
+
+    /// Whether this is a part of `peers` that measures calls. Its other parts cannot run over the emulated link.
+    pub(crate) fn has_calls(self) -> bool {
+        matches!(self, Self::Media | Self::Moq)
     }
 
     pub(crate) fn is_selected(self, args: &Options) -> bool {

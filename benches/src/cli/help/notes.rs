@@ -29,10 +29,10 @@ const PEERS: &str = "The servers redis-server, nats-server, turnserver (coturn) 
     PATH. With --link, each server for calls gets that link with the same seed, and a row for each value of --vary.";
 
 const MOQ: &str = "Compare moq-relay with the rows media-beside-moq, in which Drover runs over QUIC whatever --transports \
-    says. Both servers then have packets of 1350 bytes, and a thread for each workspace up to the number of cores, unless \
-    DROVER_SHARDS is set. Each keeps its own congestion controller, unless --congestion names one for both. On moq-relay, each \
-    picture is one frame, and each key frame begins a group, which is given up 200 ms after the next one began. Other traffic \
-    has a group for each frame, on a stream or, in the row moq-relay-datagrams, in a datagram.";
+    says, except with --parts moq. Both servers then have packets of 1350 bytes, and a thread for each workspace up to the \
+    number of cores, unless DROVER_SHARDS is set. Each keeps its own congestion controller, unless --congestion names one for \
+    both. On moq-relay, each picture is one frame, and each key frame begins a group, which is given up 200 ms after the next \
+    one began. Other traffic has a group for each frame, on a stream or, in the row moq-relay-datagrams, in a datagram.";
 
 const SHARDS: [&str; 2] = [
     "The rates mean little unless the machine has two cores for each shard. Use --seconds 20 or more, because a short \
