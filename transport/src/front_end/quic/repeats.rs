@@ -52,6 +52,8 @@ struct Waiting {
 pub struct Repeats {
     rule: Rule,
     peer: SocketAddr,
+    /// While only a share of the sends is repeated, the part of a copy that they have earned so far.
+    credit: f64,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
 }
@@ -62,6 +64,7 @@ impl Repeats {
         Self {
             rule: Rule::new(Counts::of(&quic.stats().path)),
             peer: quic.remote_address(),
+            credit: 0.0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
         }
@@ -88,10 +91,19 @@ impl Repeats {
             // A packet above the MTU is a probe of it. After another round trip, a retransmission is ahead of the copy.
             Call::Video => (path.current_mtu.into(), delay + path.rtt),
         };
-        if !self.rule.judge(Counts::of(path), path.rtt, quic.min_rtt(), now) {
+        let Some(share) = self
+            .rule
+            .judge(call, Counts::of(path), path.rtt, quic.min_rtt(), now)
+        else {
             self.drop_copies();
             return;
+        };
+
+        self.credit += share;
+        if self.credit < 1.0 {
+            return;
         }
+        self.credit -= 1.0;
 
         let is_repeated = delay <= delay_max
             && transmit.destination == self.peer

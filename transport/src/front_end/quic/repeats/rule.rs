@@ -3,7 +3,11 @@
 //! A loss counts as random if no queue has come with it. Such losses add up to *evidence*, which each packet wears down.
 //! The path counts as *full* at a queue, at an ECN mark, and when it loses much more than it did without copies. Nothing is
 //! then repeated for a while, and for much longer if the copies seem to have been the cause.
+//!
+//! Speech is late behind a queue of a few packets, which its copies can build before the round trip shows it. So its copies
+//! begin with a [ramp](RAMP).
 
+use super::Call;
 use quinn_proto::PathStats;
 use std::time::{Duration, Instant};
 
@@ -29,9 +33,16 @@ const CHANCE_SHARE_MAX: f64 = 0.2;
 /// The [`Baseline`] needs this many packets, and keeps at most three times as many.
 const BASELINE_PACKETS: u64 = 200;
 
+/// Over this time, the share of speech that is repeated rises from none to all. On a path with too little room, the queue
+/// then grows so slowly that it is seen before it exceeds an app's jitter buffer of 60 ms.
+const RAMP: Duration = Duration::from_secs(3);
+/// During the ramp, the path is full as soon as the smoothed round trip has risen by this much.
+const RAMP_QUEUE: Duration = Duration::from_millis(8);
+
 /// How long losses are no evidence after the path was full. That covers two key frames.
 const PAUSE: Duration = Duration::from_secs(5);
-/// If the path is full this soon after the first copy, the attempt has *failed*: the copies are the likely cause.
+/// If the path is full before all packets have been repeated for this long, the attempt has *failed*: the copies are the
+/// likely cause.
 const TRIAL: Duration = Duration::from_secs(5);
 /// The pauses after one, two and more failed attempts in a row.
 const PAUSES_AFTER_FAILURES: [Duration; 3] = [
@@ -82,6 +93,15 @@ impl Baseline {
     }
 }
 
+/// A stretch of time in which packets are repeated.
+#[derive(Clone, Copy)]
+struct Attempt {
+    /// The smoothed round trip before the first copy.
+    first_rtt: Duration,
+    /// All packets are repeated from this time on.
+    ramp_ends_at: Instant,
+}
+
 /// What is known of one path.
 #[derive(Default)]
 pub(super) struct Rule {
@@ -93,7 +113,7 @@ pub(super) struct Rule {
     baseline: Baseline,
     /// The lost packets that chance does not explain.
     excess_packets: f64,
-    repeating_since: Option<Instant>,
+    attempt: Option<Attempt>,
     /// How many attempts in a row have [failed](TRIAL).
     failures: usize,
 }
@@ -106,9 +126,16 @@ impl Rule {
         }
     }
 
-    /// Takes in what has happened since the last call, and returns whether packets are to be repeated now. `rtt` is the
-    /// smoothed round trip, and `min_rtt` the shortest.
-    pub(super) fn judge(&mut self, counts: Counts, rtt: Duration, min_rtt: Duration, now: Instant) -> bool {
+    /// Takes in what has happened since the last call, and returns the share of packets to repeat now, if any. `rtt` is
+    /// the smoothed round trip, and `min_rtt` the shortest.
+    pub(super) fn judge(
+        &mut self,
+        call: Call,
+        counts: Counts,
+        rtt: Duration,
+        min_rtt: Duration,
+        now: Instant,
+    ) -> Option<f64> {
         let sent = counts.sent_packets - self.counts.sent_packets;
         let lost = counts.lost_packets - self.counts.lost_packets;
         // A lost packet that held only an acknowledgement is no congestion event. It must be no evidence either, because
@@ -117,7 +144,7 @@ impl Rule {
         self.counts = counts;
 
         self.evidence = self.evidence.saturating_sub(sent);
-        if self.repeating_since.is_none() {
+        if self.attempt.is_none() {
             self.baseline.add(sent, lost);
         }
         let explained = sent as f64 * self.baseline.explained_share();
@@ -125,7 +152,10 @@ impl Rule {
 
         let queue = rtt.saturating_sub(min_rtt);
         let has_ecn_mark = has_event && lost == 0;
-        if queue > FULL_QUEUE || has_ecn_mark || self.excess_packets > EXCESS_PACKETS_MAX {
+        let has_ramp_queued = self
+            .attempt
+            .is_some_and(|attempt| now < attempt.ramp_ends_at && rtt > attempt.first_rtt + RAMP_QUEUE);
+        if queue > FULL_QUEUE || has_ramp_queued || has_ecn_mark || self.excess_packets > EXCESS_PACKETS_MAX {
             self.note_full_path(now);
         } else if has_event && queue <= CALM_QUEUE && self.evidence_from.is_none_or(|from| now >= from) {
             self.evidence = (self.evidence + LOSS_EVIDENCE).min(EVIDENCE_MAX);
@@ -133,18 +163,23 @@ impl Rule {
             self.evidence_from = Some(now + rtt);
         }
 
-        if self.evidence > EVIDENCE_MIN && self.baseline.sent_packets >= BASELINE_PACKETS {
-            self.repeating_since.get_or_insert(now);
-        } else {
-            self.repeating_since = None;
+        if self.evidence <= EVIDENCE_MIN || self.baseline.sent_packets < BASELINE_PACKETS {
+            self.attempt = None;
+            return None;
         }
-        self.repeating_since.is_some()
+
+        let attempt = self.attempt.get_or_insert(Attempt {
+            first_rtt: rtt,
+            ramp_ends_at: if call == Call::Voice { now + RAMP } else { now },
+        });
+        let ramp_left = attempt.ramp_ends_at.saturating_duration_since(now);
+        Some(1.0 - ramp_left.div_duration_f64(RAMP))
     }
 
     fn note_full_path(&mut self, now: Instant) {
         let mut pause = PAUSE;
-        match self.repeating_since {
-            Some(since) if now < since + TRIAL => {
+        match self.attempt {
+            Some(attempt) if now < attempt.ramp_ends_at + TRIAL => {
                 pause = PAUSES_AFTER_FAILURES[self.failures.min(PAUSES_AFTER_FAILURES.len() - 1)];
                 self.failures += 1;
             }
@@ -163,7 +198,7 @@ impl Rule {
         self.evidence_from = self.evidence_from.max(Some(until));
         self.evidence = 0;
         self.excess_packets = 0.0;
-        self.repeating_since = None;
+        self.attempt = None;
     }
 }
 
@@ -180,6 +215,9 @@ mod tests {
         counts: Counts,
         now: Instant,
         queue_ms: u32,
+        call: Call,
+        /// The rule's last answer.
+        share: Option<f64>,
     }
 
     impl Path {
@@ -189,6 +227,8 @@ mod tests {
                 counts: Counts::default(),
                 now: Instant::now(),
                 queue_ms: 0,
+                call: Call::Video,
+                share: None,
             }
         }
 
@@ -198,8 +238,9 @@ mod tests {
             self.counts.sent_packets += 1;
             self.counts.lost_packets += lost_packets;
             self.counts.congestion_events += congestion_events;
-            self.rule
-                .judge(self.counts, MIN_RTT + self.queue_ms * MS, MIN_RTT, self.now)
+            let rtt = MIN_RTT + self.queue_ms * MS;
+            self.share = self.rule.judge(self.call, self.counts, rtt, MIN_RTT, self.now);
+            self.share.is_some()
         }
 
         /// Sends a packet, and loses one in `period`.
@@ -288,6 +329,31 @@ mod tests {
             path.seconds_until_copy()
         });
         assert_eq!(pauses, [31, 181, 601, 601, 6, 31]);
+    }
+
+    #[test]
+    fn only_the_copies_of_speech_begin_with_a_ramp() {
+        for (call, expected) in [(Call::Voice, [0.0, 0.5, 1.0, 1.0]), (Call::Video, [1.0; 4])] {
+            let mut path = Path { call, ..Path::new() };
+            path.seconds_until_copy();
+            let shares = [0, 150, 150, 150].map(|packets| {
+                path.repeated(packets, 50);
+                path.share.unwrap()
+            });
+            assert_eq!(shares, expected);
+        }
+    }
+
+    #[test]
+    fn the_trial_of_speech_lasts_beyond_its_ramp() {
+        let mut path = Path {
+            call: Call::Voice,
+            ..Path::new()
+        };
+        path.seconds_until_copy();
+        path.repeated(700, 50);
+        path.queue_once();
+        assert_eq!(path.seconds_until_copy(), 31);
     }
 
     #[test]

@@ -205,24 +205,36 @@ fn a_rival_keeps_its_rate() {
 }
 
 #[test]
-fn speech_with_little_room_to_spare_or_behind_a_policer_loses_little_more() {
-    // The speaker takes about 105 kbit/s.
-    let paths: [fn(u64) -> Setup; 2] = [
-        |seed| Setup {
-            kbit_per_s: 116,
-            queue_ms: 1000,
-            ..voice(2, seed)
-        },
-        |seed| Setup {
-            policer_kbit_per_s: Some(128),
-            ..voice(2, seed)
-        },
-    ];
-    for path in paths {
-        let (with, without) = with_and_without(60, path, |outcome| unplayed_percent(&outcome, 60));
-        // A policer shows itself only when it is tried, which happens twice in the first minute.
-        assert!(with <= without + 2.0, "{with}, {without}");
+fn copies_make_no_speech_late_on_a_path_that_has_no_room_for_them() {
+    // Two speakers take about 210 kbit/s. On a slower path, the time to send a packet would already look like a queue.
+    for kbit_per_s in [232, 270, 320] {
+        for seed in 0..usual_or_long(2, 16) {
+            let setup = Setup {
+                kbit_per_s,
+                queue_ms: 1000,
+                frame_gap_ms: Some(10),
+                ..voice(2, seed)
+            };
+            let outcome = run(12, setup);
+            let waited_ms = outcome.age_ms(100) - outcome.age_ms(0);
+            assert!(outcome.copies > 0, "{kbit_per_s} kbit/s, seed {seed}");
+            assert!(
+                waited_ms <= 60,
+                "{kbit_per_s} kbit/s, seed {seed}: {waited_ms} ms"
+            );
+        }
     }
+}
+
+#[test]
+fn speech_behind_a_policer_loses_little_more() {
+    let path = |seed| Setup {
+        policer_kbit_per_s: Some(128),
+        ..voice(2, seed)
+    };
+    let (with, without) = with_and_without(60, path, |outcome| unplayed_percent(&outcome, 60));
+    // A policer shows itself only when it is tried, which happens twice in the first minute.
+    assert!(with <= without + 2.0, "{with}, {without}");
 }
 
 #[test]
