@@ -10,10 +10,10 @@ pub use threads::keep_priority;
 
 use crate::permits::Permits;
 use bytes::{Buf as _, Bytes};
+use drover_common::process::pools::Pools;
 use drover_storage::blob::{
     Access, Grant, Job, Object, ObjectName, Output, PART_BYTES, URL_LIFETIME_S, UploadId, UrlSigner,
 };
-use drover_storage::process::pools::Pools;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use object_store::path::Path as Location;
 use object_store::{ObjectStore, ObjectStoreExt as _};

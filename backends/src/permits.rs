@@ -1,7 +1,7 @@
 //! A semaphore that tenants share: a free permit goes to the waiting tenant that holds the fewest.
 
+use drover_common::shares::{Bounds, Shares};
 use drover_storage::RealmId;
-use drover_storage::shares::{Bounds, Shares};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 

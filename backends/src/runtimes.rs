@@ -4,7 +4,7 @@
 //! [`Thread`] of ours, and its first thread for blocking work is started early and kept. If a further one is refused,
 //! tokio lets the work wait for those that it has.
 
-use drover_storage::process::threads::{self, Thread};
+use drover_common::process::threads::{self, Thread};
 use std::io;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};

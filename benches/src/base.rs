@@ -6,7 +6,6 @@
 //! | [`traffic`] | what participants of calls send: voice, video, recordings |
 //! | [`adapt`] | the algorithms by which a video's sender chooses its rate |
 //! | [`columns`] | numbers from text files, as editors and spreadsheets save them |
-//! | [`small_file`] | keys and certificates, read with a limit |
 //! | [`error`] | errors, each with advice for the user |
 //! | [`interruption`] | ending a measurement early |
 //! | [`children`] | cleanup of child processes, their folders and keyspaces |
@@ -21,7 +20,6 @@ pub(crate) mod error;
 pub(crate) mod interruption;
 pub(crate) mod keys;
 pub(crate) mod options;
-pub(crate) mod small_file;
 pub(crate) mod threads;
 pub(crate) mod traffic;
 pub(crate) mod wait;

@@ -1,6 +1,6 @@
 //! Scratch files that do not hold up the syncs of a relay on the same disk.
 
-use drover_storage::pace::{Pace, PacedWriter};
+use drover_common::pace::{Pace, PacedWriter};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;

@@ -3,9 +3,9 @@
 
 use crate::config::{Config, Storage};
 use crate::failure::Failure;
+use drover_common::folder::Space;
+use drover_common::pace::Durable;
 use drover_storage::embedded::Embedded;
-use drover_storage::folder::Space;
-use drover_storage::pace::Durable;
 use drover_storage::space::{Gauge, Purpose};
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};

@@ -8,9 +8,9 @@ use crate::server::remote::{refuse_beside_a_relay, request_with_retries, unexpec
 use crate::server::transfer::IDLE;
 use crate::server::transfer::export::check_room;
 use crate::server::transfer::steps::{self, Action, Ended, Step};
+use drover_common::pace::{Pace, PacedWriter};
 use drover_import::Scratch;
 use drover_storage::RealmId;
-use drover_storage::pace::{Pace, PacedWriter};
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write};

@@ -6,7 +6,7 @@
 use super::disk_space::ReserveKeepingWriter;
 use crate::config::Config;
 use crate::failure::{Failure, Kind};
-use drover_storage::folder::Space;
+use drover_common::folder::Space;
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -14,7 +14,7 @@ use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::os::inodes;
 use drover_client::terminal;
-use drover_storage::process::threads::Thread;
+use drover_common::process::threads::Thread;
 use queue::Queue;
 use std::fmt;
 use std::io::{self, Write};

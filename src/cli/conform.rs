@@ -12,7 +12,7 @@ use clap::{Args, ValueEnum};
 use drover_client::joining::invite_record;
 use drover_client::joining::pasted;
 use drover_client::{Connection, Endpoint, InviteLink, RelayUrl, Tls};
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_vectors::{ANSWER_TIMEOUT, Error, Form, Invite, Mode, Options, Target, conform};
 use drover_wire::id::Token;
 use std::fs::File;

@@ -8,7 +8,7 @@ use super::hints::{distance, nearest, removed, wanted};
 use super::secrets::SUFFIX;
 use super::stated::{RawValue, RawValues};
 use super::table::{Key, Kind, PREFIXES, SECTIONS, Section, keys};
-use drover_storage::small_file;
+use drover_common::small_file;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The defaults that follow the memory which the process is given. A value that the operator has stated always applies.
 
 use super::{Config, Key};
-use drover_storage::process::resources::Resources;
+use drover_common::process::resources::Resources;
 
 /// The variable in which the Helm chart passes the memory request of a pod that has no limit. The kernel does not tell
 /// a process about that request.

@@ -8,7 +8,7 @@
 /// or if a seccomp filter forbids the system call, it has no effect.
 #[allow(unsafe_code)]
 pub(crate) fn yield_to_shards() {
-    if drover_storage::process::priority::may_set_priority() {
+    if drover_common::process::priority::may_set_priority() {
         /// The time slice that this thread asks for, which is several times the kernel's default.
         const SLICE_NS: u64 = 20_000_000;
         const BYTES: usize = size_of::<libc::sched_attr>();

@@ -1,6 +1,6 @@
 //! Files and folders that only their owner may read.
 
-use drover_storage::folder::sync_if_supported;
+use drover_common::folder::sync_if_supported;
 use std::fs::DirBuilder;
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;

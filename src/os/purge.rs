@@ -1,7 +1,7 @@
 //! Returns freed memory to the system at regular intervals. Left to itself, mimalloc does that on whichever thread next
 //! frees a page. In a quiet relay it would never happen, and in a busy one it would stall a shard for milliseconds.
 
-use drover_storage::process::threads::Thread;
+use drover_common::process::threads::Thread;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;

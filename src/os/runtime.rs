@@ -2,8 +2,8 @@
 
 use crate::failure::Failure;
 use drover_backends::runtimes::keep_blocking_thread;
-use drover_storage::process::pools::Pools;
-use drover_storage::process::threads::refusal;
+use drover_common::process::pools::Pools;
+use drover_common::process::threads::refusal;
 use std::io;
 use tokio::runtime::{Builder, Runtime};
 

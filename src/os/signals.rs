@@ -11,7 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 #[cfg(feature = "bench")]
 pub(crate) fn on_interruption(clean_up: fn()) -> Result<(), Failure> {
     let runtime = crate::os::runtime::runtime()?;
-    let thread = drover_storage::process::threads::Thread::for_job("drover-signals");
+    let thread = drover_common::process::threads::Thread::for_job("drover-signals");
     let started = thread.spawn(move || {
         runtime.block_on(async {
             let wait = |kind: SignalKind| async move {

@@ -12,13 +12,13 @@ pub(crate) fn probe() {
         libc::SYS_sched_getattr,
         libc::SYS_sched_setattr,
     ]) {
-        drover_storage::process::priority::forbid_priorities();
+        drover_common::process::priority::forbid_priorities();
     }
 }
 
 /// Logs a warning if [`probe`] found that thread priorities must not be changed.
 pub(crate) fn report() {
-    if !drover_storage::process::priority::may_set_priority() {
+    if !drover_common::process::priority::may_set_priority() {
         tracing::warn!(
             "a system call filter forbids setpriority or sched_setattr, so background work runs at normal priority and may \
              delay clients: under systemd, allow both in the SystemCallFilter of the unit"

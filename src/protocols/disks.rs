@@ -3,8 +3,8 @@
 
 use crate::config::Config;
 use crate::failure::Failure;
+use drover_common::process::threads::Thread;
 use drover_engine::core::disk_budget::{DiskBudget, RECORD_OVERHEAD_BYTES};
-use drover_storage::process::threads::Thread;
 use drover_storage::space::{Gauge, Purpose};
 use std::sync::Arc;
 use std::time::Duration;

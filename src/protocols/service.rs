@@ -3,7 +3,7 @@
 use crate::base::member::Member;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
-use drover_storage::prometheus::Page;
+use drover_common::prometheus::Page;
 use drover_storage::{RealmId, Store};
 use drover_transport::{BindError, Bound, Relay, TlsSource, Transport};
 use std::net::SocketAddr;

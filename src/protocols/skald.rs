@@ -10,9 +10,9 @@ use crate::config::{Config, ConfigError, Key};
 use crate::failure::Failure;
 use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
+use drover_common::prometheus;
 use drover_engine::core::Counter;
 use drover_engine::skald::{self, Metrics, PROTOCOL, Skald};
-use drover_storage::prometheus;
 use drover_transport::{ConnectionLimit, Page, PublicPages, Relay, Route, WebSocketListener};
 use drover_wire::skald::{PATH, pipe};
 use push::Pusher;
@@ -211,7 +211,7 @@ struct Health;
 
 impl PublicPages for Health {
     fn page(&self, path: &str, _: Option<&[u8]>) -> Option<Page> {
-        (path == "/healthz").then(|| match drover_storage::process::threads::death() {
+        (path == "/healthz").then(|| match drover_common::process::threads::death() {
             None => text_page("200 OK", "ok"),
             Some(_) => text_page("503 Service Unavailable", "failed"),
         })

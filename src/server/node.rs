@@ -136,7 +136,7 @@ fn marker(folder: &Path) -> io::Result<String> {
         file.as_file().sync_all()?;
         match file.persist_noclobber(&path) {
             Err(lost) if lost.error.kind() != ErrorKind::AlreadyExists => return Err(lost.error),
-            _ => drover_storage::folder::sync_if_supported(folder)?,
+            _ => drover_common::folder::sync_if_supported(folder)?,
         }
     }
     std::fs::read_to_string(path)

@@ -134,7 +134,7 @@ fn try_bind(address: &HostPort) -> std::io::Result<()> {
 /// A warning if the file system on which `folder` is, or would be created, cannot sync a directory.
 fn lacks_directory_sync(folder: &Path) -> Option<String> {
     let path = std::path::absolute(folder).ok()?;
-    let error = drover_storage::folder::sync(path.ancestors().find(|path| path.exists())?).err()?;
+    let error = drover_common::folder::sync(path.ancestors().find(|path| path.exists())?).err()?;
     (error.kind() == std::io::ErrorKind::Unsupported).then(|| format!("{}: {error}", folder.display()))
 }
 

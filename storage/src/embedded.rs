@@ -36,10 +36,10 @@ pub(crate) use self::rebuild::memory_snapshot;
 use self::rebuild::repair;
 pub use self::store::Embedded;
 use crate::formats::Formats;
-use crate::process::pools::Pools;
 pub use crate::report::{Damage, Findings, OpenError, Saved};
 use crate::segments::Options;
 use crate::{StoreError, space};
+use drover_common::process::pools::Pools;
 use std::path::Path;
 use std::time::Duration;
 

@@ -37,9 +37,9 @@ pub use filter::Filter;
 pub use jobs::{Added, Addition, Fault, Job, Output};
 pub use summary::{Probe, Summary};
 
-use crate::process::pools::Pools;
-use crate::process::threads::Thread;
 use crossbeam::channel::{self, Sender};
+use drover_common::process::pools::Pools;
+use drover_common::process::threads::Thread;
 use drover_wire::id::Hash;
 use jobs::Files;
 use std::panic::AssertUnwindSafe;

@@ -39,7 +39,6 @@
 //! | [`control`] | ordered records with conditional commits, and the directory of unique names |
 //! | [`cluster`] | slots, members and the map, for a store that several nodes share |
 //! | [`memory`] | the store of the tests and the simulator |
-//! | [`prometheus`] | the text format of metrics |
 //! | [`report`] | what opening, verifying and repairing report |
 //! | [`embedded`] | the store in one folder: the default |
 //! | `segments` | the embedded store's log of append-only files |
@@ -47,21 +46,18 @@
 //! | `zeros` | recognising the unused, preallocated part of its files |
 //! | [`ids`] | a cache on disk, beside any store, that finds a record by its id |
 //! | [`blob`] | names and signed URLs of media objects |
-//! | [`folder`] | syncing a folder, and noticing that it has moved |
+//! | [`anchor`] | noticing that a store's folder has moved |
 //! | [`answer`] | completion callbacks, for implementations |
 //! | [`archive`] | a store's contents as chunks, for export and import |
-//! | [`wake_queue`] | a bounded lock-free queue whose consumer sleeps when it is empty |
 //! | [`formats`] | which version of a store a kind of record needs |
 //! | [`workspaces`] | the names under which workspaces are stored |
-//! | [`shares`] | a queue that serves its users in turn |
-//! | [`space`], [`pace`] | the room on the disk; the speed of background work |
-//! | [`small_file`] | reading a file with a limit on its size |
-//! | [`process`] | threads, their pools, and the process's resources |
+//! | [`space`] | how much of the disk each kind of write may take |
 //! | `contract` | what every implementation must do, as a test suite (feature `contract`) |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+pub mod anchor;
 pub mod answer;
 pub mod archive;
 pub mod blob;
@@ -71,24 +67,17 @@ pub mod cluster;
 pub mod contract;
 pub mod control;
 pub mod embedded;
-pub mod folder;
 pub mod formats;
 mod health;
 pub mod ids;
 pub mod log;
 pub mod memory;
-pub mod pace;
-pub mod process;
-pub mod prometheus;
 pub mod report;
 mod segments;
-pub mod shares;
-pub mod small_file;
 pub mod space;
 mod store;
 pub mod stream;
 mod version;
-pub mod wake_queue;
 pub mod workspaces;
 mod zeros;
 
@@ -103,11 +92,23 @@ pub use store::{Appended, ERASE_INTERVAL, ERASE_RETRY, Health, Partition, Record
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RealmId(pub Arc<str>);
 
+impl RealmId {
+    /// The number from which the realm's shard is derived. A pool that divides realms by it too gives each of its threads
+    /// the work of as few shards as possible.
+    pub fn shard_key(&self) -> u64 {
+        let hash = blake3::hash(self.0.as_bytes());
+        u64::from_le_bytes(hash.as_bytes()[..8].try_into().unwrap_or_default())
+    }
+}
+
 impl fmt::Debug for RealmId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
+
+/// The prefix of a TrueSeal inbox's realm id. An inbox is a realm, but has no [shares](drover_common::shares) of its own.
+pub const INBOX_PREFIX: &str = "trueseal:";
 
 /// A fencing token that every write carries. It is the version of the cluster's [map](cluster::Map) when the realm's
 /// [slot](cluster::Slot) last changed its owner. A store that several processes can reach refuses writes of an older

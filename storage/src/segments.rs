@@ -59,10 +59,10 @@ use self::write::maintenance::{self, Ended, Task};
 #[cfg(test)]
 pub(crate) use self::write::writers::REQUESTS_MAX;
 use crate::answer::guarded;
-use crate::process::threads::Thread;
-use crate::prometheus::{Durations, Page};
 use crate::report::OpenError;
-use crate::wake_queue::{Parked, WakeQueue};
+use drover_common::process::threads::Thread;
+use drover_common::prometheus::{Durations, Page};
+use drover_common::wake_queue::{Parked, WakeQueue};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -263,7 +263,7 @@ impl SegmentLog {
             return Some("a sync failed: writes are refused until it is restarted");
         }
         if !core.files.disk.is_in_place() {
-            return Some(crate::folder::MOVED);
+            return Some(crate::anchor::MOVED);
         }
         if writing.writers.iter().any(|writer| writer.progress.is_stuck()) {
             return Some("a commit is stuck");

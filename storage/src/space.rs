@@ -1,7 +1,7 @@
 //! The gauge of disk space (docs/reference/limits.md). Whatever writes to the embedded store's disk or to the blob folder
 //! asks here how much it may take, so the order in which writes are refused stands in one place.
 
-use crate::folder::Space;
+use drover_common::folder::Space;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -2,8 +2,8 @@
 //! reported in a process, so this test is a suite of its own.
 #![allow(missing_docs, clippy::unwrap_used)]
 
+use drover_common::process::threads;
 use drover_storage::embedded::Embedded;
-use drover_storage::process::threads;
 use drover_test_features::wait::until;
 use std::{fs, thread};
 

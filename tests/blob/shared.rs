@@ -99,7 +99,7 @@ fn a_node_moves_only_the_uploads_of_its_own_workspaces() {
 fn uploads_under_way_count_against_the_free_space() {
     let folder = tempfile::tempdir().unwrap();
     let [store, _] = two_on(&folder);
-    let free_bytes = drover_storage::folder::Space::of(folder.path())
+    let free_bytes = drover_common::folder::Space::of(folder.path())
         .unwrap()
         .free_bytes;
     let bytes = free_bytes.saturating_sub(512 << 20) / 3 * 2;

@@ -32,7 +32,7 @@ pub(crate) mod udp;
 pub(crate) mod uring;
 
 use bytes::BytesMut;
-use drover_storage::wake_queue::Wake;
+use drover_common::wake_queue::Wake;
 use std::io::{self, IoSlice};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};

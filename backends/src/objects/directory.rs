@@ -11,8 +11,9 @@ mod prune;
 mod walk;
 
 use super::{ObjectName, PART_BYTES, UploadId, UrlSigner};
+use drover_common::folder;
 use drover_storage::RealmId;
-use drover_storage::folder::{self, Anchor};
+use drover_storage::anchor::Anchor;
 use drover_storage::space::{Gauge, Purpose};
 use object_store::local::LocalFileSystem;
 use rustix::fs::{CWD, RenameFlags, renameat_with};

@@ -28,7 +28,7 @@ pub(super) use moves::Found;
 use super::threads::runtime;
 use super::{Access, ObjectName, Reporter, URL_LIFETIME_S, found, location};
 use credentials::Credentials;
-use drover_storage::small_file;
+use drover_common::small_file;
 use fault::{Fault, to_io_error};
 use http::Http;
 use jiff::{SignedDuration, Timestamp};

@@ -2,9 +2,9 @@
 //! that request fails, and the next tries again.
 
 use crate::runtimes::{Detached, RuntimeThread, keep_blocking_thread};
-use drover_storage::process::pools::Pools;
-use drover_storage::process::priority;
-use drover_storage::process::threads::Thread;
+use drover_common::process::pools::Pools;
+use drover_common::process::priority;
+use drover_common::process::threads::Thread;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};

@@ -2,9 +2,9 @@
 
 use super::environment::Environment;
 use super::replication::Replication;
+use drover_common::process::pools::Pools;
+use drover_common::process::resources::Resources;
 use drover_storage::formats::{Formats, PLAIN_COUNTS};
-use drover_storage::process::pools::Pools;
-use drover_storage::process::resources::Resources;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -253,7 +253,7 @@ impl Scylla {
             runtime.shutdown_background();
         };
 
-        let handle = drover_storage::process::threads::Thread::needed(threads::NAME)
+        let handle = drover_common::process::threads::Thread::needed(threads::NAME)
             .spawn(run)
             .map_err(system)?;
         // The channel closes without a report only if the thread has panicked, and how far it got is then unknown.

@@ -12,10 +12,10 @@ mod webtransport;
 
 use crate::base::error::{Doing, Error};
 use crate::base::options::{Options, Transport, quic_client};
-use crate::base::small_file;
 use crate::client::poller;
 use crate::link::Port;
 use drover_client::Tls;
+use drover_common::small_file;
 use rustls::ClientConfig;
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
@@ -122,7 +122,10 @@ impl Target {
         };
 
         if let Some(path) = &args.ca {
-            let pem = small_file::read(path)?;
+            let pem = small_file::read(path).map_err(|source| Error::File {
+                path: path.clone(),
+                source,
+            })?;
             let tls = Tls::ca_pem(&pem)
                 .map_err(|error| Error::Usage(format!("--ca {}: {error}", path.display())))?;
             return Ok(trusting(tls));

@@ -3,13 +3,13 @@
 use crate::base::error::Error;
 use crate::base::keys::{hex, new_key, random};
 use crate::base::options::{Members, Options};
-use crate::base::small_file;
 use crate::client::authority::{Authority, exchange};
 use crate::client::blocking::{BlockingClient, public_key};
 use crate::client::connection::Target;
 use drover_client::founding::Genesis;
 use drover_client::joining::{invite_record, pasted};
 use drover_client::{Identity, Reservation};
+use drover_common::small_file;
 use drover_wire::id::{GroupId, Token};
 use drover_wire::weald::access::LIST_MAX;
 use ed25519_dalek::SigningKey;
@@ -138,8 +138,7 @@ impl Workspace {
 
     /// Reads a file that [`save`](Self::save) wrote.
     fn load(path: &Path) -> Result<Self, Error> {
-        let bytes = small_file::read(path)?;
-        let text = std::io::read_to_string(bytes.as_slice()).map_err(|source| Error::File {
+        let text = small_file::read_to_string(path).map_err(|source| Error::File {
             path: path.to_owned(),
             source,
         })?;

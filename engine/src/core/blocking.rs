@@ -7,7 +7,7 @@ pub(crate) use drover_storage::archive::frames::{Frames, invalid};
 pub use target::Target;
 pub(crate) use target::{COMMIT_ITEMS, Heads, WRITE_BYTES};
 
-use drover_storage::pace::Pace;
+use drover_common::pace::Pace;
 use drover_storage::{RealmId, StoreError};
 use serde::{Deserialize, Serialize};
 use std::io;

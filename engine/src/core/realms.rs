@@ -11,7 +11,7 @@ pub fn shard_of(realm: &RealmId, shards: usize) -> usize {
 
 /// The number from which every node derives the realm's shard, however many shards it has.
 pub fn shard_key(realm: &RealmId) -> u64 {
-    drover_storage::process::pools::shard_key(realm)
+    realm.shard_key()
 }
 
 /// Whether a realm `R` is in memory. `W` is a request that waits for the realm to be loaded.

@@ -5,8 +5,7 @@
 use super::{TrueSeal, config};
 use crate::core::{Destination, Effects, Now, Placement};
 use drover_storage::cluster::{Owner, Slot};
-use drover_storage::shares::INBOX_PREFIX;
-use drover_storage::{Generation, RealmId};
+use drover_storage::{Generation, INBOX_PREFIX, RealmId};
 use drover_wire::trueseal::Key;
 
 pub(super) fn realm_of(key: Key) -> RealmId {

@@ -1,8 +1,7 @@
 //! What code outside the engine needs to know to add an inbox to a running relay.
 
 use super::{config, placement};
-use drover_storage::RealmId;
-use drover_storage::shares::INBOX_PREFIX;
+use drover_storage::{INBOX_PREFIX, RealmId};
 use drover_wire::id::Hash;
 use drover_wire::trueseal::Key;
 

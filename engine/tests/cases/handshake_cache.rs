@@ -3,6 +3,7 @@
 use super::tenants::{one, order, remove, show};
 use crate::world::*;
 use bytes::Bytes;
+use drover_common::pace::Pace;
 use drover_engine::core::blocking::{Host, Problem, Target};
 use drover_engine::core::{Mail, shard_of};
 use drover_engine::weald::tenant::Request;
@@ -10,7 +11,6 @@ use drover_engine::weald::transfer::{select, streams_of};
 use drover_engine::weald::{PROTOCOL, adding as workspace, blob};
 use drover_storage::archive::frames::Frames;
 use drover_storage::archive::{CHUNK_BYTES, Rules, Scope, Source, State, dump_since, frames};
-use drover_storage::pace::Pace;
 use drover_storage::{Generation, RealmId, wait};
 use drover_test_features::runs::run_length;
 use drover_wire::id::GroupId;

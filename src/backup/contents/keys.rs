@@ -8,7 +8,7 @@ use crate::backup::reporter::Reporter;
 use crate::config::{Config, Key};
 use crate::protocols::weald::blob;
 use crate::server::operator_key;
-use drover_storage::small_file;
+use drover_common::small_file;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 

@@ -11,7 +11,7 @@ use crate::base::file_user::give_to_folder_owner;
 use crate::base::folder::{is_full, warning_if_temporary};
 use crate::failure::{Failure, Kind};
 use crate::os::symlink::file_to_replace;
-use drover_storage::folder::sync_if_supported;
+use drover_common::folder::sync_if_supported;
 use rustix::fs::{CWD, OFlags, RenameFlags};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek as _};

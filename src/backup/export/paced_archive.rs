@@ -4,7 +4,7 @@
 use crate::backup::disk_space::ReserveKeepingWriter;
 use crate::backup::relay_watch::RelayWatch;
 use crate::config::Config;
-use drover_storage::pace::{Pace, PacedWriter};
+use drover_common::pace::{Pace, PacedWriter};
 use std::io::{self, Write};
 
 /// The size of a step beside clients, on a fast disk.

@@ -5,7 +5,7 @@ use crate::config::{Config, Key};
 use crate::failure::Failure;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
-use drover_storage::small_file;
+use drover_common::small_file;
 use std::io::{self, BufRead as _, BufReader, Read, Seek, Write};
 
 const MAGIC: &[u8] = b"age-encryption.org/";

@@ -58,7 +58,7 @@ pub(super) fn run(
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
     // Lower this process's CPU priority, so that it does not slow down a running relay's clients.
-    if drover_storage::process::priority::may_set_priority() {
+    if drover_common::process::priority::may_set_priority() {
         let _ = rustix::process::setpriority_process(None, 10);
     }
 

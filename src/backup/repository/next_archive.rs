@@ -15,7 +15,7 @@ use crate::backup::lineage::succession::{self, Relation};
 use crate::base::file_user::give_to_folder_owner;
 use crate::failure::Failure;
 use crate::os::private_file::create_private;
-use drover_storage::folder::sync_if_supported;
+use drover_common::folder::sync_if_supported;
 use std::fs::{File, TryLockError};
 
 /// The archive that an export is to write.

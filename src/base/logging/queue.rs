@@ -1,6 +1,6 @@
 //! A bounded queue and a thread between the program and an output that may block.
 
-use drover_storage::process::threads::Thread;
+use drover_common::process::threads::Thread;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use std::io::{self, ErrorKind};

@@ -2,7 +2,7 @@
 //! organise the source tree are removed from it.
 
 /// Prefixes of module paths, and what a log line shows instead. The first match applies.
-const RENAMED: [(&str, &str); 33] = [
+const RENAMED: [(&str, &str); 35] = [
     ("drover::base::http::", "drover::private::"),
     ("drover::base::push_client", "drover::gateway"),
     ("drover::base::", "drover::"),
@@ -33,6 +33,8 @@ const RENAMED: [(&str, &str); 33] = [
         "drover_backends::scylla::",
     ),
     ("drover_backends::scylla::store", "drover_backends::scylla"),
+    ("drover_common::", "drover_storage::"),
+    ("drover_storage::anchor", "drover_storage::folder"),
     ("drover_storage::embedded::layout::", "drover_storage::embedded::"),
     ("drover_storage::embedded::checks::", "drover_storage::embedded::"),
     (

@@ -15,7 +15,7 @@ use drover_client::{
     Client, Connection, Dialer, Endpoint, Error, Founding, Hello, Identity, InviteLink, RelayUrl, Tls,
     retention,
 };
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::text_file;
 use drover_wire::weald::access::LIST_MAX;

@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow};
 use drover_client::wire::id::GroupId;
 use drover_client::wire::weald::error::Code;
 use drover_client::{Client, Cursor, Dialer, Endpoint, Founding, Identity, RelayUrl, Tls};
-use drover_storage::small_file;
+use drover_common::small_file;
 use std::io::Write;
 use std::path::Path;
 

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use command::Refusal;
 use drover_client::federation::{Edge, Event, Outcome, Status};
 use drover_engine::core::budget::LogThrottle;
-use drover_storage::folder::Anchor;
+use drover_storage::anchor::Anchor;
 use rustix::fs::Access;
 use std::collections::BTreeSet;
 use std::fs::File;

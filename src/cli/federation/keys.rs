@@ -219,7 +219,7 @@ fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), F
             Existing::Replace => file.persist(&path)?,
             Existing::Keep => file.persist_noclobber(&path)?,
         };
-        drover_storage::folder::sync_if_supported(dir)
+        drover_common::folder::sync_if_supported(dir)
     };
     attempt().map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {

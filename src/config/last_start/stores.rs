@@ -22,7 +22,7 @@ pub(super) fn mark_default(config: &Config) -> bool {
     if config.has_default_store() || !Embedded::is_complete(&folder) || Embedded::is_held(&folder) {
         return true;
     }
-    File::create(folder.join(FORMER)).is_ok() && drover_storage::folder::sync(&folder).is_ok()
+    File::create(folder.join(FORMER)).is_ok() && drover_common::folder::sync(&folder).is_ok()
 }
 
 /// Removes the mark from the store of `config`, on which a relay has started.

@@ -4,7 +4,7 @@
 
 use crate::config::table::*;
 use drover_backends::scylla::{Options, Replication};
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_wire::text_file;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

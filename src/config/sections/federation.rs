@@ -3,8 +3,8 @@
 use crate::config::table::*;
 use crate::config::{HostPort, Value};
 use drover_client::federation::{Options, files};
+use drover_common::small_file;
 use drover_engine::federation as hub;
-use drover_storage::small_file;
 use drover_wire::federation::{FRAME_BYTES_MAX, Identity, Limits, Trust};
 use std::net::IpAddr;
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use crate::config::sections::trueseal::error;
 use crate::config::{Config, ConfigError, Key};
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_wire::text_file;
 use drover_wire::trueseal::Keypair;
 use std::fs::DirBuilder;
@@ -71,7 +71,7 @@ pub(crate) fn create(path: &Path, keypair: &Keypair) -> io::Result<()> {
     writeln!(file, "{}", keypair.secret_hex())?;
     file.as_file().sync_all()?;
     file.persist_noclobber(&path)?;
-    drover_storage::folder::sync_if_supported(folder)
+    drover_common::folder::sync_if_supported(folder)
 }
 
 fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {

@@ -1,6 +1,6 @@
 //! The metrics of the links to other nodes. The metrics of cluster membership are written by the store instead.
 
-use drover_storage::prometheus::Page;
+use drover_common::prometheus::Page;
 use drover_transport::link::LinkMetrics;
 
 pub(super) fn metrics(page: &mut Page, link: &LinkMetrics) {

@@ -1,8 +1,8 @@
 //! The standard `process_*` metrics, read from /proc where it exists, and the store's disk usage.
 
 use crate::os::inodes::Inodes;
-use drover_storage::folder::Space;
-use drover_storage::prometheus::Page;
+use drover_common::folder::Space;
+use drover_common::prometheus::Page;
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};

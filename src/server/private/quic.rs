@@ -3,7 +3,7 @@
 use crate::config::sections::quic as settings;
 use crate::config::table::{Key, Kind};
 use crate::server::running::Running;
-use drover_storage::prometheus::Page;
+use drover_common::prometheus::Page;
 use drover_transport::Relay;
 use drover_transport::quic::{COUNTERS, HISTOGRAMS, PathReport};
 use serde_json::{Value, json};

@@ -7,9 +7,9 @@ use axum::extract::{Request, State};
 use axum::http::header;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use drover_common::prometheus::Page;
 use drover_storage::Store;
 use drover_storage::formats::{Version, rise_notice};
-use drover_storage::prometheus::Page;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

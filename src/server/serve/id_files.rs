@@ -3,11 +3,11 @@
 use crate::base::member::Member;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
+use drover_common::process::threads;
 use drover_engine::weald::{stored_barrier, workspace_of};
 use drover_storage::Store;
 use drover_storage::cluster::{Owner, Slot};
 use drover_storage::ids::{Folder, Housekeeping, IdFiles, IsForeign};
-use drover_storage::process::threads;
 use std::io;
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use crate::base::logging;
 use crate::failure::Failure;
-use drover_storage::process::threads::Thread;
+use drover_common::process::threads::Thread;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

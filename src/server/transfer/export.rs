@@ -1,5 +1,6 @@
 //! Reads a store for an export, and remembers when the last one succeeded.
 
+use drover_common::folder::Space;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::tenant::ExportedWorkspaces;
@@ -7,7 +8,6 @@ use drover_engine::weald::transfer::{is_mark, next_seqs, select};
 use drover_storage::archive::{Rules, Scope, Source, State, dump_since, frames};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
-use drover_storage::folder::Space;
 use drover_storage::{RealmId, Store, StoreError, wait};
 use drover_wire::hex;
 use drover_wire::id::GroupId;

@@ -3,11 +3,11 @@
 
 use super::Tenant;
 use crate::server::running::Running;
+use drover_common::pace::Pace;
 use drover_engine::core::blocking::{Host, Problem};
 use drover_engine::core::{Mail, Protocol, shard_of};
 use drover_engine::{skald, trueseal, weald};
 use drover_storage::RealmId;
-use drover_storage::pace::Pace;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime};
 

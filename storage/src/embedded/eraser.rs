@@ -8,10 +8,10 @@
 //! pass, waits until no backup runs.
 
 use super::control::fjall_control::FjallControl;
-use crate::pace::PAUSE_FACTOR;
-use crate::process::threads::Thread;
 use crate::segments::LogEraser;
 use crate::{ERASE_INTERVAL, ERASE_RETRY, StoreError};
+use drover_common::pace::PAUSE_FACTOR;
+use drover_common::process::threads::Thread;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -5,7 +5,7 @@ use super::control::groups::Groups;
 use super::eraser::Eraser;
 use super::layout::format::{self, CONTROL, LOG};
 use super::layout::marker::Marker;
-use crate::folder::Anchor;
+use crate::anchor::Anchor;
 use crate::report::OpenError;
 use crate::segments::layout::disk::System;
 use crate::segments::layout::renames::Renames;

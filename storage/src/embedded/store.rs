@@ -7,12 +7,12 @@ use super::parts::{Parts, create_parts};
 use crate::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
 use crate::formats::{Formats, Version};
 use crate::log::{IndexEntry, Outline, Record, Snapshot};
-use crate::prometheus::Page;
 use crate::report::OpenError;
 use crate::segments::{ManifestStore, Options};
 use crate::stream::{Delete, Kind, Listed, Part, Stream};
 use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError, wait};
 use bytes::Bytes;
+use drover_common::prometheus::Page;
 use std::path::Path;
 use std::sync::Arc;
 

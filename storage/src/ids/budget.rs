@@ -4,10 +4,10 @@
 
 use super::jobs::Files;
 use super::{Disk as _, Folder};
-use crate::folder::Space;
-use crate::pace::Pace;
 use crate::stream::Stream;
 use crate::{Store, StoreError};
+use drover_common::folder::Space;
+use drover_common::pace::Pace;
 use std::fs;
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;

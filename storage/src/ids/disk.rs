@@ -1,8 +1,8 @@
 //! The file system beneath the id files. Each stream has a folder, in which files are named by a number.
 
-use crate::pace::{Pace, PacedWriter};
 use crate::space::{Gauge, Purpose};
 use crate::stream::{Kind, Stream};
+use drover_common::pace::{Pace, PacedWriter};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};

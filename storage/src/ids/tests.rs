@@ -4,10 +4,10 @@
 
 use super::budget::DiskBudget;
 use super::*;
-use crate::folder::Space;
 use crate::memory::Memory;
 use crate::stream::{Append, Delete, Kind, Part, Stream};
 use crate::{Generation, RealmId, Store, StoreError};
+use drover_common::folder::Space;
 use std::fs;
 use std::ops::Range;
 use std::path::Path;

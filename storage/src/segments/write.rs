@@ -27,7 +27,7 @@ use super::layout::synced::Synced;
 use super::state::Core;
 use crate::StoreError;
 use crate::health::Health;
-use crate::prometheus::Durations;
+use drover_common::prometheus::Durations;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};

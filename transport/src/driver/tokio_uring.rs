@@ -11,7 +11,7 @@ mod socket;
 use crate::driver::locked;
 use crate::driver::{Driver, Ready, Waker, tcp_state};
 use bytes::BytesMut;
-use drover_storage::process::threads::Thread;
+use drover_common::process::threads::Thread;
 use socket::{Events, Socket, Stage, finish, receive, report_readable};
 use std::cell::{Cell, RefCell};
 use std::future::Future;

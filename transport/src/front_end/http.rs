@@ -141,7 +141,7 @@ fn may_be_complete(bytes: &[u8], from: usize) -> bool {
 
 /// The status and the body of `/healthz`. It fails once a thread that the relay needs has died.
 pub(crate) fn liveness() -> (&'static str, &'static str) {
-    match drover_storage::process::threads::death() {
+    match drover_common::process::threads::death() {
         None => ("200 OK", "ok\n"),
         Some(_) => ("503 Service Unavailable", "failed\n"),
     }

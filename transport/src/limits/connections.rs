@@ -7,8 +7,8 @@
 //! the connection logs in, its permit is counted for its workspace. The login is refused if few permits are left and the
 //! workspace holds many, so that the last ones remain for other workspaces (docs/reference/limits.md).
 
+use drover_common::shares::may_take_more;
 use drover_storage::RealmId;
-use drover_storage::shares::may_take_more;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -7,7 +7,7 @@
 //! sockets there may be in all.
 
 use crate::limits::connections::Shares;
-use drover_storage::process::pools::Pools;
+use drover_common::process::pools::Pools;
 use rustix::process::{Resource, getrlimit};
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! How other threads reach a shard: a queue that never blocks and never drops an event. The shard is woken only if it
 //! sleeps, and at most once per sleep.
 //!
-//! It adds an overflow list to [`drover_storage::wake_queue`], since a store thread or another shard must neither wait
+//! It adds an overflow list to [`drover_common::wake_queue`], since a store thread or another shard must neither wait
 //! nor be refused. Requests in flight, connections and shards bound the number of events.
 //!
 //! To *spill* is to put an event in the overflow list. Two counters keep each thread's events in the order it posted
@@ -19,10 +19,10 @@ use crate::shard::cluster::ClusterEvent;
 use crate::shard::inspect::Inspection;
 use crate::shard::migration::MigratingConn;
 use crossbeam::queue::SegQueue;
+use drover_common::wake_queue::WakeQueue;
 use drover_engine::core::Answer;
 use drover_engine::core::Mail;
 use drover_engine::core::event::Ticket;
-use drover_storage::wake_queue::WakeQueue;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

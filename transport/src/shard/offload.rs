@@ -1,8 +1,8 @@
 //! A thread pool for work that would stall a shard: hashing one-time codes (docs/protocol/invites.md).
 
 use crossbeam::channel::{Sender, bounded};
-use drover_storage::process::pools::Pools;
-use drover_storage::process::threads::Thread;
+use drover_common::process::pools::Pools;
+use drover_common::process::threads::Thread;
 use std::io;
 
 /// The most invite codes that may wait for each thread. One hash takes about 20 ms and 19 MiB. A single thread works on

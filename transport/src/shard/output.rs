@@ -10,8 +10,8 @@ use super::sockets::Socket;
 use super::turn::Turn;
 use super::write::Flush;
 use crate::driver::Driver;
+use drover_common::shares::Shares;
 use drover_engine::ConnId;
-use drover_storage::shares::Shares;
 
 /// A connection with at most this many queued bytes is always written at the end of the turn. With more, it may have to
 /// wait in the queue of large outputs. The value equals the limit on one connection's input per turn.

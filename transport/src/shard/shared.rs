@@ -11,9 +11,9 @@ use crate::front_end::forwarder::Peers;
 use crate::limits::connections::ConnectionLimit;
 use crate::limits::half_open::HalfOpenLimit;
 use crate::limits::outbound::OutboundLimit;
+use drover_common::prometheus::Durations;
 use drover_media::LaneLimit;
 use drover_storage::Store;
-use drover_storage::prometheus::Durations;
 use std::any::Any;
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use super::fault::{decode, is_unauthorized};
 use super::schema::Schema;
 use crate::scylla::error::ConnectError;
 use crate::scylla::options::Options;
-use drover_storage::prometheus::Page;
+use drover_common::prometheus::Page;
 use futures_util::future::join_all;
 use scylla::client::session::Session;
 use scylla::cluster::Node;

@@ -5,8 +5,7 @@
 
 use super::threads;
 use crate::permits::{Permit, Permits, Tenant};
-use drover_storage::RealmId;
-use drover_storage::shares::INBOX_PREFIX;
+use drover_storage::{INBOX_PREFIX, RealmId};
 use std::sync::Arc;
 
 /// The size of the pool of requests in flight, for each thread. Further requests wait, and are never refused here.

@@ -1,6 +1,6 @@
 //! The store's counters and histograms.
 
-use drover_storage::prometheus::Page;
+use drover_common::prometheus::Page;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Default)]

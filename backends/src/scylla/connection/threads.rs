@@ -5,7 +5,7 @@
 
 use super::prepared::Connection;
 use arc_swap::ArcSwapOption;
-use drover_storage::process::threads;
+use drover_common::process::threads;
 use std::cell::{Cell, OnceCell};
 use std::io;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use super::Progress;
 use super::map::StoredMap;
 use crate::scylla::connection::metrics::Counter;
+use drover_common::prometheus::Page;
 use drover_storage::cluster::{NodeId, Owner, Slot, View};
-use drover_storage::prometheus::Page;
 
 /// The membership's counters. [`Metrics::render`] describes each of them.
 #[derive(Default)]

@@ -11,7 +11,6 @@ use crate::scylla::connection::in_flight::{Account, tenant_of};
 use crate::scylla::connection::threads::Thread;
 use crate::scylla::error::Result;
 use drover_storage::answer::{LastFailure, Responder, guarded};
-use drover_storage::process::pools::shard_key;
 use drover_storage::{Done, RealmId, StoreError};
 use futures_util::future::{join_all, try_join_all};
 use std::collections::HashMap;
@@ -269,7 +268,7 @@ impl Queue {
     fn thread_of(&self, realm: &RealmId) -> usize {
         match self.threads.len() {
             1 => 0,
-            threads => (shard_key(realm) % threads as u64) as usize,
+            threads => (realm.shard_key() % threads as u64) as usize,
         }
     }
 

@@ -11,7 +11,7 @@ use crate::weald::realm::allowance::Purpose;
 use crate::weald::realm::footprint::Sizes;
 use crate::weald::realm::terms::control_limit;
 use crate::weald::refusal::Refusal;
-use drover_storage::shares::{may_take_more, must_leave};
+use drover_common::shares::{may_take_more, must_leave};
 use drover_storage::space::RESERVE_BYTES;
 use drover_wire::weald::error::Code;
 

@@ -7,8 +7,8 @@
 
 use crate::core::{Effects, Request, Ticket};
 use crate::weald::ids::{RealmIdx, Table};
+use drover_common::shares::{Bounds, Shares};
 use drover_storage::RealmId;
-use drover_storage::shares::{Bounds, Shares};
 use hashbrown::HashMap;
 
 /// The most requests that are at the embedded store at once, for the whole shard and for one workspace.

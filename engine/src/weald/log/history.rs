@@ -11,7 +11,7 @@ use crate::core::{ConnId, Connections, Effects, Request};
 use crate::weald::connection::{Session, Waiting};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
-use drover_storage::shares::Bounds;
+use drover_common::shares::Bounds;
 use drover_storage::stream::{Kind, Stream};
 
 /// The usual size of a page, which takes about a third of a millisecond to read and send. A page ends with the record

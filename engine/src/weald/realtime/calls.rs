@@ -22,9 +22,9 @@ use crate::weald::realm::group::Group;
 use crate::weald::realm::meter::Meter;
 use crate::weald::refusal::{FrameTag, Refusal};
 use bytes::Bytes;
+use drover_common::shares::may_take_more;
 use drover_media::limits::{BODY_BYTES_MAX, CT_BYTES_MAX, JOIN_RETRY_S};
 use drover_media::{MediaFrame, Participant, check_room};
-use drover_storage::shares::may_take_more;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::error::Code;
 

@@ -10,7 +10,7 @@ use crate::weald::control::join::CodeAttempt;
 use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
 use crate::weald::{Pending, Weald};
-use drover_storage::shares::{Bounds, Shares};
+use drover_common::shares::{Bounds, Shares};
 
 /// The most invite codes of one workspace that may wait to be hashed. With the one that is being hashed, eight devices
 /// can redeem an invite at once.

@@ -3,7 +3,7 @@
 use super::Fault;
 use crate::config::{Config, ConfigError, Key};
 use base64::prelude::*;
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_wire::text_file;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use serde_json::Value;

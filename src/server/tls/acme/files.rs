@@ -7,7 +7,7 @@
 use crate::config::Config;
 use crate::config::sections::tls::is_dns_name;
 use anyhow::Context as _;
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_transport::Certificates;
 use instant_acme::CertificateIdentifier;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
@@ -258,5 +258,5 @@ fn sync_folders(path: &Path) -> io::Result<()> {
     path.ancestors()
         .skip(1)
         .take(2)
-        .try_for_each(drover_storage::folder::sync_if_supported)
+        .try_for_each(drover_common::folder::sync_if_supported)
 }

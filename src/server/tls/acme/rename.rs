@@ -10,7 +10,7 @@
 use super::files::{self, Files, Pair};
 use crate::base::logging::Safe;
 use anyhow::Context as _;
-use drover_storage::folder::sync_if_supported;
+use drover_common::folder::sync_if_supported;
 use std::fs;
 use std::path::Path;
 

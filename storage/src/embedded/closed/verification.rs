@@ -2,10 +2,10 @@
 
 use crate::embedded::control::fjall_control::FjallControl;
 use crate::embedded::layout::format::{self, CONTROL, LOG};
-use crate::process::pools::Pools;
 use crate::report::{Findings, OpenError};
 use crate::segments::closed::verify::verify;
 use crate::segments::layout::disk::System;
+use drover_common::process::pools::Pools;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};

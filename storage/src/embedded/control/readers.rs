@@ -7,9 +7,9 @@ use super::state::{Handle, Health};
 use crate::answer::guarded;
 use crate::control::{DirectoryEntry, DirectoryKey, DirectoryKind};
 use crate::embedded::layout::tables::{self, Tables, read_failed};
-use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, Partition, RealmId, Records, StoreError};
 use bytes::Bytes;
+use drover_common::wake_queue::{Parked, WakeQueue};
 use fjall::Readable;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

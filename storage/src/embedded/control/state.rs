@@ -1,9 +1,9 @@
 //! What the control store's threads share: the open database and the health flags.
 
+use crate::anchor::{Anchor, MOVED};
 use crate::embedded::layout::tables::Tables;
-use crate::folder::{Anchor, MOVED};
-use crate::pace::Pace;
 use crate::space::{Gauge, Purpose, Refusals};
+use drover_common::pace::Pace;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 

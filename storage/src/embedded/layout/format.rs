@@ -106,7 +106,7 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 
 /// Makes a folder's entries durable.
 pub(crate) fn sync_folder(folder: &Path) -> Result<(), OpenError> {
-    crate::folder::sync(folder).map_err(|e| io(folder, e))
+    drover_common::folder::sync(folder).map_err(|e| io(folder, e))
 }
 
 /// Locks an existing store and reads its format, without changing it. Refuses a store that needs a migration, and
@@ -178,7 +178,7 @@ pub(crate) fn lock(folder: &Path) -> Result<Lock, OpenError> {
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked(folder.into())),
         Err(TryLockError::Error(error)) => {
             let what = "has no file locks, so a second process could corrupt the store";
-            Err(io(&path, crate::folder::explain(error, what)))
+            Err(io(&path, drover_common::folder::explain(error, what)))
         }
     }
 }

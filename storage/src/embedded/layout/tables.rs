@@ -7,10 +7,10 @@
 //! | 3 ‖ kind ‖ name | length of realm (2, BE) ‖ realm ‖ value |
 
 use crate::control::{DirectoryKey, DirectoryKind};
-use crate::pace::Pace;
-use crate::process::pools::Pools;
 use crate::{RealmId, StoreError};
 use bytes::Bytes;
+use drover_common::pace::Pace;
+use drover_common::process::pools::Pools;
 use fjall::config::CompressionPolicy;
 use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable as _};
 use rustix::process::{Resource, getrlimit};

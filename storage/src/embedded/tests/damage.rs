@@ -570,7 +570,7 @@ fn writes_are_refused_while_the_folder_is_moved_or_replaced() {
     for _ in ["missing", "replaced"] {
         assert_eq!(append(&store, 0, 2, 10), Err(StoreError::NotCommitted));
         assert_eq!(put(&store, "x"), Err(StoreError::NotCommitted));
-        assert_eq!(store.health(), Health::Degraded(crate::folder::MOVED));
+        assert_eq!(store.health(), Health::Degraded(crate::anchor::MOVED));
         drop(Embedded::open(&home).expect("opens another"));
     }
     fs::remove_dir_all(&home).expect("removes");

@@ -27,7 +27,9 @@ fn commit(
 
 /// Opens the store with a reserve of so many halves of the disk's free space.
 fn open(folder: &Path, halves: u64) -> Embedded {
-    let free_bytes = crate::folder::Space::of(folder).expect("a size").free_bytes;
+    let free_bytes = drover_common::folder::Space::of(folder)
+        .expect("a size")
+        .free_bytes;
     Embedded::open_with(folder, free_bytes / 2 * halves, SEGMENT_BYTES).expect("opens")
 }
 

@@ -6,7 +6,6 @@
 //! Clients may have seen higher numbers from the original than the copy holds, so the copy skips past them.
 
 use crate::RealmId;
-use crate::pace::{PacedWriter, Pacer};
 use crate::report::OpenError;
 use crate::segments::layout::disk::{Appender, Disk, DiskFile};
 use crate::segments::layout::files::Files;
@@ -19,6 +18,7 @@ use crate::segments::layout::synced::Synced;
 use crate::segments::read::view::Sealed;
 use crate::segments::state::Core;
 use crate::segments::state::pins::{self, PinGuard};
+use drover_common::pace::{PacedWriter, Pacer};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;

@@ -3,7 +3,6 @@
 //! resumes after the last one. The realms' usage is written last.
 
 use crate::RealmId;
-use crate::pace::{Pace, Pacer};
 use crate::report::OpenError;
 use crate::segments::layout::disk::Disk;
 use crate::segments::layout::files::Files;
@@ -13,6 +12,7 @@ use crate::segments::layout::parse::{damaged, io_error, number_of};
 use crate::segments::upkeep::rewrite::{Finished, Rewriter};
 use crate::stream::Append;
 use bytes::Bytes;
+use drover_common::pace::{Pace, Pacer};
 use std::cell::Cell;
 use std::io;
 use std::path::Path;

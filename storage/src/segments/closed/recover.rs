@@ -4,7 +4,6 @@
 
 use super::memory;
 use super::scan::{ListedSegment, Scanned, Unacknowledged, scan_log};
-use crate::process::pools::WRITERS_MAX;
 use crate::report::OpenError;
 use crate::segments::layout::files::Files;
 use crate::segments::layout::index::{Summary, Table};
@@ -15,6 +14,7 @@ use crate::segments::layout::synced::Synced;
 use crate::segments::read::catalog::Catalog;
 use crate::segments::read::view::{Sealed, View};
 use crate::segments::state::Options;
+use drover_common::process::pools::WRITERS_MAX;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

@@ -7,7 +7,6 @@
 //! damage, and the log does not open.
 
 use crate::RealmId;
-use crate::process::pools::WRITERS_MAX;
 use crate::report::OpenError;
 use crate::segments::layout::disk::DiskFile;
 use crate::segments::layout::files::Files;
@@ -19,6 +18,7 @@ use crate::segments::layout::parse::{damaged, head_of, io_error, number_of, read
 use crate::segments::layout::synced::Synced;
 use crate::segments::read::view::{Hot, HotSegment, Usages, View};
 use crate::zeros::is_zero;
+use drover_common::process::pools::WRITERS_MAX;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -2,8 +2,9 @@
 //!
 //! The real one uses blocking `pwrite` and `fdatasync`. A commit, which may hold many batches, has one sync.
 
-use crate::folder::{self, Anchor};
-use crate::pace::Durable;
+use crate::anchor::{Anchor, MOVED};
+use drover_common::folder;
+use drover_common::pace::Durable;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::num::NonZero;
@@ -72,10 +73,7 @@ pub(crate) enum System {
 impl System {
     fn check(&self) -> io::Result<()> {
         if !self.is_in_place() {
-            return Err(io::Error::new(
-                io::ErrorKind::StaleNetworkFileHandle,
-                folder::MOVED,
-            ));
+            return Err(io::Error::new(io::ErrorKind::StaleNetworkFileHandle, MOVED));
         }
         Ok(())
     }
@@ -186,7 +184,7 @@ impl DiskFile for File {
     }
 }
 
-/// Writes a file piece by piece, for a [`PacedWriter`](crate::pace::PacedWriter).
+/// Writes a file piece by piece, for a [`PacedWriter`](drover_common::pace::PacedWriter).
 pub(crate) struct Appender {
     file: Arc<dyn DiskFile>,
     at: u64,

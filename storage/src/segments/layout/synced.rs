@@ -5,8 +5,8 @@
 //! killed process. After a power cut it may be behind, never ahead, which only weakens the check. A clean close syncs it.
 
 use super::disk::{Disk, DiskFile};
-use crate::process::pools::WRITERS_MAX;
 use crate::report::OpenError;
+use drover_common::process::pools::WRITERS_MAX;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The settings of a log.
 
-use crate::process::pools::Pools;
-use crate::process::resources::Resources;
 use crate::segments::layout::direct;
+use drover_common::process::pools::Pools;
+use drover_common::process::resources::Resources;
 use std::{fs, thread};
 
 /// Settings of a log.

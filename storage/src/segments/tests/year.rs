@@ -8,7 +8,7 @@ use super::world::seeds;
 use crate::contract::{realm, sample, wait};
 use crate::segments::backup::frozen::FrozenLog;
 use crate::segments::{ManifestStore as _, PARTITION};
-use crate::shares::must_leave;
+use drover_common::shares::must_leave;
 use drover_test_features::runs::{run_length, usual_or_long};
 
 /// The sizes are a thousandth of the real ones.

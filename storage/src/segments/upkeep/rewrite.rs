@@ -1,7 +1,6 @@
 //! Writes segments for an import or a compaction. They are valid only once the manifest lists them; leftovers of a crash
 //! are removed.
 
-use crate::pace::{PacedWriter, Pacer};
 use crate::segments::layout::disk::{Appender, DiskFile};
 use crate::segments::layout::files::Files;
 use crate::segments::layout::format::Batch;
@@ -11,6 +10,7 @@ use crate::segments::layout::manifest::{REWRITTEN, State};
 use crate::segments::layout::ranges::Ranges;
 use crate::segments::read::view::Sealed;
 use crate::stream::{Append, Stream};
+use drover_common::pace::{PacedWriter, Pacer};
 use std::io;
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! The pace of the compactor's work, and why that work can stop.
 
 use crate::StoreError;
-use crate::pace::Pacer;
 use crate::segments::state::Core;
+use drover_common::pace::Pacer;
 use std::io::{self, ErrorKind};
 
 /// Errors that may clear up: no space, or a folder that was moved.

@@ -5,13 +5,13 @@
 use super::open::Open;
 use super::{Writing, seal};
 use crate::StoreError;
-use crate::pace::Pacer;
-use crate::process::pools::{Pools, WRITERS_MAX};
 use crate::segments::layout::index::MemoryIndex;
 use crate::segments::read::view::HotSegment;
 use crate::segments::state::agenda::Waiters;
 use crate::space::Purpose;
-use crate::wake_queue::{Parked, WakeQueue};
+use drover_common::pace::Pacer;
+use drover_common::process::pools::{Pools, WRITERS_MAX};
+use drover_common::wake_queue::{Parked, WakeQueue};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

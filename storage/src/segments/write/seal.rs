@@ -2,7 +2,6 @@
 
 use super::Writing;
 use crate::StoreError;
-use crate::pace::{Durable, PacedWriter, Pacer};
 use crate::segments::layout::alignment;
 use crate::segments::layout::direct::{Bypass, Descriptor};
 use crate::segments::layout::disk::DiskFile;
@@ -12,6 +11,7 @@ use crate::segments::layout::manifest::{Change, State};
 use crate::segments::read::locate::within;
 use crate::segments::read::reader::Reader;
 use crate::segments::read::view::{HotSegment, Sealed};
+use drover_common::pace::{Durable, PacedWriter, Pacer};
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;

@@ -4,8 +4,8 @@ use crate::answer::{Responder, guarded};
 use crate::health::Health;
 use crate::segments::layout::format::Batch;
 use crate::segments::layout::format::batch_bytes;
-use crate::wake_queue::{Parked, WakeQueue};
 use crate::{Done, RealmId, StoreError};
+use drover_common::wake_queue::{Parked, WakeQueue};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 

@@ -73,7 +73,7 @@ fn empty_transient_streams_are_removed() {
 #[test]
 fn the_panic_of_the_memberships_task_is_a_death() {
     if std::env::var_os("FAULTS_PANIC").is_some() {
-        drover_storage::process::threads::watch(|death| {
+        drover_common::process::threads::watch(|death| {
             println!("{death}");
             std::process::exit(0);
         });

@@ -4,8 +4,8 @@
 use super::Uring;
 use super::ring::{Ring, Sizes};
 use crate::driver::{Driver, Ready, Waker};
-use drover_storage::process::threads::Thread;
-use drover_storage::wake_queue::Wake as _;
+use drover_common::process::threads::Thread;
+use drover_common::wake_queue::Wake as _;
 use io_uring::{IoUring, Probe, opcode};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -4,7 +4,7 @@
 //! every time, however busy its shard is. So a thread waits on the socket, and signals the shards in turn. It accepts
 //! nothing itself, so connections stay in the socket's backlog until a shard can serve them.
 
-use drover_storage::process::threads::{self, Thread};
+use drover_common::process::threads::{self, Thread};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use std::io;

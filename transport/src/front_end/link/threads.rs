@@ -4,7 +4,7 @@ use super::network::{CLOSED, Network};
 use super::sockets::{self, Sockets};
 use super::state::{Command, State};
 use crate::front_end::accept::Shards;
-use drover_storage::process::threads::{self, Thread};
+use drover_common::process::threads::{self, Thread};
 use quinn::{ClientConfig, Endpoint, ServerConfig};
 use std::io;
 use std::sync::Arc;

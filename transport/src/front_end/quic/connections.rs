@@ -165,7 +165,7 @@ pub(crate) struct Connections {
 
 /// Calls into the QUIC library. `None` if it panics.
 fn catch_panic<R>(call: impl FnOnce() -> R) -> Option<R> {
-    drover_storage::process::threads::catch(call).ok()
+    drover_common::process::threads::catch(call).ok()
 }
 
 impl Connections {

@@ -5,7 +5,7 @@
 
 use super::quinn_internals::qvis::Corrector;
 use crossbeam::channel::{Sender, bounded};
-use drover_storage::process::threads::Thread;
+use drover_common::process::threads::Thread;
 use quinn_proto::{Connection, ConnectionEvent, QlogConfig, Side, TransportConfig};
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -4,7 +4,7 @@
 
 use super::identity::{Identity, Leaf};
 use crate::config::TlsError;
-use drover_storage::small_file;
+use drover_common::small_file;
 use rustls::sign::CertifiedKey;
 use std::collections::{HashMap, HashSet};
 use std::fs;

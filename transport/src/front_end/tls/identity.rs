@@ -3,7 +3,7 @@
 //! does not cover the hostname is still used, and only causes a warning.
 
 use crate::config::TlsError;
-use drover_storage::small_file;
+use drover_common::small_file;
 use drover_wire::text_file;
 use rustls::crypto::aws_lc_rs;
 use rustls::server::ParsedCertificate;

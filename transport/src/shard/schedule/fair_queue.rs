@@ -2,8 +2,8 @@
 //! Tenants take turns, and each one's connections are served in the order they came.
 
 use super::Tenant;
+use drover_common::shares::Shares;
 use drover_engine::ConnId;
-use drover_storage::shares::Shares;
 use std::time::{Duration, Instant};
 
 /// The longest pause after a round. A round's time is read from the clock, so it includes any time for which the process

@@ -2,7 +2,7 @@
 #![cfg(debug_assertions)]
 
 use crate::cluster::nodes::{Node, WAIT};
-use drover_storage::process::threads;
+use drover_common::process::threads;
 use std::env;
 use std::process::{self, Command};
 

@@ -9,7 +9,7 @@ use crate::core::{Effects, Request, Ticket};
 use crate::weald::context::env::Env;
 use crate::weald::ids::RealmIdx;
 use crate::weald::log::Log;
-use drover_storage::shares::{Bounds, Shares};
+use drover_common::shares::{Bounds, Shares};
 use hashbrown::HashMap;
 
 /// The most memory that a load takes during its turn, divided by the records in a page. It allows for five pages at 40

@@ -1,5 +1,5 @@
-//! The Prometheus text format, for [`Store::metrics`](crate::Store::metrics) and the relay's `/metrics`. Every value
-//! already lives in an atomic of its owner, so a metrics library would only add a second registry.
+//! The Prometheus text format, for the relay's `/metrics`. Every value already lives in an atomic of its owner, so a
+//! metrics library would only add a second registry.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -3,11 +3,10 @@
 //! files or the tasks for that.
 
 use super::resources::Resources;
-use crate::RealmId;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The most writers that the format of the embedded log allows.
-pub(crate) const WRITERS_MAX: usize = 64;
+pub const WRITERS_MAX: usize = 64;
 /// Up to this many shards, the relay's fixed reserve of open files covers its pools, and one socket serves its links.
 const FEW_SHARDS: usize = 8;
 /// The pools whose threads hold open files grow only for as many shards as have this many files each.
@@ -31,38 +30,31 @@ const TASKS_PER_SHARD: usize = 16;
 /// See [`Pools::set_shards`].
 static SHARDS: AtomicUsize = AtomicUsize::new(1);
 
-/// The number from which a realm's shard is derived. A pool that divides realms by it too gives each of its threads the
-/// work of as few shards as possible.
-pub fn shard_key(realm: &RealmId) -> u64 {
-    let hash = blake3::hash(realm.0.as_bytes());
-    u64::from_le_bytes(hash.as_bytes()[..8].try_into().unwrap_or_default())
-}
-
 /// The sizes for one number of shards.
 #[derive(Clone, Copy, Debug)]
 pub struct Pools {
     /// The threads that commit to the embedded store's log. By CPU time alone, one could serve more than four shards,
     /// but it also waits for the disk.
-    pub(crate) log_writers: usize,
+    pub log_writers: usize,
     /// The threads that seal the writers' full segments. Without its pauses, one keeps up with about twenty shards.
-    pub(crate) log_sealers: usize,
+    pub log_sealers: usize,
     /// The open files that the writers and the sealers need beyond the relay's fixed reserve.
     pub log_files: usize,
     /// The threads that search the id files. They mostly wait, if those are not in the page cache.
-    pub(crate) id_readers: usize,
+    pub id_readers: usize,
     /// The threads that write the id files. With two, one long merge does not hold up all other streams. With none,
     /// the threads that search also write.
-    pub(crate) id_writers: usize,
+    pub id_writers: usize,
     /// The threads that read the embedded store's log. A replay costs them two thirds of what it costs the shards.
-    pub(crate) log_readers: usize,
+    pub log_readers: usize,
     /// The threads that read the embedded store's control store.
-    pub(crate) control_readers: usize,
+    pub control_readers: usize,
     /// The threads that flush and merge the control store's tables.
-    pub(crate) control_workers: usize,
+    pub control_workers: usize,
     /// The capacity of each of the embedded store's queues. Further requests are refused.
     ///
     /// A shard has a few hundred requests at the store at most, and only a few dozen of one workspace.
-    pub(crate) store_requests: usize,
+    pub store_requests: usize,
     /// The threads that hash invite codes. Each needs 19 MiB while it works.
     pub code_hashers: usize,
     /// The threads that send requests to a database. A SEND costs one of them as much as it costs its shard.
@@ -90,7 +82,7 @@ pub struct Pools {
 
 impl Pools {
     /// The sizes for a command, or a program that does not say how many shards it has.
-    pub(crate) fn smallest() -> Self {
+    pub fn smallest() -> Self {
         Self::for_shards(1)
     }
 

@@ -26,7 +26,7 @@ use std::thread::{self, JoinHandle};
 pub const REMEDY: &str = "Raise the limit on tasks (TasksMax=, pids.max, ulimit -u), or lower DROVER_SHARDS";
 
 /// The name of the control store's background threads. fjall starts them, so they have no guard.
-pub(crate) const FJALL_WORKER: &str = "fjall:worker";
+pub const FJALL_WORKER: &str = "fjall:worker";
 /// The beginning of the message with which tokio panics if the system refuses it a thread.
 const TOKIO_REFUSAL: &str = "OS can't spawn worker thread: ";
 

@@ -3,9 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The prefix of a TrueSeal inbox's realm id. An inbox is a realm, but has no shares of its own.
-pub const INBOX_PREFIX: &str = "trueseal:";
-
 /// Whether a tenant that holds `held` of a resource may take more, if `left` would remain free afterwards.
 ///
 /// A tenant may hold seven times as much as it leaves free. One tenant alone therefore gets seven eighths of the

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 /// A pause lasts this many times as long as the step before it.
-pub(crate) const PAUSE_FACTOR: u32 = 3;
+pub const PAUSE_FACTOR: u32 = 3;
 /// The longest pause. A step that took very long was probably blocked rather than busy.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A step that writes nothing ends after this long.
@@ -51,7 +51,7 @@ impl Pace {
     }
 
     /// The bytes between two syncs, for work whose steps have `small_bytes` beside clients.
-    pub(crate) fn step_bytes(self, small_bytes: usize) -> usize {
+    pub fn step_bytes(self, small_bytes: usize) -> usize {
         if self == Self::Idle {
             IDLE_STEP_BYTES
         } else {
@@ -102,18 +102,14 @@ impl<'a> Pacer<'a> {
     }
 
     /// Ends the step if it has lasted long enough.
-    pub(crate) fn tick(&self) {
+    pub fn tick(&self) {
         if self.step_began.get().elapsed() >= STEP {
             self.pause();
         }
     }
 
     /// Writes all bytes. The writer makes the pauses for its own steps.
-    pub(crate) fn write_all(
-        &self,
-        writer: &mut PacedWriter<impl Durable>,
-        mut bytes: &[u8],
-    ) -> io::Result<()> {
+    pub fn write_all(&self, writer: &mut PacedWriter<impl Durable>, mut bytes: &[u8]) -> io::Result<()> {
         self.pause();
         while !bytes.is_empty() {
             match writer.write(bytes, (self.pace)())? {

@@ -2,7 +2,7 @@
 //! this suite has a single test.
 #![allow(missing_docs, clippy::unwrap_used)]
 
-use drover_storage::process::threads::{self, Thread};
+use drover_common::process::threads::{self, Thread};
 use drover_test_features::wait::until;
 use std::sync::mpsc;
 
