@@ -10,12 +10,14 @@
 //! | [`shares`] | a queue that serves its users in turn |
 //! | [`pace`] | the speed of background work |
 //! | [`small_file`] | reading a file with a limit on its size |
+//! | [`atomic_file`] | replacing or creating a file, so that it is never half written |
 //! | [`folder`] | syncing a folder, and the space on its disk |
 //! | [`prometheus`] | the text format of metrics |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
+pub mod atomic_file;
 pub mod folder;
 pub mod pace;
 pub mod process;

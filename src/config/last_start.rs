@@ -18,6 +18,7 @@ use super::stated::{Place, RawValue, SecretFiles};
 use super::table::keys;
 use super::{Config, ConfigError, Environment, Key, Source, Value, environment, typed};
 use crate::os::private_file::write_private;
+use drover_common::atomic_file::IfExists;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
@@ -117,7 +118,7 @@ impl LastStart {
         if fs::read(&path).is_ok_and(|old| old == text) {
             return Ok(());
         }
-        write_private(&path, &text)
+        write_private(&path, &text, IfExists::Replace)
     }
 
     /// The folder of the relay's store, as seen from the data folder of `config`. `None` for a database.

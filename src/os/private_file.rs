@@ -1,8 +1,8 @@
 //! Files and folders that only their owner may read.
 
-use drover_common::folder::sync_if_supported;
+use drover_common::atomic_file::{self, IfExists};
 use std::fs::DirBuilder;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
@@ -12,14 +12,7 @@ pub(crate) fn create_private(folder: &Path) -> io::Result<()> {
 }
 
 /// Writes a file atomically and durably, with mode 0600. Creates its folder if necessary.
-pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let folder = path.parent().unwrap_or(&path);
-    create_private(folder)?;
-
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    sync_if_supported(folder)
+pub(crate) fn write_private(path: &Path, content: &[u8], if_exists: IfExists) -> io::Result<()> {
+    create_private(path.parent().unwrap_or(path))?;
+    atomic_file::write(path, content, 0o600, if_exists)
 }

@@ -15,11 +15,12 @@ use crate::failure::Failure;
 use crate::protocols::service::listen_failure;
 use crate::protocols::trueseal::key_file;
 use drover_backends::scylla::{NodeOptions, Options};
+use drover_common::atomic_file::{self, IfExists};
 use drover_storage::Store;
 use drover_storage::cluster::Host;
 use drover_transport::Bound;
 use drover_transport::link::Link;
-use std::io::{self, ErrorKind, Write as _};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -131,13 +132,8 @@ fn common_settings(config: &Config, alone: Option<Key>) -> Result<Vec<(&'static 
 fn marker(folder: &Path) -> io::Result<String> {
     let path = folder.join(MARKER);
     if !path.try_exists()? {
-        let mut file = tempfile::Builder::new().prefix(MARKER).tempfile_in(folder)?;
-        writeln!(file, "{}", blake3::Hash::from(random::<32>()))?;
-        file.as_file().sync_all()?;
-        match file.persist_noclobber(&path) {
-            Err(lost) if lost.error.kind() != ErrorKind::AlreadyExists => return Err(lost.error),
-            _ => drover_common::folder::sync_if_supported(folder)?,
-        }
+        let text = format!("{}\n", blake3::Hash::from(random::<32>()));
+        atomic_file::write(&path, text.as_bytes(), 0o600, IfExists::Keep)?;
     }
     std::fs::read_to_string(path)
 }

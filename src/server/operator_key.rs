@@ -3,9 +3,9 @@
 //! token. Merely reaching the private listener is not enough.
 
 use crate::base::folder::is_full;
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use drover_common::atomic_file::{self, IfExists};
+use std::fs::{self, File, TryLockError};
+use std::io;
 use std::path::{Path, PathBuf};
 
 const NAME: &str = "operator.key";
@@ -56,21 +56,7 @@ fn renew(data_dir: &Path) -> io::Result<String> {
     getrandom::fill(&mut random).map_err(io::Error::other)?;
     let key = blake3::Hash::from(random).to_hex().to_string();
 
-    let fresh = data_dir.join(format!(".{NAME}.new"));
-    if let Err(error) = fs::remove_file(&fresh)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
-
-    // The key always goes into a newly created file, because an existing one could be readable by others.
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&fresh)?;
-    file.write_all(key.as_bytes())?;
-    fs::rename(&fresh, path(data_dir))?;
+    atomic_file::write(&path(data_dir), key.as_bytes(), 0o600, IfExists::Replace)?;
     Ok(key)
 }
 
@@ -94,7 +80,7 @@ mod tests {
     #[test]
     fn the_key_is_private_and_made_anew() {
         let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join(".operator.key.new"), "left behind by a crash").unwrap();
+        fs::write(path(folder.path()), "readable by others").unwrap();
         let first = renew(folder.path()).unwrap();
         assert_eq!((read(folder.path()).unwrap(), first.len()), (first.clone(), 64));
         let mode = fs::metadata(folder.path().join(NAME))

@@ -36,6 +36,26 @@ fn archives_and_keys_are_written_without_directory_sync() {
 }
 
 #[test]
+fn a_start_and_an_export_work_in_a_data_folder_without_directory_sync() {
+    let store = tempfile::tempdir().unwrap();
+    let database = format!("file://{}", store.path().display());
+    let faults = Faults::new();
+    faults.begin(NO_DIRECTORY_SYNC);
+    let relay = faults.start(&[
+        ("DROVER_DATA_DIR", "share"),
+        ("WEALD_RELAY_DATABASE_URL", &database),
+        ("WEALD_RELAY_TLS", "dev"),
+    ]);
+    assert!(!relay.has_said("could not be saved"));
+
+    faults.begin(NO_DIRECTORY_SYNC);
+    let (code, said) = run(&relay, &[], "export relay.tar");
+    assert_eq!(code, Some(0), "{said}");
+    assert!(faults.hits().lines().any(|hit| hit.ends_with("/share")));
+    assert!(relay.data.path().join("share/backup-history").exists(), "{said}");
+}
+
+#[test]
 fn a_blob_folder_without_directory_sync_is_named_and_takes_no_object() {
     let faults = Faults::new();
     let mut relay = with_share(&faults);

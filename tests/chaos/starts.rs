@@ -121,6 +121,26 @@ fn a_start_and_another_command_wait_for_a_command() {
 }
 
 #[test]
+fn a_start_keeps_a_key_that_another_has_just_created() {
+    let mut relay = Relay::start_embedded(&[("WEALD_RELAY_TLS", "dev")]);
+    relay.stop();
+
+    // The start is held after it has missed the key, where it creates the hidden file for its own.
+    for (name, hidden) in [("dev-key.pem", "dev-key."), ("blob.key", ".blob.key.")] {
+        let path = relay.data.path().join(name);
+        let key = fs::read(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        let faults = Faults::new();
+        let mut serve = Run::held_at(hidden, &faults, &mut relay.prepare(&["serve"]));
+
+        fs::write(&path, &key).unwrap();
+        faults.end();
+        serve.assert_serves();
+        assert!(fs::read(&path).unwrap() == key, "{name} was replaced");
+    }
+}
+
+#[test]
 fn a_second_relay_is_refused_without_a_wait() {
     let relay = Relay::start(&[]);
     let mut second = relay.prepare(&["serve"]);

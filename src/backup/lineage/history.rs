@@ -4,8 +4,8 @@
 use crate::backup::format::manifest::Label;
 use crate::server::identity::Instance;
 use crate::server::transfer::export::{last_backup_s, note_backup};
+use drover_common::atomic_file::{self, IfExists};
 use serde::{Deserialize, Serialize};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -46,13 +46,9 @@ impl History {
         history.last_backup_s = last_backup_s(data_dir);
         history.add(writer);
 
-        let file = tempfile::NamedTempFile::new_in(data_dir)?;
         // This export may run as root, and a later one under the relay's Unix account must be able to read the file.
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
-        fs::write(&file, serde_json::to_vec(&history)?)?;
-        file.as_file().sync_all()?;
-        file.persist(data_dir.join(FILE))?;
-        Ok(())
+        let text = serde_json::to_vec(&history)?;
+        atomic_file::write(&data_dir.join(FILE), &text, 0o644, IfExists::Replace)
     }
 
     fn add(&mut self, writer: Option<Instance>) {

@@ -10,15 +10,16 @@ use crate::os::symlink::file_to_replace;
 use crate::protocols::federation::report;
 use drover_client::clock::now_ms;
 use drover_client::federation::files;
+use drover_common::atomic_file::{IfExists, Staged};
 use drover_wire::federation::json::{self, Value};
 use drover_wire::federation::text::{TIME_RULE, format_time, normalize_time};
 use drover_wire::federation::{Code, Envelope, Fault, Identity, Trust, Uuid};
 use drover_wire::text_file;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, clap::Subcommand)]
@@ -192,34 +193,19 @@ fn input(config: &Config, file: Option<PathBuf>) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| invalid(Fault::new(Code::BadJson, "", "must be UTF-8")))
 }
 
-/// What [`write()`] does with a file that is already there.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Existing {
-    Replace,
-    /// The write fails.
-    Keep,
-}
-
 /// Writes atomically, so that a running hub never reads half a file. A replaced file keeps its owner if that is permitted.
-fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), Failure> {
+fn write(path: &Path, text: &str, mode: u32, if_exists: IfExists) -> Result<(), Failure> {
     let attempt = || {
         let path = file_to_replace(path)?;
-        let dir = path.parent().unwrap_or(&path);
-        let mut file = tempfile::NamedTempFile::new_in(dir)?;
-        give_to_folder_owner(file.path());
+        let staged = Staged::new(&path, text.as_bytes(), mode)?;
+
+        give_to_folder_owner(staged.hidden_path());
         if let Ok(old) = path.metadata()
             && crate::os::syscall_filter::may_change_owner()
         {
-            let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+            let _ = fchown(staged.file(), Some(old.uid()), Some(old.gid()));
         }
-        file.as_file().set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(text.as_bytes())?;
-        file.as_file().sync_all()?;
-        match existing {
-            Existing::Replace => file.persist(&path)?,
-            Existing::Keep => file.persist_noclobber(&path)?,
-        };
-        drover_common::folder::sync_if_supported(dir)
+        staged.publish(if_exists)
     };
     attempt().map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
@@ -231,8 +217,12 @@ fn write(path: &Path, text: &str, mode: u32, existing: Existing) -> Result<(), F
 
 fn keygen(edge_id: &str, path: &Path, force: bool) -> Result<String, Failure> {
     let identity = Identity::new(edge_id, &random()).map_err(|error| Failure::usage(error.to_string()))?;
-    let existing = if force { Existing::Replace } else { Existing::Keep };
-    write(path, &identity.key_file(), 0o600, existing)?;
+    let if_exists = if force {
+        IfExists::Replace
+    } else {
+        IfExists::Refuse
+    };
+    write(path, &identity.key_file(), 0o600, if_exists)?;
     Ok(identity.public_key().to_string())
 }
 
@@ -289,7 +279,7 @@ impl Add {
 
         let text = format!("{file:#}\n");
         Trust::parse(&text).map_err(|error| Failure::usage(error.to_string()))?;
-        write(path, &text, mode, Existing::Replace)?;
+        write(path, &text, mode, IfExists::Replace)?;
         let verb = if old.peers.contains_key(id) {
             "updated"
         } else {

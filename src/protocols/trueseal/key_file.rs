@@ -2,12 +2,12 @@
 
 use crate::config::sections::trueseal::error;
 use crate::config::{Config, ConfigError, Key};
+use crate::os::private_file::write_private;
+use drover_common::atomic_file::IfExists;
 use drover_common::small_file;
 use drover_wire::text_file;
 use drover_wire::trueseal::Keypair;
-use std::fs::DirBuilder;
-use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::io;
 use std::path::Path;
 
 pub(crate) fn path(config: &Config) -> &Path {
@@ -53,25 +53,20 @@ pub(crate) fn read_or_create(config: &Config) -> Result<Keypair, ConfigError> {
     if read(config)?.is_none() {
         tracing::warn!(file = %path(config).display(),
             "no TrueSeal key found: creating a new one. If this relay has run before, stop it and restore the key that its devices trust");
-        match create(path(config), &Keypair::generate()) {
-            // Another process created the file first; use its key.
-            Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => {}
-            created => created.map_err(|cause| unusable(config, "created", &cause))?,
-        }
+        // If another process creates the file first, its key is used.
+        write(path(config), &Keypair::generate(), IfExists::Keep)
+            .map_err(|cause| unusable(config, "created", &cause))?;
     }
     read(config)?.ok_or_else(|| unusable(config, "read", &io::ErrorKind::NotFound.into()))
 }
 
-/// Creates the key file atomically, with mode 0600.
+/// Creates a key file. Fails if there is one already.
 pub(crate) fn create(path: &Path, keypair: &Keypair) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let folder = path.parent().unwrap_or(&path);
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    writeln!(file, "{}", keypair.secret_hex())?;
-    file.as_file().sync_all()?;
-    file.persist_noclobber(&path)?;
-    drover_common::folder::sync_if_supported(folder)
+    write(path, keypair, IfExists::Refuse)
+}
+
+fn write(path: &Path, keypair: &Keypair, if_exists: IfExists) -> io::Result<()> {
+    write_private(path, format!("{}\n", keypair.secret_hex()).as_bytes(), if_exists)
 }
 
 fn unusable(config: &Config, how: &str, cause: &io::Error) -> ConfigError {

@@ -18,6 +18,7 @@ use crate::config::{Config, Key, Storage};
 use crate::failure::Failure;
 use crate::protocols::service::{Service, Setup};
 use drover_backends::objects::{BlobStore, cause};
+use drover_common::atomic_file::{self, IfExists};
 use drover_engine::Directory;
 use drover_engine::core::Mail;
 use drover_engine::weald::blob::{Blobs, References};
@@ -25,7 +26,7 @@ use drover_engine::weald::metrics::Limit;
 use drover_storage::blob::{Job, ObjectName, Output, UrlSigner};
 use drover_storage::{RealmId, Store};
 use drover_transport::{Relay, TlsSource};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -155,22 +156,25 @@ fn url_keys(config: &Config) -> Result<Vec<[u8; 32]>, Failure> {
 /// Reads the key that signs blob URLs from `blob.key`, or creates it. A damaged key is replaced, which does no harm
 /// beyond invalidating the URLs that have been issued and have not expired yet.
 fn signing_key(data_dir: &Path) -> io::Result<[u8; 32]> {
-    match std::fs::read(data_dir.join(KEY_FILE)).map(<[u8; 32]>::try_from) {
+    let path = data_dir.join(KEY_FILE);
+    let if_exists = match std::fs::read(&path).map(<[u8; 32]>::try_from) {
         Ok(Ok(key)) if key != [0; 32] => return Ok(key),
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+        Ok(_damaged) => IfExists::Replace,
+        Err(error) if error.kind() == ErrorKind::NotFound => IfExists::Keep,
+        Err(error) => return Err(error),
+    };
 
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(io::Error::other)?;
-    let saved = tempfile::NamedTempFile::new_in(data_dir).and_then(|mut file| {
-        file.write_all(&key)?;
-        file.persist(data_dir.join(KEY_FILE))?.sync_all()
-    });
-    if let Err(error) = saved {
-        tracing::warn!(kind = %error.kind(), "blob.key could not be saved: object URLs end with this process");
+
+    // The file is read again, because another process may have created it first.
+    match atomic_file::write(&path, &key, 0o600, if_exists).and_then(|()| std::fs::read(&path)) {
+        Ok(saved) => Ok(saved.try_into().unwrap_or(key)),
+        Err(error) => {
+            tracing::warn!(kind = %error.kind(), "blob.key could not be saved: object URLs end with this process");
+            Ok(key)
+        }
     }
-    Ok(key)
 }
 
 /// The object store of a running relay, with its connection to the shards and its counters.

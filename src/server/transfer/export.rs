@@ -1,5 +1,6 @@
 //! Reads a store for an export, and remembers when the last one succeeded.
 
+use drover_common::atomic_file::{self, IfExists};
 use drover_common::folder::Space;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
@@ -14,7 +15,6 @@ use drover_wire::id::GroupId;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -185,12 +185,9 @@ pub(crate) fn last_backup_left_out(data_dir: &Path) -> u64 {
 }
 
 fn write_number(data_dir: &Path, name: &str, number: u64) -> io::Result<()> {
-    let file = tempfile::NamedTempFile::new_in(data_dir)?;
     // The backup may run as root, so the file is made readable by all, including the relay's user.
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o644))?;
-    fs::write(&file, format!("{number}\n"))?;
-    file.as_file().sync_all()?;
-    Ok(file.persist(data_dir.join(name)).map(drop)?)
+    let text = format!("{number}\n");
+    atomic_file::write(&data_dir.join(name), text.as_bytes(), 0o644, IfExists::Replace)
 }
 
 /// The number in a file of the data folder; 0 if there is none.

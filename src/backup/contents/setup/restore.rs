@@ -21,6 +21,7 @@ use crate::server::remote::a_relay_answers;
 use crate::server::transfer::export::last_backup_s;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use drover_common::atomic_file::IfExists;
 use drover_storage::embedded::Embedded;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -455,7 +456,7 @@ impl Restorer<'_> {
     /// Saves a file that is not put in place. Returns a sentence that says where it is.
     fn set_aside(&self, name: &Path, content: &[u8]) -> String {
         let path = self.config.data_dir().join(NOT_RESTORED_FOLDER).join(name);
-        match write_private(&path, content) {
+        match write_private(&path, content, IfExists::Replace) {
             Ok(()) => format!("The archive's version is in {}", path.display()),
             Err(error) => format!(
                 "The archive's version could not be saved as {}: {error}",
@@ -482,11 +483,11 @@ fn put(what: &str, path: &Path, content: &[u8]) -> io::Result<String> {
         Ok(old) if old == content => return Ok(String::new()),
         Ok(old) => {
             let kept = path.with_added_extension(format!("replaced-{}", &blake3::hash(&old).to_hex()[..8]));
-            write_private(&kept, &old)?;
+            write_private(&kept, &old, IfExists::Replace)?;
             line += &format!("; the one that was there is now {}", kept.display());
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    write_private(path, content).map(|()| line + "\n")
+    write_private(path, content, IfExists::Replace).map(|()| line + "\n")
 }

@@ -6,19 +6,19 @@
 
 use crate::config::Config;
 use crate::config::sections::tls::is_dns_name;
+use crate::os::private_file::write_private;
 use anyhow::Context as _;
+use drover_common::atomic_file::{IfExists, Staged};
+use drover_common::folder::sync_if_supported;
 use drover_common::small_file;
 use drover_transport::Certificates;
 use instant_acme::CertificateIdentifier;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use std::fs::{self, DirBuilder};
-use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tempfile::NamedTempFile;
+use std::{fs, io};
 use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::name::GeneralName;
@@ -161,11 +161,14 @@ impl Pair {
     /// Replaces the certificate if `chain` is one for this host and key.
     pub(super) fn store(&self, host: &str, authority: &str, chain: &str) -> anyhow::Result<Issued> {
         let path = || self.cert.display().to_string();
-        let file = staged(&self.cert, &(first_line(authority) + chain)).with_context(path)?;
-        let validity = Certificates::validity(file.path(), &self.key, host);
+        let text = first_line(authority) + chain;
+        let staged = Staged::new(&self.cert, text.as_bytes(), 0o600).with_context(path)?;
+
+        let validity = Certificates::validity(staged.hidden_path(), &self.key, host);
         let issued = validity.and_then(|validity| Issued::new(chain, validity));
         let issued = issued.context("the authority sent no certificate for this host and key")?;
-        commit(file, &self.cert).with_context(path)?;
+
+        staged.publish(IfExists::Replace).with_context(path)?;
         Ok(issued)
     }
 }
@@ -223,40 +226,22 @@ fn key(path: &Path) -> anyhow::Result<KeyPair> {
         return Ok(key);
     }
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    let create = || {
-        staged(path, &key.serialize_pem())?.persist_noclobber(path)?;
-        sync_folders(path)
-    };
-    create().with_context(|| path.display().to_string())?;
+    save(path, &key.serialize_pem(), IfExists::Refuse)?;
     Ok(key)
 }
 
 /// Replaces a file, atomically and durably.
 pub(super) fn write(path: &Path, content: &str) -> anyhow::Result<()> {
-    let written = staged(path, content).and_then(|file| commit(file, path));
-    written.with_context(|| path.display().to_string())
+    save(path, content, IfExists::Replace)
 }
 
-/// Writes `content` to a hidden temporary file with mode 0600 beside `path`, and syncs it, ready to be renamed to
-/// `path`.
-fn staged(path: &Path, content: &str) -> io::Result<NamedTempFile> {
-    let folder = path.parent().unwrap_or(path);
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let mut file = NamedTempFile::new_in(folder)?;
-    file.write_all(content.as_bytes())?;
-    file.as_file().sync_all()?;
-    Ok(file)
-}
+fn save(path: &Path, content: &str, if_exists: IfExists) -> anyhow::Result<()> {
+    let named = || path.display().to_string();
+    write_private(path, content.as_bytes(), if_exists).with_context(named)?;
 
-fn commit(file: NamedTempFile, path: &Path) -> io::Result<()> {
-    file.persist(path)?;
-    sync_folders(path)
-}
-
-/// Syncs a file's folder and the one above, since the folder may be new too.
-fn sync_folders(path: &Path) -> io::Result<()> {
-    path.ancestors()
-        .skip(1)
-        .take(2)
-        .try_for_each(drover_common::folder::sync_if_supported)
+    // The file's folder may be new too, so the one above it is synced.
+    if let Some(above) = path.ancestors().nth(2) {
+        sync_if_supported(above).with_context(named)?;
+    }
+    Ok(())
 }

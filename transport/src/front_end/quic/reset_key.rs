@@ -3,6 +3,7 @@
 
 use crate::config::TlsSource;
 use crate::front_end::tls::dev;
+use drover_common::atomic_file::IfExists;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io};
@@ -38,7 +39,7 @@ fn secret(tls: &TlsSource, state_dir: Option<&Path>) -> io::Result<[u8; 32]> {
     };
     let secret = blake3::derive_key("drover QUIC stateless reset secret", &tls_key);
     if let Some(path) = path
-        && let Err(error) = dev::replace_file(&path, &secret, 0o600)
+        && let Err(error) = dev::save(&path, &secret, 0o600, IfExists::Replace)
     {
         tracing::warn!(%error, "cannot store the QUIC reset key: after a TLS key renewal and a crash, clients will have to time out");
     }

@@ -5,9 +5,8 @@
 
 use super::identity::{DAY_S, Identity, host_of, read};
 use crate::config::TlsError;
+use drover_common::atomic_file::{self, IfExists};
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,7 +35,8 @@ pub(super) fn prepare(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsE
     let key_path = dir.join(KEY_FILE);
     if !key_path.exists() {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
-        replace_file(&key_path, key.as_bytes(), 0o600)?;
+        // Clients may pin the key, so one that another start has just made must stay.
+        save(&key_path, key.as_bytes(), 0o600, IfExists::Keep)?;
     }
 
     let cert = fs::read(&cert_path).unwrap_or_default();
@@ -47,7 +47,7 @@ pub(super) fn prepare(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsE
     let names = names(hostname).join("\n");
     if !is_usable || fs::read_to_string(&names_path).ok().as_ref() != Some(&names) {
         issue(dir, hostname, now_s)?;
-        replace_file(&names_path, names.as_bytes(), 0o644)?;
+        save(&names_path, names.as_bytes(), 0o644, IfExists::Replace)?;
     }
     Ok(())
 }
@@ -64,11 +64,8 @@ pub(super) fn issue(dir: &Path, hostname: &str, now_s: u64) -> Result<(), TlsErr
     // rcgen's default depends only on the key, which is reused.
     params.serial_number = Some(getrandom::u64().unwrap_or(now_s).into());
 
-    replace_file(
-        &dir.join(CERT_FILE),
-        params.self_signed(&key)?.pem().as_bytes(),
-        0o644,
-    )
+    let cert = params.self_signed(&key)?.pem();
+    save(&dir.join(CERT_FILE), cert.as_bytes(), 0o644, IfExists::Replace)
 }
 
 /// The names that the certificate covers: the hostname without its port, and those of the loopback interface.
@@ -79,18 +76,9 @@ fn names(hostname: &str) -> Vec<String> {
     [host].into_iter().chain(others).map(String::from).collect()
 }
 
-/// Writes a file with these permissions atomically: neither a reader nor a crash finds it half written.
-pub(crate) fn replace_file(path: &Path, content: &[u8], mode: u32) -> Result<(), TlsError> {
-    let temporary = path.with_extension("tmp");
-    let write = || -> io::Result<()> {
-        let _ = fs::remove_file(&temporary);
-        let mut options = fs::OpenOptions::new();
-        let mut file = options.write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().map_err(|source| TlsError::File {
+/// [`atomic_file::write`], with an error that names the file.
+pub(crate) fn save(path: &Path, content: &[u8], mode: u32, if_exists: IfExists) -> Result<(), TlsError> {
+    atomic_file::write(path, content, mode, if_exists).map_err(|source| TlsError::File {
         path: path.into(),
         source,
     })
