@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 /// The file system types that keep their files in memory: `TMPFS_MAGIC` and `RAMFS_MAGIC`.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// The room for temporary files in `folder`. On the store's disk, its reserve is no room, and files in memory count against
-/// the memory of the process. `None` if no file can be created.
+/// The room for temporary files in `folder`. On the store's disk, its reserve is no room. `None` if no file can be
+/// created.
 fn room_bytes(folder: &Path, config: &Config) -> Option<u64> {
     let probe = tempfile::tempfile_in(folder).ok()?;
     let free_bytes = Space::of(folder).map_or(0, |space| space.free_bytes);
@@ -22,7 +22,8 @@ fn room_bytes(folder: &Path, config: &Config) -> Option<u64> {
 
     let is_in_memory = rustix::fs::fstatfs(&probe).is_ok_and(|it| IN_MEMORY.contains(&(it.f_type as u32)));
     if is_in_memory {
-        return Some(room_bytes.min(config.memory_bytes() as u64));
+        // Such files count against a container's limit on memory, which the relay shares. It is killed if that is reached.
+        return Some(room_bytes.min(config.memory_bytes() as u64 / 4));
     }
     Some(room_bytes)
 }
@@ -49,8 +50,8 @@ fn folder() -> PathBuf {
     tempfile::env::temp_dir()
 }
 
-/// The folder for an import's scratch files: by preference the data directory or its parent, because the temporary
-/// directory is often in memory.
+/// The folder for the large scratch files of an import: those of `--add`, of a conversion, and a received archive. It is the
+/// data folder or its parent if either can be written, whatever `TMPDIR` says, because that is often in memory.
 pub(super) fn folder_near_data(config: &Config) -> PathBuf {
     let data_dir = config.data_dir();
     let near = [data_dir.to_path_buf(), data_dir.with_file_name(".")];
@@ -98,9 +99,9 @@ mod tests {
     /// A container's `/tmp` reports half of the machine's memory as free, whatever the container may use.
     #[test]
     #[ignore = "needs the right to mount"]
-    fn a_folder_in_memory_has_no_more_room_than_the_process_has_memory() {
+    fn a_folder_in_memory_has_room_for_a_quarter_of_the_process_s_memory() {
         let memory = Mounted::tmpfs("100m");
         let config = config_with("POD_MEMORY_REQUEST_BYTES", &(32 * MIB).to_string());
-        assert_eq!(room_bytes(memory.place.path(), &config), Some(32 * MIB));
+        assert_eq!(room_bytes(memory.place.path(), &config), Some(8 * MIB));
     }
 }

@@ -3,6 +3,7 @@
 use drover_client::blob;
 use drover_client::{Connection, Hello, Identity, SealedEnvelope, invites, joining, keys, retention};
 use drover_import::sample::{HANDSHAKE, OBJECT, Sample, TIMES_MS, Tenant};
+use drover_test_support::faults::Faults;
 use drover_test_support::relay::Relay;
 use drover_test_support::runs::usual_or_long;
 use drover_wire::id::{GroupId, Hash, WrapTag};
@@ -288,4 +289,22 @@ fn envelopes_are_put_in_order_across_batches() {
         each_item(&chunks.concat(), check).unwrap();
         assert_eq!(last, 60);
     }
+}
+
+/// The command receives the file, converts it and sorts it, and each of these steps has scratch files.
+#[test]
+fn adding_from_a_pipe_takes_scratch_space_in_the_data_folder_whatever_tmpdir_says() {
+    let relay = Relay::start(&[]);
+    let file = relay.data.path().join("old");
+    fs::write(&file, backup(&Sample::new(2, 10))).unwrap();
+
+    let tmpdir = tempfile::tempdir().unwrap();
+    let faults = Faults::new();
+    faults.begin(&format!("write ENOSPC in {}", tmpdir.path().display()));
+
+    let mut command = relay.prepare(&["import", "--add", "-"]);
+    command.envs(faults.environment()).env("TMPDIR", tmpdir.path());
+    let done = command.stdin(fs::File::open(file).unwrap()).output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(faults.hits(), "");
 }
