@@ -10,7 +10,7 @@ use crate::config::{Config, ConfigError, Key};
 use crate::failure::Failure;
 use crate::protocols::disks::{self, Held};
 use crate::protocols::service::{Service, Setup, unraised};
-use drover_common::prometheus;
+use drover_common::prometheus::{self, counter, gauge};
 use drover_engine::core::Counter;
 use drover_engine::skald::{self, Metrics, PROTOCOL, Skald};
 use drover_transport::{ConnectionLimit, Page, PublicPages, Relay, Route, WebSocketListener};
@@ -156,53 +156,24 @@ impl Service for SkaldService {
     }
 
     fn metrics(&self, page: &mut prometheus::Page) {
-        let sum =
-            |field: fn(&Metrics) -> &Counter| self.shards.iter().map(|shard| field(shard).get() as f64).sum();
-        page.gauge(
-            "drover_skald_members",
-            "Agents and clients that are logged in.",
-            sum(|m| &m.members),
-        );
-        let Held { messages, bytes } = held(&self.shards);
-        page.gauge(
-            "drover_skald_queued_messages",
-            "Stored messages that wait for their recipients.",
-            messages as f64,
-        );
-        page.gauge(
-            "drover_skald_queued_bytes",
-            "Bytes of the stored messages.",
-            bytes as f64,
-        );
+        let sum = |field: fn(&Metrics) -> &Counter| -> u64 {
+            self.shards.iter().map(|shard| field(shard).get()).sum()
+        };
+        let queued = held(&self.shards);
 
-        let counters = [
-            (
-                "stored_messages",
-                "Store-and-forward messages accepted.",
-                sum(|m| &m.stored),
-            ),
-            ("live_messages", "Live messages accepted.", sum(|m| &m.live)),
-            (
-                "delivered_messages",
-                "Messages written to a recipient.",
-                sum(|m| &m.delivered),
-            ),
-            ("errors", "Logins and frames refused.", sum(|m| &m.errors)),
-            ("pipe_bytes", "Bytes sent into pipes.", sum(|m| &m.pipe_bytes)),
-            (
-                "namespaces_removed",
-                "Namespaces removed for inactivity.",
-                sum(|m| &m.namespaces_removed),
-            ),
-            (
-                "pushes",
-                "Push notifications requested for offline clients.",
-                sum(|m| &m.pushes),
-            ),
-        ];
-        for (name, help, value) in counters {
-            page.counter(&format!("drover_skald_{name}_total"), help, value);
-        }
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_skald_members", sum(|m| &m.members), "Agents and clients that are logged in."),
+            gauge("drover_skald_queued_messages", queued.messages, "Stored messages that wait for their recipients."),
+            gauge("drover_skald_queued_bytes", queued.bytes, "Bytes of the stored messages."),
+            counter("drover_skald_stored_messages_total", sum(|m| &m.stored), "Store-and-forward messages accepted."),
+            counter("drover_skald_live_messages_total", sum(|m| &m.live), "Live messages accepted."),
+            counter("drover_skald_delivered_messages_total", sum(|m| &m.delivered), "Messages written to a recipient."),
+            counter("drover_skald_errors_total", sum(|m| &m.errors), "Logins and frames refused."),
+            counter("drover_skald_pipe_bytes_total", sum(|m| &m.pipe_bytes), "Bytes sent into pipes."),
+            counter("drover_skald_namespaces_removed_total", sum(|m| &m.namespaces_removed), "Namespaces removed for inactivity."),
+            counter("drover_skald_pushes_total", sum(|m| &m.pushes), "Push notifications requested for offline clients."),
+        ]);
         self.pusher.metrics(page);
     }
 }

@@ -15,7 +15,7 @@ use arc_swap::ArcSwapOption;
 use axum::Router;
 use axum::http::{StatusCode, header};
 use drover_common::process::threads;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, counter, gauge};
 use drover_engine::trueseal::{self, Metrics, StoreLimit, TrueSeal};
 use drover_storage::stream::Kind;
 use drover_storage::{Store, StoreError, wait};
@@ -282,29 +282,19 @@ impl Service for Attached {
     }
 
     fn metrics(&self, page: &mut Page) {
-        let mut total = |name, help, count: fn(&Metrics) -> u64| {
-            let sum: u64 = self.metrics.iter().map(|shard| count(shard)).sum();
-            page.counter(&format!("drover_trueseal_{name}_total"), help, sum as f64);
-        };
-        total("blobs_stored", "Blobs stored durably.", |m| m.stored.get());
-        total("blobs_delivered", "Deliver frames sent.", |m| m.delivered.get());
-        total("blobs_acknowledged", "Blobs deleted by their device.", |m| {
-            m.acknowledged.get()
-        });
-        total("blobs_expired", "Blobs deleted at their TTL.", |m| {
-            m.expired.get()
-        });
-        total("frames_refused", "Frames refused.", |m| m.refused.get());
-        total("store_failures", "Failed store requests.", |m| {
-            m.store_failures.get()
-        });
-
+        let sum = |count: fn(&Metrics) -> u64| self.metrics.iter().map(|shard| count(shard)).sum::<u64>();
         let open: u64 = self.limits.iter().map(|limit| limit.taken()).sum();
-        page.gauge(
-            "drover_trueseal_connections",
-            "Open connections on both ports.",
-            open as f64,
-        );
+
+        #[rustfmt::skip]
+        page.add([
+            counter("drover_trueseal_blobs_stored_total", sum(|m| m.stored.get()), "Blobs stored durably."),
+            counter("drover_trueseal_blobs_delivered_total", sum(|m| m.delivered.get()), "Deliver frames sent."),
+            counter("drover_trueseal_blobs_acknowledged_total", sum(|m| m.acknowledged.get()), "Blobs deleted by their device."),
+            counter("drover_trueseal_blobs_expired_total", sum(|m| m.expired.get()), "Blobs deleted at their TTL."),
+            counter("drover_trueseal_frames_refused_total", sum(|m| m.refused.get()), "Frames refused."),
+            counter("drover_trueseal_store_failures_total", sum(|m| m.store_failures.get()), "Failed store requests."),
+            gauge("drover_trueseal_connections", open, "Open connections on both ports."),
+        ]);
     }
 
     fn stopping(&self) -> Option<Duration> {

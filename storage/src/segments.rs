@@ -61,7 +61,7 @@ pub(crate) use self::write::writers::REQUESTS_MAX;
 use crate::answer::guarded;
 use crate::report::OpenError;
 use drover_common::process::threads::Thread;
-use drover_common::prometheus::{Durations, Page};
+use drover_common::prometheus::{Durations, Page, gauge};
 use drover_common::wake_queue::{Parked, WakeQueue};
 use std::io;
 use std::path::Path;
@@ -231,27 +231,15 @@ impl SegmentLog {
     /// Adds the sizes of the sealed segments to a page of metrics.
     pub(crate) fn metrics(&self, page: &mut Page) {
         let sealed = self.core.sealed();
-        let sum = |of: fn(&Sealed) -> u64| sealed.iter().map(|segment| of(segment)).sum::<u64>() as f64;
-        page.gauge(
-            "drover_store_unerased_bytes",
-            "Bytes of deleted records that are still in the sealed segments of the embedded store's log.",
-            sum(|segment| segment.dead_bytes.load(Ordering::Relaxed)),
-        );
-        page.gauge(
-            "drover_store_catalog_rows",
-            "Pieces in which the embedded store's log holds its streams. Each takes about 50 bytes of memory, and sorting merges them.",
-            sum(|segment| segment.summary.rows.into()),
-        );
-        page.gauge(
-            "drover_store_unsorted_bytes",
-            "Bytes of the embedded store's log that are still in the order in which they came, and wait to be sorted by tenant.",
-            sum(Sealed::unsorted_bytes),
-        );
-        page.gauge(
-            "drover_store_held_bytes",
-            "Bytes that the embedded store cannot free until the running exports and snapshots have ended.",
-            self.core.pins.bytes(&sealed) as f64,
-        );
+        let sum = |of: fn(&Sealed) -> u64| sealed.iter().map(|segment| of(segment)).sum::<u64>();
+
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_store_unerased_bytes", sum(|it| it.dead_bytes.load(Ordering::Relaxed)), "Bytes of deleted records that are still in the sealed segments of the embedded store's log."),
+            gauge("drover_store_catalog_rows", sum(|it| it.summary.rows.into()), "Pieces in which the embedded store's log holds its streams. Each takes about 50 bytes of memory, and sorting merges them."),
+            gauge("drover_store_unsorted_bytes", sum(Sealed::unsorted_bytes), "Bytes of the embedded store's log that are still in the order in which they came, and wait to be sorted by tenant."),
+            gauge("drover_store_held_bytes", self.core.pins.bytes(&sealed), "Bytes that the embedded store cannot free until the running exports and snapshots have ended."),
+        ]);
     }
 
     /// Describes the log's current fault for an operator, if it has one.

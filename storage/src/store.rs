@@ -8,6 +8,7 @@ use crate::stream::{Kind, Listed, Part, Stream};
 use crate::version::Version;
 use crate::{Done, Generation, RealmId, StoreError};
 use bytes::Bytes;
+use drover_common::prometheus::Page;
 use drover_wire::id::Hash;
 use std::borrow::Cow;
 use std::time::Duration;
@@ -217,8 +218,8 @@ pub trait Store: Send + Sync {
         Err(StoreError::NotCommitted)
     }
 
-    /// Appends the store's own metrics in the Prometheus text format.
-    fn metrics(&self, _out: &mut String) {}
+    /// Adds the store's own metrics to the page.
+    fn metrics(&self, _page: &mut Page) {}
 
     /// The store's connections to its database: how many are open, and how many of those are in use.
     fn connections(&self) -> (usize, usize) {

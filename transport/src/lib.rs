@@ -95,7 +95,6 @@ pub use metrics::causes::{CauseLog, RecentFailure};
 pub use metrics::connections::{
     Carrier, ConnectionPage, ConnectionQuery, ConnectionReport, Ranking, Traffic,
 };
-pub use metrics::histogram::Histogram;
 pub use metrics::safe_text::{Safe, take_safe_texts};
 pub use metrics::{CLOSE_REASON_LABELS, Snapshot};
 pub use pages::{Page, PublicPages};

@@ -18,7 +18,6 @@ use crate::limits::half_open::{self, Clients, HalfOpenLimit};
 use crate::limits::outbound::OutboundLimit;
 use crate::metrics::causes::CauseLog;
 use crate::metrics::connections::{ConnectionPage, ConnectionQuery};
-use crate::metrics::histogram::Histogram;
 use crate::metrics::{Metrics, Snapshot};
 use crate::shard::Shard;
 use crate::shard::cluster::{ClusterState, ShardsHost};
@@ -31,6 +30,7 @@ use crate::shard::sockets::Sockets;
 use crate::shard::stop::Stop;
 use crate::shard::turn::{self, Turn};
 use drover_common::process::threads::{self, Thread};
+use drover_common::prometheus::Histogram;
 use drover_engine::core::{ConnId, Mail, Protocol, RulesFactory};
 use drover_engine::weald::metrics::Metrics as EngineMetrics;
 use drover_engine::weald::{Challenges, Weald};
@@ -158,8 +158,7 @@ impl Relay {
 
     /// How long the store took to answer each batch of appends, in seconds.
     pub fn commit_durations(&self) -> Histogram {
-        let (buckets, sum) = self.shared.commits.read();
-        Histogram { buckets, sum }
+        self.shared.commits.read()
     }
 
     /// Asks every shard for its connections that rank highest in `query`. Each shard calls `reply` once, on its own

@@ -54,6 +54,7 @@ use super::error::{ConnectError, Result};
 use super::tables::origin::Origin;
 use arc_swap::ArcSwap;
 use drover_common::process::threads::needed_task;
+use drover_common::prometheus::Page;
 use drover_storage::StoreError;
 use drover_storage::cluster::{Host, Membership, NodeId, SlotSet, Survey, View};
 use std::future::pending;
@@ -220,13 +221,11 @@ impl Node {
         self.cql.view()
     }
 
-    pub(super) fn render_metrics(&self) -> String {
+    pub(super) fn add_metrics(&self, page: &mut Page) {
         let view = self.view();
+        let is_lapsed = !self.cql.has_lease();
         let progress = self.progress.borrow().clone();
-        let page = self
-            .metrics
-            .render(view.as_deref(), !self.cql.has_lease(), &progress);
-        page.0
+        self.metrics.add_to(page, view.as_deref(), is_lapsed, &progress);
     }
 
     fn has_link(&self, node: NodeId) -> bool {

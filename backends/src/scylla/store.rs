@@ -24,6 +24,7 @@ use super::tables::origin::{self, Import};
 use crate::permits::Tenant;
 use crate::runtimes::keep_blocking_thread;
 use bytes::Bytes;
+use drover_common::prometheus::Page;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names, Outcome};
 use drover_storage::formats::Version;
 use drover_storage::log::{IndexEntry, Record};
@@ -459,10 +460,12 @@ impl Store for Scylla {
         self.db.cql.cause().or_else(busy)
     }
 
-    fn metrics(&self, out: &mut String) {
-        out.push_str(&self.db.cql.metrics.render().0);
-        out.push_str(&self.db.cql.commit_logs.load().render().0);
-        out.extend(self.db.node.as_deref().map(Node::render_metrics));
+    fn metrics(&self, page: &mut Page) {
+        self.db.cql.metrics.add_to(page);
+        self.db.cql.commit_logs.load().metrics(page);
+        if let Some(node) = &self.db.node {
+            node.add_metrics(page);
+        }
     }
 
     fn connections(&self) -> (usize, usize) {

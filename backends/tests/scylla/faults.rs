@@ -3,6 +3,7 @@
 use crate::Keyspace;
 use crate::proxy::{Fault, Proxy};
 use drover_backends::scylla::{ConnectError, Options, Scylla};
+use drover_common::prometheus::Page;
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
 use drover_storage::contract::{Subject, outcomes, part, queue, realm, sample, wait};
 use drover_storage::control::{ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
@@ -95,10 +96,11 @@ fn is_committed(store: &Scylla, key: u8) -> bool {
 }
 
 fn counter(store: &Scylla, name: &str) -> u64 {
-    let mut page = String::new();
+    let mut page = Page::default();
     store.metrics(&mut page);
     let name = format!("weald_relay_scylla_{name} ");
-    page.lines()
+    page.0
+        .lines()
         .find_map(|line| line.strip_prefix(&name))
         .unwrap()
         .parse()
@@ -300,9 +302,9 @@ fn a_session_is_replaced_before_the_driver_closes_it_for_its_unanswered_requests
     assert_eq!(outcomes(&store, vec![hanging_records(300)]), [Err(Unknown)]);
 
     until(|| {
-        let mut metrics = String::new();
+        let mut metrics = Page::default();
         store.metrics(&mut metrics);
-        metrics.contains("reconnects_total 1")
+        metrics.0.contains("reconnects_total 1")
     });
     assert_eq!(outcomes(&store, vec![one(2, 1, 1)]), [Ok(())]);
 }

@@ -3,6 +3,7 @@
 use crate::Keyspace;
 use crate::proxy::Proxy;
 use drover_backends::scylla::{Admin, ConnectError, Node, NodeOptions, Scylla};
+use drover_common::prometheus::Page;
 use drover_storage::Generation;
 use drover_storage::cluster::{Host, NodeId, Owner, Slot, Survey, View};
 use drover_test_features::wait::until;
@@ -211,9 +212,10 @@ impl Running {
     }
 
     pub(crate) fn metric(&self, name: &str) -> usize {
-        let (mut page, name) = (String::new(), format!("drover_cluster_{name} "));
+        let mut page = Page::default();
         drover_storage::Store::metrics(&self.store, &mut page);
-        let value = page.lines().find_map(|line| line.strip_prefix(&name));
+        let name = format!("drover_cluster_{name} ");
+        let value = page.0.lines().find_map(|line| line.strip_prefix(&name));
         value.unwrap().parse().unwrap()
     }
 

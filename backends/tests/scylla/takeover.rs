@@ -4,6 +4,7 @@ use crate::Keyspace;
 use crate::nodes::block_on;
 use crate::proxy::{Fault, Proxy};
 use drover_backends::scylla::{Node, NodeOptions, Scylla};
+use drover_common::prometheus::Page;
 use drover_storage::StoreError::{self, NotCommitted, Unknown};
 use drover_storage::archive::{Loader, Source, dump};
 use drover_storage::cluster::{Host, Membership as _, NodeId, Owner, Slot, Survey, View};
@@ -335,10 +336,11 @@ fn counted(member: &Member, usage: &mut u64, queues: &[u8], seq: u64) -> Result<
 
 /// How many requests of this kind a store has made.
 fn requests(store: &Scylla, kind: &str) -> u64 {
-    let mut page = String::new();
+    let mut page = Page::default();
     store.metrics(&mut page);
     let name = format!("weald_relay_scylla_{kind}_seconds_count ");
-    page.lines()
+    page.0
+        .lines()
         .find_map(|line| line.strip_prefix(&name)?.parse().ok())
         .unwrap()
 }

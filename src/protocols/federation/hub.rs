@@ -18,7 +18,7 @@ use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get};
 use axum::{Json, Router};
 use drover_common::process::threads::needed_task;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, by, counter, gauge};
 use drover_engine::core::Counter;
 use drover_engine::federation::{Config, EdgeMetrics, Hub, Metrics, reconfigure, trust_update};
 use drover_storage::Store;
@@ -202,51 +202,24 @@ impl Service for HubService {
 
     fn metrics(&self, page: &mut Page) {
         let hub = &self.shared.metrics;
-        let trust_valid = self.shared.trust_valid.load(Relaxed);
-        // `hub.ready` is a flag, which is only ever 0 or 1.
-        page.gauge(
-            "drover_federation_ready",
-            "1 while the hub can accept envelopes.",
-            (hub.ready.get() == 1).into(),
-        );
-        page.gauge(
-            "drover_federation_trust_file_valid",
-            "1 if the last load of the trust file succeeded, otherwise 0.",
-            trust_valid.into(),
-        );
-        page.counter(
-            "drover_federation_auth_failures_total",
-            "Handshakes refused.",
-            hub.auth_failures.get() as f64,
-        );
-        page.counter(
-            "drover_federation_commit_failures_total",
-            "Commits that failed.",
-            hub.commit_failures.get() as f64,
-        );
-
-        page.gauge(
-            "drover_federation_connections",
-            "Open connections to the hub.",
-            self.limit.taken() as f64,
-        );
-        page.counter(
-            "drover_federation_connections_refused_total",
-            "Connections refused at the hub's limit.",
-            self.limit.refused() as f64,
-        );
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_federation_ready", hub.ready.get() == 1, "1 while the hub can accept envelopes."),
+            gauge("drover_federation_trust_file_valid", self.shared.trust_valid.load(Relaxed), "1 if the last load of the trust file succeeded, otherwise 0."),
+            counter("drover_federation_auth_failures_total", hub.auth_failures.get(), "Handshakes refused."),
+            counter("drover_federation_commit_failures_total", hub.commit_failures.get(), "Commits that failed."),
+            gauge("drover_federation_connections", self.limit.taken(), "Open connections to the hub."),
+            counter("drover_federation_connections_refused_total", self.limit.refused(), "Connections refused at the hub's limit."),
+        ]);
 
         let edges = hub.edges();
         for (name, kind, figure, help) in FIGURES {
-            let suffix = if kind == "counter" { "_total" } else { "" };
-            let name = format!("drover_federation_{name}{suffix}");
-            page.by(
-                &name,
-                kind,
-                help,
-                "edge",
-                edges.iter().map(|(id, edge)| (&**id, figure(edge).get())),
-            );
+            let samples = by("edge", edges.iter().map(|(id, edge)| (&**id, figure(edge).get())));
+            if kind == "counter" {
+                page.add([counter(&format!("drover_federation_{name}_total"), samples, help)]);
+            } else {
+                page.add([gauge(&format!("drover_federation_{name}"), samples, help)]);
+            }
         }
     }
 

@@ -25,7 +25,7 @@ use crate::config::sections::skald::push_mode;
 use crate::config::{Config, ConfigError, Key};
 use crate::failure::Failure;
 use drover_common::process::threads::needed_task;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, by, counter, gauge};
 use drover_engine::core::budget::LogThrottle;
 use drover_engine::skald::PushSink;
 use fault::Fault;
@@ -254,55 +254,22 @@ impl Pusher {
     }
 
     pub(super) fn metrics(&self, page: &mut Page) {
-        let by_service = |value: fn(&Service) -> u64| {
-            Vec::from_iter(self.services.iter().map(|it| (it.backend.name(), value(it))))
-        };
         let sum = |value: fn(&Service) -> u64| self.services.iter().map(|it| value(it)).sum::<u64>();
+        let by_service = |value: fn(&Service) -> u64| {
+            let values = self.services.iter().map(|it| (it.backend.name(), value(it)));
+            by("service", values)
+        };
 
-        for (name, help, value) in [
-            (
-                "sent",
-                "Notifications the push service accepted.",
-                self.shared.sent.load(Relaxed),
-            ),
-            (
-                "failed",
-                "Notifications that were refused for good or given up.",
-                self.shared.failed.load(Relaxed),
-            ),
-            (
-                "unregistered",
-                "Notifications to a dead token.",
-                self.shared.unregistered.load(Relaxed),
-            ),
-            (
-                "dropped",
-                "Notifications dropped by a full queue.",
-                sum(|service| service.queue().dropped),
-            ),
-            (
-                "replaced",
-                "Notifications that a newer one to the same phone replaced.",
-                sum(|service| service.queue().replaced),
-            ),
-        ] {
-            page.counter(&format!("drover_skald_pushes_{name}_total"), help, value as f64);
-        }
-
-        page.by(
-            "drover_skald_pushes_given_up_total",
-            "counter",
-            "Notifications that still failed at their last retry.",
-            "service",
-            by_service(|service| service.given_up.load(Relaxed)),
-        );
-        page.by(
-            "drover_skald_pushes_waiting",
-            "gauge",
-            "Notifications that wait for a retry or for their turn.",
-            "service",
-            by_service(|service| service.queue().waiting() as u64),
-        );
+        #[rustfmt::skip]
+        page.add([
+            counter("drover_skald_pushes_sent_total", self.shared.sent.load(Relaxed), "Notifications the push service accepted."),
+            counter("drover_skald_pushes_failed_total", self.shared.failed.load(Relaxed), "Notifications that were refused for good or given up."),
+            counter("drover_skald_pushes_unregistered_total", self.shared.unregistered.load(Relaxed), "Notifications to a dead token."),
+            counter("drover_skald_pushes_dropped_total", sum(|it| it.queue().dropped), "Notifications dropped by a full queue."),
+            counter("drover_skald_pushes_replaced_total", sum(|it| it.queue().replaced), "Notifications that a newer one to the same phone replaced."),
+            counter("drover_skald_pushes_given_up_total", by_service(|it| it.given_up.load(Relaxed)), "Notifications that still failed at their last retry."),
+            gauge("drover_skald_pushes_waiting", by_service(|it| it.queue().waiting() as u64), "Notifications that wait for a retry or for their turn."),
+        ]);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::os::inodes::Inodes;
 use drover_common::folder::Space;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, counter, gauge};
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -12,72 +12,53 @@ use std::path::Path;
 pub(super) fn add(page: &mut Page) {
     if let Some(stat) = Stat::read() {
         let ticks = clock_ticks_per_second() as f64;
-        let cpu = (stat.user_ticks + stat.system_ticks) as f64 / ticks;
-        page.counter(
-            "process_cpu_seconds_total",
-            "User and system CPU time of the process in seconds.",
-            cpu,
-        );
-        page.gauge(
-            "process_virtual_memory_bytes",
-            "Virtual memory of the process in bytes.",
-            stat.virtual_bytes as f64,
-        );
-        page.gauge(
-            "process_resident_memory_bytes",
-            "Resident memory of the process in bytes.",
-            stat.resident_bytes() as f64,
-        );
-        page.gauge("process_threads", "Threads of the process.", stat.threads as f64);
-        if let Some(boot) = boot_time_seconds() {
-            let start = boot as f64 + stat.start_ticks as f64 / ticks;
-            page.gauge(
-                "process_start_time_seconds",
-                "Unix time at which the process started.",
-                start,
-            );
+        let cpu_s = (stat.user_ticks + stat.system_ticks) as f64 / ticks;
+        #[rustfmt::skip]
+        page.add([
+            counter("process_cpu_seconds_total", cpu_s, "User and system CPU time of the process in seconds."),
+            gauge("process_virtual_memory_bytes", stat.virtual_bytes, "Virtual memory of the process in bytes."),
+            gauge("process_resident_memory_bytes", stat.resident_bytes(), "Resident memory of the process in bytes."),
+            gauge("process_threads", stat.threads, "Threads of the process."),
+        ]);
+
+        if let Some(boot_s) = boot_time_seconds() {
+            let start_s = boot_s as f64 + stat.start_ticks as f64 / ticks;
+            #[rustfmt::skip]
+            page.add([
+                gauge("process_start_time_seconds", start_s, "Unix time at which the process started."),
+            ]);
         }
     }
 
     if let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") {
         // One descriptor is that of this listing of `/proc/self/fd`, so it is not counted.
-        page.gauge(
-            "process_open_fds",
-            "Open file descriptors.",
-            descriptors.count().saturating_sub(1) as f64,
-        );
+        let open = descriptors.count().saturating_sub(1);
+        page.add([gauge("process_open_fds", open, "Open file descriptors.")]);
     }
     if let Some(limit) = open_files_max() {
-        page.gauge("process_max_fds", "Limit on open file descriptors.", limit as f64);
+        page.add([gauge("process_max_fds", limit, "Limit on open file descriptors.")]);
     }
 }
 
 /// Adds the size of the store and the free space and inodes of its disk.
 pub(super) fn add_store(page: &mut Page, folder: &Path) {
-    page.gauge(
-        "weald_relay_store_size_bytes",
-        "Size of the embedded store's files in bytes.",
-        folder_bytes(folder) as f64,
-    );
-    if let Some(free) = free_bytes(folder) {
-        page.gauge(
-            "weald_relay_store_free_bytes",
-            "Free bytes on the embedded store's file system.",
-            free as f64,
-        );
-    }
+    #[rustfmt::skip]
+    page.add([
+        gauge("weald_relay_store_size_bytes", folder_bytes(folder), "Size of the embedded store's files in bytes."),
+    ]);
 
+    if let Some(free) = free_bytes(folder) {
+        #[rustfmt::skip]
+        page.add([
+            gauge("weald_relay_store_free_bytes", free, "Free bytes on the embedded store's file system."),
+        ]);
+    }
     if let Some(inodes) = Inodes::of(folder) {
-        page.gauge(
-            "drover_store_inodes",
-            "Inodes of the embedded store's file system. Absent if their number is not fixed.",
-            inodes.total as f64,
-        );
-        page.gauge(
-            "drover_store_free_inodes",
-            "Free inodes on the embedded store's file system. Without one, no file can be created, whatever space is free.",
-            inodes.free as f64,
-        );
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_store_inodes", inodes.total, "Inodes of the embedded store's file system. Absent if their number is not fixed."),
+            gauge("drover_store_free_inodes", inodes.free, "Free inodes on the embedded store's file system. Without one, no file can be created, whatever space is free."),
+        ]);
     }
 }
 

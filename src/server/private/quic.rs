@@ -3,9 +3,9 @@
 use crate::config::sections::quic as settings;
 use crate::config::table::{Key, Kind};
 use crate::server::running::Running;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, Samples, by, counter, gauge, histogram};
 use drover_transport::Relay;
-use drover_transport::quic::{COUNTERS, HISTOGRAMS, PathReport};
+use drover_transport::quic::{COUNTERS, HISTOGRAMS, PathReport, ProfileReport};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -75,67 +75,36 @@ pub(crate) fn metrics(running: &Running, page: &mut Page) {
         return;
     }
 
-    let open = profiles
-        .iter()
-        .map(|profile| (&*profile.name, profile.connections));
-    page.by(
-        "drover_quic_connections",
-        "gauge",
-        "Open QUIC connections, including those that are handshaking or closing.",
-        "profile",
-        open,
-    );
+    let by_profile = |count: &dyn Fn(&ProfileReport) -> u64| {
+        by("profile", profiles.iter().map(|it| (&*it.name, count(it))))
+    };
 
-    let offload = profiles
-        .iter()
-        .map(|profile| (&*profile.name, u64::from(profile.has_offload)));
-    page.by(
-        "drover_quic_offload",
-        "gauge",
-        "1 while every shard sends with segmentation offload, and 0 if that is turned off or the network has refused it.",
-        "profile",
-        offload,
-    );
+    #[rustfmt::skip]
+    page.add([
+        gauge("drover_quic_connections", by_profile(&|it| it.connections), "Open QUIC connections, including those that are handshaking or closing."),
+        gauge("drover_quic_offload", by_profile(&|it| it.has_offload.into()), "1 while every shard sends with segmentation offload, and 0 if that is turned off or the network has refused it."),
+    ]);
 
     for (at, (name, help)) in COUNTERS.iter().enumerate() {
-        let values = profiles
-            .iter()
-            .map(|profile| (&*profile.name, profile.counters[at]));
-        page.by(
-            &format!("drover_quic_{name}_total"),
-            "counter",
-            help,
-            "profile",
-            values,
-        );
+        let counts = by_profile(&|it| it.counters[at]);
+        page.add([counter(&format!("drover_quic_{name}_total"), counts, help)]);
     }
 
     let table = ["/proc/net/udp", "/proc/net/udp6"]
         .map(|path| std::fs::read_to_string(path).unwrap_or_default())
         .concat();
-    let drops = profiles
-        .iter()
-        .map(|profile| (&*profile.name, kernel_drops(&table, profile.address.port())));
-    page.by(
-        "drover_quic_kernel_drops_total",
-        "counter",
-        "Packets that the kernel dropped on this UDP port.",
-        "profile",
-        drops,
-    );
+    let drops = by_profile(&|it| kernel_drops(&table, it.address.port()));
+    #[rustfmt::skip]
+    page.add([
+        counter("drover_quic_kernel_drops_total", drops, "Packets that the kernel dropped on this UDP port."),
+    ]);
 
     for (at, (name, help)) in HISTOGRAMS.iter().enumerate() {
-        let name = format!("drover_quic_{name}");
-        page.family(&name, "histogram", help);
+        let mut samples = Samples::default();
         for profile in &profiles {
-            let histogram = &profile.histograms[at];
-            page.histogram(
-                &name,
-                &[("profile", &profile.name)],
-                &histogram.buckets,
-                histogram.sum,
-            );
+            samples.push_histogram(&[("profile", &profile.name)], &profile.histograms[at]);
         }
+        page.add([histogram(&format!("drover_quic_{name}"), samples, help)]);
     }
 }
 

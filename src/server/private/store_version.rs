@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::header;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, gauge};
 use drover_storage::Store;
 use drover_storage::formats::{Version, rise_notice};
 use serde_json::{Value, json};
@@ -77,26 +77,14 @@ pub(super) fn metrics(store: &dyn Store, page: &mut Page) {
     let Some(state) = StoreState::of(store) else {
         return;
     };
-    page.gauge(
-        CURRENT,
-        "The version of the store: the embedded store's format, or the keyspace's schema.",
-        f64::from(state.version.current),
-    );
-    page.gauge(
-        NEWEST,
-        "The version to which drover migrate would raise the store.",
-        f64::from(state.version.newest),
-    );
-    page.gauge(
-        DICTIONARIES,
-        "1 if ScyllaDB trains compression dictionaries on the store's tables, which drover migrate turns off, otherwise 0.",
-        f64::from(state.trains_dictionaries),
-    );
-    page.gauge(
-        "drover_store_migration_useful",
-        "1 if drover migrate would bring an improvement, which drover status names, otherwise 0.",
-        f64::from(state.advice().is_some()),
-    );
+
+    #[rustfmt::skip]
+    page.add([
+        gauge(CURRENT, f64::from(state.version.current), "The version of the store: the embedded store's format, or the keyspace's schema."),
+        gauge(NEWEST, f64::from(state.version.newest), "The version to which drover migrate would raise the store."),
+        gauge(DICTIONARIES, state.trains_dictionaries, "1 if ScyllaDB trains compression dictionaries on the store's tables, which drover migrate turns off, otherwise 0."),
+        gauge("drover_store_migration_useful", state.advice().is_some(), "1 if drover migrate would bring an improvement, which drover status names, otherwise 0."),
+    ]);
 }
 
 /// Middleware that tells the operator, by a warning in the answer, if the store's version has risen during the request.

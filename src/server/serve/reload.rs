@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::os::signals;
 use crate::protocols::service::Service;
 use drover_common::process::threads::needed_task;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, gauge};
 use drover_transport::Certificates;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,11 +82,10 @@ struct Expiry(Option<Arc<Certificates>>);
 impl Service for Expiry {
     fn metrics(&self, page: &mut Page) {
         if let Some(days) = self.0.as_ref().and_then(|certificates| certificates.days_left()) {
-            page.gauge(
-                "drover_tls_certificate_days_left",
-                "Days until the TLS certificate expires.",
-                days,
-            );
+            #[rustfmt::skip]
+            page.add([
+                gauge("drover_tls_certificate_days_left", days, "Days until the TLS certificate expires."),
+            ]);
         }
     }
 }

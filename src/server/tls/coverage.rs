@@ -13,7 +13,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, counter, gauge};
 use drover_engine::Directory;
 use drover_storage::RealmId;
 use drover_transport::Certificates;
@@ -140,36 +140,18 @@ impl Service for Arc<Coverage> {
             return;
         };
 
-        // This counts all loaded certificates.
-        page.gauge(
-            "drover_tls_certificates_expiring",
-            "Certificates that have expired or are in their last 14 days (their last fifth, if that is shorter).",
-            certificates.expiring() as f64,
-        );
-        page.gauge(
-            "drover_tls_workspaces_without_certificate",
-            "Workspaces whose host name has no valid certificate.",
-            self.workspaces_without() as f64,
-        );
-
         #[cfg(feature = "acme")]
-        let counts: AcmeCounts = self.acme.as_ref().map(|acme| acme.counts()).unwrap_or_default();
+        let acme: AcmeCounts = self.acme.as_ref().map(|acme| acme.counts()).unwrap_or_default();
         #[cfg(not(feature = "acme"))]
-        let counts = AcmeCounts::default();
-        page.counter(
-            "drover_acme_certificates_total",
-            "Certificates obtained by ACME.",
-            counts.issued as f64,
-        );
-        page.counter(
-            "drover_acme_failures_total",
-            "Failed attempts to obtain a certificate by ACME.",
-            counts.failures as f64,
-        );
-        page.gauge(
-            "drover_acme_names_failing",
-            "Host names whose last attempt by ACME gave no certificate.",
-            counts.failing_names as f64,
-        );
+        let acme = AcmeCounts::default();
+
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_tls_certificates_expiring", certificates.expiring(), "Certificates that have expired or are in their last 14 days (their last fifth, if that is shorter)."),
+            gauge("drover_tls_workspaces_without_certificate", self.workspaces_without(), "Workspaces whose host name has no valid certificate."),
+            counter("drover_acme_certificates_total", acme.issued, "Certificates obtained by ACME."),
+            counter("drover_acme_failures_total", acme.failures, "Failed attempts to obtain a certificate by ACME."),
+            gauge("drover_acme_names_failing", acme.failing_names, "Host names whose last attempt by ACME gave no certificate."),
+        ]);
     }
 }

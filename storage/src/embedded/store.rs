@@ -12,7 +12,7 @@ use crate::segments::{ManifestStore, Options};
 use crate::stream::{Delete, Kind, Listed, Part, Stream};
 use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError, wait};
 use bytes::Bytes;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, counter, gauge, histogram};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -218,37 +218,21 @@ impl crate::Store for Embedded {
         }
     }
 
-    fn metrics(&self, out: &mut String) {
-        let mut page = Page::default();
+    fn metrics(&self, page: &mut Page) {
+        let log = &self.inner.log;
+        #[rustfmt::skip]
+        page.add([
+            histogram("drover_store_sync_seconds", log.syncs().read(), "Time that the disk takes to sync one commit of the embedded store's log."),
+            counter("drover_store_direct_bytes_total", log.direct_bytes(), "Bytes of the embedded store's log that were written with direct I/O, past the page cache."),
+        ]);
+        log.metrics(page);
 
-        let name = "drover_store_sync_seconds";
-        page.family(
-            name,
-            "histogram",
-            "Time that the disk takes to sync one commit of the embedded store's log.",
-        );
-        let (buckets, sum) = self.inner.log.syncs().read();
-        page.histogram(name, &[], &buckets, sum);
-
-        page.counter(
-            "drover_store_direct_bytes_total",
-            "Bytes of the embedded store's log that were written with direct I/O, past the page cache.",
-            self.inner.log.direct_bytes() as f64,
-        );
-
-        self.inner.log.metrics(&mut page);
-        page.gauge(
-            "drover_store_erasure_age_seconds",
-            "Time since the embedded store's last complete erasure pass began, or else since the start. Erasure is behind if this is far above DROVER_ERASE_INTERVAL.",
-            self.inner.eraser.age().as_secs() as f64,
-        );
-        page.gauge(
-            "drover_store_erasure_interval_seconds",
-            "The value of DROVER_ERASE_INTERVAL, on the embedded store.",
-            self.inner.eraser.interval().as_secs() as f64,
-        );
-
-        out.push_str(&page.0);
+        let eraser = &self.inner.eraser;
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_store_erasure_age_seconds", eraser.age().as_secs(), "Time since the embedded store's last complete erasure pass began, or else since the start. Erasure is behind if this is far above DROVER_ERASE_INTERVAL."),
+            gauge("drover_store_erasure_interval_seconds", eraser.interval().as_secs(), "The value of DROVER_ERASE_INTERVAL, on the embedded store."),
+        ]);
     }
 
     fn cause(&self) -> Option<String> {

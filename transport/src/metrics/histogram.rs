@@ -1,5 +1,6 @@
 //! Histograms that one shard writes and any thread sums.
 
+use drover_common::prometheus::Histogram;
 use drover_engine::core::Counter;
 
 const BOUNDS: usize = 10;
@@ -19,15 +20,6 @@ impl Buckets {
     pub(crate) fn total(&self) -> u64 {
         self.sum.get()
     }
-}
-
-/// The distribution of a measured value, in the form of a Prometheus histogram.
-#[derive(Clone, Debug)]
-pub struct Histogram {
-    /// Upper bounds with cumulative counts. The last bound is infinite.
-    pub buckets: Vec<(f64, u64)>,
-    /// The sum of all values.
-    pub sum: f64,
 }
 
 impl Scale {

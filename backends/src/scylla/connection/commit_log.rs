@@ -9,7 +9,7 @@ use super::fault::{decode, is_unauthorized};
 use super::schema::Schema;
 use crate::scylla::error::ConnectError;
 use crate::scylla::options::Options;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, by, gauge};
 use futures_util::future::join_all;
 use scylla::client::session::Session;
 use scylla::cluster::Node;
@@ -86,21 +86,17 @@ impl Survey {
         2 * self.count(Answer::Periodic) > answered
     }
 
-    /// The metric that shows the answers.
-    pub(crate) fn render(&self) -> Page {
-        let mut page = Page::default();
-        page.by(
-            "drover_database_nodes",
-            "gauge",
-            "Database nodes that can acknowledge this relay's writes, by their commit log: synced, periodic or unchecked.",
-            "commit_log",
-            [
-                ("synced", self.count(Answer::Synced) as u64),
-                ("periodic", self.count(Answer::Periodic) as u64),
-                ("unchecked", self.unchecked() as u64),
-            ],
-        );
-        page
+    /// Adds the metric that shows the answers.
+    pub(crate) fn metrics(&self, page: &mut Page) {
+        let nodes = [
+            ("synced", self.count(Answer::Synced) as u64),
+            ("periodic", self.count(Answer::Periodic) as u64),
+            ("unchecked", self.unchecked() as u64),
+        ];
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_database_nodes", by("commit_log", nodes), "Database nodes that can acknowledge this relay's writes, by their commit log: synced, periodic or unchecked."),
+        ]);
     }
 }
 

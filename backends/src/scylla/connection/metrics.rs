@@ -1,6 +1,7 @@
 //! The store's counters and histograms.
 
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{self, Page, counter, histogram};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Default)]
@@ -29,9 +30,35 @@ impl Histogram {
         self.buckets[bucket.min(self.buckets.len() - 1)].add(1);
         self.sum.add(value);
     }
+
+    /// The distribution of numbers of rows, with bounds from 1 to 512.
+    fn in_rows(&self) -> prometheus::Histogram {
+        self.read(0..10, 1.0)
+    }
+
+    /// The distribution of microseconds in seconds, with bounds from 256 µs to about 8 s.
+    fn in_seconds(&self) -> prometheus::Histogram {
+        self.read(8..24, 1e6)
+    }
+
+    /// The distribution with only the buckets whose numbers are `shown`. `divisor` converts a value to the shown unit.
+    fn read(&self, shown: Range<usize>, divisor: f64) -> prometheus::Histogram {
+        let mut buckets = Vec::new();
+        let mut count = 0;
+        for (n, bucket) in self.buckets.iter().enumerate() {
+            count += bucket.get();
+            if shown.contains(&n) {
+                buckets.push((f64::from(1 << n) / divisor, count));
+            }
+        }
+        buckets.push((f64::INFINITY, count));
+
+        let sum = self.sum.get() as f64 / divisor;
+        prometheus::Histogram { buckets, sum }
+    }
 }
 
-/// The store's metrics. [`Metrics::render`] describes each of them.
+/// The store's metrics. [`Metrics::add_to`] describes each of them.
 #[derive(Default)]
 pub(crate) struct Metrics {
     pub(crate) batches: Counter,
@@ -49,75 +76,21 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn render(&self) -> Page {
-        let mut page = Page::default();
-        for (name, counter, help) in [
-            ("batches", &self.batches, "Batches of records written."),
-            ("retries", &self.retries, "Idempotent requests sent again."),
-            ("timeouts", &self.timeouts, "Requests that timed out."),
-            (
-                "unknown_outcomes",
-                &self.unknown,
-                "Writes that failed and may have been applied.",
-            ),
-            (
-                "unconfirmed",
-                &self.unconfirmed,
-                "Requests after which the node could not confirm that it still served the realm.",
-            ),
-            (
-                "stamps",
-                &self.stamps,
-                "Streams and partitions that an owner closed to earlier writes.",
-            ),
-            ("errors", &self.errors, "Requests that failed."),
-            (
-                "reconnects",
-                &self.reconnects,
-                "Sessions replaced after an outage, or after many requests without an answer.",
-            ),
-        ] {
-            page.counter(
-                &format!("weald_relay_scylla_{name}_total"),
-                help,
-                counter.get() as f64,
-            );
-        }
-
-        // Each kind of histogram has the buckets to show, as exponents of two, and a divisor that converts its values
-        // to the shown unit. Rows are shown from 1 to 512, and latencies from 256 µs to about 8 s.
-        let rows = &(0..10, 1.0);
-        let seconds = &(8..24, 1e6);
-        for (name, histogram, (shown, unit), help) in [
-            ("batch_rows", &self.batch_rows, rows, "Records per batch."),
-            ("read_seconds", &self.read_us, seconds, "Latency of reads."),
-            (
-                "write_seconds",
-                &self.write_us,
-                seconds,
-                "Latency of plain writes.",
-            ),
-            (
-                "conditional_seconds",
-                &self.conditional_us,
-                seconds,
-                "Latency of conditional writes.",
-            ),
-        ] {
-            let mut buckets = Vec::new();
-            let mut count = 0;
-            for (n, bucket) in histogram.buckets.iter().enumerate() {
-                count += bucket.get();
-                if shown.contains(&n) {
-                    buckets.push((f64::from(1 << n) / unit, count));
-                }
-            }
-            buckets.push((f64::INFINITY, count));
-
-            let name = format!("weald_relay_scylla_{name}");
-            page.family(&name, "histogram", help);
-            page.histogram(&name, &[], &buckets, histogram.sum.get() as f64 / unit);
-        }
-        page
+    pub(crate) fn add_to(&self, page: &mut Page) {
+        #[rustfmt::skip]
+        page.add([
+            counter("weald_relay_scylla_batches_total", self.batches.get(), "Batches of records written."),
+            counter("weald_relay_scylla_retries_total", self.retries.get(), "Idempotent requests sent again."),
+            counter("weald_relay_scylla_timeouts_total", self.timeouts.get(), "Requests that timed out."),
+            counter("weald_relay_scylla_unknown_outcomes_total", self.unknown.get(), "Writes that failed and may have been applied."),
+            counter("weald_relay_scylla_unconfirmed_total", self.unconfirmed.get(), "Requests after which the node could not confirm that it still served the realm."),
+            counter("weald_relay_scylla_stamps_total", self.stamps.get(), "Streams and partitions that an owner closed to earlier writes."),
+            counter("weald_relay_scylla_errors_total", self.errors.get(), "Requests that failed."),
+            counter("weald_relay_scylla_reconnects_total", self.reconnects.get(), "Sessions replaced after an outage, or after many requests without an answer."),
+            histogram("weald_relay_scylla_batch_rows", self.batch_rows.in_rows(), "Records per batch."),
+            histogram("weald_relay_scylla_read_seconds", self.read_us.in_seconds(), "Latency of reads."),
+            histogram("weald_relay_scylla_write_seconds", self.write_us.in_seconds(), "Latency of plain writes."),
+            histogram("weald_relay_scylla_conditional_seconds", self.conditional_us.in_seconds(), "Latency of conditional writes."),
+        ]);
     }
 }

@@ -3,10 +3,10 @@
 use super::Progress;
 use super::map::StoredMap;
 use crate::scylla::connection::metrics::Counter;
-use drover_common::prometheus::Page;
+use drover_common::prometheus::{Page, counter, gauge};
 use drover_storage::cluster::{NodeId, Owner, Slot, View};
 
-/// The membership's counters. [`Metrics::render`] describes each of them.
+/// The membership's counters. [`Metrics::add_to`] describes each of them.
 #[derive(Default)]
 pub(super) struct Metrics {
     pub(super) fences: Counter,
@@ -28,69 +28,25 @@ impl Metrics {
         }
     }
 
-    pub(super) fn render(&self, view: Option<&View>, is_lapsed: bool, progress: &Progress) -> Page {
-        let mut page = Page::default();
+    pub(super) fn add_to(&self, page: &mut Page, view: Option<&View>, is_lapsed: bool, progress: &Progress) {
         let served = |view: &View| {
             Slot::all()
                 .filter(|slot| matches!(view.owner(*slot), Owner::Here(_)))
                 .count()
         };
 
-        for (name, value, help) in [
-            (
-                "members",
-                view.map_or(0, |view| view.map.members.len()),
-                "Nodes in the map.",
-            ),
-            ("slots", view.map_or(0, served), "Slots that this node serves."),
-            (
-                "map_version",
-                view.map_or(0, |view| view.map.version as usize),
-                "The version of the map that this node follows.",
-            ),
-            (
-                "lapsed",
-                is_lapsed.into(),
-                "1 while this node has no valid lease.",
-            ),
-            (
-                "cut_off",
-                progress.is_cut_off.into(),
-                "1 while this node takes no slots because it lacks links with the others.",
-            ),
-            (
-                "settings_differing",
-                progress.settings_differing,
-                "Rules and limits for which another member has a different value.",
-            ),
-        ] {
-            page.gauge(&format!("drover_cluster_{name}"), help, value as f64);
-        }
-
-        for (name, counter, help) in [
-            ("fences", &self.fences, "Other nodes that this node has fenced."),
-            (
-                "rejoins",
-                &self.rejoins,
-                "Times that this node was fenced and started over under a new id.",
-            ),
-            (
-                "slots_taken_over",
-                &self.taken_over,
-                "Slots received from nodes that were fenced or left.",
-            ),
-            (
-                "slots_handed_over",
-                &self.handed_over,
-                "Slots given to other nodes.",
-            ),
-        ] {
-            page.counter(
-                &format!("drover_cluster_{name}_total"),
-                help,
-                counter.get() as f64,
-            );
-        }
-        page
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_cluster_members", view.map_or(0, |view| view.map.members.len()), "Nodes in the map."),
+            gauge("drover_cluster_slots", view.map_or(0, served), "Slots that this node serves."),
+            gauge("drover_cluster_map_version", view.map_or(0, |view| view.map.version), "The version of the map that this node follows."),
+            gauge("drover_cluster_lapsed", is_lapsed, "1 while this node has no valid lease."),
+            gauge("drover_cluster_cut_off", progress.is_cut_off, "1 while this node takes no slots because it lacks links with the others."),
+            gauge("drover_cluster_settings_differing", progress.settings_differing, "Rules and limits for which another member has a different value."),
+            counter("drover_cluster_fences_total", self.fences.get(), "Other nodes that this node has fenced."),
+            counter("drover_cluster_rejoins_total", self.rejoins.get(), "Times that this node was fenced and started over under a new id."),
+            counter("drover_cluster_slots_taken_over_total", self.taken_over.get(), "Slots received from nodes that were fenced or left."),
+            counter("drover_cluster_slots_handed_over_total", self.handed_over.get(), "Slots given to other nodes."),
+        ]);
     }
 }

@@ -2,7 +2,8 @@
 
 use super::connection::QuicConnection;
 use super::listener::Profile;
-use crate::metrics::histogram::{Buckets, Histogram, Scale};
+use crate::metrics::histogram::{Buckets, Scale};
+use drover_common::prometheus::Histogram;
 use drover_engine::core::Counter;
 use std::net::SocketAddr;
 use std::ops::Index;
