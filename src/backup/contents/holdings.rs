@@ -31,13 +31,19 @@ pub(crate) fn is_key(holding: &str) -> bool {
     holding.starts_with(KEY_PREFIX)
 }
 
-/// Lists holdings for the operator. A key's fingerprint is left out if the key itself is listed.
+/// Lists holdings for the operator, separated by commas.
 pub(crate) fn describe(holdings: &Holdings) -> String {
-    let says_more = |holding: &&str| match holding.split_once(FINGERPRINT_MARK) {
-        Some((key, _fingerprint)) => !holdings.contains(key),
-        None => true,
-    };
-    Vec::from_iter(holdings.iter().map(String::as_str).filter(says_more)).join(", ")
+    let mut shown = Vec::new();
+    for holding in holdings {
+        // A pinned key has two holdings: `keys/NAME`, and the same with its fingerprint. If both are here, one is enough.
+        if let Some((key, _fingerprint)) = holding.split_once(FINGERPRINT_MARK)
+            && holdings.contains(key)
+        {
+            continue;
+        }
+        shown.push(holding.as_str());
+    }
+    shown.join(", ")
 }
 
 /// Whose settings an export has used to find the keys and settings that it archives.

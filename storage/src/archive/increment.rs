@@ -241,8 +241,11 @@ impl<'a> Tracker<'a> {
         Ok(())
     }
 
-    /// Does the work of [`Self::resume`] without the index. `outline` ends at the newest record of `before`. Returns
-    /// `None` unless it shows that the archived records can be reused.
+    /// Finds the records of a stream that earlier archives already hold, like [`Self::resume`], but without reading the
+    /// stream's index. `before` is what those archives hold. `outline` says which numbers the store has now, up to the
+    /// newest archived one.
+    ///
+    /// Returns `None` if the outline does not prove that the archived records are still the store's.
     pub(super) fn resume_by_outline(
         &mut self,
         stream: Stream,

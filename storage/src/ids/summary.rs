@@ -31,9 +31,10 @@ struct Span {
     seqs: Range<u64>,
 }
 
-/// The numbers of the records that the store has left below a barrier.
+/// The sequence numbers of the records that are left after a stream's old history was deleted, such as its checkpoints.
 #[derive(Debug)]
 pub(super) struct Remainder {
+    /// The deletion has touched only records with a lower number, so only those are listed.
     pub(super) barrier: u64,
     /// The ranges of consecutive numbers, ascending.
     ranges: Vec<Range<u64>>,
@@ -58,13 +59,18 @@ impl Remainder {
         self.records += 1;
     }
 
-    /// Whether the record with this number, which may be above the barrier, stays in the files.
+    /// Whether the record with the number `seq` has survived the deletion, so that its id must stay in the files.
     pub(super) fn keeps(&self, seq: u64) -> bool {
         if seq >= self.barrier {
             return true;
         }
-        let at = self.ranges.partition_point(|range| range.end <= seq);
-        self.ranges.get(at).is_some_and(|range| range.contains(&seq))
+
+        // The ranges ascend, so only the first one that ends after `seq` can contain it.
+        let ranges_before = self.ranges.partition_point(|range| range.end <= seq);
+        match self.ranges.get(ranges_before) {
+            Some(range) => range.contains(&seq),
+            None => false,
+        }
     }
 }
 

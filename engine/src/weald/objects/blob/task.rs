@@ -391,7 +391,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Answers with a signed URL; `response` takes it and its lifetime.
+    /// Has the object store sign a URL that grants `access` to the object `name`, and sends it to the client. `response`
+    /// builds the answer from that URL and the seconds for which it is valid.
     pub(super) fn answer_url(
         self,
         name: ObjectName,

@@ -32,8 +32,9 @@ pub(super) struct Allowances {
     /// The highest-priority class that may carry a download. It is `Groups` if the connection has group streams.
     /// Otherwise it is `Control`, because the control stream then carries those too.
     downloads: Class,
-    /// Set from [`Self::limit`] until quinn-proto has first sent everything. It may hold a whole download meanwhile,
-    /// which the classes above `downloads` may overtake. Their allowances are renewed whenever packets leave.
+    /// Whether quinn-proto may still hold data that it was given before the streams were limited, which can be a whole
+    /// download. Allowances are usually renewed only once it has sent everything, and a call cannot wait so long. So while
+    /// this is set, the classes with a higher priority than `downloads` get more allowance whenever packets leave.
     is_overtaking: bool,
     /// See [`CREDIT_BYTES_MAX`].
     credit_bytes: usize,
