@@ -1,11 +1,8 @@
 //! Behaviour of the engine, rule by rule, with virtual time and the real embedded store. There is one module per area,
-//! and each test's name or comment states the rule that it checks.
+//! and each test's name or comment states the rule that it checks. The shards run on the host in `tests/host`.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
-mod nodes;
 mod protocols;
-#[allow(dead_code)] // The simulator and later flows use what no test here uses yet.
-mod world;
 
 mod cases {
     mod access;

@@ -29,10 +29,11 @@ fn tree(selection: &[&str]) -> BTreeSet<String> {
 fn a_build_and_the_tests_of_one_package_use_the_features_of_all_tests() {
     let members = tree(&["--workspace", "--depth", "0"]);
     let names = members.iter().filter_map(|line| line.split(' ').next());
-    // The first three have no tests, and the last two need only the C library or loom.
+    // The first four have no tests, and the last two need only the C library or loom.
     let exempt = [
         "drover-chat",
         "drover-test-features",
+        "drover-test-host",
         "drover-test-support",
         "drover-faults",
         "drover-loom",

@@ -1,9 +1,9 @@
 //! ACCESS: the query, the chain of sets, probation, grants, and what a removal does to sockets (docs/protocol/access.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_storage::control::{ControlBatch, Write};
+use drover_test_host::weald::*;
 use drover_wire::id::{EntryHash, Hash, PublicKey};
 use drover_wire::weald::access::{AccessSet, LIST_MAX, Quorum, quorum_message, sign};
 use drover_wire::weald::error::Code;

@@ -1,9 +1,9 @@
 //! CONNECT and AUTH: which devices are admitted, and to which workspace (docs/protocol/session.md).
 
 use crate::cases::states::without_grants;
-use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_storage::RealmId;
+use drover_test_host::weald::*;
 use drover_wire::id::Hash;
 use drover_wire::weald::access::sign;
 use drover_wire::weald::error::Code;

@@ -5,13 +5,13 @@ mod nodes;
 mod unmoved;
 mod unrecorded;
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_backends::objects::BlobStore;
 use drover_engine::core::Mail;
 use drover_engine::weald::blob::{Blobs, Completion, set_restore_marker};
 use drover_engine::weald::collector::Collected;
 use drover_storage::blob::{Job, ObjectName, PART_BYTES, UploadId, UrlSigner};
+use drover_test_host::weald::*;
 use drover_wire::id::Hash;
 use drover_wire::weald::blob::{Request, Response};
 use drover_wire::weald::error::Code::{self, *};
@@ -211,7 +211,7 @@ impl Media {
     }
 
     fn later(&mut self, ms: u64) -> &mut Self {
-        self.w.set_wall(self.w.now.wall_ms + ms);
+        self.w.now.wall_ms += ms;
         self
     }
 
@@ -628,7 +628,8 @@ fn a_claim_and_a_deletion_of_one_object_take_turns() {
     let mut m = Media::new();
     m.store(1, 100);
     m.later(2 * DAY_MS);
-    m.w.push(m.c, m.manifest(&[1]));
+    let manifest = m.manifest(&[1]);
+    m.w.push(m.c, manifest);
     m.w.pump();
     let pass = m.w.begin_pass(Pass::Ordinary);
     m.run();

@@ -1,12 +1,12 @@
 //! CALL and MEDIA: signalling, membership, forwarding and slow recipients (docs/protocol/calls.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::weald::config::Push;
 use drover_engine::weald::wake::Category;
 use drover_storage::RealmId;
+use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
@@ -498,7 +498,7 @@ fn a_flood_gets_one_refusal_a_second() {
     // In the middle of a window, a second back.
     w.say(c[0], audio(0));
     w.advance(500);
-    w.set_wall(w.now.wall_ms - 1_000);
+    w.now.wall_ms -= 1_000;
     for seq in 0..60 {
         assert_eq!(w.ask(c[0], audio(seq)), []);
     }

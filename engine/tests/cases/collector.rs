@@ -1,6 +1,5 @@
 //! The collector deletes expired records and only counts old envelopes (docs/protocol/retention.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
 use drover_engine::weald::code;
@@ -8,6 +7,7 @@ use drover_engine::weald::collector::{Collected, Overdue};
 use drover_engine::weald::config::Push;
 use drover_storage::RealmId;
 use drover_storage::control::{ControlBatch, DirectoryKind, Write};
+use drover_test_host::weald::*;
 use drover_wire::id::{Hash, PublicKey, Signature, Token, WrapTag};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Keys, Wake};
@@ -61,7 +61,7 @@ fn founded(members: &[&Device]) -> (World, Workspace, C) {
 
 /// Advances to a later time, by which idle sockets have closed.
 fn later(w: &mut World, ms: u64) {
-    w.set_wall(w.now.wall_ms + ms);
+    w.now.wall_ms += ms;
 }
 
 fn register(w: &mut World, c: C, n: u8, ahead_ms: u64) {

@@ -1,7 +1,7 @@
 //! Commits that are slow or fail, and what is pipelined behind them (docs/internals/architecture.md).
 
-use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon::{Mode, Range, opening};
 

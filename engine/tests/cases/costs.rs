@@ -1,7 +1,6 @@
 //! What long histories cost a DROP, a takeover and a RECON: entries read, memory for indexes, and the order of answers.
 //! The usual run scales the pages and the budget down with the histories.
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::weald::stored_barrier;
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Outcome};
@@ -10,6 +9,7 @@ use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{self, Append, Listed, Part, Stream};
 use drover_storage::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError, wait};
 use drover_test_features::runs::usual_or_long;
+use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::recon;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Runs every control flow with a failure at each of its writes: with known or unknown outcome, with or without a
 //! crash. The store must stay consistent, and a retry must succeed.
 
-use crate::world::*;
 use drover_storage::RealmId;
+use drover_test_host::weald::*;
 use drover_wire::id::{EntryHash, GroupId, Hash, Token};
 use drover_wire::weald::access::AccessSet;
 use minicbor::Decoder;
@@ -317,7 +317,7 @@ fn run(flow: &Flow) {
                 case.w.restart();
             }
             let again = |case: &mut Case, what: &str| {
-                case.w.set_wall(case.w.now.wall_ms + 60_000); // budgets
+                case.w.now.wall_ms += 60_000; // budgets
                 (flow.act)(case);
                 check(&case.w, &case.realm, what);
                 assert!((flow.done)(case), "{what}: succeeds afterwards");

@@ -1,10 +1,10 @@
 //! DROP: refusals, anchors, the log quota and concurrent traffic (docs/protocol/retention.md).
 
-use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::{Answer as StoreAnswer, Request as StoreRequest};
 use drover_storage::stream::{self, Stream};
 use drover_test_features::runs::usual_or_long;
+use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::drop::{Request, Response, Verdict};
 use drover_wire::weald::error::Code;
@@ -115,6 +115,12 @@ impl Scene {
 
     fn seqs(&mut self) -> Vec<u64> {
         self.held().into_iter().map(|(seq, _)| seq).collect()
+    }
+
+    /// Sends the DROP below the checkpoint, without consuming its answer.
+    fn begin_drop(&mut self, c: C) {
+        let message = drop_frame(&self.below_checkpoint());
+        self.w.say(c, message);
     }
 
     /// What the store counts for the workspace, and what its streams add up to.
@@ -688,7 +694,7 @@ fn a_failed_anchor_commit_deletes_nothing() {
     let mut s = Scene::new();
     s.fill();
     s.w.hold(Kind::Append);
-    s.w.say(s.c, drop_frame(&s.below_checkpoint()));
+    s.begin_drop(s.c);
     s.w.store.fail_next(Kind::Commit, Fault::NotCommitted);
     s.w.release(Kind::Append);
     assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
@@ -701,7 +707,7 @@ fn anchors_come_before_the_deletion() {
     let mut s = Scene::new();
     s.fill();
     s.w.hold(Kind::Append);
-    s.w.say(s.c, drop_frame(&s.below_checkpoint()));
+    s.begin_drop(s.c);
     assert_eq!(s.w.waiting(Kind::Append), 1);
     s.w.restart();
     s.c = s.w.login(&s.ws.founder, &[group(1)]);
@@ -719,8 +725,8 @@ fn a_group_has_one_drop_at_a_time() {
     s.fill();
     let other = s.w.login(&Device::new(5), &[group(1)]);
     s.w.hold(Kind::Append);
-    s.w.say(s.c, drop_frame(&s.below_checkpoint()));
-    s.w.say(other, drop_frame(&s.below_checkpoint()));
+    s.begin_drop(s.c);
+    s.begin_drop(other);
     let third = s.w.login(&Device::new(6), &[group(1)]);
     assert_eq!(s.w.position(third, group(1)).control_epoch, 0);
     assert_eq!((s.w.got(s.c), s.w.got(other)), (vec![], vec![]));
@@ -738,7 +744,7 @@ fn anchors_in_flight_bind_the_next_drop() {
     let mut s = Scene::new();
     s.fill();
     s.w.hold(Kind::Commit);
-    s.w.say(s.c, drop_frame(&s.below_checkpoint()));
+    s.begin_drop(s.c);
     assert_eq!(s.w.waiting(Kind::Commit), 1);
     // Another write of the workspace has an unknown outcome.
     let other = s.w.login(&Device::new(5), &[group(1)]);
@@ -819,7 +825,7 @@ fn a_drop_races_a_replay() {
         assert_eq!(s.w.waiting(Kind::Read), 1);
         if held {
             s.w.hold(Kind::Append);
-            s.w.say(s.c, drop_frame(&s.below_checkpoint()));
+            s.begin_drop(s.c);
             s.w.release(Kind::Append);
             assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
         } else {
@@ -874,7 +880,7 @@ fn a_running_drop_pins_the_index() {
     let mut s = Scene::with(World::with(config(|c| c.index_bytes_max = 1)));
     s.fill();
     s.w.hold(Kind::Append);
-    s.w.say(s.c, drop_frame(&s.below_checkpoint()));
+    s.begin_drop(s.c);
     let read = s.w.store.calls(Kind::Index);
     s.w.advance(40_000);
     s.w.release(Kind::Append);
@@ -964,7 +970,7 @@ fn a_duplicate_is_found_in_an_evicted_page_whose_deletion_is_in_flight() {
     s.w.advance(11_000);
     let other = s.w.login(&Device::new(5), &[group(1)]);
     s.w.hold(Kind::Append);
-    s.w.say(s.c, drop_frame(&s.below_checkpoint()));
+    s.begin_drop(s.c);
     s.w.answer_append_after(|w| assert_eq!(w.stored(other, group(1), b"newer"), 13));
     assert_eq!(only(s.w.got(s.c)), drop_ran(10, 145, 1));
 }
@@ -973,7 +979,7 @@ fn a_duplicate_is_found_in_an_evicted_page_whose_deletion_is_in_flight() {
 fn what_a_drop_has_deleted_is_no_longer_overdue() {
     let mut s = Scene::with(World::with(config(|c| c.retention_days = Some(1))));
     s.fill();
-    s.w.set_wall(s.w.now.wall_ms + 2 * DAY_MS);
+    s.w.now.wall_ms += 2 * DAY_MS;
     let overdue = |w: &mut World| w.run_pass(Pass::Ordinary).retention_overdue.envelopes;
     assert_eq!(overdue(&mut s.w), 14);
 

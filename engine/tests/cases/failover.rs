@@ -1,7 +1,6 @@
 //! A workspace whose slot changes hands, and a node that has lapsed (docs/operating/cluster.md).
 
 use super::nodes::{auth_on, founded, map_login, record_request, three_nodes};
-use crate::world::*;
 use drover_engine::core::{CloseHow, CloseReason, Mail, shard_of};
 use drover_engine::weald::bootstrap::Handoff;
 use drover_engine::weald::tenant::Request;
@@ -9,6 +8,7 @@ use drover_engine::weald::wake::{Category, WakeHandle};
 use drover_storage::RealmId;
 use drover_storage::cluster::Slot;
 use drover_storage::stream::{self, Delete, Part, Stream};
+use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};

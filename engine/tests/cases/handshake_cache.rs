@@ -1,7 +1,6 @@
 //! A loaded group's handshakes are replayed from memory, and are always those of the store.
 
 use super::tenants::{one, order, remove, show};
-use crate::world::*;
 use bytes::Bytes;
 use drover_common::pace::Pace;
 use drover_engine::core::blocking::{Host, Problem, Target};
@@ -13,6 +12,7 @@ use drover_storage::archive::frames::Frames;
 use drover_storage::archive::{CHUNK_BYTES, Rules, Scope, Source, State, dump_since, frames};
 use drover_storage::{Generation, RealmId, wait};
 use drover_test_features::runs::run_length;
+use drover_test_host::weald::*;
 use drover_wire::id::GroupId;
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime};

@@ -1,6 +1,6 @@
 //! On each connection a group's handshake numbers ascend, acknowledgements included (docs/protocol/keys.md).
 
-use crate::world::*;
+use drover_test_host::weald::*;
 use drover_wire::id::GroupId;
 
 /// A world with `N` connections that subscribe to two groups.

@@ -1,6 +1,6 @@
 //! Groups whose index is many pages long.
 
-use crate::world::*;
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 
 const PAGE: usize = 8;

@@ -1,11 +1,11 @@
 //! Duplicates among the records whose ids have left memory.
 
-use crate::world::*;
 use drover_engine::core::{Answer, Request};
 use drover_engine::weald::stored_barrier;
 use drover_storage::ids::{Disk as _, Folder, IdFiles};
 use drover_storage::stream::{self, Append, Delete, Part, Stream};
 use drover_storage::{Generation, RealmId};
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use std::fs;
 use std::ops::Range;

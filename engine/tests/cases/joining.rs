@@ -1,8 +1,8 @@
 //! JOIN and the bootstrap invite: seats, codes, budgets, genesis (docs/protocol/invites.md).
 
-use crate::world::*;
 use drover_engine::weald::bootstrap::Handoff;
 use drover_engine::weald::inspect::TransparencyLog;
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::invite::Record;
 use drover_wire::weald::join::{Request, Response};
@@ -152,14 +152,14 @@ fn all_refusals_are_identical() {
     // A live nonce under another device, and no seat for another nonce.
     let other = Device::new(2);
     for nonce in [[1; 16], [2; 16]] {
-        w.say(c, crate::world::reserve(&m, code, nonce, &other));
+        w.say(c, drover_test_host::weald::reserve(&m, code, nonce, &other));
         assert_eq!(w.take_all(c), [JOIN_REFUSED]);
     }
     // An expired invite gets the same answer.
     let (mut w, m) = minted();
     w.set_wall(EPOCH_MS + 86_400_000);
     let c = w.open();
-    w.say(c, crate::world::reserve(&m, &m.code, [1; 16], &other));
+    w.say(c, drover_test_host::weald::reserve(&m, &m.code, [1; 16], &other));
     assert_eq!(w.take_all(c), [JOIN_REFUSED]);
 }
 

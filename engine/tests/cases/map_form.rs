@@ -1,8 +1,8 @@
 //! Sessions in the map form (docs/reference/map-form.md): the same flows as in the array form, frame by frame.
 
 use super::nodes::map;
-use crate::world::*;
 use bytes::Bytes;
+use drover_test_host::weald::*;
 use drover_wire::id::{CallId, GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::Code;
@@ -74,8 +74,17 @@ impl Form {
     }
 }
 
-impl World {
+/// What a client of either form does.
+trait EitherForm {
     /// A Ready connection in this form.
+    fn login_in(&mut self, form: Form, device: &Device, groups: &[GroupId]) -> C;
+    /// Like [`World::got`].
+    fn heard(&mut self, c: C) -> Vec<Got>;
+    /// Like [`World::ask`].
+    fn asked(&mut self, c: C, message: Bytes) -> Vec<Got>;
+}
+
+impl EitherForm for World {
     #[track_caller]
     fn login_in(&mut self, form: Form, device: &Device, groups: &[GroupId]) -> C {
         if form == Form::Array {
@@ -311,7 +320,7 @@ fn others_are_served_between_pieces_of_an_answer() {
         upper: recon::OPEN_END,
         mode: recon::Mode::Fingerprint(wrong),
     }];
-    for (number, question) in [list, crate::world::recon(group(1), &payload)]
+    for (number, question) in [list, drover_test_host::weald::recon(group(1), &payload)]
         .into_iter()
         .enumerate()
     {

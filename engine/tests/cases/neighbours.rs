@@ -1,8 +1,8 @@
 //! On a database, a workspace's commit waits for, and fails with, only its own writes, and its reads wait for no
 //! other workspace's (docs/reference/limits.md).
 
-use crate::world::*;
 use drover_engine::Config;
+use drover_test_host::weald::*;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon;
@@ -148,7 +148,7 @@ fn hanging_readers(w: &mut World, number: u64, readers: u64) {
 
     // This loads all that a SUB needs besides the history itself.
     w.subscribe(conns[0][0], group(number), 0);
-    w.hang(&ws.minted.realm);
+    w.hold(Hold::ReadsOf(ws.minted.realm.clone()));
     for ([for_history, for_index], other) in conns.into_iter().zip(unread) {
         w.say(for_history, sub(group(number), 0));
         w.say(for_index, sub(other, 0));

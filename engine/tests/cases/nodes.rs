@@ -1,10 +1,12 @@
 //! Weald on several nodes without faults (docs/operating/cluster.md): forwarded sessions, calls, and the directory of a shared store.
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
 use drover_engine::core::{CloseHow, CloseReason, shard_of};
+use drover_engine::weald::PROTOCOL;
 use drover_storage::RealmId;
+use drover_test_host::Crossed;
+use drover_test_host::weald::*;
 use drover_wire::id::{CallId, GroupId, Token};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::Code;
@@ -341,16 +343,18 @@ fn malformed_calls_and_sessions_are_refused() {
     w.on_node(1).login(&ws.founder, &[group(1)]);
     w.record_of(&ws.minted.token);
     auth_on(&mut w, 1, &Device::new(9), &[]);
-    let [sessions, requests, _] = w.crossed();
+    let Crossed {
+        sessions, requests, ..
+    } = w.crossed().clone();
     let shard = shard_of(&ws.minted.realm, 2);
     let changes = |valid: &Bytes| {
         let replace = |at: usize, byte: u8| Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat());
         Vec::from_iter((0..valid.len()).flat_map(|at| [0, 0x5b, 0x9f].map(|byte| replace(at, byte))))
     };
     for request in &requests {
-        assert!((0..request.len()).all(|len| w.call_shard(shard, request.slice(..len)).is_empty()));
+        assert!((0..request.len()).all(|len| w.call_shard(shard, PROTOCOL, request.slice(..len)).is_empty()));
         for changed in changes(request) {
-            w.call_shard(shard, changed);
+            w.call_shard(shard, PROTOCOL, changed);
         }
     }
     let session = only(sessions);
@@ -359,12 +363,12 @@ fn malformed_calls_and_sessions_are_refused() {
         .map(|len| (shard, session.slice(..len)))
         .chain(elsewhere)
     {
-        let c = w.forward_to_shard(shard, session);
+        let c = w.forward_to_shard(shard, PROTOCOL, session);
         assert_retry(&only(w.got(c)), Code::Failover);
         assert_eq!(w.closed(c), Some((CloseHow::Restart, CloseReason::Shutdown)));
     }
     for changed in changes(&session) {
-        let c = w.forward_to_shard(shard, changed);
+        let c = w.forward_to_shard(shard, PROTOCOL, changed);
         w.hang_up(c);
     }
     // A later release's session has one more field. It follows the optional one, which is then encoded as null.
@@ -374,7 +378,7 @@ fn malformed_calls_and_sessions_are_refused() {
         &[NULL, BYTES | 1, 7],
     ]
     .concat();
-    let c = w.forward_to_shard(shard, later.into());
+    let c = w.forward_to_shard(shard, PROTOCOL, later.into());
     assert!(matches!(w.got(c)[..], [Got::AuthAck { .. }]));
 }
 

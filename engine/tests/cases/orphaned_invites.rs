@@ -1,8 +1,8 @@
 //! The INVITE request that revokes the invites of former authorizers (docs/protocol/invites.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_storage::control::{ControlBatch, Write};
+use drover_test_host::weald::*;
 use drover_wire::id::Token;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;

@@ -1,7 +1,7 @@
 //! Counting the envelopes past the retention window costs what has changed since the last pass, however much is stored.
 
-use crate::world::*;
 use drover_engine::weald::removal;
+use drover_test_host::weald::*;
 
 #[derive(Debug, Default, PartialEq)]
 struct Cost {

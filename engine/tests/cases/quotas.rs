@@ -1,11 +1,11 @@
 //! Everything that a workspace stores is counted and limited, and at a limit it can still help itself (docs/operating/hosting.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::weald::removal;
 use drover_engine::weald::tenant::{Answered, Change, Limit, Request, State, Tenant, allows_transfer};
 use drover_storage::blob::ObjectName;
 use drover_storage::control::DirectoryKind;
+use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::drop::Verdict;
 use drover_wire::weald::error::Code;

@@ -1,8 +1,8 @@
 //! Founding, recovery and grants from end to end: what a set, a rotation and a revocation do to devices that came by
 //! real invites (docs/protocol/access.md).
 
-use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_test_host::weald::*;
 use drover_wire::weald::access::{Quorum, quorum_message, sign};
 use drover_wire::weald::error::Code;
 

@@ -1,7 +1,7 @@
 //! The retention chain (docs/protocol/retention.md) and the freeze.
 
 use crate::cases::access::give_grant;
-use crate::world::*;
+use drover_test_host::weald::*;
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::blob::{Position, Request, Response};
 use drover_wire::weald::error::Code;

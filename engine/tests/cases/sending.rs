@@ -1,9 +1,9 @@
 //! SEND: its checks in order, duplicates, budgets, and what subscribers see (docs/protocol/session.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
 use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_test_host::weald::*;
 use drover_wire::id::Hash;
 use drover_wire::weald::envelope::{CT_BYTES_MAX, Envelope};
 use drover_wire::weald::error::Code;

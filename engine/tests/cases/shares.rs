@@ -1,9 +1,9 @@
 //! When something that workspaces share runs short, the one that holds most of it waits or loses first (docs/reference/limits.md).
 
-use crate::world::*;
 use drover_engine::Config;
 use drover_engine::weald::tenant::Request;
 use drover_storage::RealmId;
+use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::recon;

@@ -1,8 +1,8 @@
 //! Readers that are slow or stop, LIVE, and clients that pipeline (docs/protocol/session.md).
 
 use super::subscribing::founded;
-use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
 use drover_wire::weald::recon;

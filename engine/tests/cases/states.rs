@@ -1,9 +1,9 @@
 //! Which frames each session state accepts, and how a session ends (docs/protocol/session.md).
 
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_storage::control::{ControlBatch, Write};
+use drover_test_host::weald::*;
 use drover_wire::id::{CallId, Hash};
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{BytesListBuf, Frame, Keys, List32Buf, Wake};

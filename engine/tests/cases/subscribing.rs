@@ -1,8 +1,8 @@
 //! SUB and its replay, RECON, HANDSHAKE (docs/protocol/session.md).
 
-use crate::world::*;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_test_features::runs::usual_or_long;
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::recon::{self, IDS_MAX, Mode, OPEN_END, Range, opening};

@@ -1,6 +1,5 @@
 //! A workspace's state, limits, totals and deletion (docs/operating/hosting.md).
 
-use crate::world::*;
 use drover_engine::core::Mail;
 use drover_engine::weald::config::Push;
 use drover_engine::weald::removal::{self, Removal};
@@ -9,6 +8,7 @@ use drover_storage::cluster::Slot;
 use drover_storage::control::{DirectoryKey, DirectoryKind};
 use drover_storage::memory::{Image, Job, Memory, Scheduler};
 use drover_storage::{Partition, RealmId, Store as _, StoreError, wait};
+use drover_test_host::weald::*;
 use drover_wire::id::CallId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};

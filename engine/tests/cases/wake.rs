@@ -3,7 +3,6 @@
 mod receipts;
 
 use super::access::give_grant;
-use crate::world::*;
 use bytes::Bytes;
 use drover_engine::Config;
 use drover_engine::core::Mail;
@@ -12,6 +11,7 @@ use drover_engine::weald::config::Push;
 use drover_engine::weald::wake::{Category, WakeHandle};
 use drover_storage::RealmId;
 use drover_storage::control::DirectoryKind;
+use drover_test_host::weald::*;
 use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::{Frame, Wake};
@@ -478,7 +478,8 @@ fn a_removed_device_registers_nothing() {
     let without = ws.removing(&[&member]).by(&ws.founder);
     w.hold(Kind::Commit);
     w.say(c, access(&without.encode()));
-    w.say(m, register(1, MESSAGE, w.now.wall_ms + DAY_MS));
+    let expires_at_ms = w.now.wall_ms + DAY_MS;
+    w.say(m, register(1, MESSAGE, expires_at_ms));
     w.release(Kind::Commit);
     assert_eq!(w.closed(m), Some((CloseHow::Evict, CloseReason::Evicted)));
     assert_eq!(w.take_all(m), [] as [Bytes; 0]);

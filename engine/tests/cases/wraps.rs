@@ -1,7 +1,7 @@
 //! WRAP: one entry per tag, which also keeps the previous value (docs/protocol/keys.md).
 
-use crate::world::*;
 use drover_engine::core::effects::CloseReason;
+use drover_test_host::weald::*;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 

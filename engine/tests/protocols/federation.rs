@@ -1,11 +1,9 @@
 //! The federation hub on three nodes.
 
-use super::{malformed, shard_with};
-use crate::nodes::Nodes;
-use drover_engine::ConnId;
+use super::malformed;
 use drover_engine::federation::{Config, Hub, Metrics, PROTOCOL, trust_update};
-use drover_storage::StoreError;
 use drover_storage::cluster::Slot;
+use drover_test_host::{C, Fault, Hold, Host, Kind, shard_with};
 use drover_wire::federation::{Draft, Frame, Handshake, Identity, Role, Trust, Uuid, json};
 use serde_json::Value;
 use std::sync::Arc;
@@ -18,7 +16,7 @@ fn identity(name: &str) -> Identity {
 }
 
 struct Cluster {
-    nodes: Nodes,
+    nodes: Host,
     metrics: [Arc<Metrics>; 3],
     home: usize,
 }
@@ -32,7 +30,7 @@ impl Cluster {
             Arc::new(Trust::of(&[ALPHA, BETA].map(identity))),
         );
         let metrics: [Arc<Metrics>; 3] = Default::default();
-        let nodes = Nodes::new(3, 2, |(node, shard)| {
+        let nodes = Host::cluster(3, 2, |node, shard| {
             shard_with(Hub::new(
                 config.clone(),
                 trust.clone(),
@@ -45,12 +43,12 @@ impl Cluster {
         Self { nodes, metrics, home }
     }
 
-    fn connect(&mut self, node: usize) -> ConnId {
-        self.nodes.connect(node, PROTOCOL, "", None)
+    fn connect(&mut self, node: usize) -> C {
+        self.nodes.dial(node, PROTOCOL, "", None)
     }
 
-    fn hello(&mut self, conn: ConnId, name: &str) {
-        let Ok(Frame::HubHello { hub_nonce, .. }) = Frame::parse(&self.nodes.received(conn)[0]) else {
+    fn hello(&mut self, conn: C, name: &str) {
+        let Ok(Frame::HubHello { hub_nonce, .. }) = Frame::parse(&self.nodes.take_all(conn)[0]) else {
             panic!("no challenge");
         };
         let handshake = Handshake {
@@ -65,17 +63,17 @@ impl Cluster {
             signature: identity(name).sign(&handshake.transcript(Role::Edge)),
             cursor: None,
         };
-        self.nodes.send(conn, hello.to_string());
+        self.nodes.say(conn, hello.to_string());
     }
 
-    fn edge(&mut self, node: usize, name: &str) -> ConnId {
+    fn edge(&mut self, node: usize, name: &str) -> C {
         let conn = self.connect(node);
         self.hello(conn, name);
         conn
     }
 
     /// Submits alpha's envelope number `n` for beta.
-    fn submit(&mut self, conn: ConnId, n: u8) {
+    fn submit(&mut self, conn: C, n: u8) {
         let draft = Draft {
             target_edge: BETA,
             sender_agent: "a",
@@ -89,11 +87,11 @@ impl Cluster {
             after: None,
             envelope: &draft.sign(&identity(ALPHA), Uuid::new(1 << 40, [n; 16]), 1 << 40),
         };
-        self.nodes.send(conn, submit.to_string());
+        self.nodes.say(conn, submit.to_string());
     }
 
     /// A few words for each frame that has come.
-    fn events(&mut self, conn: ConnId) -> Vec<String> {
+    fn events(&mut self, conn: C) -> Vec<String> {
         let words = |bytes: &bytes::Bytes| {
             let frame: Value = serde_json::from_slice(bytes).unwrap();
             let text = |value: &Value| value.as_str().unwrap().to_owned();
@@ -104,13 +102,13 @@ impl Cluster {
                 other => other.into(),
             }
         };
-        self.nodes.received(conn).iter().map(words).collect()
+        self.nodes.take_all(conn).iter().map(words).collect()
     }
 
     /// The epoch that beta is welcomed with.
     fn epoch(&mut self, node: usize) -> String {
         let beta = self.edge(node, BETA);
-        let welcome: Value = serde_json::from_slice(&self.nodes.received(beta)[0]).unwrap();
+        let welcome: Value = serde_json::from_slice(&self.nodes.take_all(beta)[0]).unwrap();
         welcome["outbox"]["epoch"].as_str().unwrap().into()
     }
 }
@@ -124,23 +122,23 @@ fn a_handover_says_bye_after_the_commit_and_keeps_the_epoch_and_the_numbers() {
         [vec![Slot::FIRST], vec![]]
     );
     hub.submit(alpha, 1);
-    hub.nodes.hold_store(0);
+    hub.nodes.hold(Hold::Node(0));
     hub.submit(alpha, 2);
     hub.submit(alpha, 3);
-    hub.nodes.stop(0);
+    hub.nodes.stop_slots(Slot::all(), 0);
     let late = hub.connect(1);
-    assert!(!hub.nodes.is_settled(0) && hub.nodes.closed(late) == Some(1011));
-    hub.nodes.release_store(0);
+    assert!(!hub.nodes.is_settled(0) && hub.nodes.close_code(late) == Some(1011));
+    hub.nodes.release(Hold::Node(0));
     assert_eq!(
         hub.events(alpha),
         ["welcome", "accepted", "accepted", "UNAVAILABLE", "bye"]
     );
-    assert_eq!(hub.nodes.closed(alpha), Some(1001));
+    assert_eq!(hub.nodes.close_code(alpha), Some(1001));
     assert!(hub.nodes.is_settled(0) && hub.nodes.busy_slots(0).is_empty());
 
     // The first owner gets the slot back, and must not remember the hub.
     for (owner, new) in [(1, 3), (0, 4)] {
-        hub.nodes.assign(Slot::all(), owner);
+        hub.nodes.assign_slots(Slot::all(), owner);
         let alpha = hub.edge(2, ALPHA);
         hub.submit(alpha, new - 1);
         hub.submit(alpha, new);
@@ -155,14 +153,14 @@ fn a_handover_says_bye_after_the_commit_and_keeps_the_epoch_and_the_numbers() {
 fn an_edge_that_does_not_read_holds_up_a_handover_only_briefly() {
     let mut hub = Cluster::new();
     let alpha = hub.edge(1, ALPHA);
-    hub.nodes.client(alpha).is_full = true;
+    hub.nodes.fill_outbox(alpha);
     hub.submit(alpha, 1);
-    hub.nodes.stop(0);
+    hub.nodes.stop_slots(Slot::all(), 0);
     assert!(!hub.nodes.is_settled(0));
     hub.nodes.advance(300);
-    assert!(hub.nodes.is_settled(0) && hub.nodes.closed(alpha) == Some(1001));
+    assert!(hub.nodes.is_settled(0) && hub.nodes.close_code(alpha) == Some(1001));
 
-    hub.nodes.assign(Slot::all(), 1);
+    hub.nodes.assign_slots(Slot::all(), 1);
     let alpha = hub.edge(2, ALPHA);
     hub.submit(alpha, 1);
     assert_eq!(hub.events(alpha), ["welcome", "duplicate"]);
@@ -172,23 +170,23 @@ fn an_edge_that_does_not_read_holds_up_a_handover_only_briefly() {
 fn an_owner_that_is_fenced_or_dies_closes_with_1011_and_acknowledges_nothing_late() {
     let mut hub = Cluster::new();
     let (epoch, alpha) = (hub.epoch(0), hub.edge(2, ALPHA));
-    hub.nodes.hold_store(0);
+    hub.nodes.hold(Hold::Node(0));
     hub.submit(alpha, 1);
-    hub.nodes.assign(Slot::all(), 1);
-    hub.nodes.release_store(0);
+    hub.nodes.assign_slots(Slot::all(), 1);
+    hub.nodes.release(Hold::Node(0));
     assert_eq!(hub.events(alpha), ["welcome", "INTERNAL"]);
-    assert!(hub.nodes.closed(alpha) == Some(1011) && hub.nodes.is_settled(0));
+    assert!(hub.nodes.close_code(alpha) == Some(1011) && hub.nodes.is_settled(0));
 
     let alpha = hub.edge(2, ALPHA);
-    hub.nodes.io.failure = Some(StoreError::Unknown);
+    hub.nodes.store.fail_next(Kind::Append, Fault::UnknownKept);
     hub.submit(alpha, 1);
     hub.nodes.advance(1000);
     let alpha = hub.edge(2, ALPHA);
     hub.submit(alpha, 2);
     hub.nodes.kill(1);
-    assert_eq!(hub.nodes.closed(alpha), Some(1011));
+    assert_eq!(hub.nodes.close_code(alpha), Some(1011));
 
-    hub.nodes.assign(Slot::all(), 2);
+    hub.nodes.assign_slots(Slot::all(), 2);
     let (alpha, beta) = (hub.edge(0, ALPHA), hub.edge(0, BETA));
     hub.submit(alpha, 1);
     assert_eq!(hub.events(alpha), ["welcome", "duplicate"]);
@@ -199,14 +197,14 @@ fn an_owner_that_is_fenced_or_dies_closes_with_1011_and_acknowledges_nothing_lat
 #[test]
 fn a_load_that_loses_its_slot_is_not_used() {
     let mut hub = Cluster::new();
-    hub.nodes.hold_store(1);
-    hub.nodes.hand_over(0, 1);
-    hub.nodes.assign(Slot::all(), 0);
+    hub.nodes.hold(Hold::Node(1));
+    hub.nodes.hand_over_all(0, 1);
+    hub.nodes.assign_slots(Slot::all(), 0);
     assert!(!hub.nodes.is_settled(1));
     let alpha = hub.edge(0, ALPHA);
     hub.submit(alpha, 1);
-    hub.nodes.assign(Slot::all(), 1);
-    hub.nodes.release_store(1);
+    hub.nodes.assign_slots(Slot::all(), 1);
+    hub.nodes.release(Hold::Node(1));
     let beta = hub.edge(2, BETA);
     assert_eq!(hub.events(beta), ["welcome", "1=1"]);
 }
@@ -215,14 +213,17 @@ fn a_load_that_loses_its_slot_is_not_used() {
 fn a_lapsed_owner_admits_accepts_and_delivers_nothing_until_it_recovers() {
     let mut hub = Cluster::new();
     let (alpha, beta, challenged) = (hub.edge(1, ALPHA), hub.edge(2, BETA), hub.connect(1));
-    hub.nodes.hold_store(0);
+    hub.nodes.hold(Hold::Node(0));
     hub.submit(alpha, 1);
     hub.nodes.lapse_lease(0);
-    hub.nodes.release_store(0);
+    hub.nodes.release(Hold::Node(0));
     hub.submit(alpha, 2);
     hub.hello(challenged, ALPHA);
     for conn in [challenged, hub.connect(0), hub.connect(1)] {
-        assert_eq!((hub.nodes.closed(conn), hub.events(conn)), (Some(1011), vec![]));
+        assert_eq!(
+            (hub.nodes.close_code(conn), hub.events(conn)),
+            (Some(1011), vec![])
+        );
     }
     assert_eq!(hub.events(alpha), ["welcome", "accepted", "UNAVAILABLE"]);
     assert_eq!(hub.events(beta), ["welcome"]);
@@ -236,12 +237,13 @@ fn only_the_owner_uses_the_store_and_its_trust_file() {
     let (alpha, home) = (hub.edge(1, ALPHA), hub.home);
     for (node, code) in [(1, None), (0, Some(4403))] {
         hub.nodes
-            .post((node, home), trust_update(Arc::new(Trust::of([]))));
-        assert_eq!(hub.nodes.closed(alpha), code);
+            .post_to(node, home, trust_update(Arc::new(Trust::of([]))));
+        hub.nodes.pump();
+        assert_eq!(hub.nodes.close_code(alpha), code);
     }
     hub.nodes.advance(5000);
     for (node, metrics) in hub.metrics.iter().enumerate() {
-        assert_eq!(hub.nodes.io.nodes[node].requests > 0, node == 0);
+        assert_eq!(hub.nodes.store_use()[node].requests > 0, node == 0);
         assert_eq!(
             (metrics.is_served_here(), metrics.is_node_ready()),
             (node == 0, true)
@@ -253,11 +255,11 @@ fn only_the_owner_uses_the_store_and_its_trust_file() {
 fn malformed_and_misdirected_sessions_are_closed() {
     let mut hub = Cluster::new();
     hub.connect(1);
-    let valid = hub.nodes.io.sessions[0].clone();
+    let valid = hub.nodes.crossed().sessions[0].clone();
     // Twice, for both shards.
     let cases = malformed(&valid).flat_map(|session| [(0, session.clone()), (0, session)]);
     for (node, session) in cases.chain([(1, valid.clone()), (1, valid)]) {
-        let conn = hub.nodes.join(node, PROTOCOL, session);
-        assert_eq!(hub.nodes.closed(conn), Some(1011));
+        let conn = hub.nodes.forward_to_node(node, PROTOCOL, session);
+        assert_eq!(hub.nodes.close_code(conn), Some(1011));
     }
 }

@@ -5,13 +5,6 @@ mod skald;
 mod trueseal;
 
 use bytes::Bytes;
-use drover_engine::{Rules, Shard};
-
-fn shard_with(rules: impl Rules + 'static) -> Shard {
-    let mut shard = Shard::default();
-    shard.add(Box::new(rules));
-    shard
-}
 
 /// Every proper prefix of a valid encoding, another version of it, and one that is far too long.
 fn malformed(valid: &Bytes) -> impl Iterator<Item = Bytes> + use<> {

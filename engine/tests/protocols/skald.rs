@@ -1,12 +1,11 @@
 //! Skald on three nodes.
 
-use super::{malformed, shard_with};
-use crate::nodes::Nodes;
-use drover_engine::ConnId;
+use super::malformed;
 use drover_engine::core::shard_of;
 use drover_engine::skald::{Config, PROTOCOL, Push, Skald, forget_token};
 use drover_storage::cluster::Slot;
-use drover_storage::{RealmId, Store, wait};
+use drover_storage::{RealmId, wait};
+use drover_test_host::{C, Hold, Host, shard_with};
 use drover_wire::hex;
 use drover_wire::id::{Hash, PublicKey, Signature};
 use drover_wire::skald::pipe::{self, Hello};
@@ -57,7 +56,7 @@ fn sealed(to: usize, text: &str, live: bool) -> Vec<u8> {
 }
 
 struct Relay {
-    nodes: Nodes,
+    nodes: Host,
     /// The node of each push notification.
     pushes: Arc<Mutex<Vec<usize>>>,
 }
@@ -68,7 +67,7 @@ impl Relay {
         config.namespace_token = Some("secret".into());
         config.namespace_ttl_ms = HOUR_MS / 2;
         let (config, pushes) = (Arc::new(config), Arc::<Mutex<Vec<usize>>>::default());
-        let nodes = Nodes::new(3, SHARDS, |(node, shard)| {
+        let nodes = Host::cluster(3, SHARDS, |node, shard| {
             let pushes = pushes.clone();
             let sink = Arc::new(move |_: Push<'_>| pushes.lock().unwrap().push(node));
             shard_with(Skald::new(
@@ -84,7 +83,7 @@ impl Relay {
     }
 
     /// A namespace of node 0 with one phone, which has paired through node 2. Returns the agent's connection to node 1.
-    fn paired() -> (Self, ConnId) {
+    fn paired() -> (Self, C) {
         let mut relay = Self::empty();
         let agent = relay.open_window();
         let phone = relay.pair();
@@ -94,17 +93,17 @@ impl Relay {
         (relay, agent)
     }
 
-    fn open_window(&mut self) -> ConnId {
+    fn open_window(&mut self) -> C {
         let agent = self.login(1, WITH_TOKEN, AGENT, Role::Agent);
         let start = proto::PairingStart {
             pairing_token: vec![7; 32],
             ttl: 0,
         };
-        self.nodes.send(agent, Frame::PairingStart(start).to_vec());
+        self.nodes.say(agent, Frame::PairingStart(start).to_vec());
         agent
     }
 
-    fn pair(&mut self) -> ConnId {
+    fn pair(&mut self) -> C {
         let pairing = Role::Pairing {
             device: Device::android("token"),
             x25519: [9; 32],
@@ -113,46 +112,39 @@ impl Relay {
         self.login(2, "/v1/ws", PHONE, pairing)
     }
 
-    fn authorize(&mut self, agent: ConnId, phones: &[usize]) {
+    fn authorize(&mut self, agent: C, phones: &[usize]) {
         let clients = phones.iter().map(|n| key(*n).0.to_vec()).collect();
         self.nodes
-            .send(agent, Frame::Authorize(proto::Authorize { clients }).to_vec());
+            .say(agent, Frame::Authorize(proto::Authorize { clients }).to_vec());
     }
 
-    fn login(&mut self, node: usize, target: &str, n: usize, role: Role) -> ConnId {
+    fn login(&mut self, node: usize, target: &str, n: usize, role: Role) -> C {
         self.login_to(namespace(), node, target, n, role)
     }
 
-    fn login_to(
-        &mut self,
-        namespace: NamespaceId,
-        node: usize,
-        target: &str,
-        n: usize,
-        role: Role,
-    ) -> ConnId {
-        let conn = self.nodes.connect(node, PROTOCOL, target, None);
-        let Ok(Some(Frame::Challenge(challenge))) = Frame::decode(&self.nodes.received(conn)[0]) else {
+    fn login_to(&mut self, namespace: NamespaceId, node: usize, target: &str, n: usize, role: Role) -> C {
+        let conn = self.nodes.dial(node, PROTOCOL, target, None);
+        let Ok(Some(Frame::Challenge(challenge))) = Frame::decode(&self.nodes.take_all(conn)[0]) else {
             panic!("no challenge");
         };
         let signature = sign(n, &challenge_bytes(&challenge.nonce.try_into().unwrap()));
         let key = key(n);
         self.nodes
-            .send(conn, Login { namespace, key, role }.frame(signature).to_vec());
+            .say(conn, Login { namespace, key, role }.frame(signature).to_vec());
         conn
     }
 
-    fn agent(&mut self, node: usize) -> ConnId {
+    fn agent(&mut self, node: usize) -> C {
         self.login(node, "/v1/ws", AGENT, Role::Agent)
     }
 
-    fn phone(&mut self, node: usize) -> ConnId {
+    fn phone(&mut self, node: usize) -> C {
         self.login(node, "/v1/ws", PHONE, Role::Client(Device::android("")))
     }
 
-    fn pipe(&mut self, node: usize, n: usize, other: usize) -> ConnId {
-        let conn = self.nodes.connect(node, PROTOCOL, pipe::PATH, None);
-        let nonce = pipe::parse_challenge(&self.nodes.received(conn)[0]).unwrap();
+    fn pipe(&mut self, node: usize, n: usize, other: usize) -> C {
+        let conn = self.nodes.dial(node, PROTOCOL, pipe::PATH, None);
+        let nonce = pipe::parse_challenge(&self.nodes.take_all(conn)[0]).unwrap();
         let hello = Hello {
             connection_id: [3; 32],
             key: key(n),
@@ -160,12 +152,12 @@ impl Relay {
             namespace: namespace(),
         };
         self.nodes
-            .send(conn, hello.encode(&sign(n, &hello.challenge_bytes(&nonce))));
+            .say(conn, hello.encode(&sign(n, &hello.challenge_bytes(&nonce))));
         conn
     }
 
     /// A word for each frame that has come.
-    fn events(&mut self, conn: ConnId) -> Vec<String> {
+    fn events(&mut self, conn: C) -> Vec<String> {
         let word = |bytes: &bytes::Bytes| match Frame::decode(bytes).unwrap().unwrap() {
             Frame::AuthOk(_) => "ok".into(),
             Frame::AuthError(error) => error.code,
@@ -177,7 +169,7 @@ impl Relay {
             Frame::Message(message) => String::from_utf8(message.ciphertext).unwrap(),
             other => panic!("{other:?}"),
         };
-        self.nodes.received(conn).iter().map(word).collect()
+        self.nodes.take_all(conn).iter().map(word).collect()
     }
 }
 
@@ -186,7 +178,7 @@ fn members_on_different_nodes_meet_at_the_owner() {
     let (mut relay, agent) = Relay::paired();
     let phone = relay.phone(2);
     for frame in [message(PHONE, "a"), live_message(PHONE, "b"), message(PHONE, "c")] {
-        relay.nodes.send(agent, frame);
+        relay.nodes.say(agent, frame);
     }
     assert_eq!(relay.events(agent), ["Online"]);
     assert_eq!(relay.events(phone), ["ok", "a", "b", "c"]);
@@ -198,13 +190,13 @@ fn members_on_different_nodes_meet_at_the_owner() {
 
     let ends = [relay.pipe(1, AGENT, PHONE), relay.pipe(2, PHONE, AGENT)];
     for [from, to] in [ends, [ends[1], ends[0]]] {
-        relay.nodes.send(from, "bytes");
-        assert_eq!(relay.nodes.received(to), ["bytes"]);
+        relay.nodes.say(from, "bytes");
+        assert_eq!(relay.nodes.take_all(to), ["bytes"]);
     }
 
     relay.authorize(agent, &[]);
     assert_eq!(
-        [phone, ends[1]].map(|conn| relay.nodes.closed(conn)),
+        [phone, ends[1]].map(|conn| relay.nodes.close_code(conn)),
         [Some(1000); 2]
     );
     for node in 0..3 {
@@ -227,13 +219,13 @@ fn the_accepting_node_decides_whether_the_url_allows_a_new_namespace() {
 fn a_frame_right_behind_the_login_waits_for_the_admission() {
     let (mut relay, _) = Relay::paired();
     for node in [0, 0, 1, 1] {
-        relay.nodes.hand_over(0, 0);
-        relay.nodes.hold_store(0);
+        relay.nodes.hand_over_all(0, 0);
+        relay.nodes.hold(Hold::Node(0));
         let agent = relay.agent(node);
         relay
             .nodes
-            .send(agent, Frame::PresenceRequest(proto::PresenceRequest {}).to_vec());
-        relay.nodes.release_store(0);
+            .say(agent, Frame::PresenceRequest(proto::PresenceRequest {}).to_vec());
+        relay.nodes.release(Hold::Node(0));
         assert_eq!(relay.events(agent), ["ok", "list"]);
     }
 }
@@ -242,26 +234,26 @@ fn a_frame_right_behind_the_login_waits_for_the_admission() {
 fn a_handover_closes_with_1012_and_the_queue_goes_on_in_order() {
     let (mut relay, agent) = Relay::paired();
     let end = relay.pipe(2, PHONE, AGENT);
-    relay.nodes.send(agent, message(PHONE, "stored"));
-    relay.nodes.hold_store(0);
-    relay.nodes.send(agent, message(PHONE, "in flight"));
-    relay.nodes.send(agent, message(PHONE, "in the next batch"));
-    relay.nodes.stop(0);
+    relay.nodes.say(agent, message(PHONE, "stored"));
+    relay.nodes.hold(Hold::Node(0));
+    relay.nodes.say(agent, message(PHONE, "in flight"));
+    relay.nodes.say(agent, message(PHONE, "in the next batch"));
+    relay.nodes.stop_slots(Slot::all(), 0);
     for conn in [agent, end, relay.phone(0), relay.phone(1)] {
         assert_eq!(
-            (relay.nodes.closed(conn), relay.events(conn)),
+            (relay.nodes.close_code(conn), relay.events(conn)),
             (Some(1012), vec![])
         );
     }
     assert!(!relay.nodes.is_settled(0));
-    relay.nodes.release_store(0);
+    relay.nodes.release(Hold::Node(0));
     assert!(relay.nodes.is_settled(0) && relay.nodes.busy_slots(0).is_empty());
 
     // The first owner gets the slot back, and must not remember the namespace.
     for (owner, text) in [(1, "second"), (0, "third")] {
-        relay.nodes.assign(Slot::all(), owner);
+        relay.nodes.assign_slots(Slot::all(), owner);
         let agent = relay.agent(2);
-        relay.nodes.send(agent, message(PHONE, text));
+        relay.nodes.say(agent, message(PHONE, text));
     }
     let phone = relay.phone(1);
     assert_eq!(
@@ -275,15 +267,15 @@ fn a_login_during_a_load_or_commit_that_loses_its_slot_is_closed_with_1012() {
     let (mut relay, _) = Relay::paired();
     // The first login waits for its commit. That unloads the namespace, so the second waits for a load.
     for _ in 0..2 {
-        relay.nodes.hold_store(0);
+        relay.nodes.hold(Hold::Node(0));
         // A new token needs a commit.
         let phone = relay.login(1, "/v1/ws", PHONE, Role::Client(Device::ios("new")));
-        relay.nodes.assign(Slot::all(), 0);
+        relay.nodes.assign_slots(Slot::all(), 0);
         assert!(!relay.nodes.is_settled(0));
-        relay.nodes.release_store(0);
+        relay.nodes.release(Hold::Node(0));
         assert!(relay.nodes.is_settled(0));
         assert_eq!(
-            (relay.nodes.closed(phone), relay.events(phone)),
+            (relay.nodes.close_code(phone), relay.events(phone)),
             (Some(1012), vec![])
         );
     }
@@ -293,12 +285,12 @@ fn a_login_during_a_load_or_commit_that_loses_its_slot_is_closed_with_1012() {
 fn a_pairing_that_is_committed_during_a_handover_succeeds() {
     let mut relay = Relay::empty();
     relay.open_window();
-    relay.nodes.hold_store(0);
+    relay.nodes.hold(Hold::Node(0));
     let phone = relay.pair();
-    relay.nodes.stop(0);
-    relay.nodes.release_store(0);
+    relay.nodes.stop_slots(Slot::all(), 0);
+    relay.nodes.release(Hold::Node(0));
     assert_eq!(relay.events(phone), ["ok"]);
-    relay.nodes.hand_over(0, 1);
+    relay.nodes.hand_over_all(0, 1);
     let agent = relay.agent(2);
     assert_eq!(relay.events(agent), ["ok", "paired 9 2"]);
 }
@@ -307,23 +299,23 @@ fn a_pairing_that_is_committed_during_a_handover_succeeds() {
 fn a_queue_outlives_the_accepting_node_and_the_owner() {
     let (mut relay, agent) = Relay::paired();
     let phone = relay.phone(2);
-    relay.nodes.send(agent, message(PHONE, "written"));
-    relay.nodes.client(phone).is_stalled = true;
-    relay.nodes.send(agent, message(PHONE, "not written"));
+    relay.nodes.say(agent, message(PHONE, "written"));
+    relay.nodes.stop_reading(phone, 0);
+    relay.nodes.say(agent, message(PHONE, "not written"));
     relay.nodes.kill(2);
     relay.nodes.advance(100);
     relay.nodes.kill(0);
-    assert_eq!(relay.nodes.closed(agent), Some(1012));
-    relay.nodes.assign(Slot::all(), 1);
+    assert_eq!(relay.nodes.close_code(agent), Some(1012));
+    relay.nodes.assign_slots(Slot::all(), 1);
     let phone = relay.phone(1);
     assert_eq!(relay.events(phone), ["ok", "not written"]);
 }
 
 #[test]
 fn a_lapsed_owner_relays_no_message_presence_or_pipe_and_admits_nobody() {
-    let uses: [fn(&mut Relay, [ConnId; 4]); 3] = [
-        |relay, [agent, ..]| relay.nodes.send(agent, live_message(PHONE, "live")),
-        |relay, [.., end]| relay.nodes.send(end, "bytes"),
+    let uses: [fn(&mut Relay, [C; 4]); 3] = [
+        |relay, [agent, ..]| relay.nodes.say(agent, live_message(PHONE, "live")),
+        |relay, [.., end]| relay.nodes.say(end, "bytes"),
         |relay, _| relay.nodes.kill(2),
     ];
     for use_it in uses {
@@ -334,13 +326,13 @@ fn a_lapsed_owner_relays_no_message_presence_or_pipe_and_admits_nobody() {
             relay.pipe(1, AGENT, PHONE),
             relay.pipe(0, PHONE, AGENT),
         ];
-        conns.iter().for_each(|conn| drop(relay.nodes.received(*conn)));
+        conns.iter().for_each(|conn| drop(relay.nodes.take_all(*conn)));
         relay.nodes.lapse_lease(0);
         let refused = relay.phone(1);
-        assert_eq!(relay.nodes.closed(refused), Some(1011));
+        assert_eq!(relay.nodes.close_code(refused), Some(1011));
         use_it(&mut relay, conns);
         for conn in conns {
-            assert!(relay.nodes.received(conn).is_empty() && relay.nodes.closed(conn).is_some());
+            assert!(relay.nodes.take_all(conn).is_empty() && relay.nodes.close_code(conn).is_some());
         }
     }
 }
@@ -353,24 +345,25 @@ fn idle_members_outlast_a_lapse() {
     relay.nodes.lapse_lease(0);
     relay.nodes.advance(40_000);
     relay.nodes.renew_lease(0);
-    relay.nodes.send(agent, live_message(PHONE, "live"));
+    relay.nodes.say(agent, live_message(PHONE, "live"));
     assert_eq!(relay.events(phone), ["ok", "live"]);
 }
 
 #[test]
 fn the_owner_pushes_and_a_dead_token_is_forgotten_after_the_namespace_has_moved() {
     let (mut relay, agent) = Relay::paired();
-    relay.nodes.send(agent, message(PHONE, "a"));
-    relay.nodes.hand_over(0, 2);
+    relay.nodes.say(agent, message(PHONE, "a"));
+    relay.nodes.hand_over_all(0, 2);
     let agent = relay.agent(1);
-    relay.nodes.send(agent, message(PHONE, "b"));
+    relay.nodes.say(agent, message(PHONE, "b"));
     let (shard, mail) = forget_token(namespace(), key(PHONE), "token".into(), SHARDS);
-    relay.nodes.post((0, shard), mail);
-    relay.nodes.send(agent, message(PHONE, "c"));
+    relay.nodes.post_to(0, shard, mail);
+    relay.nodes.pump();
+    relay.nodes.say(agent, message(PHONE, "c"));
     assert_eq!(*relay.pushes.lock().unwrap(), [0, 2]);
 
-    for request in malformed(&relay.nodes.io.requests[0]) {
-        assert!(relay.nodes.call(2, PROTOCOL, request).is_empty());
+    for request in malformed(&relay.nodes.crossed().requests[0]) {
+        assert!(relay.nodes.call_node(2, PROTOCOL, request).is_empty());
     }
 }
 
@@ -380,32 +373,28 @@ fn owners_sweep_what_one_node_lists_also_after_the_first_slot_has_moved() {
     for node in 1..3 {
         relay
             .nodes
-            .assign(Slot::all().filter(|slot| slot.index() % 3 == node), node);
+            .assign_slots(Slot::all().filter(|slot| slot.index() % 3 == node), node);
     }
     for lister in [0, 2] {
-        relay.nodes.assign([Slot::FIRST], lister);
+        relay.nodes.assign_slots([Slot::FIRST], lister);
         relay.nodes.advance(HOUR_MS / 4);
         for n in 0..12 {
             relay.login(n % 3, WITH_TOKEN, n, Role::Agent);
         }
         // The agents fall silent, and their namespaces leave memory.
         relay.nodes.advance(HOUR_MS / 10);
-        let io = &mut relay.nodes.io;
-        io.nodes
-            .iter_mut()
-            .for_each(|node| (node.listed, node.requests) = (0, 0));
+        relay.nodes.reset_counts();
         relay.nodes.advance(HOUR_MS / 2);
         assert!(
-            relay.nodes.io.nodes.iter().all(|node| node.requests == 0),
+            relay.nodes.store_use().iter().all(|node| node.requests == 0),
             "an idle node asks nothing"
         );
         relay.nodes.advance(HOUR_MS / 2);
-        let io = &relay.nodes.io;
         assert_eq!(
-            wait(|done| io.store.partitions(String::new(), None, 1, done)),
+            wait(|done| relay.nodes.store.inner.partitions(String::new(), None, 1, done)),
             Ok(vec![])
         );
-        for (node, state) in io.nodes.iter().enumerate() {
+        for (node, state) in relay.nodes.store_use().iter().enumerate() {
             assert_eq!(state.listed, if node == lister { 12 } else { 0 });
         }
     }
@@ -415,16 +404,16 @@ fn owners_sweep_what_one_node_lists_also_after_the_first_slot_has_moved() {
 fn malformed_and_misdirected_sessions_are_closed() {
     let (mut relay, _) = Relay::paired();
     relay.pipe(1, AGENT, PHONE);
-    let valid = relay.nodes.io.sessions.clone();
+    let valid = relay.nodes.crossed().sessions.clone();
     let cases = valid.iter().flat_map(malformed).map(|session| (0, session));
     for (node, session) in cases.chain(valid.iter().map(|session| (1, session.clone()))) {
-        let conn = relay.nodes.join(node, PROTOCOL, session);
+        let conn = relay.nodes.forward_to_node(node, PROTOCOL, session);
         assert_eq!(
-            (relay.nodes.closed(conn), relay.events(conn)),
+            (relay.nodes.close_code(conn), relay.events(conn)),
             (Some(1012), vec![])
         );
     }
-    assert_eq!(relay.nodes.io.sessions, valid);
+    assert_eq!(relay.nodes.crossed().sessions, valid);
 }
 
 #[test]
@@ -438,15 +427,14 @@ fn a_namespace_does_not_wait_for_the_commit_of_another() {
     let neighbour = relay.login_to(NamespaceId::of(&key(other)), 0, WITH_TOKEN, other, Role::Agent);
     assert_eq!([phone, neighbour].map(|conn| relay.events(conn)), [["ok"]; 2]);
 
-    relay.nodes.io.stuck = Some(realm(AGENT));
+    relay.nodes.hold(Hold::AppendsOf(realm(AGENT)));
     for text in ["a", "b"] {
-        relay.nodes.send(agent, message(PHONE, text));
-        relay.nodes.send(neighbour, message(other, text));
+        relay.nodes.say(agent, message(PHONE, text));
+        relay.nodes.say(neighbour, message(other, text));
         assert_eq!(relay.events(neighbour), [text]);
         assert!(relay.events(phone).is_empty());
     }
 
-    relay.nodes.io.stuck = None;
-    relay.nodes.run();
+    relay.nodes.release(Hold::AppendsOf(realm(AGENT)));
     assert_eq!(relay.events(phone), ["a", "b"]);
 }

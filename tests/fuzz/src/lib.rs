@@ -8,7 +8,6 @@
 //! | [`codec`] | what must hold of every decoder |
 //! | [`allocation`] | an allocator that counts |
 //! | [`random`], [`mutate`] | where inputs come from |
-//! | `world`, `nodes` | the engine's test world, and its test cluster |
 
 pub mod allocation;
 pub mod codec;
@@ -16,12 +15,3 @@ pub mod mutate;
 pub mod random;
 pub mod reference;
 pub mod targets;
-
-// The engine's tests and this crate share one world.
-#[path = "../../../engine/tests/world/mod.rs"]
-#[allow(dead_code, missing_docs, unreachable_pub, unused_imports, clippy::unwrap_used)]
-mod world;
-
-#[path = "../../../engine/tests/nodes/mod.rs"]
-#[allow(dead_code, missing_docs, unreachable_pub, unused_imports, clippy::unwrap_used)]
-mod nodes;

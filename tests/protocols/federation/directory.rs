@@ -2,8 +2,7 @@
 
 use crate::federation::rig::{Rig, start};
 use crate::federation::*;
-use drover_engine::core::ConnId;
-use drover_storage::StoreError;
+use drover_test_host::{C, Fault, Kind};
 
 fn registration(origin: &str, role: &str) -> Value {
     event(
@@ -15,7 +14,7 @@ fn registration(origin: &str, role: &str) -> Value {
 }
 
 /// A hub with `count` further edges connected, each with a listing of 400 bytes.
-fn crowd(count: usize) -> (Rig, ConnId, Vec<(String, ConnId)>) {
+fn crowd(count: usize) -> (Rig, C, Vec<(String, C)>) {
     let (mut hub, alpha, _) = start(|_| ());
     let ids = Vec::from_iter((0..count).map(|n| format!("edge-{n}")));
     hub.trust_also(&ids);
@@ -26,12 +25,12 @@ fn crowd(count: usize) -> (Rig, ConnId, Vec<(String, ConnId)>) {
     }
     let edges = ids.into_iter().map(|id| (id.clone(), hub.join(&id))).collect();
     hub.pass(1000);
-    hub.appended.clear();
+    hub.host.store.forget_append_sizes();
     (hub, alpha, edges)
 }
 
 /// Alpha's role in each new directory on a connection.
-fn roles(hub: &mut Rig, conn: ConnId) -> Vec<Value> {
+fn roles(hub: &mut Rig, conn: C) -> Vec<Value> {
     let role = |envelope: &Value| {
         let mut edges = envelope["event_body"]["edges"].as_array().unwrap().iter();
         edges.find(|edge| edge["edge_id"] == ALPHA).unwrap()["agents"][0]["role"].clone()
@@ -39,23 +38,12 @@ fn roles(hub: &mut Rig, conn: ConnId) -> Vec<Value> {
     hub.envelopes(conn).iter().map(role).collect()
 }
 
-/// Lets `ms` pass in the steps that the hub asks for.
-fn run(hub: &mut Rig, ms: u64) {
-    let end_ms = hub.now.mono_ms + ms;
-    while hub.now.mono_ms < end_ms {
-        let wake_ms = drover_engine::Rules::next_wake_ms(&hub.hub).unwrap();
-        assert!(wake_ms > hub.now.mono_ms, "the hub would spin");
-        hub.pass(wake_ms.min(end_ms) - hub.now.mono_ms);
-    }
-}
-
 /// Within half a second the hub wrote at most its rate, and never more than one slice at once.
 #[track_caller]
 fn assert_paced(hub: &Rig) {
-    let (total, largest) = (
-        hub.appended.iter().sum::<usize>(),
-        hub.appended.iter().max().unwrap(),
-    );
+    let sizes = hub.host.store.append_sizes();
+    let total: usize = sizes.iter().sum();
+    let largest = sizes.iter().max().unwrap();
     assert!(
         total < 1_250_000 && *largest < 200_000,
         "{total} bytes, {largest} at once"
@@ -68,10 +56,10 @@ fn ten_times_the_edges_do_not_raise_the_cost_of_registrations() {
         let (mut hub, alpha, edges) = crowd(count);
         for n in 0..50 {
             hub.accepted(alpha, registration(ALPHA, &n.to_string()));
-            run(&mut hub, 10);
+            hub.host.advance(10);
         }
         assert_paced(&hub);
-        run(&mut hub, 2000);
+        hub.host.advance(2000);
         for (_, conn) in edges {
             assert_eq!(roles(&mut hub, conn).last().unwrap(), "49");
         }
@@ -85,13 +73,13 @@ fn requests_for_the_directory_share_that_rate_and_are_all_answered() {
         for (id, conn) in &edges {
             hub.accepted(*conn, event(id, "hub", "hub_directory_request", json!({})));
         }
-        assert!(hub.appended.iter().sum::<usize>() < 250_000);
-        run(&mut hub, 500);
+        assert!(hub.host.store.append_sizes().iter().sum::<usize>() < 250_000);
+        hub.host.advance(500);
         assert_paced(&hub);
         // The last one is still waiting in the larger federation, and is answered on its next connection.
         let (last, conn) = edges.last().unwrap();
         hub.send(*conn, json!({ "type": "bye", "reason": "" }));
-        run(&mut hub, 2000);
+        hub.host.advance(2000);
         let back = hub.join(last);
         for conn in edges[..count - 1].iter().map(|edge| edge.1).chain([back]) {
             assert_eq!(hub.envelopes(conn).len(), 1);
@@ -114,7 +102,7 @@ fn a_registration_that_changes_nothing_sends_nothing() {
 fn a_copy_lost_in_a_failed_commit_is_sent_again_without_the_undone_change() {
     let (mut hub, alpha, beta) = start(|_| ());
     hub.accepted(alpha, registration(ALPHA, "kept"));
-    hub.failure = Some(StoreError::NotCommitted);
+    hub.host.store.fail_next(Kind::Append, Fault::NotCommitted);
     assert_eq!(hub.submit(alpha, registration(ALPHA, "undone")), "UNAVAILABLE");
     hub.pass(1000);
     assert_eq!(roles(&mut hub, beta), ["kept", "kept"]);

@@ -3,6 +3,7 @@
 use crate::federation::rig::start;
 use crate::federation::*;
 use drover_engine::Flow;
+use drover_test_host::Hold;
 use drover_wire::federation::Envelope;
 
 #[test]
@@ -143,7 +144,7 @@ fn origin_and_target_must_be_permitted() {
 #[test]
 fn a_key_is_valid_by_the_hubs_clock() {
     let (mut hub, alpha, _) = start(|_| ());
-    let now = hub.now.wall_ms as i64;
+    let now = hub.host.now.wall_ms as i64;
     hub.retrust(ALPHA, |peer| peer.valid_ms = now + 1..=now + 2);
     for verdict in ["EXPIRED_KEY", "accepted", "accepted", "EXPIRED_KEY"] {
         assert_eq!(hub.submit(alpha, message(ALPHA, BETA)), verdict);
@@ -213,22 +214,22 @@ fn a_forged_flood_costs_one_verification_per_token_across_connections() {
 fn an_edge_that_ignores_the_rate_limit_is_not_read_for_a_second() {
     let (mut hub, alpha, _) = start(|config| config.submit_burst = 1);
     let read = (0..3000).position(|_| hub.send(alpha, submit_frame("[]")) == Flow::Pause);
-    assert_eq!((read, hub.outside.resumed.len()), (Some(2049), 0));
+    assert_eq!((read, hub.host.is_paused(alpha)), (Some(2049), true));
     hub.pass(1000);
-    assert_eq!(hub.outside.resumed, [alpha]);
+    assert!(!hub.host.is_paused(alpha));
 }
 
 #[test]
 fn racing_submits_of_one_pair_wait_for_the_same_commit() {
     let (mut hub, old, beta) = start(|config| config.limits.submit_window = 1);
     let envelope = message(ALPHA, BETA);
-    hub.stalled = true;
+    hub.host.hold(Hold::Node(0));
     assert_eq!(hub.submit(old, &envelope), "");
     let new = hub.join(ALPHA);
     assert_eq!(hub.submit(new, &envelope), "");
     assert_eq!(hub.send(new, submit_frame("[]")), Flow::Pause);
     assert!(hub.seqs(beta).is_empty());
-    hub.stalled = false;
+    hub.host.release(Hold::Node(0));
     assert_eq!(
         [hub.verdicts(old), hub.verdicts(new)],
         ["accepted", "duplicate BAD_JSON"]

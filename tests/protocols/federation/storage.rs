@@ -2,10 +2,10 @@
 
 use crate::federation::rig::{Rig, start};
 use crate::federation::*;
-use drover_engine::Rules;
 use drover_engine::core::{Answer, invariant};
 use drover_engine::federation::{mark_restored, routing_log};
-use drover_storage::{Store, StoreError, wait};
+use drover_storage::{Store, wait};
+use drover_test_host::{Fault, Hold, Kind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Lets compaction finish, then returns everything in the store as text.
@@ -38,11 +38,11 @@ fn a_crash_keeps_exactly_the_unacknowledged_entries() {
 #[test]
 fn the_seen_set_outlives_the_envelope_until_72_hours_after_first_sight() {
     let (mut hub, alpha, beta) = start(|config| config.routing_log_retention_ms = 1);
-    let (envelope, first_ms) = (hub.accepted(alpha, message(ALPHA, BETA)), hub.now.wall_ms);
+    let (envelope, first_ms) = (hub.accepted(alpha, message(ALPHA, BETA)), hub.host.now.wall_ms);
     hub.ack(beta, 1);
     compacted(&mut hub);
     hub.crash();
-    hub.now.wall_ms = first_ms + 72 * HOUR_MS - 1;
+    hub.host.now.wall_ms = first_ms + 72 * HOUR_MS - 1;
     let alpha = hub.join(ALPHA);
     assert_eq!(hub.submit(alpha, &envelope), "duplicate");
     hub.pass(1);
@@ -168,16 +168,16 @@ fn an_expired_entry_is_deleted_and_its_number_is_not_reused() {
 #[test]
 fn a_shutdown_acknowledges_only_after_the_commit_and_keeps_the_epoch() {
     let (mut hub, alpha, beta) = start(|_| ());
-    hub.stalled = true;
+    hub.host.hold(Hold::Node(0));
     hub.submit(alpha, message(ALPHA, BETA));
-    hub.hub.drain(hub.now, &mut hub.outside);
-    assert!(hub.take(alpha, "").is_empty() && !hub.hub.drained());
-    hub.stalled = false;
+    hub.host.drain();
+    assert!(hub.take(alpha, "").is_empty() && !hub.host.drained());
+    hub.host.release(Hold::Node(0));
     assert_eq!(
         Vec::from_iter(hub.take(alpha, "").iter().map(|frame| &frame["type"])),
         ["submit_ack", "bye"]
     );
-    assert_eq!((hub.closed(alpha), hub.hub.drained()), (Some(1001), true));
+    assert_eq!((hub.closed(alpha), hub.host.drained()), (Some(1001), true));
     hub.crash();
     let back = hub.join(BETA);
     assert_eq!(
@@ -190,7 +190,7 @@ fn a_shutdown_acknowledges_only_after_the_commit_and_keeps_the_epoch() {
 fn a_failed_commit_is_undone_and_reported_as_a_change_of_health() {
     let (mut hub, alpha, beta) = start(|_| ());
     let envelope = message(ALPHA, BETA);
-    hub.failure = Some(StoreError::NotCommitted);
+    hub.host.store.fail_next(Kind::Append, Fault::NotCommitted);
     assert_eq!(
         (&*hub.submit(alpha, &envelope), hub.metrics.ready.get()),
         ("UNAVAILABLE", 0)
@@ -214,7 +214,7 @@ fn a_failed_commit_is_undone_and_reported_as_a_change_of_health() {
 fn an_unknown_outcome_is_settled_by_reloading() {
     let (mut hub, alpha, _) = start(|_| ());
     let envelope = message(ALPHA, BETA);
-    hub.failure = Some(StoreError::Unknown);
+    hub.host.store.fail_next(Kind::Append, Fault::UnknownKept);
     assert_eq!(
         (&*hub.submit(alpha, &envelope), hub.closed(alpha)),
         ("INTERNAL", Some(1011))
@@ -261,22 +261,18 @@ fn a_broken_invariant_drops_the_realm_and_acknowledges_nothing() {
     for wrong in [Answer::Head(Ok(None)), Answer::Append(Vec::new())] {
         let (mut hub, alpha, beta) = start(|_| ());
         let (kept, envelope) = (hub.accepted(alpha, message(ALPHA, GAMMA)), message(ALPHA, GAMMA));
-        hub.stalled = true;
+        hub.host.hold(Hold::Node(0));
         hub.submit(alpha, &envelope);
-        let (ticket, before) = (
-            hub.outside.requests.pop_front().unwrap().0,
-            invariant::violations(),
-        );
+        let before = invariant::violations();
         // With debug assertions the report panics, after the realm has been dropped.
-        let reported = catch_unwind(AssertUnwindSafe(|| {
-            hub.hub.stored(hub.now, ticket, wrong, &mut hub.outside)
-        }));
+        let reported = catch_unwind(AssertUnwindSafe(|| hub.host.forge_answer(Kind::Append, wrong)));
+        hub.host.pump();
         assert_eq!(reported.is_err(), cfg!(debug_assertions));
         assert_eq!(invariant::violations(), before + 1);
         assert_eq!((&*hub.verdicts(alpha), hub.metrics.ready.get()), ("INTERNAL", 0));
         assert_eq!([hub.closed(alpha), hub.closed(beta)], [Some(1011); 2]);
 
-        hub.stalled = false;
+        hub.host.release(Hold::Node(0));
         hub.pass(1000);
         let (alpha, gamma) = (hub.join(ALPHA), hub.join(GAMMA));
         let retried = hub.accepted(alpha, envelope);

@@ -73,7 +73,7 @@ fn spread(w: &mut World, count: u64) -> Vec<RealmId> {
     for (n, realm) in realms.iter().enumerate() {
         w.assign(realm, n % 3);
     }
-    w.set_wall(w.now.wall_ms + 2 * DAY_MS);
+    w.now.wall_ms += 2 * DAY_MS;
     realms
 }
 
@@ -164,9 +164,9 @@ fn a_sweep_may_outlast_a_call() {
     let mut m = Media::with_due_object();
     m.move_to(1);
     let pass = m.w.on_node(0).begin_pass(Pass::Ordinary);
-    let calls = m.w.crossed()[1].len();
+    let calls = m.w.crossed().requests.len();
     m.w.advance(35_000);
-    assert_eq!(m.w.crossed()[1].len(), calls + 3);
+    assert_eq!(m.w.crossed().requests.len(), calls + 3);
     m.w.on_node(1);
     m.run();
     assert_eq!(pass.try_recv().unwrap().bytes_released, 10);
@@ -297,7 +297,7 @@ fn a_handoff_is_found_by_a_node_that_has_seen_nothing() {
         w.mint_with(&format!("ws:{name}"), mint, Some(handoff)).unwrap();
         assert_eq!(find(&w, wanted).as_deref(), Some(name));
     }
-    w.set_wall(w.now.wall_ms + 2 * DAY_MS);
+    w.now.wall_ms += 2 * DAY_MS;
     assert_eq!(
         w.begin_pass(Pass::Ordinary).try_recv().unwrap().handoffs_dropped,
         2

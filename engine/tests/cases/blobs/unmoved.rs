@@ -8,7 +8,8 @@ impl Media {
         let mut m = Self::new();
         m.store(1, 100);
         m.later(DAY_MS / 2);
-        m.w.push(m.c, m.manifest(&[1]));
+        let manifest = m.manifest(&[1]);
+        m.w.push(m.c, manifest);
         m.w.pump();
         let (job, completion) = m.jobs.try_recv().unwrap();
         let (shard, mail) = completion.mail_unmoved(m.objects.run(job));

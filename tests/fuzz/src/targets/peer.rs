@@ -3,10 +3,10 @@
 //! What must hold: nothing panics, every call is answered, the heap is bounded, and the node can hand its slots over.
 
 use crate::allocation;
-use crate::nodes::Nodes;
 use crate::random::Rng;
 use bytes::Bytes;
 use drover_engine::{Shard, federation, skald, trueseal};
+use drover_test_host::Host;
 use drover_wire::federation::{Identity, Trust};
 use std::sync::Arc;
 
@@ -79,12 +79,12 @@ fn shard() -> Shard {
 /// Delivers the input to each protocol in both roles.
 pub fn run(input: &[u8]) {
     allocation::within("a peer's message", HEAP_BYTES + 64 * input.len(), || {
-        let (mut nodes, input) = (Nodes::new(1, 1, |_| shard()), Bytes::copy_from_slice(input));
+        let (mut nodes, input) = (Host::cluster(1, 1, |_, _| shard()), Bytes::copy_from_slice(input));
         for protocol in [skald::PROTOCOL, trueseal::PROTOCOL, federation::PROTOCOL] {
-            nodes.call(0, protocol, input.clone());
-            nodes.join(0, protocol, input.clone());
+            nodes.call_node(0, protocol, input.clone());
+            nodes.forward_to_node(0, protocol, input.clone());
         }
-        nodes.hand_over(0, 0);
+        nodes.hand_over_all(0, 0);
     });
 }
 

@@ -30,8 +30,8 @@ use crate::allocation;
 use crate::mutate::mutate;
 use crate::random::{Rng, Script};
 use crate::reference::{Shape, Verdict, frames, generate, judge, map};
-use crate::world::{self as w, C, Device, Fault, Kind, World};
 use drover_storage::memory::{Image, Memory};
+use drover_test_host::weald::{self as w, C, Device, Fault, Kind, World};
 
 /// Heap of a world beyond its script: sessions, realms, outboxes, indexes.
 const HEAP_BYTES: usize = 8 << 20;

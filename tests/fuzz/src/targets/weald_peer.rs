@@ -5,10 +5,11 @@
 use super::session::template;
 use crate::allocation;
 use crate::random::Rng;
-use crate::world::{self as w, Device, World};
 use bytes::Bytes;
 use drover_engine::Config;
+use drover_engine::weald::PROTOCOL;
 use drover_storage::memory::Memory;
+use drover_test_host::weald::{self as w, Device, World};
 use std::sync::OnceLock;
 
 /// Heap of two nodes with one workspace.
@@ -40,8 +41,8 @@ pub fn run(input: &[u8]) {
     template();
     allocation::within("a peer's message", HEAP_BYTES + 64 * input.len(), || {
         let (mut world, input) = (nodes(), Bytes::copy_from_slice(input));
-        world.call_shard(0, input.clone());
-        world.forward_to_shard(0, input.clone());
+        world.call_shard(0, PROTOCOL, input.clone());
+        world.forward_to_shard(0, PROTOCOL, input.clone());
         world.forge_replies(Some(input));
         call_owner(&mut world);
         world.forge_replies(None);
@@ -55,7 +56,8 @@ pub fn generate(rng: &mut Rng) -> Vec<u8> {
     let sent = SENT.get_or_init(|| {
         let mut world = nodes();
         call_owner(&mut world);
-        world.crossed().concat()
+        let crossed = world.crossed().clone();
+        [crossed.sessions, crossed.requests, crossed.replies].concat()
     });
     rng.pick(sent).to_vec()
 }

@@ -2,19 +2,24 @@
 //! may stop reading.
 
 use bytes::{Buf, Bytes, BytesMut};
-use drover_engine::ConnId;
 use drover_engine::core::Migration;
 use drover_engine::core::effects::{CloseHow, CloseReason};
 use drover_engine::core::outbox::Outbox;
+use drover_engine::{ConnId, Protocol, federation};
 use std::collections::VecDeque;
 
+/// A connection's index, in order of opening.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct C(pub usize);
+
 /// The first bytes of WebSocket frames.
+const TEXT: u8 = 0x81;
 const BINARY: u8 = 0x82;
-pub const PING: u8 = 0x89;
-pub const PONG: u8 = 0x8a;
+pub(crate) const PING: u8 = 0x89;
+pub(crate) const PONG: u8 = 0x8a;
 
 /// What a client puts on the wire.
-pub enum Input {
+pub(crate) enum Input {
     Message(Bytes),
     Text,
     Ping,
@@ -24,7 +29,7 @@ pub enum Input {
 }
 
 /// Where a connection is in its life, seen from the relay.
-pub enum Phase {
+pub(crate) enum Phase {
     Open,
     /// Migrating to that shard.
     Moving(usize, Box<Migration>),
@@ -33,10 +38,10 @@ pub enum Phase {
     Gone,
 }
 
-pub struct Conn {
+pub(crate) struct Conn {
     pub shard: usize,
     pub id: ConnId,
-    pub source: Box<str>,
+    pub protocol: Protocol,
     pub phase: Phase,
     pub outbox: Outbox,
     /// Sent by the client, not read by the relay.
@@ -45,7 +50,11 @@ pub struct Conn {
     pub paused: bool,
     /// The client is gone, and the relay knows it. Its input is still served.
     pub lost: bool,
+    /// The shard waits for room in the outbox.
     pub watched: bool,
+    /// The shard waits until the outbox is empty.
+    pub awaits_written: bool,
+    /// The turn ends with a flush of this connection.
     pub dirty: bool,
     /// Bytes that the socket buffers while the client is not reading.
     pub socket_bytes_max: usize,
@@ -57,6 +66,7 @@ pub struct Conn {
     pub pings: usize,
     pub pongs: usize,
     pub closed: Option<(CloseHow, CloseReason)>,
+    pub close_code: Option<u16>,
     pub authenticated: bool,
     pub moves: usize,
     /// The shard that has forwarded it to another node, and its id there.
@@ -64,17 +74,22 @@ pub struct Conn {
 }
 
 impl Conn {
-    pub fn new(shard: usize, id: ConnId, source: &str) -> Self {
+    /// A connection that is yet to be attached to its shard, which gives it its id.
+    pub(crate) fn new(shard: usize, protocol: Protocol) -> Self {
         Self {
             shard,
-            id,
-            source: source.into(),
+            id: ConnId {
+                slot: 0,
+                generation: 0,
+            },
+            protocol,
             phase: Phase::Open,
             outbox: Outbox::default(),
             inbox: VecDeque::new(),
             paused: false,
             lost: false,
             watched: false,
+            awaits_written: false,
             dirty: false,
             socket_bytes_max: 0,
             socket: BytesMut::new(),
@@ -83,18 +98,19 @@ impl Conn {
             pings: 0,
             pongs: 0,
             closed: None,
+            close_code: None,
             authenticated: false,
             moves: 0,
             accepted: None,
         }
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open)
     }
 
     /// Moves as many bytes as possible from the outbox through the socket to the client. Returns whether any moved.
-    pub fn flush(&mut self) -> bool {
+    pub(crate) fn flush(&mut self) -> bool {
         let mut moved = false;
         loop {
             if self.reading {
@@ -144,8 +160,11 @@ impl Conn {
             let opcode = self.socket[0];
             self.socket.advance(head);
             let payload = self.socket.split_to(len).freeze();
+            // The federation hub is the only protocol that speaks text.
+            let is_hub = self.protocol == federation::PROTOCOL;
             match opcode {
-                BINARY => self.received.push_back(payload),
+                TEXT if is_hub => self.received.push_back(payload),
+                BINARY if !is_hub => self.received.push_back(payload),
                 PING => self.pings += 1,
                 PONG => self.pongs += 1,
                 other => panic!("the relay sent a WebSocket message of head {other:#x}"),

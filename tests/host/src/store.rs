@@ -29,6 +29,8 @@ pub enum Kind {
     Workspaces,
     /// The list of one workspace's groups.
     Groups,
+    /// A page of the list of streams or of partitions.
+    Listing,
     /// A read of the id files.
     IdSearch,
     /// A change to the id files.
@@ -72,6 +74,8 @@ struct Plan {
     index_entries: usize,
     /// The number of records in all successful appends.
     appended_records: usize,
+    /// The bytes of the records in each append.
+    append_sizes: Vec<usize>,
     directory_changes: usize,
 }
 
@@ -142,6 +146,15 @@ impl Store {
         self.plan().appended_records
     }
 
+    /// The bytes of the records in each append since the start, or since [`Store::forget_append_sizes`].
+    pub fn append_sizes(&self) -> Vec<usize> {
+        self.plan().append_sizes.clone()
+    }
+
+    pub fn forget_append_sizes(&self) {
+        self.plan().append_sizes.clear();
+    }
+
     fn fault(&self, kind: Kind) -> Option<Fault> {
         let mut plan = self.plan();
         *plan.calls.entry(kind).or_default() += 1;
@@ -181,9 +194,10 @@ impl Kind {
             Request::Lookup(_) => Self::Lookup,
             Request::Names(Names::Realms) => Self::Workspaces,
             Request::Names(_) => Self::Groups,
+            Request::Streams { .. } | Request::Partitions { .. } => Self::Listing,
             Request::Ids(task) if matches!(task.job(), Job::Open(_) | Job::Find(_)) => Self::IdSearch,
             Request::Ids(_) => Self::IdWrite,
-            other => panic!("Weald does not ask for {other:?}"),
+            other => panic!("{other:?} needs a kind"),
         }
     }
 }
@@ -240,11 +254,18 @@ impl Store {
             Kind::Claim => Answer::Claim(Err(error)),
             Kind::Lookup => Answer::Lookup(Err(error)),
             Kind::Workspaces | Kind::Groups => Answer::Names(Err(error)),
-            Kind::Append | Kind::Code | Kind::IdSearch | Kind::IdWrite => unreachable!(),
+            Kind::Append | Kind::Listing | Kind::Code | Kind::IdSearch | Kind::IdWrite => {
+                panic!("{kind:?} cannot be made to fail here")
+            }
         }
     }
 
     fn append(&self, mut parts: Vec<Part>, fault: Option<Fault>) -> Answer {
+        let records = parts.iter().flat_map(|part| &part.appends);
+        self.plan()
+            .append_sizes
+            .push(records.map(|record| record.bytes.len()).sum());
+
         let planned = self.plan().part.take();
         let fault_of = |part: &Part| match &planned {
             Some((realm, fault)) if *realm == part.realm => Some(*fault),

@@ -32,7 +32,7 @@ thread_local! {
 }
 
 /// Like [`bootstrap::mint`]. No test gets the same invite twice without [`reuse_invites`], but another test may have had it.
-pub(super) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
+pub(crate) fn mint(realm: &RealmId, now_ms: u64, first: bool) -> Minted {
     let number = CALLS.with_borrow(|calls| calls.iter().filter(|it| *it == realm).count());
     CALLS.with_borrow_mut(|calls| calls.push(realm.clone()));
     let call = Call {
@@ -53,7 +53,7 @@ pub fn reuse_invites() {
 }
 
 /// Like [`code::matches`], which runs once for each check that any test makes.
-pub(super) fn matches(check: &CodeCheck) -> bool {
+pub(crate) fn matches(check: &CodeCheck) -> bool {
     let key = (check.code, check.token, check.code_hash);
     let verdict = VERDICTS.lock().unwrap().entry(key).or_default().clone();
     *verdict.get_or_init(|| code::matches(check))
