@@ -6,7 +6,8 @@ use crate::{soon, until};
 use drover_client::skald::Event;
 use drover_client::trueseal::Keypair;
 use drover_client::{Connection, Incoming};
-use drover_wire::weald::frame::{Frame, List32Buf, PROTOCOL_VERSION, Wake};
+use drover_test_support::login;
+use drover_wire::weald::frame::{Frame, Wake};
 use std::time::{Duration, Instant};
 
 /// The frames up to the answer to a query sent now, an error, or the end of the connection.
@@ -28,18 +29,12 @@ async fn send_to_a_paused_owner(cluster: &mut Cluster, before_resuming: impl FnO
     let mut stale = team.session(&cluster[old].target, &team.founder).await;
     let first = stale.send_envelope(&team.envelope(1)).await.unwrap().seq;
     let mut challenged = Connection::open(&cluster[old].target.endpoint()).await.unwrap();
-    let groups: List32Buf = team.groups.iter().map(|group| group.0).collect();
-    let connect = Frame::Connect {
-        version: PROTOCOL_VERSION,
-        groups: groups.as_list(),
-        sent_at_ms: drover_client::clock::now_ms(),
-    };
-    challenged.send(&connect).await.unwrap();
-    let signature = loop {
-        if let Ok(Frame::AuthChallenge { challenge }) = challenged.recv().await.unwrap().frame() {
-            break removed.sign(challenge);
-        }
-    };
+    challenged
+        .send_bytes(login::connect(&team.groups).into())
+        .await
+        .unwrap();
+    challenged.recv().await.unwrap(); // CONNECT_ACK
+    let auth = login::auth(&removed, &challenged.recv().await.unwrap().0);
 
     cluster[old].pause();
     let paused = Instant::now();
@@ -52,14 +47,7 @@ async fn send_to_a_paused_owner(cluster: &mut Cluster, before_resuming: impl FnO
     let successor = cluster.any().target.clone();
     let second = team.put(&successor, 3).await;
     team.remove(&successor, &removed).await;
-    let device_key = removed.public();
-    challenged
-        .send(&Frame::Auth {
-            device_key,
-            signature,
-        })
-        .await
-        .unwrap();
+    challenged.send_bytes(auth.into()).await.unwrap();
     before_resuming(&cluster[old], paused.elapsed());
     cluster[old].resume();
 

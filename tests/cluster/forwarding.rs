@@ -3,13 +3,13 @@
 use crate::clients::{self, Home, Target, Team, blob_number, new_group, number, oldest_blob, pushed};
 use crate::load::Load;
 use crate::nodes::{Cluster, Node, private_file};
-use crate::proxy::Proxy;
 use crate::{WAIT, soon};
 use drover_client::invites::{InviteDraft, create_invite};
 use drover_client::joining::{SealedBundle, invite_record};
 use drover_client::skald::{self, Event, Pipe};
 use drover_client::trueseal::Keypair;
 use drover_client::{Call, CallEvent, Connection, Hello, Identity, InviteLink, Reservation, access, call};
+use drover_test_support::proxy::Proxy;
 use drover_test_support::relay::free_address;
 use drover_wire::id::{CallId, Token};
 use drover_wire::weald::error::Code;
@@ -239,7 +239,7 @@ async fn wrong_invite_codes_count_against_their_source_everywhere(nodes: &[Targe
     }
     let guesser = nodes
         .each_ref()
-        .map(|at| Proxy::start(at.public, Ipv4Addr::new(127, 0, 0, 2)));
+        .map(|at| Proxy::start_from(Ipv4Addr::new(127, 0, 0, 2), at.public));
     for way in guesser.iter().cycle().take(5) {
         assert!(!reserve(way.address, invite.token, "2222-2222-2222", &Identity::generate()).await);
     }

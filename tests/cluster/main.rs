@@ -4,7 +4,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `nodes` | starting, watching and harming nodes |
-//! | `proxy` | the TCP proxy between a node and the database, and the UDP proxy before its node port |
+//! | `gate` | the UDP proxy before a node's port for other nodes |
 //! | `clients` | single steps of clients that expect a failover |
 //! | `load` | clients of all four protocols that run through faults, and the check of what they saw |
 //! | `members` | tests: joining, refusals, draining, the upgrade |
@@ -32,11 +32,11 @@ mod database;
 mod faults;
 mod fencing;
 mod forwarding;
+mod gate;
 mod load;
 mod members;
 mod nodes;
 mod partial;
-mod proxy;
 mod routes;
 mod totals;
 mod versions;

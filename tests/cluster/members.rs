@@ -7,6 +7,8 @@ use crate::until;
 use drover_client::trueseal::Keypair;
 use drover_test_support::relay::{program, settings};
 use std::process::{Command, Output};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 const OTHER_SECRET: &str = "another-secret-of-sufficient-length-9876";
 
@@ -201,11 +203,26 @@ async fn a_thousand_realms_of_a_dead_node_move_in_one_change_of_the_map() {
     }
 }
 
+/// Counts how often the node asks the database for the list of all workspaces.
+fn count_listings(node: &Node) -> Arc<AtomicUsize> {
+    // The values of that query: their number, and then the kind 1 and an empty text, each after its length.
+    const LISTING: [u8; 11] = [0, 2, 0, 0, 0, 1, 1, 0, 0, 0, 0];
+
+    let listings = Arc::new(AtomicUsize::new(0));
+    let counter = listings.clone();
+    node.database.filter_requests(move |bytes| {
+        let found = bytes.windows(LISTING.len()).filter(|window| *window == LISTING);
+        counter.fetch_add(found.count(), Relaxed);
+        true
+    });
+    listings
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs DROVER_TEST_CQL"]
 async fn workspaces_are_listed_once_after_a_gain_of_slots_in_steps_and_not_after_a_loss() {
     let mut cluster = Cluster::new(&[]).await;
-    cluster.add(&[]).database.count_listings();
+    let first_listings = count_listings(cluster.add(&[]));
     cluster[0].start();
 
     // The first node's share will be 10 slots, and more than that are busy. So those move later than the idle ones.
@@ -216,15 +233,12 @@ async fn workspaces_are_listed_once_after_a_gain_of_slots_in_steps_and_not_after
         sessions.push(oldest_blob(&cluster[0].target, device).await);
     }
 
-    cluster
-        .add(&[("DROVER_NODE_WEIGHT", "100")])
-        .database
-        .count_listings();
+    let second_listings = count_listings(cluster.add(&[("DROVER_NODE_WEIGHT", "100")]));
     cluster[1].start();
     let slots = || cluster[1].metric("drover_cluster_slots");
     until("the idle slots have moved", || slots() >= 1000);
     let (name, _) = create_workspace(&cluster[1]).await;
-    let listed_early = cluster[1].database.listings();
+    let listed_early = second_listings.load(Relaxed);
     // On a very slow machine, the busy slots may have begun to move before `node balance` is run.
     let is_early = slots() < 1014;
     cluster[1].command(&["node", "balance"]);
@@ -239,12 +253,12 @@ async fn workspaces_are_listed_once_after_a_gain_of_slots_in_steps_and_not_after
     cluster.await_removal();
     if is_early {
         until("the second node has listed", || {
-            cluster[1].database.listings() > listed_early
+            second_listings.load(Relaxed) > listed_early
         });
     }
 
     // A start itself lists up to twice, for the node's cache of names and for its check of the object store.
-    let listings = [0, 1].map(|node| cluster[node].database.listings());
+    let listings = [first_listings, second_listings].map(|count| count.load(Relaxed));
     assert!(listings.iter().all(|count| *count <= 2 + 1), "{listings:?}");
 }
 

@@ -1,17 +1,18 @@
 //! The nodes of a cluster as child processes, each with its own folder, ports and way to the database.
 
 use crate::clients::{EDGES, HUB, Target, identity};
-use crate::proxy::{Gate, Proxy};
+use crate::gate::Gate;
 use crate::until;
 use drover_client::trueseal::Keypair;
 use drover_test_support::http;
+use drover_test_support::proxy::Proxy;
 use drover_test_support::relay::{CASSANDRA, Process, print_end_of, program, settings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{TcpListener, UdpSocket};
 use std::ops::{Index, IndexMut};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -197,7 +198,7 @@ impl Cluster {
         let index = self.nodes.len();
         let folder = self.folder.path().join(format!("node{index}"));
         fs::create_dir(&folder).unwrap();
-        let database = Proxy::start(self.database.parse().unwrap(), Ipv4Addr::LOCALHOST);
+        let database = Proxy::start(&self.database);
         let [public, private, receive, push, hub, address] = [(); 6].map(|()| free_for_both());
         let push_port = push.rsplit_once(':').unwrap().1;
         let trueseal = format!(

@@ -1,22 +1,23 @@
 //! `drover conform` against the program itself, whole and in both forms; and against a relay that is broken in ten
 //! ways, each of which it has to notice.
 
-use crate::sabotage::{Proxy, Sabotage};
+use crate::sabotage::{self, Sabotage};
 use drover_client::invites::{InviteDraft, create_invite};
 use drover_client::joining::SealedBundle;
 use drover_client::{Connection, Hello, InviteLink};
 use drover_test_support::environment::isolated;
+use drover_test_support::proxy::{NEVER, Proxy};
 use drover_test_support::relay::{Banner, Relay, banner, program, test_database};
 use drover_test_support::runs::usual_or_long;
+use drover_test_support::wait::until;
 use drover_vectors::script::Script;
 use drover_vectors::{ANSWER_TIMEOUT, Form, Invite, Mode, Options, Report, Target, Verdict, conform};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
-use std::io;
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::thread;
+use std::time::Duration;
 
 /// A broken rule is reported with its reason and gives exit code 1, unless the rule is specific to Drover.
 #[test]
@@ -202,31 +203,22 @@ async fn an_ordinary_invite_is_told_apart() {
     assert!(said.contains("the invite founds no workspace"), "{said}");
 }
 
-/// Copies bytes in both directions between two sockets, until one ends.
-fn forward(client: &TcpStream, relay: &TcpStream) {
-    for (from, to) in [(client, relay), (relay, client)] {
-        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-        thread::spawn(move || {
-            let _ = io::copy(&mut from, &mut to);
-            let _ = to.shutdown(Shutdown::Both);
-        });
-    }
-}
-
 /// A relay that dies midway has broken nothing more: the run stops there, says so, and marks what is left.
-#[test]
-fn a_relay_that_dies_midway_ends_the_run() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_that_dies_midway_ends_the_run() {
+    // The connections before its death: more than founding a workspace takes, and fewer than all rules take.
+    const SERVED: usize = 80;
+
     let mut relay = Relay::start(&[]);
     let folder = tempfile::tempdir().unwrap();
     let (json, junit) = (
         folder.path().join("conform.json"),
         folder.path().join("conform.xml"),
     );
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = Proxy::start(relay.address());
+    proxy.delay_connections(|number| if number < SERVED { Duration::ZERO } else { NEVER });
     let mut command = isolated(program());
-    command
-        .arg("conform")
-        .arg(format!("ws://{}", listener.local_addr().unwrap()));
+    command.arg("conform").arg(proxy.url());
     command.args(["--invite", &relay.link, &relay.code]);
     command.arg("--json").arg(&json).arg("--junit").arg(&junit);
     let conform = command
@@ -235,13 +227,9 @@ fn a_relay_that_dies_midway_ends_the_run() {
         .spawn()
         .unwrap();
     thread::spawn(move || {
-        // The relay dies after 80 connections. That is more than founding a workspace takes, and fewer than all rules
-        // take.
-        for _ in 0..80 {
-            let (client, _) = listener.accept().unwrap();
-            forward(&client, &TcpStream::connect(relay.address()).unwrap());
-        }
+        until(|| proxy.connections() > SERVED);
         relay.kill();
+        drop(proxy);
     });
     let done = conform.wait_with_output().unwrap();
     let said = sentence(&done);
@@ -277,7 +265,7 @@ async fn a_crash_is_no_end_of_one_connection() {
         "push.in-order",
     ];
     let relay = Relay::start(&[]);
-    let proxy = Proxy::start(relay.url(), Sabotage::CrashesAtAnEnd).await;
+    let proxy = sabotage::Proxy::start(relay.url(), Sabotage::CrashesAtAnEnd).await;
     let folder = tempfile::tempdir().unwrap();
     let json = folder.path().join("conform.json");
     let mut command = isolated(program());
@@ -480,7 +468,7 @@ fn invite(banner: &Banner) -> Invite {
 async fn through(relay: &Relay, name: &str, sabotage: Sabotage, only: &[&str]) -> Report {
     let said = relay.command(&["workspace", "new", name]);
     let said: Vec<String> = said.lines().map(str::to_owned).collect();
-    let proxy = Proxy::start(relay.url(), sabotage).await;
+    let proxy = sabotage::Proxy::start(relay.url(), sabotage).await;
     let options = Options {
         target: Target {
             endpoint: proxy.url().into(),

@@ -3,13 +3,14 @@
 use drover_client::call::{self, Call, CallEvent};
 use drover_client::wire::id::CallId;
 use drover_client::{Client, Connection, Dialer, Endpoint, Hello, SealedEnvelope, Status, Transport};
+use drover_test_support::proxy::Proxy;
 use drover_test_support::relay::{Relay, free_address};
 use drover_test_support::wait::soon;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
 const QUIC: [(&str, &str); 2] = [("WEALD_RELAY_TLS", "dev"), ("DROVER_QUIC", "on")];
@@ -217,9 +218,7 @@ async fn websockets_until_fallback(late_count: usize, delay: Duration) -> usize 
     let (endpoint, network) = router(&relay).await;
     network.send_modify(|network| network.packets_max = Some(40));
 
-    let listener = TcpListener::bind(("127.0.0.1", endpoint.url.port()))
-        .await
-        .unwrap();
+    let port = endpoint.url.port();
     let dialer = Dialer::new(endpoint);
     let mut connection = Connection::open_with(&dialer).await.unwrap();
     assert_eq!(connection.transport(), Transport::Quic);
@@ -231,19 +230,12 @@ async fn websockets_until_fallback(late_count: usize, delay: Duration) -> usize 
         .await
         .unwrap();
 
-    let address = relay.address();
-    let (counter, opened) = watch::channel(0);
-    tokio::spawn(async move {
-        while let Ok((mut inside, _)) = listener.accept().await {
-            let is_late = *counter.borrow() < late_count;
-            counter.send_modify(|count| *count += 1);
-            let mut outside = TcpStream::connect(&address).await.unwrap();
-            tokio::spawn(async move {
-                if is_late {
-                    tokio::time::sleep(delay).await;
-                }
-                tokio::io::copy_bidirectional(&mut inside, &mut outside).await
-            });
+    let proxy = Proxy::start_on(port, relay.address());
+    proxy.delay_connections(move |number| {
+        if number < late_count {
+            delay
+        } else {
+            Duration::ZERO
         }
     });
 
@@ -255,7 +247,7 @@ async fn websockets_until_fallback(late_count: usize, delay: Duration) -> usize 
         }
     })
     .await;
-    *opened.borrow()
+    proxy.connections()
 }
 
 #[tokio::test]

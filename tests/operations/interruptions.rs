@@ -1,39 +1,22 @@
 //! Commands whose connection to the relay breaks.
 
 use crate::assert_ends;
+use drover_test_support::proxy::Proxy;
 use drover_test_support::relay::Relay;
 use drover_test_support::runs::usual_or_long;
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::thread;
 
-/// Forwards to the relay, but drops its answer number `cut` with that connection. Returns its URL and the count of answers.
-fn cutting_proxy(relay: &Relay, cut: usize) -> (String, Arc<AtomicUsize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("ws://{}", listener.local_addr().unwrap());
-    let (address, answers) = (relay.address(), Arc::new(AtomicUsize::new(0)));
-    let counted = answers.clone();
-    thread::spawn(move || {
-        for mut client in listener.incoming().flatten() {
-            let (mut relay, answers) = (TcpStream::connect(&address).unwrap(), counted.clone());
-            let (mut from, mut to) = (client.try_clone().unwrap(), relay.try_clone().unwrap());
-            thread::spawn(move || {
-                let _ = io::copy(&mut from, &mut to);
-                to.shutdown(Shutdown::Write)
-            });
-            thread::spawn(move || {
-                let mut answer = vec![0; 65_536];
-                while let Ok(length @ 1..) = relay.read(&mut answer)
-                    && answers.fetch_add(1, SeqCst) != cut
-                    && client.write_all(&answer[..length]).is_ok()
-                {}
-                client.shutdown(Shutdown::Both)
-            });
-        }
-    });
-    (url, answers)
+/// Forwards to the relay, but drops its answer number `cut` with that connection. Also returns the count of answers.
+fn cutting_proxy(relay: &Relay, cut: usize) -> (Proxy, Arc<AtomicUsize>) {
+    let proxy = Proxy::start(relay.address());
+    let answers = Arc::new(AtomicUsize::new(0));
+    let counter = answers.clone();
+    proxy.filter_answers(move |_| counter.fetch_add(1, SeqCst) != cut);
+    (proxy, answers)
 }
 
 fn survives_every_cut(command: &str) {
@@ -46,9 +29,9 @@ fn survives_every_cut(command: &str) {
         std::fs::write(relay.data.path().join("invite.log"), &banner).unwrap();
         let invite =
             drover_test_support::relay::banner(&Vec::from_iter(banner.lines().map(String::from))).unwrap();
-        let (url, answers) = cutting_proxy(&relay, cut);
+        let (proxy, answers) = cutting_proxy(&relay, cut);
         let command = command
-            .replace("URL", &url)
+            .replace("URL", &proxy.url())
             .replace("DEVICE", &format!("{cut}.json"))
             .replace("INVITE", &format!("{} {}", invite.link, invite.code));
         println!("answer {cut} is lost");
@@ -59,13 +42,13 @@ fn survives_every_cut(command: &str) {
     }
 }
 
-#[test]
-fn put() {
+#[tokio::test(flavor = "multi_thread")]
+async fn put() {
     survives_every_cut("put blob.key --url URL --device DEVICE --invite INVITE");
 }
 
-#[test]
-fn demo() {
+#[tokio::test(flavor = "multi_thread")]
+async fn demo() {
     survives_every_cut("demo --relay URL --bootstrap-from-log invite.log");
 }
 

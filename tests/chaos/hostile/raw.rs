@@ -1,9 +1,9 @@
 //! Sockets that send arbitrary bytes.
 
 use drover_client::Identity;
-use drover_client::connection::encode;
-use drover_client::wire::frame::{Frame, List32Buf, PROTOCOL_VERSION};
+use drover_client::wire::frame::Frame;
 use drover_client::wire::id::GroupId;
+use drover_test_support::login;
 use drover_test_support::relay::Relay;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -61,23 +61,13 @@ impl Raw {
 
     /// CONNECT and AUTH.
     pub(crate) async fn authenticate(&mut self, device: &Identity, group: GroupId) {
-        let groups: List32Buf = [group].into_iter().collect();
-        let connect = Frame::Connect {
-            version: PROTOCOL_VERSION,
-            groups: groups.as_list(),
-            sent_at_ms: 0,
-        };
-        self.0.write_all(&message(&encode(&connect))).await.unwrap();
+        self.0
+            .write_all(&message(&login::connect(&[group])))
+            .await
+            .unwrap();
         self.frame().await; // CONNECT_ACK
-        let challenge = self.frame().await;
-        let Frame::AuthChallenge { challenge } = Frame::decode(&challenge).unwrap() else {
-            panic!("no challenge")
-        };
-        let auth = Frame::Auth {
-            device_key: device.public(),
-            signature: device.sign(challenge),
-        };
-        self.0.write_all(&message(&encode(&auth))).await.unwrap();
+        let auth = login::auth(device, &self.frame().await);
+        self.0.write_all(&message(&auth)).await.unwrap();
         let answer = self.frame().await;
         assert!(matches!(Frame::decode(&answer), Ok(Frame::AuthAck { .. })));
     }

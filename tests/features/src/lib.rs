@@ -3,5 +3,6 @@
 
 pub mod folders;
 pub mod http;
+pub mod proxy;
 pub mod runs;
 pub mod wait;

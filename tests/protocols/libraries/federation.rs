@@ -21,8 +21,8 @@ async fn the_promises_hold() {
     for mut rng in seeds() {
         let rng = &mut rng;
         let hub = Hub::start(false);
-        let way = Way::to(hub.address.clone()).await;
-        let [alpha, beta] = ["edge-alpha", "edge-beta"].map(|id| Home::new(id, &way.url()));
+        let proxy = Proxy::start(&hub.address);
+        let [alpha, beta] = ["edge-alpha", "edge-beta"].map(|id| Home::new(id, &proxy.url()));
         let sender = start(&alpha).await;
         let mut recipient = start(&beta).await;
 
@@ -39,7 +39,7 @@ async fn the_promises_hold() {
                 .await
                 .unwrap();
             match rng.u8(..6) {
-                0 => way.cut(End::Closed),
+                0 => proxy.close_connections(),
                 1 => {
                     insist(rng, async || recipient.stop().await).await;
                     recipient = start(&beta).await;

@@ -36,12 +36,12 @@ async fn the_promises_hold() {
 #[tokio::test]
 async fn a_dead_link_is_noticed_beside_a_timer() {
     let home = Home::new(&[]).await;
-    let way = Way::to(home.relay.address()).await;
-    let mut phone = Client::connect(&way.endpoint(), &home.a, home.id, &Device::ios(""))
+    let proxy = Proxy::start(home.relay.address());
+    let mut phone = Client::connect(&endpoint_of(&proxy), &home.a, home.id, &Device::ios(""))
         .await
         .unwrap();
 
-    way.cut(End::Silent);
+    proxy.silence_connections();
     tokio::time::pause();
     for _ in 0..30 {
         if let Ok(Err(error)) = timeout(Duration::from_secs(5), phone.next()).await {

@@ -12,12 +12,12 @@ const MESSAGES: u8 = 30;
 #[tokio::test]
 async fn the_promises_hold() {
     let relay = Fixture::start("PUSH_RATE_BURST=10000");
-    let way = Way::to(relay.port("push").to_string()).await;
+    let proxy = Proxy::start(relay.port("push"));
     let address = format!(
         "trueseal://{}@{}?push={}",
         Key(relay.key),
         relay.port("receive"),
-        way.port
+        proxy.address.port()
     );
     let address: RelayAddress = address.parse().unwrap();
 
@@ -41,7 +41,7 @@ async fn the_promises_hold() {
             expected.push((id, Outcome::Stored));
             impatiently(rng, outbox.flush(&address, &mut report)).await;
             if n == cut_at {
-                way.cut(End::Closed);
+                proxy.close_connections();
             }
         }
         insist(rng, async || outbox.flush(&address, &mut report).await)

@@ -233,8 +233,8 @@ async fn play(rng: &mut Rng, mut team: Team, endpoint: Endpoint, cut: impl Fn())
 async fn the_promises_hold_over_websocket() {
     for mut rng in seeds() {
         let team = Team::found(&[]).await;
-        let way = Way::to(team.relay.address()).await;
-        play(&mut rng, team, way.endpoint(), || way.cut(End::Closed)).await;
+        let proxy = Proxy::start(team.relay.address());
+        play(&mut rng, team, endpoint_of(&proxy), || proxy.close_connections()).await;
     }
 }
 

@@ -1,13 +1,14 @@
 //! A QUIC client that reads each stream only when a test asks for it.
 
 use drover_client::{Identity, Workspace};
+use drover_test_support::login;
 use drover_test_support::relay::Relay;
 pub(crate) use drover_test_support::wait::soon;
 use drover_wire::id::{CallId, GroupId, Hash};
 use drover_wire::quic::{self, CloseCode, Features, StreamHeader};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::error::Code;
-use drover_wire::weald::frame::{Frame, List32Buf, Wake};
+use drover_wire::weald::frame::{Frame, Wake};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, ReadError, RecvStream, SendStream, TransportConfig,
@@ -287,22 +288,12 @@ impl Peer {
     }
 
     pub(crate) async fn authenticate(&mut self, dialer: &Dialer) {
-        let groups: List32Buf = [dialer.workspace.root().0, A.0, B.0].into_iter().collect();
-        let connect = Frame::Connect {
-            version: 4,
-            groups: groups.as_list(),
-            sent_at_ms: 0,
-        };
-        assert_eq!(self.ask(&connect).await.0, "CONNECT_ACK");
-        let frame = self.control.frame().await.unwrap();
-        let Ok(Frame::AuthChallenge { challenge }) = Frame::decode(&frame) else {
-            panic!("no challenge")
-        };
-        let auth = Frame::Auth {
-            device_key: dialer.device.public(),
-            signature: dialer.device.sign(challenge),
-        };
-        assert_eq!(self.ask(&auth).await.0, "AUTH_ACK");
+        self.send_raw(&login::connect(&[dialer.workspace.root(), A, B]))
+            .await;
+        assert_eq!(self.control.next().await.0, "CONNECT_ACK");
+        let challenge = self.control.frame().await.unwrap();
+        self.send_raw(&login::auth(&dialer.device, &challenge)).await;
+        assert_eq!(self.control.next().await.0, "AUTH_ACK");
     }
 
     /// Sends new envelopes, 32 at a time, and waits until they are durable.

@@ -1,17 +1,18 @@
 //! The transport and the real engine together, over real sockets.
 
+use drover_client::Identity;
 use drover_engine::weald::bootstrap::{Banner, mint};
 use drover_engine::{Config, Directory};
 use drover_storage::control::Outcome;
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store};
 use drover_test_features::wait::Wait;
+use drover_test_support::login;
 use drover_transport::{Bound, Io, PublicListener, Relay, RelayOptions, TlsSource};
-use drover_wire::id::{PublicKey, Signature};
+use drover_wire::id::GroupId;
 use drover_wire::weald::error::Code;
-use drover_wire::weald::frame::{Frame, List32Buf};
+use drover_wire::weald::frame::Frame;
 use drover_wire::weald::join;
-use ed25519_dalek::{Signer, SigningKey};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -104,13 +105,13 @@ impl Served {
     }
 
     /// Takes the founder's reservation on the bootstrap invite.
-    fn reserve(&self, device: &SigningKey) {
+    fn reserve(&self, device: &Identity) {
         let mut client = self.plain();
         let body = join::Request::Reserve {
             token: &self.banner.token.0,
             code: &self.banner.code,
             nonce: &[1; 16],
-            device: device.verifying_key().as_bytes(),
+            device: &device.public().0,
         }
         .encode();
         client.send(message(&Frame::Join { body: &body })).unwrap();
@@ -132,12 +133,7 @@ fn message(frame: &Frame<'_>) -> Message {
 }
 
 fn connect_frame() -> Message {
-    let groups: List32Buf = [[9_u8; 32]].into_iter().collect();
-    message(&Frame::Connect {
-        version: 4,
-        groups: groups.as_list(),
-        sent_at_ms: 0,
-    })
+    Message::binary(login::connect(&[GroupId([9; 32])]))
 }
 
 fn error(client: &mut WebSocket<impl Read + Write>) -> Code {
@@ -149,19 +145,14 @@ fn error(client: &mut WebSocket<impl Read + Write>) -> Code {
 }
 
 /// Authenticates, with more requests pipelined after AUTH, and expects every response in order.
-fn talk<S: Read + Write>(client: &mut WebSocket<S>, device: &SigningKey, token: &[u8]) {
+fn talk<S: Read + Write>(client: &mut WebSocket<S>, device: &Identity, token: &[u8]) {
     client.send(connect_frame()).unwrap();
     let ack = client.read().unwrap().into_data();
     assert!(matches!(Frame::decode(&ack), Ok(Frame::ConnectAck { .. })));
     let challenge = client.read().unwrap().into_data();
-    let Ok(Frame::AuthChallenge { challenge }) = Frame::decode(&challenge) else {
-        panic!("no challenge")
-    };
-    let auth = Frame::Auth {
-        device_key: PublicKey(device.verifying_key().to_bytes()),
-        signature: Signature(device.sign(challenge).to_bytes()),
-    };
-    client.write(message(&auth)).unwrap();
+    client
+        .write(Message::binary(login::auth(device, &challenge)))
+        .unwrap();
     let body = join::Request::Record { token }.encode();
     for _ in 0..5 {
         client.write(message(&Frame::Join { body: &body })).unwrap();
@@ -191,7 +182,7 @@ fn talk<S: Read + Write>(client: &mut WebSocket<S>, device: &SigningKey, token: 
 #[test]
 fn a_connection_migrates_with_its_buffered_input() {
     let served = serve(4, false, |_| {});
-    let device = SigningKey::from_bytes(&[3; 32]);
+    let device = Identity::from_seed(&[3; 32]);
     served.reserve(&device);
     let mut clients: Vec<_> = (0..16).map(|_| served.plain()).collect();
     for client in &mut clients {
@@ -208,14 +199,14 @@ fn a_connection_migrates_with_its_buffered_input() {
 #[test]
 fn a_tls_connection_migrates() {
     let served = serve(4, true, |_| {});
-    let device = SigningKey::from_bytes(&[3; 32]);
+    let device = Identity::from_seed(&[3; 32]);
     {
         let mut client = served.sealed();
         let body = join::Request::Reserve {
             token: &served.banner.token.0,
             code: &served.banner.code,
             nonce: &[1; 16],
-            device: device.verifying_key().as_bytes(),
+            device: &device.public().0,
         }
         .encode();
         client.send(message(&Frame::Join { body: &body })).unwrap();
@@ -277,7 +268,7 @@ fn a_request_before_a_half_close_is_answered() {
 #[test]
 fn shutdown_is_announced() {
     let served = serve(3, false, |_| {});
-    let device = SigningKey::from_bytes(&[3; 32]);
+    let device = Identity::from_seed(&[3; 32]);
     served.reserve(&device);
     let mut clients: Vec<_> = (0..6).map(|_| served.plain()).collect();
     for client in &mut clients {

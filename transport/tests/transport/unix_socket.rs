@@ -10,10 +10,11 @@ use drover_engine::weald::bootstrap;
 use drover_engine::{Config, Directory};
 use drover_storage::embedded::Embedded;
 use drover_storage::{Generation, Partition, RealmId, Store, wait};
+use drover_test_support::login;
 use drover_transport::{Bound, Io, PublicListener, RelayOptions};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
-use drover_wire::weald::frame::{Frame, List32Buf};
+use drover_wire::weald::frame::Frame;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -28,21 +29,10 @@ impl Client {
     fn authenticate(socket: &Path, device: &Identity) -> Self {
         let mut client = Self(UnixStream::connect(socket).unwrap());
         client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let groups: List32Buf = [GROUP.0].into_iter().collect();
-        client.send(&Frame::Connect {
-            version: 4,
-            groups: groups.as_list(),
-            sent_at_ms: 0,
-        });
+        client.send_bytes(&login::connect(&[GROUP]));
         client.expect("CONNECT_ACK");
-        let frame = client.expect("AUTH_CHALLENGE");
-        let Ok(Frame::AuthChallenge { challenge }) = Frame::decode(&frame) else {
-            unreachable!()
-        };
-        client.send(&Frame::Auth {
-            device_key: device.public(),
-            signature: device.sign(challenge),
-        });
+        let challenge = client.expect("AUTH_CHALLENGE");
+        client.send_bytes(&login::auth(device, &challenge));
         client.expect("AUTH_ACK");
         client
     }
@@ -50,8 +40,12 @@ impl Client {
     fn send(&mut self, frame: &Frame<'_>) {
         let mut bytes = Vec::new();
         frame.encode(&mut bytes);
+        self.send_bytes(&bytes);
+    }
+
+    fn send_bytes(&mut self, bytes: &[u8]) {
         self.0.write_all(&(bytes.len() as u32).to_be_bytes()).unwrap();
-        self.0.write_all(&bytes).unwrap();
+        self.0.write_all(bytes).unwrap();
     }
 
     fn expect(&mut self, name: &str) -> Vec<u8> {

@@ -5,9 +5,10 @@ use drover_client::{Endpoint, Founding, Identity};
 use drover_engine::weald::bootstrap;
 use drover_storage::memory::Memory;
 use drover_storage::{Generation, Partition, RealmId, Store as _, wait};
+use drover_test_support::login;
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
-use drover_wire::weald::frame::{Frame, List32Buf};
+use drover_wire::weald::frame::Frame;
 use std::net::TcpStream;
 use std::time::UNIX_EPOCH;
 
@@ -18,21 +19,10 @@ impl Client {
         let socket = TcpStream::connect(node.relay.local_addr()).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut client = Self(tungstenite::client("ws://localhost/relay", socket).unwrap().0);
-        let groups: List32Buf = [GROUP.0].into_iter().collect();
-        client.send_frame(&Frame::Connect {
-            version: 4,
-            groups: groups.as_list(),
-            sent_at_ms: 0,
-        });
+        client.send(login::connect(&[GROUP]));
         client.expect("CONNECT_ACK");
-        let frame = client.bytes();
-        let Ok(Frame::AuthChallenge { challenge }) = Frame::decode(&frame) else {
-            panic!("no challenge");
-        };
-        client.send_frame(&Frame::Auth {
-            device_key: device.public(),
-            signature: device.sign(challenge),
-        });
+        let challenge = client.bytes();
+        client.send(login::auth(device, &challenge));
         // Sent before the answer, so that it waits while the connection is forwarded.
         client.send_frame(&Frame::Sub {
             group: GROUP,
