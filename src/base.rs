@@ -13,7 +13,6 @@
 //! | [`folder`] | creating and probing data folders |
 //! | [`file_user`] | the owner of the files that root creates for another user's relay |
 //! | [`http`] | HTTP listeners outside the shards |
-//! | [`private_client`] | the HTTP client for the private listener |
 //! | [`push_client`] | the HTTP client for push services |
 //! | [`tenant_queue`] | the queue in which tenants take turns at a push service |
 
@@ -25,7 +24,6 @@ pub(crate) mod limits;
 pub(crate) mod logging;
 pub(crate) mod member;
 pub(crate) mod output;
-pub(crate) mod private_client;
 pub(crate) mod push_client;
 pub(crate) mod settings_file;
 pub(crate) mod store_id;

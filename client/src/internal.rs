@@ -1,6 +1,7 @@
 //! Items that Drover's other crates need from this one. They may change in any release.
 
 pub mod launch;
+pub mod operator;
 
 pub use crate::net::proxy::{Proxy, UnusableProxy};
 

@@ -4,10 +4,11 @@
 
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::server::remote::{refuse_beside_a_relay, request_with_retries, unexpected};
+use crate::server::remote::{a_relay_answers, ask_as_operator, unexpected};
 use crate::server::transfer::IDLE;
 use crate::server::transfer::export::check_room;
 use crate::server::transfer::steps::{self, Action, Ended, Step};
+use drover_client::internal::operator::Request;
 use drover_common::pace::{Pace, PacedWriter};
 use drover_import::Scratch;
 use drover_storage::RealmId;
@@ -41,8 +42,6 @@ pub(super) struct RelayWatch<'a> {
     last: Cell<(Relay, Instant)>,
     /// How long this watch caches the relay's answer that it has no clients.
     idle_for: Duration,
-    /// Whether the relay is of an earlier release, which accepts import steps only in JSON and not in CBOR.
-    takes_only_json: Cell<bool>,
 }
 
 impl<'a> RelayWatch<'a> {
@@ -69,9 +68,8 @@ impl<'a> RelayWatch<'a> {
             config,
             last: Cell::new((Relay::Absent, Instant::now())),
             idle_for,
-            takes_only_json: Cell::new(false),
         };
-        if refuse_beside_a_relay(config).is_err() {
+        if a_relay_answers(config) {
             watch.last.set((watch.ask(), Instant::now()));
         }
         watch
@@ -79,25 +77,8 @@ impl<'a> RelayWatch<'a> {
 
     /// Sends these import steps to the running relay, and returns how each of them ended.
     pub(super) fn request(&self, steps: &[Step]) -> Result<Vec<Ended>, Failure> {
-        let answer = if self.takes_only_json.get() {
-            let body = serde_json::json!({ "steps": steps }).to_string();
-            request_with_retries(self.config, "POST", "/import", &body, REQUEST_TIMEOUT)?
-        } else {
-            request_with_retries(
-                self.config,
-                "POST",
-                "/import",
-                &steps::encode(steps),
-                REQUEST_TIMEOUT,
-            )?
-        };
-
-        // A relay of an earlier release refuses CBOR as a bad request.
-        if answer.status == 400 && !self.takes_only_json.get() {
-            self.takes_only_json.set(true);
-            return self.request(steps);
-        }
-
+        let request = Request::cbor("POST", "/import", steps::encode(steps)).waiting(REQUEST_TIMEOUT);
+        let answer = ask_as_operator(self.config, request)?;
         match (answer.status, serde_json::from_str::<Vec<Ended>>(&answer.body)) {
             (200, Ok(ended)) if ended.len() == steps.len() => Ok(ended),
             _ => Err(unexpected(&answer)),

@@ -1,4 +1,4 @@
-//! The HTTP client for push gateways, ACME and a relay on another machine. Connections are pooled and kept alive.
+//! The HTTP client for push gateways and ACME. Connections are pooled and kept alive.
 //!
 //! A request is tried once more, on a new connection, if connecting failed, HTTP/2 reports it as not processed, or a
 //! reused connection ended without an answer. A request that timed out after it was sent is not retried. Requests to
@@ -42,7 +42,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 const PING: Duration = Duration::from_secs(15);
 /// An HTTP/2 connection is dropped when a ping is unanswered for this long.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest response body that is read, by default.
+/// The longest response body that is read.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// The most entries in `PushClient::answered`, the list by which a connection is recognised as reused.
 const REMEMBERED: usize = 256;
@@ -162,7 +162,6 @@ pub(crate) struct PushClient {
     /// The local addresses of the connections that have returned a response, oldest first. When a request fails, this
     /// list tells whether its connection was a reused one.
     answered: Mutex<VecDeque<SocketAddr>>,
-    body_bytes_max: usize,
 }
 
 impl PushClient {
@@ -226,14 +225,7 @@ impl PushClient {
             unpooled,
             resolver,
             answered: Mutex::default(),
-            body_bytes_max: BODY_BYTES_MAX,
         })
-    }
-
-    /// Sets the length of the longest response body that is read.
-    pub(crate) fn reading_up_to(mut self, bytes: usize) -> Self {
-        self.body_bytes_max = bytes;
-        self
     }
 
     /// Sends the request. Once connected, waits `deadline` for the response's head and as long again for its body.
@@ -316,7 +308,7 @@ impl PushClient {
         }
 
         // The status is still of use without the body. Callers that need the body check for `BodyLost`.
-        let body = match timeout(deadline, Limited::new(body, self.body_bytes_max).collect()).await {
+        let body = match timeout(deadline, Limited::new(body, BODY_BYTES_MAX).collect()).await {
             Ok(Ok(body)) => body.to_bytes(),
             _ => {
                 head.extensions.insert(BodyLost);

@@ -7,6 +7,7 @@
 
 use crate::config::Config;
 use axum::http::HeaderMap;
+use drover_client::internal::operator::Request;
 use drover_storage::embedded::Embedded;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -63,12 +64,11 @@ impl StoreId {
         self.token != NO_TOKEN
     }
 
-    /// The header lines with which a request says that it is meant for this store.
-    pub(crate) fn header_lines(&self) -> String {
-        format!(
-            "{NAME_HEADER}: {}\r\n{TOKEN_HEADER}: {}\r\n",
-            self.name, self.token
-        )
+    /// Adds the headers with which a request says that it is meant for this store.
+    pub(crate) fn name_in(&self, request: Request) -> Request {
+        request
+            .header(NAME_HEADER, &self.name)
+            .header(TOKEN_HEADER, &self.token.to_string())
     }
 
     /// Whether a request with these headers may be meant for this store. One that names no store is meant for any.

@@ -3,8 +3,8 @@
 //! A relay holds its store from early in its start, some time before it listens, and a command holds the store of a
 //! stopped relay while it runs. Both states usually pass within seconds, so whoever meets one waits.
 
-use crate::base::private_client;
 use crate::config::{Config, Key};
+use drover_client::internal::operator;
 use drover_storage::embedded::Embedded;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -65,11 +65,17 @@ pub(crate) fn is_held(config: &Config) -> bool {
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
+/// Connects to the private listener.
+pub(crate) fn connect(config: &Config) -> io::Result<TcpStream> {
+    let listener = config.address(Key::ObservabilityListen);
+    operator::connect((listener.host.trim_matches(['[', ']']), listener.port))
+}
+
 /// Connects to the private listener, and waits for a relay that holds the store but does not listen yet.
 pub(crate) fn connect_to_holder(config: &Config) -> io::Result<TcpStream> {
     let mut wait = Wait::begin();
     loop {
-        match private_client::connect(config.address(Key::ObservabilityListen)) {
+        match connect(config) {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused && is_held(config) && wait.pause() => {
             }
             connected => return connected,
@@ -79,5 +85,5 @@ pub(crate) fn connect_to_holder(config: &Config) -> io::Result<TcpStream> {
 
 /// Whether the private listener accepts a connection.
 pub(crate) fn is_listening(config: &Config) -> bool {
-    private_client::connect(config.address(Key::ObservabilityListen)).is_ok()
+    connect(config).is_ok()
 }

@@ -10,7 +10,8 @@ use crate::config::Config;
 use crate::failure::Failure;
 use crate::protocols::weald::blob::orphans::{Action, Error, PATH, report};
 use crate::protocols::weald::blob::{open_existing, unavailable};
-use crate::server::remote::{StoreAccess, open_for_reading, request_with_retries, unexpected};
+use crate::server::remote::{StoreAccess, ask_as_operator, open_for_reading, unexpected};
+use drover_client::internal::operator::Request;
 use drover_wire::id::Hash;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -87,7 +88,7 @@ fn orphans(config: &Config, action: Action, out: &mut Output<'_>) -> Result<(), 
                 Action::Delete => ("DELETE", ""),
                 Action::ForceDelete => ("DELETE", r#"{"force":true}"#),
             };
-            match request_with_retries(config, method, PATH, body, TIMEOUT)? {
+            match ask_as_operator(config, Request::new(method, PATH, body).waiting(TIMEOUT))? {
                 answer if answer.status == 200 => answer.body,
                 answer => return Err(unexpected(&answer)),
             }

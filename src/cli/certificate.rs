@@ -2,12 +2,12 @@
 
 use super::context::Context;
 use crate::base::output::Output;
-use crate::base::private_client::STEP;
 use crate::config::sections::tls::own_host;
 use crate::failure::Failure;
 use crate::protocols::weald::workspace::now_ms;
-use crate::server::remote::{await_relay, request_with_retries, unexpected};
+use crate::server::remote::{ask_as_operator, await_relay, unexpected};
 use crate::server::tls::RENEWAL_WAIT;
+use drover_client::internal::operator::{self, Request};
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Subcommand)]
@@ -36,8 +36,8 @@ impl Command {
         })?;
 
         let body = json!({ "hostname": host, "wait": true }).to_string();
-        let timeout = RENEWAL_WAIT + STEP;
-        let answer = request_with_retries(&config, "POST", "/certificates/renew", body.as_str(), timeout)?;
+        let request = Request::new("POST", "/certificates/renew", &body);
+        let answer = ask_as_operator(&config, request.waiting(RENEWAL_WAIT + operator::TIMEOUT))?;
         let document: Value = match answer.status {
             202 => serde_json::from_str(&answer.body).map_err(|_| unexpected(&answer))?,
             409 => return Err(Failure::config(answer.body.trim())),

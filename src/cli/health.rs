@@ -7,6 +7,7 @@ use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::server::private::store_version::StoreState;
 use crate::server::remote::ask;
+use drover_client::internal::operator::Request;
 use serde_json::{Map, Value};
 
 #[derive(Debug, clap::Subcommand)]
@@ -28,7 +29,7 @@ impl Command {
 }
 
 fn healthcheck(config: &Config) -> Result<(), Failure> {
-    match ask(config, "GET", "/healthz", None, "") {
+    match ask(config, Request::new("GET", "/healthz", "")) {
         Ok(answer) if answer.status == 200 => Ok(()),
         Ok(answer) => Err(Failure::found(format!("the relay answered {}", answer.status))),
         Err(failure) => Err(Failure::found(failure.message)),
@@ -37,7 +38,7 @@ fn healthcheck(config: &Config) -> Result<(), Failure> {
 
 fn status(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
     let token = config.tokens(Key::OperatorToken).first().copied();
-    let answer = ask(config, "GET", "/readyz", token, "")?;
+    let answer = ask(config, Request::new("GET", "/readyz", "").bearer(token))?;
     let report = with_store_version(config, &answer.body);
     let _ = out.print(&format!(
         "{}\n",
@@ -57,7 +58,7 @@ fn with_store_version(config: &Config, report: &str) -> Option<String> {
         return None;
     }
 
-    let metrics = ask(config, "GET", "/metrics", None, "").ok()?;
+    let metrics = ask(config, Request::new("GET", "/metrics", "")).ok()?;
     let store = StoreState::from_metrics(&metrics.body)?;
     report.insert("store".into(), store.document());
     Some(Value::Object(report).to_string())

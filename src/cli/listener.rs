@@ -2,25 +2,24 @@
 //! `operator.key`, or the one at `--url`, with a token.
 
 use crate::base::http::TOKEN_HEADER;
-use crate::base::private_client::{ANSWER_BYTES_MAX, Response, STEP};
-use crate::base::push_client::{BodyLost, Options, PushClient};
 use crate::config::{Config, Key};
 use crate::failure::Failure;
-use crate::os::runtime::runtime;
 use crate::server::operator_key;
-use crate::server::remote::{await_relay, request_with_retries, unexpected};
+use crate::server::remote::{ANSWER_BYTES_MAX, ask_as_operator, await_relay, unexpected};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use hyper::http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
+use drover_client::internal::Proxy;
+use drover_client::internal::operator::{self, Answer, Connection, Request, Response};
+use hyper::http::{HeaderValue, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::time::Duration;
-use tokio::runtime::Runtime;
 
 /// The timeout of a request for the list of workspaces. It is long because the first such request after a start reads
 /// them all from the store.
 const LISTING: Duration = Duration::from_secs(300);
+/// The pause before the second attempt to connect to `--url`, so that a proxy that is restarting can come back.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The option that names a relay on another machine.
 #[derive(Debug, clap::Args)]
@@ -60,12 +59,12 @@ impl<'a> Listener<'a> {
     }
 
     /// The relay's response, whatever its status.
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Result<Response, Failure> {
+    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Result<Answer, Failure> {
         let is_listing = method == "GET" && path.split('?').next() == Some("/workspaces");
-        let timeout = if is_listing { LISTING } else { STEP };
+        let timeout = if is_listing { LISTING } else { operator::TIMEOUT };
         match &self.remote {
             Some(remote) => remote.ask(method, path, body, timeout),
-            None => request_with_retries(self.config, method, path, body, timeout),
+            None => ask_as_operator(self.config, Request::new(method, path, body).waiting(timeout)),
         }
     }
 
@@ -92,11 +91,13 @@ impl<'a> Listener<'a> {
 struct Remote {
     /// The listener's URL, with any `USER:PASSWORD@` and any final slash removed.
     base: String,
-    credentials: HeaderMap,
+    /// The login for a reverse proxy: the `USER:PASSWORD` of the URL.
+    login: Option<Vec<u8>>,
+    token: String,
     /// The setting that the token is from.
     token_setting: Key,
-    client: PushClient,
-    runtime: Runtime,
+    /// The outgoing proxy in `HTTPS_PROXY`.
+    outgoing_proxy: Option<Proxy>,
 }
 
 impl Remote {
@@ -114,81 +115,87 @@ impl Remote {
                 "--url needs a token: set {operator} or {reader}"
             )));
         };
+        if HeaderValue::from_str(token).is_err() {
+            return Err(Failure::config(format!("{} has a control character", key.name())));
+        }
 
-        let value = |text: String| {
-            HeaderValue::try_from(text)
-                .map_err(|_| Failure::config(format!("{} has a control character", key.name())))
-        };
-        let mut credentials = HeaderMap::new();
-        let authorization = match login {
-            None => format!("Bearer {token}"),
-            Some(login) => {
-                // The proxy's login takes the `Authorization` header, so the token needs another.
-                credentials.insert(TOKEN_HEADER, value(token.to_owned())?);
-                format!("Basic {}", STANDARD.encode(login))
-            }
-        };
-        credentials.insert(header::AUTHORIZATION, value(authorization)?);
-
-        // `PushClient` serves as a plain HTTP client here. Its options take only the outgoing proxy from `config`.
-        let client = PushClient::new(Options::of(config));
-        let client =
-            client.map_err(|error| Failure::unavailable(format!("cannot make requests: {error}")))?;
         Ok(Self {
             base,
-            credentials,
+            login,
+            token: token.to_owned(),
             token_setting: key,
-            client: client.reading_up_to(ANSWER_BYTES_MAX as usize),
-            runtime: runtime()?,
+            // An unusable proxy is ignored, as it is by the relay.
+            outgoing_proxy: config.proxy().unwrap_or_default(),
         })
     }
 
-    fn ask(&self, method: &str, path: &str, body: &str, timeout: Duration) -> Result<Response, Failure> {
+    fn ask(&self, method: &str, path: &str, body: &str, timeout: Duration) -> Result<Answer, Failure> {
         let base = &self.base;
         // A reverse proxy may be in between, and may decode escapes or resolve `..` in a workspace's name.
-        let path = for_a_proxy(path);
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("{base}{path}"))
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(Bytes::from(body.to_owned()))
-            .map_err(|error| Failure::usage(format!("the request cannot be made: {error}")))?;
-        request.headers_mut().extend(self.credentials.clone());
-        // Despite its name, `post` sends the request with the method that it has.
-        let response = self.runtime.block_on(self.client.post(request, timeout));
-        let response =
-            response.map_err(|error| Failure::unavailable(format!("no answer from {base}: {error}")))?;
+        let url = format!("{base}{}", for_a_proxy(path)).parse::<Uri>();
+        let url = url.map_err(|error| Failure::usage(format!("the request cannot be made: {error}")))?;
+        let target = url.path_and_query().map_or("/", |target| target.as_str());
+        let request = self.authorise(Request::new(method, target, body).waiting(timeout));
 
-        let starts = |name, start: &str| {
-            let value = response.headers().get(name);
-            value.is_some_and(|value: &HeaderValue| value.as_bytes().starts_with(start.as_bytes()))
-        };
-        let status = response.status();
+        let response = self.connect(&url, timeout)?.send(request);
+        let response =
+            response.map_err(|_| Failure::unavailable(format!("no answer from {base}: no response")))?;
+        self.check_head(&response)?;
+
+        response.into_answer(ANSWER_BYTES_MAX).map_err(|_| {
+            Failure::unavailable(format!(
+                "the answer from {base} broke off, or exceeds {} MiB",
+                ANSWER_BYTES_MAX >> 20
+            ))
+        })
+    }
+
+    fn authorise(&self, request: Request) -> Request {
+        match &self.login {
+            None => request.bearer(Some(&self.token)),
+            // The proxy's login takes the `Authorization` header, so the token needs another.
+            Some(login) => request
+                .header("authorization", &format!("Basic {}", STANDARD.encode(login)))
+                .header(TOKEN_HEADER, &self.token),
+        }
+    }
+
+    /// Connects to the host of `url`, in at most two attempts.
+    fn connect(&self, url: &Uri, timeout: Duration) -> Result<Connection, Failure> {
+        let attempt = || Connection::to_url(url, self.outgoing_proxy.as_ref(), timeout);
+        let connected = attempt().or_else(|_| {
+            std::thread::sleep(RECONNECT_PAUSE);
+            attempt()
+        });
+        connected.map_err(|error| {
+            Failure::unavailable(format!("no answer from {}: cannot connect: {error}", self.base))
+        })
+    }
+
+    /// Fails if the response is not a relay's, or refuses the login or the token.
+    fn check_head(&self, response: &Response) -> Result<(), Failure> {
+        let base = &self.base;
         let token = self.token_setting.name();
-        let is_of_a_relay = ["application/json", "text/plain"]
-            .iter()
-            .any(|media_type| starts(header::CONTENT_TYPE, media_type));
-        match status {
-            StatusCode::UNAUTHORIZED if starts(header::WWW_AUTHENTICATE, "Basic") => {
-                Err(Failure::config(format!(
-                    "the proxy at {base} wants a valid login: write it as USER:PASSWORD@ before the host"
-                )))
-            }
-            _ if !is_of_a_relay => Err(Failure::unavailable(format!(
+        let starts = |name, start: &str| {
+            response
+                .header(name)
+                .is_some_and(|value| value.starts_with(start))
+        };
+        let is_of_a_relay =
+            starts("content-type", "application/json") || starts("content-type", "text/plain");
+
+        match response.status() {
+            StatusCode::UNAUTHORIZED if starts("www-authenticate", "Basic") => Err(Failure::config(format!(
+                "the proxy at {base} wants a valid login: write it as USER:PASSWORD@ before the host"
+            ))),
+            status if !is_of_a_relay => Err(Failure::unavailable(format!(
                 "{base} answered {status}, and not as a relay's private listener does"
             ))),
             StatusCode::UNAUTHORIZED => Err(Failure::config(format!(
                 "the relay at {base} does not accept {token}"
             ))),
             StatusCode::FORBIDDEN => Err(Failure::config(format!("the token in {token} can only read"))),
-            _ if response.extensions().get::<BodyLost>().is_some() => Err(Failure::unavailable(format!(
-                "the answer from {base} broke off, or exceeds {} MiB",
-                ANSWER_BYTES_MAX >> 20
-            ))),
-            _ => Ok(Response {
-                status: status.as_u16(),
-                body: String::from_utf8_lossy(response.body()).into_owned(),
-            }),
+            _ => Ok(()),
         }
     }
 }

@@ -11,9 +11,10 @@ use crate::config::Config;
 use crate::failure::Failure;
 use crate::server;
 use crate::server::remote::{
-    no_store, refuse_a_stray_default_store, refuse_beside_a_relay, request_with_retries, unexpected,
+    ask_as_operator, no_store, refuse_a_stray_default_store, refuse_beside_a_relay, unexpected,
 };
 use drover_backends::scylla::Scylla;
+use drover_client::internal::operator::Request;
 use drover_storage::Store as _;
 use drover_storage::embedded::{Embedded, OpenError, version_in};
 use drover_storage::formats::{Version, rise_notice};
@@ -89,7 +90,8 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     let copied = match database::open_embedded(config)? {
         Err(OpenError::Locked(_)) => {
             let body = serde_json::json!({ "folder": folder }).to_string();
-            let answer = request_with_retries(config, "POST", "/snapshot", &body, SNAPSHOT_TIMEOUT)?;
+            let request = Request::new("POST", "/snapshot", &body).waiting(SNAPSHOT_TIMEOUT);
+            let answer = ask_as_operator(config, request)?;
             match (answer.status, serde_json::from_str(&answer.body)) {
                 (201, Ok(copied)) => copied,
                 _ => return Err(unexpected(&answer)),

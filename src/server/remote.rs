@@ -6,30 +6,34 @@
 
 use crate::base::database::{cluster, open_embedded, read_keyspace, store_failure};
 use crate::base::logging::complain;
-use crate::base::private_client::{self, Credentials, Payload};
 use crate::base::store_id::StoreId;
 use crate::base::store_lock;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
+use drover_client::internal::operator::{self, Answer, Connection, Request, Response};
 use drover_storage::Store;
 use drover_storage::embedded::{Embedded, OpenError};
+use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
+/// The size limit of an answer. It is enough for a workspace's transparency log of a few hundred thousand entries.
+pub(crate) const ANSWER_BYTES_MAX: u64 = 32 << 20;
+/// The `Host` header of a request to the relay on this machine.
+const HOST: &str = "localhost";
 /// The data folder of `drover.service`.
 const SERVICE_DATA_DIR: &str = "/var/lib/drover";
 
 /// Whether a relay answers on the private listener, whichever store it has.
 pub(crate) fn a_relay_answers(config: &Config) -> bool {
-    let is_relay = |answer: private_client::Response| {
+    let is_relay = |answer: Answer| {
         let document: Option<serde_json::Value> = serde_json::from_str(&answer.body).ok();
         document.is_some_and(|document| document.get("ready").is_some())
     };
-    ask(config, "GET", "/readyz", None, "").is_ok_and(is_relay)
+    ask(config, Request::new("GET", "/readyz", "")).is_ok_and(is_relay)
 }
 
 /// Fails if a relay answers on the private listener. Call it once it is clear that no relay has the configured store
@@ -142,28 +146,19 @@ pub(crate) fn open_for_reading(config: &Config) -> Result<StoreAccess, Failure> 
     }
 }
 
-/// Sends a request to the running relay, authorised by the operator key in its data folder.
-pub(crate) fn ask_as_operator(
-    config: &Config,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> Result<private_client::Response, Failure> {
-    request_with_retries(config, method, path, body, private_client::STEP)
+/// Sends a request as it is, and fails at once if no relay listens.
+pub(crate) fn ask(config: &Config, request: Request) -> Result<Answer, Failure> {
+    let stream = store_lock::connect(config).map_err(|error| no_answer(config, error))?;
+    operator::ask(stream, HOST, request, ANSWER_BYTES_MAX).map_err(|error| no_response(config, error))
 }
 
 /// Sends a request with the operator key, for a caller that expects a relay to be running on the store. Only connecting
-/// is retried, while that relay is starting. `timeout` applies to each read of the answer.
-pub(crate) fn request_with_retries(
-    config: &Config,
-    method: &str,
-    path: &str,
-    body: &(impl Payload + ?Sized),
-    timeout: Duration,
-) -> Result<private_client::Response, Failure> {
-    let (stream, key) = connect_as_operator(config)?;
-    let answer = private_client::ask(stream, method, path, &key, body, timeout);
-    let answer = answer.map_err(|error| no_answer(config, &error))?;
+/// is retried, while that relay is starting.
+pub(crate) fn ask_as_operator(config: &Config, request: Request) -> Result<Answer, Failure> {
+    let (stream, request) = connect_as_operator(config, request)?;
+    let answer = operator::ask(stream, HOST, request, ANSWER_BYTES_MAX);
+    let answer = answer.map_err(|error| no_response(config, error))?;
+
     if answer.status == 401 && !config.is_embedded() {
         return Err(Failure::unavailable(format!(
             "the relay at {} does not run on {}: {} and {} must be those of one node",
@@ -180,14 +175,25 @@ pub(crate) fn request_with_retries(
     Ok(answer)
 }
 
+/// As [`ask_as_operator`], for a response of any length, which the caller reads as it comes. Returns `None` if what
+/// listens there does not answer in HTTP.
+pub(crate) fn download_as_operator(config: &Config, request: Request) -> Result<Option<Response>, Failure> {
+    let (stream, request) = connect_as_operator(config, request)?;
+    match Connection::over(stream, HOST).and_then(|connection| connection.send(request)) {
+        Ok(response) => Ok(Some(response)),
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Ok(None),
+        Err(error) => Err(no_response(config, error)),
+    }
+}
+
 /// Fails unless a relay listens, or begins to while it holds the store.
 pub(crate) fn await_relay(config: &Config) -> Result<(), Failure> {
     let connected = store_lock::connect_to_holder(config);
-    connected.map(drop).map_err(|error| no_answer(config, &error))
+    connected.map(drop).map_err(|error| no_answer(config, error))
 }
 
-/// Connects to the relay that has the store, and returns the connection with the credentials for it.
-pub(crate) fn connect_as_operator(config: &Config) -> Result<(TcpStream, Credentials), Failure> {
+/// Connects to the relay that has the store. Returns the connection, and `request` with the credentials for that relay.
+fn connect_as_operator(config: &Config, request: Request) -> Result<(TcpStream, Request), Failure> {
     // A relay has its key and token before it listens, so those that are read after connecting are current.
     let connected = store_lock::connect_to_holder(config);
     let key = operator_key::read(&config.data_dir()).or_else(|error| {
@@ -199,16 +205,18 @@ pub(crate) fn connect_as_operator(config: &Config) -> Result<(TcpStream, Credent
             Key::DataDir.name()
         )))
     })?;
-    let credentials = Credentials {
-        bearer: Some(key),
-        store: StoreId::find(config),
-    };
 
-    let stream = connected.map_err(|error| no_answer(config, &error))?;
-    Ok((stream, credentials))
+    let mut request = request.bearer(Some(&key));
+    if let Some(store) = StoreId::find(config) {
+        request = store.name_in(request);
+    }
+
+    let stream = connected.map_err(|error| no_answer(config, error))?;
+    Ok((stream, request))
 }
 
-pub(crate) fn unexpected(answer: &private_client::Response) -> Failure {
+/// The failure for an answer that the command cannot use.
+pub(crate) fn unexpected(answer: &Answer) -> Failure {
     Failure::unavailable(format!(
         "the relay answered {}: {}",
         answer.status,
@@ -216,21 +224,16 @@ pub(crate) fn unexpected(answer: &private_client::Response) -> Failure {
     ))
 }
 
-pub(crate) fn ask(
-    config: &Config,
-    method: &str,
-    path: &str,
-    bearer: Option<&str>,
-    body: &str,
-) -> Result<private_client::Response, Failure> {
-    let credentials = Credentials::of(bearer);
-    let answer = private_client::connect(config.address(Key::ObservabilityListen)).and_then(|stream| {
-        private_client::ask(stream, method, path, &credentials, body, private_client::STEP)
-    });
-    answer.map_err(|error| no_answer(config, &error))
+/// The failure for a request that was sent, but not answered. A timeout is reported in the system's words for a socket
+/// that stays silent, which scripts may look for.
+fn no_response(config: &Config, error: io::Error) -> Failure {
+    if error.kind() == ErrorKind::TimedOut {
+        return no_answer(config, rustix::io::Errno::AGAIN.into());
+    }
+    no_answer(config, error)
 }
 
-pub(crate) fn no_answer(config: &Config, error: &std::io::Error) -> Failure {
+fn no_answer(config: &Config, error: io::Error) -> Failure {
     let listener = config.address(Key::ObservabilityListen);
     Failure::unavailable(format!(
         "no answer from the private listener at {listener}: {error}"

@@ -21,12 +21,12 @@ pub(crate) mod tenants;
 use crate::base::error::{Doing as _, Error};
 use crate::base::options::{Options, TOKEN, token};
 use crate::link;
+use drover_client::internal::operator::{Answer, Request, ask, connect};
 use serde::de::DeserializeOwned;
-use std::io::{self, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::io::ErrorKind;
 use std::time::Duration;
+use std::{panic, thread};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the relay may take for an answer, unless the caller allows more.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest answer that is read. It is far above any page of a relay, and guards against a wrong address.
@@ -38,12 +38,6 @@ pub(crate) struct Operator {
     address: String,
     token: Option<String>,
     timeout: Duration,
-}
-
-/// The relay's answer to a request.
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    pub(crate) body: String,
 }
 
 impl Operator {
@@ -68,19 +62,23 @@ impl Operator {
 
     /// Sends one request, and returns the answer whatever its status.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Result<Answer, Error> {
-        // With an emulated link, the relay has a network namespace of its own, so the request is made from inside it.
-        let text = link::at_relay(|| {
-            self.exchange(method, path, body)
-                .doing("ask the relay's private listener")
-        })?;
+        const ASKING: &str = "ask the relay's private listener";
 
-        let parsed = text.split_once("\r\n\r\n").and_then(|(head, body)| {
-            Some(Answer {
-                status: head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?,
-                body: body.to_owned(),
-            })
-        });
-        parsed.ok_or_else(|| Error::Unexpected(format!("{} does not answer in plain HTTP", self.address)))
+        // With an emulated link, the relay has a network namespace of its own, so the socket is made inside it.
+        let stream = link::at_relay(|| connect(&self.address).doing(ASKING))?;
+        let request = Request::new(method, path, body)
+            .bearer(self.token.as_deref())
+            .waiting(self.timeout);
+
+        // Some scenarios ask from an async task, where the client must not be called.
+        let exchange = || ask(stream, &self.address, request, ANSWER_BYTES_MAX);
+        let joined = thread::scope(|scope| scope.spawn(exchange).join());
+        match joined.unwrap_or_else(|panic| panic::resume_unwind(panic)) {
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => Err(
+                Error::Unexpected(format!("{} does not answer in plain HTTP", self.address)),
+            ),
+            answer => answer.doing(ASKING),
+        }
     }
 
     /// Sends one request, and returns the body of the answer. Fails unless its status is 2xx.
@@ -105,34 +103,4 @@ impl Operator {
         serde_json::from_str(&self.page(method, path, body)?)
             .map_err(|error| Error::Unexpected(format!("the answer to {method} {path}: {error}")))
     }
-
-    fn exchange(&self, method: &str, path: &str, body: &str) -> io::Result<String> {
-        let mut stream = connect(&self.address)?;
-        stream.set_read_timeout(Some(self.timeout))?;
-
-        let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n", self.address);
-        if let Some(token) = &self.token {
-            head += &format!("Authorization: Bearer {token}\r\n");
-        }
-        if !body.is_empty() {
-            head += &format!(
-                "Content-Type: application/json\r\nContent-Length: {}\r\n",
-                body.len()
-            );
-        }
-        stream.write_all(format!("{head}Connection: close\r\n\r\n{body}").as_bytes())?;
-
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
-    }
-}
-
-/// Connects to the first address of `HOST:PORT` that answers.
-pub(crate) fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut outcome = Err(io::Error::other("the name has no address"));
-    for address in address.to_socket_addrs()? {
-        outcome = outcome.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
-    }
-    outcome
 }

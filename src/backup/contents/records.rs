@@ -7,18 +7,16 @@ use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
 use crate::backup::scratch;
-use crate::base::private_client;
 use crate::config::Config;
 use crate::failure::{Failure, Kind};
 use crate::server::identity::Identity;
-use crate::server::remote::{
-    StoreAccess, connect_as_operator, no_answer, open_for_reading, request_with_retries, unexpected,
-};
+use crate::server::remote::{StoreAccess, ask_as_operator, download_as_operator, open_for_reading, unexpected};
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{
     CLAIMS_PAGE, Claim, GROUPS_PAGE, PREVIOUS_FILE, check_leaves_free, claims, group_id, groups,
 };
 use crate::server::transfer::stream::{self, Header, Incoming};
+use drover_client::internal::operator::Request;
 use drover_engine::weald::tenant::Incarnations;
 use drover_storage::archive::{Source, State};
 use drover_storage::blob::ObjectName;
@@ -32,7 +30,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
+/// How long the relay may take for an answer about its store, or for the next piece of its records.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long the nodes may take to save their usage totals.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The disk space that the previous archive's state must leave free. That file is small and soon removed, so it may use
 /// part of the store's reserve: backups have to go on when a full disk has stopped the clients' writes.
 const STATE_RESERVE_BYTES: u64 = Embedded::RESERVE_BYTES / 4;
@@ -90,14 +91,8 @@ impl<'a> Origin<'a> {
             return;
         }
         let body = json!({ "save_totals": true }).to_string();
-        let answer = request_with_retries(
-            self.config,
-            "POST",
-            "/export",
-            &body,
-            std::time::Duration::from_secs(20),
-        );
-        let answer = answer
+        let request = Request::new("POST", "/export", &body).waiting(SAVE_TIMEOUT);
+        let answer = ask_as_operator(self.config, request)
             .ok()
             .and_then(|answer| serde_json::from_str::<serde_json::Value>(&answer.body).ok());
         if answer.is_some_and(|answer| answer["totals_saved"] == false) {
@@ -148,13 +143,8 @@ impl<'a> Origin<'a> {
         // the missing field then shows their age.
         let mut body = json!({ "workspace": workspace.map(name_of), "after": after, "incarnations": true, "detailed": true });
         body[field] = true.into();
-        let answer = request_with_retries(
-            self.config,
-            "POST",
-            "/export",
-            &body.to_string(),
-            SNAPSHOT_TIMEOUT,
-        );
+        let request = Request::new("POST", "/export", &body.to_string()).waiting(SNAPSHOT_TIMEOUT);
+        let answer = ask_as_operator(self.config, request);
         let _relay = crate::base::file_user::for_relay();
         let answer = match answer {
             Ok(answer) => answer,
@@ -392,24 +382,18 @@ fn request_stream(
         None
     };
 
-    let (connection, key) = connect_as_operator(config)?;
-    let response = private_client::download(
-        connection,
-        "/export",
-        &key,
-        &body.to_string(),
-        stream::CONTENT_TYPE,
-        SNAPSHOT_TIMEOUT,
-    );
-    let Some(response) = response.map_err(|error| no_answer(config, &error))? else {
+    let request = Request::new("POST", "/export", &body.to_string()).waiting(SNAPSHOT_TIMEOUT);
+    let response = download_as_operator(config, request)?.ok_or_else(not_served)?;
+    if response.status() != 200 || response.header("content-type") != Some(stream::CONTENT_TYPE) {
         return Err(not_served());
-    };
-    if response.has_header(stream::WAITS_HEADER) {
+    }
+
+    if response.header(stream::WAITS_HEADER).is_some() {
         reporter.notice(format_args!(
             "waiting until one of the relay's running exports has ended"
         ));
     }
-    let opened = Incoming::open(response.body);
+    let opened = Incoming::open(response);
     opened.map_err(|error| Failure::unavailable(format!("cannot read the relay's data: {error}")))
 }
 

@@ -7,6 +7,7 @@ use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::protocols::federation::report::log_page;
 use crate::server::remote;
+use drover_client::internal::operator::Request;
 use drover_storage::Store;
 use serde_json::Value;
 
@@ -24,7 +25,7 @@ const COLUMNS: [&str; 10] = [
 ];
 
 fn ask(config: &Config, path: &str) -> Result<Value, Failure> {
-    let answer = remote::ask_as_operator(config, "GET", path, "")?;
+    let answer = remote::ask_as_operator(config, Request::new("GET", path, ""))?;
     match (answer.status, serde_json::from_str(&answer.body)) {
         (200, Ok(value)) => Ok(value),
         (404, _) => Err(Failure::unavailable("the running relay has no federation hub")),

@@ -4,19 +4,21 @@ mod bodies;
 mod listing;
 mod series;
 
-use crate::base::private_client::{Credentials, Response, STEP, ask};
+use crate::config::Config;
 use crate::config::handoff_key::tests::{self as handoff, ID, PAIR};
-use crate::config::{Config, HostPort};
 use crate::protocols::weald::inspect::{NO_SUCH, Question};
 use crate::protocols::weald::workspace;
 use crate::server::operator_key;
+use crate::server::remote::ANSWER_BYTES_MAX;
 use crate::server::serve::Server;
+use drover_client::internal::operator::{Answer, Request, ask, connect};
 use drover_client::wire::id::GroupId;
 use drover_client::{Founding, Identity, RelayUrl};
 use drover_storage::embedded::Embedded;
 use drover_test_support::wait::{TIMEOUT, Wait};
 use serde_json::Value;
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -42,49 +44,18 @@ async fn stop(server: Server) {
     server.stop_and_close(TIMEOUT).await;
 }
 
-async fn request(
-    server: &Server,
-    method: &'static str,
-    path: &str,
-    bearer: Option<&str>,
-    body: &str,
-) -> Response {
-    let listener = HostPort {
-        host: server.private.ip().to_string(),
-        port: server.private.port(),
-    };
-    let (path, bearer, body) = (path.to_owned(), bearer.map(str::to_owned), body.to_owned());
-    let answer = tokio::task::spawn_blocking(move || {
-        ask(
-            crate::base::private_client::connect(&listener)?,
-            method,
-            &path,
-            &Credentials::of(bearer.as_deref()),
-            &body,
-            STEP,
-        )
-    });
-    answer.await.unwrap().unwrap()
+async fn send(listener: SocketAddr, request: Request) -> Answer {
+    let exchange = move || ask(connect(listener)?, "localhost", request, ANSWER_BYTES_MAX);
+    tokio::task::spawn_blocking(exchange).await.unwrap().unwrap()
+}
+
+async fn request(server: &Server, method: &str, path: &str, bearer: Option<&str>, body: &str) -> Answer {
+    send(server.private, Request::new(method, path, body).bearer(bearer)).await
 }
 
 /// Sends a request to the public listener.
-async fn public(server: &Server, path: &str, bearer: Option<&str>) -> Response {
-    let listener = HostPort {
-        host: server.public.ip().to_string(),
-        port: server.public.port(),
-    };
-    let (path, bearer) = (path.to_owned(), bearer.map(str::to_owned));
-    let answer = tokio::task::spawn_blocking(move || {
-        ask(
-            crate::base::private_client::connect(&listener)?,
-            "GET",
-            &path,
-            &Credentials::of(bearer.as_deref()),
-            "",
-            STEP,
-        )
-    });
-    answer.await.unwrap().unwrap()
+async fn public(server: &Server, path: &str, bearer: Option<&str>) -> Answer {
+    send(server.public, Request::new("GET", path, "").bearer(bearer)).await
 }
 
 /// The last word of the line with this label.
@@ -94,11 +65,11 @@ fn label(banner: &str, label: &str) -> Option<String> {
         .find_map(|line| line.split_once(label).map(|(_, value)| value.trim().to_owned()))
 }
 
-async fn get(server: &Server, path: &str, bearer: Option<&str>) -> Response {
+async fn get(server: &Server, path: &str, bearer: Option<&str>) -> Answer {
     request(server, "GET", path, bearer, "").await
 }
 
-fn json(answer: &Response) -> Value {
+fn json(answer: &Answer) -> Value {
     serde_json::from_str(&answer.body).unwrap_or_else(|_| panic!("{answer:?}"))
 }
 

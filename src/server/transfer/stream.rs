@@ -229,18 +229,19 @@ impl Incoming {
 
     fn read_bytes(&mut self, count: usize) -> io::Result<()> {
         self.content.clear();
-        if self
+        match self
             .body
             .by_ref()
             .take(count as u64)
-            .read_to_end(&mut self.content)?
-            < count
+            .read_to_end(&mut self.content)
         {
-            return Err(io::Error::other(
+            Ok(read) if read == count => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+            // The body has ended early, or the connection was closed within it.
+            _ => Err(io::Error::other(
                 "the relay went away before it had sent everything. Export again",
-            ));
+            )),
         }
-        Ok(())
     }
 }
 

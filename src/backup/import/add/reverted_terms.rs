@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::protocols::weald::inspect::Question;
 use crate::server::remote::ask_as_operator;
 use crate::server::transfer::describe;
+use drover_client::internal::operator::Request;
 use drover_engine::weald::tenant::{ArchivedTerms, Limit};
 use drover_storage::{RealmId, Store};
 use serde_json::Value;
@@ -28,7 +29,7 @@ fn present(config: &Config, store: Option<&dyn Store>, realm: &RealmId) -> Prese
         };
     }
 
-    match ask_as_operator(config, "GET", &question.path(), "") {
+    match ask_as_operator(config, Request::new("GET", &question.path(), "")) {
         Ok(answer) if answer.status == 200 => {
             serde_json::from_str(&answer.body).map_or(Present::Unreadable, Present::Workspace)
         }

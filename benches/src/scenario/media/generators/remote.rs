@@ -9,7 +9,7 @@ use crate::report::machine::Machine;
 use crate::scenario::media::plan::Plan;
 use crate::scenario::media::saturate::NotPrepared;
 use crate::scenario::media::tally::{Outcome, Run, Second, Signals};
-use crate::server::operator;
+use drover_client::internal::operator;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 use std::{io, thread};
