@@ -2,8 +2,10 @@
 
 use crate::operator::{Answer, READ_TOKEN, TOKEN, TOKENS, ask, envelope, eventually};
 use drover_client::{Connection, Dialer, Endpoint, Hello, Transport};
+use drover_test_support::http;
 use drover_test_support::relay::{Relay, free_address};
 use drover_wire::federation::Identity;
+use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::fs;
@@ -119,9 +121,12 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    /// `body` may have percent escapes, for bytes that are not text.
     #[track_caller]
     fn expect_as(&mut self, token: &str, request: &str, body: &str, status: u16) -> Answer {
-        let answer = ask(self.relay, token, request, body);
+        let line = format!("{request} HTTP/1.0");
+        let bytes = Vec::from_iter(percent_decode_str(body));
+        let answer = http::ask(self.relay.private_address(), &line, &http::bearer(token), bytes).unwrap();
         assert_eq!(answer.status, status, "{request}: {}", answer.body);
         let (method, target) = request.split_once(' ').unwrap();
         let (method, description) = (method.to_lowercase(), self.description);

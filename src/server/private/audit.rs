@@ -100,7 +100,7 @@ pub(super) async fn record<F: Future<Output = Response>>(
     let response = match body {
         Ok(body) => {
             if entry.path == "/import" {
-                // The body of an import is a list of steps, which may be CBOR instead of JSON.
+                // The body of an import is a list of steps, in CBOR instead of JSON.
                 let steps = steps::decode(&body).unwrap_or_default();
                 entry.fields = describe_steps(&steps);
                 entry.asks_if_idle =

@@ -281,13 +281,7 @@ fn on_owner(running: Arc<Running>, imports: Arc<PendingImports>, step: Step) -> 
         };
 
         let body = steps::encode(std::slice::from_ref(&step));
-        let mut answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
-        // A 400 means that the owner runs an earlier release, which accepts steps only as JSON, so send the step again
-        // in that form.
-        if answer.status() == StatusCode::BAD_REQUEST {
-            let body = serde_json::to_vec(&step).unwrap_or_default();
-            answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
-        }
+        let answer = peers::call(link, &realm, &Method::POST, PEER_PATH, &body).await;
         serde_json::from_slice(answer.body())
             .unwrap_or_else(|_| failed(&String::from_utf8_lossy(answer.body())))
     };

@@ -1,27 +1,19 @@
 //! The steps of an import, which are the requests that bring a tenant to the relay, and their encoding between the
 //! command, the relay and other nodes.
 //!
-//! A body is a CBOR sequence (RFC 8742) with one array for each step: `[realm, action, id, offset, data, replace]`. Release
-//! 588bd21a knows only JSON with the data in Base64, and answers anything else with 400. That form is still accepted, and is
-//! sent after such an answer.
+//! A body is a CBOR sequence (RFC 8742) with one array for each step: `[realm, action, id, offset, data, replace]`.
 
 use bytes::Bytes;
 use drover_engine::core::blocking::Problem;
 use drover_engine::trueseal::blocking::runs;
 use drover_storage::RealmId;
 use drover_wire::cbor::{self, Reader, Writer};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 /// The most data in one request, summed over its steps. A single step may use all of it.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
-/// The first byte of a step in CBOR, the head of an array of six items. No JSON text begins with it, so it tells the
-/// two encodings apart.
-const STEP_HEAD: u8 = 0x86;
 
 /// What a step does.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Action {
     /// Only checks that the tenant could be added. The step's data holds the tenant's entries for the directory of
     /// unique names, which take several steps if they are many. If the same import is run again, the data also holds
@@ -41,7 +33,6 @@ pub(crate) enum Action {
     /// node that owns the placeholder.
     Reclaim,
     /// Gives up a workspace whose import is unfinished. Only the route that deletes a workspace uses this.
-    #[serde(skip)]
     Abandon,
 }
 
@@ -67,8 +58,7 @@ impl Action {
 }
 
 /// One step of an import: an action on one tenant, with a part of that tenant's data.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Step {
     pub(crate) realm: String,
     pub(crate) action: Action,
@@ -80,7 +70,6 @@ pub(crate) struct Step {
     pub(crate) offset: u64,
     /// A part of the tenant's data, which is a series of length-prefixed archive chunks
     /// ([frames](drover_storage::archive::frames)).
-    #[serde(with = "in_base64")]
     pub(crate) data: Bytes,
     /// Whether the import may replace a workspace that the receiving store already has under the name in `realm`.
     pub(crate) replace: bool,
@@ -138,38 +127,22 @@ pub(crate) fn encode(steps: &[Step]) -> Vec<u8> {
     body
 }
 
-/// Decodes the steps in a request from the import command, which may be CBOR or JSON.
+/// Decodes the steps in a request from the import command. There must be at least one.
 pub(crate) fn decode(body: &Bytes) -> Result<Vec<Step>, String> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Steps {
-        steps: Vec<Step>,
-    }
-    decode_or(body, |Steps { steps }| steps)
-}
-
-/// Decodes the single step in a request from another node, which may be CBOR or JSON.
-pub(crate) fn decode_one(body: &Bytes) -> Result<Step, String> {
-    let steps: Result<[Step; 1], _> = decode_or(body, |step| vec![step])?.try_into();
-    steps
-        .map(|[step]| step)
-        .map_err(|_| "there is more than one".into())
-}
-
-/// Decodes a CBOR sequence of steps, or else JSON of type `J`, which `from_json` turns into steps.
-fn decode_or<J: DeserializeOwned>(body: &Bytes, from_json: fn(J) -> Vec<Step>) -> Result<Vec<Step>, String> {
-    if body.first() != Some(&STEP_HEAD) {
-        return serde_json::from_slice(body)
-            .map(from_json)
-            .map_err(|error| error.to_string());
-    }
-
     let mut reader = Reader::new(body);
     let mut steps = Vec::new();
-    while !reader.rest().is_empty() {
+    while steps.is_empty() || !reader.rest().is_empty() {
         steps.push(read(&mut reader, body).map_err(|error| error.to_string())?);
     }
     Ok(steps)
+}
+
+/// Decodes the single step in a request from another node.
+pub(crate) fn decode_one(body: &Bytes) -> Result<Step, String> {
+    let steps: Result<[Step; 1], _> = decode(body)?.try_into();
+    steps
+        .map(|[step]| step)
+        .map_err(|_| "there is more than one".into())
 }
 
 fn read(reader: &mut Reader<'_>, body: &Bytes) -> Result<Step, cbor::Error> {
@@ -184,29 +157,10 @@ fn read(reader: &mut Reader<'_>, body: &Bytes) -> Result<Step, cbor::Error> {
     })
 }
 
-/// A step's data in the JSON form.
-mod in_base64 {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::STANDARD;
-    use bytes::Bytes;
-    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
-
-    pub(super) fn serialize<S: Serializer>(data: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&STANDARD.encode(data))
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Bytes, D::Error> {
-        let data = STANDARD.decode(String::deserialize(from)?);
-        data.map(Bytes::from)
-            .map_err(|_| D::Error::custom("the data is not Base64"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const JSON: &str = r#"{"realm":"ws:a","action":"add","id":7,"offset":24,"data":"AP8=","replace":true}"#;
     const CBOR: &[u8] = b"\x86\x64ws:a\x63add\x07\x18\x18\x42\x00\xff\xf5";
 
     fn step(action: Action) -> Step {
@@ -219,30 +173,19 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_stay_as_other_releases_read_and_write_them() {
+    fn the_encoding_stays_as_other_releases_read_and_write_it() {
         let two = [step(Action::Add), step(Action::Add)];
-        assert_eq!(encode(&two), CBOR.repeat(2));
-        assert_eq!(serde_json::to_string(&two[0]).unwrap(), JSON);
-        for body in [
-            CBOR.repeat(2).into(),
-            format!(r#"{{"steps":[{JSON},{JSON}]}}"#).into(),
-        ] {
-            assert_eq!(decode(&body).unwrap(), two);
-            assert!(decode_one(&body).is_err());
-        }
-        for body in [CBOR.into(), JSON.into()] {
-            assert_eq!(decode_one(&body).unwrap(), two[0]);
-        }
+        let body = Bytes::from(CBOR.repeat(2));
+        assert_eq!(encode(&two), body);
+        assert_eq!(decode(&body).unwrap(), two);
+        assert!(decode_one(&body).is_err());
+        assert_eq!(decode_one(&CBOR.into()).unwrap(), two[0]);
     }
 
     #[test]
     fn a_body_that_is_cut_or_extended_or_asks_to_abandon_is_refused() {
         let cut = (0..CBOR.len()).map(|end| CBOR[..end].to_vec());
-        let others = [
-            [CBOR, &[0]].concat(),
-            encode(&[step(Action::Abandon)]),
-            JSON.replace("add", "abandon").into(),
-        ];
+        let others = [[CBOR, &[0]].concat(), encode(&[step(Action::Abandon)])];
         for body in cut.chain(others) {
             assert!(decode_one(&body.clone().into()).is_err(), "{body:?}");
         }
