@@ -63,13 +63,14 @@ pub(crate) struct Tenancy {
 struct Created {
     operator: Operator,
     names: Mutex<Vec<String>>,
-    /// Each creation holds this for reading. So the removal waits for those under way, which would otherwise arrive
-    /// after their deletion.
+    /// Held for reading during each request that creates a workspace, and for writing while the workspaces are removed.
+    /// Otherwise the request to delete a workspace could overtake the one that creates it, and it would stay on the relay.
     creating: RwLock<()>,
 }
 
 impl Tenancy {
-    /// Removes abandoned workspaces, and founds the first one of a new tenancy, with this many devices.
+    /// Starts the bench's use of a running relay. It deletes the workspaces that killed runs of the bench have left
+    /// there, and then founds one new workspace with `devices` devices, which it returns with the tenancy.
     pub(crate) fn begin(
         args: &Options,
         operator: Operator,
