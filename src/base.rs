@@ -6,7 +6,7 @@
 //! | [`logging`] | log output and the redaction of secrets |
 //! | [`limits`] | open-file limit and page size |
 //! | [`settings_file`] | the log line that says which settings file was read |
-//! | [`database`] | opening and probing the embedded store or a keyspace |
+//! | [`database`] | the readiness check of an open store |
 //! | [`store_id`] | whether a command and a relay mean the same store |
 //! | [`store_lock`] | waiting for the process that holds the store |
 //! | [`member`] | the relay as a member of a cluster |

@@ -15,6 +15,7 @@
 //! | [`secrets`] | reading secrets from files, and warning of a secret that looks like a path or a variable |
 //! | [`hints`] | suggestions in errors: the setting that was probably meant, and the form of its value |
 //! | [`rules`] | rules over several settings |
+//! | [`store`] | which store the settings name, and what may be assumed of each kind |
 //! | [`memory`] | defaults that follow the process's memory |
 //! | [`app`] | where the web app is, and the rules for that |
 //! | [`tokens`] | lists of bearer tokens |
@@ -47,6 +48,7 @@ mod secrets;
 pub(crate) mod sections;
 pub(crate) mod size;
 mod stated;
+mod store;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
@@ -58,6 +60,7 @@ pub use environment::Environment;
 pub(crate) use kind::{Database, HostPort, Storage, Value};
 pub(crate) use report::report;
 pub(crate) use rules::{other_listeners, readable};
+pub(crate) use store::is_store_setting;
 pub(crate) use table::Key;
 pub(crate) use typed::path_argument;
 
@@ -437,10 +440,11 @@ impl Config {
     /// The hostname and the configured paths, also those of the last start, which log lines may show.
     pub(crate) fn public_names(&self) -> Vec<String> {
         let keys = table::keys().filter(|key| matches!(key.kind, kind::Kind::Path | kind::Kind::Host));
+        let store = self.store_dir().unwrap_or_else(|| self.default_store_dir());
         let folders = [
             self.data_dir(),
-            self.store_dir(),
-            self.store_dir().components().as_path().into(),
+            store.clone(),
+            store.components().as_path().into(),
         ]
         .map(|folder| folder.display().to_string());
         let blob_folder = match self.storage() {
@@ -521,11 +525,6 @@ impl Config {
             Value::Duration(duration, _) => *duration,
             value => unreachable!("{key:?} is a duration with a default, not {value:?}"),
         }
-    }
-
-    /// Whether the operator configured the store's location.
-    pub(crate) fn names_store(&self) -> bool {
-        self.is_stated(Key::DataDir) || self.is_stated(Key::DatabaseUrl)
     }
 
     /// Whether the operator has stated the setting, in the environment or in relay.toml.
@@ -617,34 +616,6 @@ impl Config {
     pub(crate) fn data_dir(&self) -> PathBuf {
         let path = Path::new(self.text(Key::DataDir).unwrap_or_default());
         std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
-    }
-
-    /// The folder of the embedded store.
-    pub(crate) fn store_dir(&self) -> PathBuf {
-        match self.value(Key::DatabaseUrl) {
-            Value::Database(Database::Embedded(path)) => path.clone(),
-            _ => self.default_store_dir(),
-        }
-    }
-
-    fn default_store_dir(&self) -> PathBuf {
-        self.data_dir().join("store")
-    }
-
-    /// Whether the store is the embedded one.
-    pub(crate) fn is_embedded(&self) -> bool {
-        matches!(
-            self.value(Key::DatabaseUrl),
-            Value::Unset | Value::Database(Database::Embedded(_))
-        )
-    }
-
-    /// The hosts and the keyspace of a `scylla://` database.
-    pub(crate) fn keyspace(&self) -> Option<(&str, &str)> {
-        match self.value(Key::DatabaseUrl) {
-            Value::Database(Database::Scylla(hosts, keyspace)) => Some((hosts, keyspace)),
-            _ => None,
-        }
     }
 
     /// Where blobs are stored.

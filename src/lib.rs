@@ -25,9 +25,9 @@
 //! | --- | --- |
 //! | [`cli`] | the command line and its commands |
 //! | [`backup`] | exports, imports, and the deletion of old backups |
-//! | [`server`] | the relay process: startup, shutdown and the private listener |
+//! | [`server`] | the relay process: opening the store, startup, shutdown and the private listener |
 //! | [`protocols`] | what attaches each protocol to the process |
-//! | [`base`] | output, logging, HTTP, and opening the store |
+//! | [`base`] | output, logging and HTTP |
 //! | [`config`] | the settings |
 //! | [`os`] | small wrappers around the operating system |
 //! | [`failure`] | errors and exit codes |

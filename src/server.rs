@@ -3,7 +3,8 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`serve`] | startup and shutdown |
-//! | [`preflight`] | checks before the store is opened |
+//! | [`preflight`] | the checks of a start and of `--check-config` |
+//! | [`opening`] | how a start or a command opens the store, and with which checks |
 //! | [`node`] | joining the cluster of a keyspace |
 //! | [`policy`] | the settings that the nodes of a cluster compare |
 //! | [`tls`] | where the certificates come from |
@@ -15,7 +16,7 @@
 //! | [`deletions`] | the workspaces whose deletion has been requested |
 //! | [`rows`] | the figures of many workspaces, for a list |
 //! | [`operator_key`] | the key file that authorises commands to a running relay |
-//! | [`remote`] | how a command reaches the running relay, or its store if none runs |
+//! | [`remote`] | how a command reaches the running relay |
 //! | [`identity`] | the store's random id, which tells which store a backup was taken from |
 //! | [`snapshot`] | copies of the store |
 //! | [`transfer`] | exporting one workspace or an increment; adding tenants |
@@ -29,6 +30,7 @@ pub(crate) mod identity;
 mod key_log;
 mod last_bills;
 mod node;
+pub(crate) mod opening;
 pub(crate) mod operator_key;
 mod policy;
 pub(crate) mod preflight;

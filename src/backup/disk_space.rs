@@ -28,7 +28,7 @@ impl<'a> ReserveKeepingWriter<'a> {
     /// `relay`. With `None`, it writes until the disk is full.
     pub(super) fn new(file: &'a File, relay: Option<&Config>) -> Self {
         let device = file.metadata().ok().map(|meta| meta.dev());
-        let store = relay.filter(|config| config.is_embedded()).map(Config::store_dir);
+        let store = relay.and_then(Config::store_dir);
         let store = store.filter(|folder| folder.metadata().is_ok_and(|meta| Some(meta.dev()) == device));
         Self { file, store }
     }
@@ -85,8 +85,8 @@ pub(super) fn check_stores(config: &Config, store_bytes: u64, object_bytes: u64)
     let storage = config.storage();
 
     let mut needs = Vec::new();
-    if config.is_embedded() {
-        needs.push((store.as_path(), store_bytes + Embedded::RESERVE_BYTES));
+    if let Some(folder) = &store {
+        needs.push((folder.as_path(), store_bytes + Embedded::RESERVE_BYTES));
     }
     if let Storage::Folder(folder) = &storage {
         needs.push((folder.as_path(), object_bytes));

@@ -30,7 +30,6 @@ use super::lineage::subject::Subject;
 use super::reporter::Reporter;
 use super::repository::{Policy, Repository};
 use super::scratch;
-use crate::base::database;
 use crate::base::file_user::{self, Intent};
 use crate::base::folder::is_full;
 use crate::base::output::Output;
@@ -147,7 +146,7 @@ pub(crate) fn run(config: &Config, options: &Options, reporter: &dyn Reporter) -
     if with_other_store.is_some() {
         reporter.notice(format_args!(
             "exporting {}, which the relay last served",
-            database::location(config)
+            config.store_location()
         ));
     }
     if let Some(warning) = config.former_store_warning() {

@@ -46,7 +46,7 @@ use crate::config::{Config, Environment};
 use crate::failure::Failure;
 use crate::protocols::weald::blob;
 use crate::server::identity::Instance;
-use crate::server::remote::{refuse_a_stray_default_store, refuse_to_replace_nothing};
+use crate::server::opening::{self, Located};
 use crate::server::services::load_config;
 use drover_backends::objects::BlobStore;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
@@ -136,12 +136,12 @@ fn import(
 ) -> Result<(), Failure> {
     let _relay = file_user::for_relay();
     if !options.only_checks {
-        // Opening the store would refuse this too, but only after the whole archive has been read.
-        config.refuse_former_store()?;
-    }
-    if !options.only_checks && (options.replaces_store() || !options.replaced_workspaces.is_empty()) {
-        // If there is no store to replace here but one nearby, the operator has probably chosen the wrong data folder.
-        refuse_to_replace_nothing(config)?;
+        let intent = if options.replaces_store() || !options.replaced_workspaces.is_empty() {
+            opening::Intent::PrepareReplacement
+        } else {
+            opening::Intent::PrepareImport
+        };
+        opening::locate(config, intent)?;
     }
     if options.adds || !options.replaced_workspaces.is_empty() {
         return add::run(
@@ -187,8 +187,7 @@ fn import(
             "{from} holds only one workspace, and --replace would discard all others: use --replace-workspace NAME, or --add"
         )));
     }
-    // Do not fill a store at the default location if the operator's relay uses another data folder.
-    refuse_a_stray_default_store(config)?;
+    let target = opening::locate(config, opening::Intent::Maintain)?;
     if let Some(receipt) = &options.receipt {
         check_receipt(receipt)?;
     }
@@ -197,7 +196,7 @@ fn import(
     // The archive is intact, so read it a second time to load it.
     let objects = (summary.objects > 0).then(|| blob::open(config)).transpose()?;
     load(
-        config,
+        &target,
         options.consent,
         &source,
         &summary,
@@ -254,7 +253,7 @@ fn tell_of_label(label: &Label, from: &Location, options: &Options, reporter: &d
 /// On entry, `added` lists all of the source's objects. It is reduced to those that the object store did not have
 /// before, which are deleted again after a failure.
 fn load(
-    config: &Config,
+    target: &Located<'_>,
     consent: Consent,
     source: &Source<'_>,
     summary: &Summary,
@@ -262,6 +261,7 @@ fn load(
     added: &mut AddedObjects,
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
+    let config = target.config;
     let needs_no_upload = match objects {
         Some(objects) => added
             .subtract(objects)
@@ -272,7 +272,7 @@ fn load(
     // A failed write may leave an empty folder, which the cleanup can find only by the object's name.
     let mut last_started = None;
     let check_room = || disk_space::check_stores(config, summary.chunk_bytes, added.bytes());
-    let replaced = replace(config, consent, reporter, check_room, |store| {
+    let replaced = replace(target, consent, reporter, check_room, |store| {
         let mut loader = Loader::new(store);
         let mut upload = objects.map(|objects| Upload::new(objects, &needs_no_upload));
         let not_stored = |error| io::Error::other(blob::unavailable(config, &error));

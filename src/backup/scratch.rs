@@ -90,7 +90,7 @@ mod tests {
     fn the_reserve_is_no_room_in_any_folder_of_the_store_s_disk() {
         let (store_disk, other_disk) = (Mounted::tmpfs("280m"), Mounted::tmpfs("100m"));
         let config = config_with("WEALD_RELAY_DATABASE_URL", &store_disk.database());
-        std::fs::create_dir(config.store_dir()).unwrap();
+        std::fs::create_dir(config.store_dir().unwrap()).unwrap();
 
         assert_eq!(room_bytes(store_disk.place.path(), &config), Some(8 * MIB));
         assert_eq!(room_bytes(other_disk.place.path(), &config), Some(100 * MIB));

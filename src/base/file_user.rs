@@ -202,7 +202,7 @@ pub(crate) fn give_to_folder_owner(path: &Path) {
 fn owner_of_data(config: &Config) -> Option<Owner> {
     let data_dir = config.data_dir();
     let key = data_dir.join("operator.key").symlink_metadata().ok();
-    let store = || config.is_embedded().then(|| config.store_dir().metadata().ok())?;
+    let store = || config.store_dir()?.metadata().ok();
 
     let found = key.or_else(store).or_else(|| data_dir.metadata().ok())?;
     Some(Owner {
@@ -219,8 +219,8 @@ fn check_links(config: &Config, owner: Owner) -> io::Result<()> {
         check_links_at(&folder, BLOBS_LINK_DEPTH, None, owner)?;
         blobs = Some(folder);
     }
-    if config.is_embedded() {
-        check_links_at(&config.store_dir(), LINK_DEPTH, blobs.as_deref(), owner)?;
+    if let Some(folder) = config.store_dir() {
+        check_links_at(&folder, LINK_DEPTH, blobs.as_deref(), owner)?;
     }
     check_links_at(&config.data_dir(), LINK_DEPTH, blobs.as_deref(), owner)
 }

@@ -57,7 +57,8 @@ pub(crate) fn raise_open_files(config: &Config, alone: Option<Key>) -> Result<()
         )));
     }
 
-    let for_shards = descriptors_of_threads(shards, !config.is_embedded());
+    let has_database = config.store_dir().is_none();
+    let for_shards = descriptors_of_threads(shards, has_database);
     if let (Some(open_files), Some(max_connections)) = (limit, connections(config, alone))
         && is_too_low(open_files.saturating_sub(for_shards), max_connections)
     {

@@ -5,12 +5,13 @@
 //! relay draws a random *token*, and locks the byte at that offset of its store's `LOCK` file. Whoever reaches that file,
 //! by whichever path, can ask the kernel for the offset. The token is in no copy, needs no space, and ends with the relay.
 
-use crate::config::Config;
+use crate::config::{Config, Database};
 use axum::http::HeaderMap;
 use drover_client::internal::operator::Request;
 use drover_storage::embedded::Embedded;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 /// The header for [`StoreId::name`].
 const NAME_HEADER: &str = "x-drover-store";
@@ -32,18 +33,25 @@ pub(crate) struct StoreId {
 impl StoreId {
     /// The id of the store of `config`. `None` for an embedded store that no process holds.
     pub(crate) fn find(config: &Config) -> Option<Self> {
-        if let Some((_hosts, keyspace)) = config.keyspace() {
-            return Some(Self {
-                name: format!("keyspace {keyspace}"),
-                token: NO_TOKEN,
-                lock: None,
-            });
+        match config.database() {
+            Database::Embedded(folder) => Self::of_folder(&folder),
+            Database::Scylla(_hosts, keyspace) => Some(Self::named(format!("keyspace {keyspace}"))),
         }
+    }
 
-        let folder = config.store_dir();
+    /// The id of a store that is known by its name alone. The name is sent in an HTTP header.
+    fn named(name: String) -> Self {
+        Self {
+            name,
+            token: NO_TOKEN,
+            lock: None,
+        }
+    }
+
+    fn of_folder(folder: &Path) -> Option<Self> {
         let lock = File::open(folder.join("LOCK")).ok()?;
         let inode = lock.metadata().ok()?.ino();
-        Embedded::is_held(&folder).then(|| Self {
+        Embedded::is_held(folder).then(|| Self {
             name: format!("inode {inode}"),
             token: token::read(&lock).unwrap_or(NO_TOKEN),
             lock: Some(lock),

@@ -3,7 +3,7 @@
 //! A relay holds its store from early in its start, some time before it listens, and a command holds the store of a
 //! stopped relay while it runs. Both states usually pass within seconds, so whoever meets one waits.
 
-use crate::config::{Config, Key};
+use crate::config::{Config, Database, Key};
 use drover_client::internal::operator;
 use drover_storage::embedded::Embedded;
 use std::fs::{File, TryLockError};
@@ -56,13 +56,13 @@ pub(crate) fn keyspace_path(config: &Config, keyspace: &str) -> PathBuf {
         .join(format!("{}.lock", keyspace.to_ascii_lowercase()))
 }
 
-/// Whether a process on this machine holds the store.
-pub(crate) fn is_held(config: &Config) -> bool {
-    let Some((_hosts, keyspace)) = config.keyspace() else {
-        return Embedded::is_held(&config.store_dir());
-    };
-    File::open(keyspace_path(config, keyspace))
-        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+/// Whether a process on this machine holds the store. While one does, a command waits for it to listen.
+fn is_held(config: &Config) -> bool {
+    match config.database() {
+        Database::Embedded(folder) => Embedded::is_held(&folder),
+        Database::Scylla(_hosts, keyspace) => File::open(keyspace_path(config, &keyspace))
+            .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))),
+    }
 }
 
 /// Connects to the private listener.

@@ -10,7 +10,8 @@ use crate::config::Config;
 use crate::failure::Failure;
 use crate::protocols::weald::blob::orphans::{Action, Error, PATH, report};
 use crate::protocols::weald::blob::{open_existing, unavailable};
-use crate::server::remote::{StoreAccess, ask_as_operator, open_for_reading, unexpected};
+use crate::server::opening::{self, Intent};
+use crate::server::remote::{ask_as_operator, unexpected};
 use drover_client::internal::operator::Request;
 use drover_wire::id::Hash;
 use std::path::PathBuf;
@@ -75,14 +76,12 @@ impl Command {
 }
 
 fn orphans(config: &Config, action: Action, out: &mut Output<'_>) -> Result<(), Failure> {
-    let report = match open_for_reading(config)? {
-        StoreAccess::Frozen(store) | StoreAccess::Live(store) => {
-            report(&*store, &open_existing(config)?, action).map_err(|error| match error {
-                Error::Refused(reason) => Failure::unavailable(reason),
-                Error::Unavailable(error) => unavailable(config, &error),
-            })?
-        }
-        StoreAccess::Locked => {
+    let report = match opening::open(config, Intent::ReadAll)?.store() {
+        Some(store) => report(store, &open_existing(config)?, action).map_err(|error| match error {
+            Error::Refused(reason) => Failure::unavailable(reason),
+            Error::Unavailable(error) => unavailable(config, &error),
+        })?,
+        None => {
             let (method, body) = match action {
                 Action::List => ("GET", ""),
                 Action::Delete => ("DELETE", ""),

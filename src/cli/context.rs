@@ -52,8 +52,8 @@ pub(super) fn prepare_for(config: Config) -> Config {
 /// The folders that hold the relay's data, each with the words that stand for it in a message.
 fn data_folders(config: &Config) -> Vec<(&'static str, PathBuf)> {
     let mut folders = Vec::new();
-    if config.is_embedded() {
-        folders.push(("the store", config.store_dir()));
+    if let Some(folder) = config.store_dir() {
+        folders.push(("the store", folder));
     }
     if let Storage::Folder(folder) = config.storage() {
         folders.push(("the blob folder", folder));

@@ -1,12 +1,12 @@
 //! `drover node`: inspecting and steering a cluster. The commands need only the database.
 
 use super::context::Context;
-use crate::base::database;
 use crate::base::output::Output;
 use crate::config::Key;
 use crate::failure::Failure;
 use crate::protocols::weald::workspace;
-use drover_backends::scylla::{Admin, AdminError, NodeInfo, Options, Scylla};
+use crate::server::opening::{self, Intent, Keyspace, Place};
+use drover_backends::scylla::{Admin, AdminError, NodeInfo, Scylla};
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_storage::cluster::NodeId;
@@ -61,17 +61,21 @@ impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
         let Self::Node(action) = self;
         let config = context.config_with_warnings()?;
-        let Some(options) = database::cluster(&config)? else {
-            return Err(Failure::config(format!(
-                "the embedded store has no nodes: name the cluster's scylla:// keyspace in {}",
-                Key::DatabaseUrl.name()
-            )));
+        let keyspace = match opening::locate(&config, Intent::Steer)?.place {
+            Place::Keyspace(keyspace) => keyspace,
+            Place::Folder(_) => {
+                return Err(Failure::config(format!(
+                    "the embedded store has no nodes: name the cluster's scylla:// keyspace in {}",
+                    Key::DatabaseUrl.name()
+                )));
+            }
         };
+        let options = keyspace.options()?;
 
         let text = match action {
             Action::List { json: true } => as_json(&Admin::connect(options)?.list()?),
             Action::List { json: false } => as_table(&Admin::connect(options)?.list()?),
-            Action::Owner { workspace } => format!("{}\n", owner(options, &workspace)?),
+            Action::Owner { workspace } => format!("{}\n", owner(&keyspace, &workspace)?),
             Action::Drain { id } => {
                 Admin::connect(options)?.drain(id)?;
                 format!("{id} has no slots and no clients\n")
@@ -83,7 +87,7 @@ impl Command {
             }
             Action::RaiseFloors => {
                 // Opening the store in this way raises the floors, which are the lower bounds of new sequence numbers.
-                let store = database::open_restored(&config, options)?;
+                let store = keyspace.open_restored()?;
                 // The restore may have lost objects' records, so the collector's next few passes spare such objects.
                 set_restore_marker(&*store, RESTORE_MARKER_PASSES).map_err(|error| {
                     Failure::unavailable(format!("the database: {}", error.explain(&*store)))
@@ -102,15 +106,15 @@ impl Command {
     }
 }
 
-fn owner(options: Options, name: &str) -> Result<NodeId, Failure> {
+fn owner(keyspace: &Keyspace<'_>, name: &str) -> Result<NodeId, Failure> {
     let realm = workspace::realm(name).map_err(Failure::usage)?;
-    let store = database::read_keyspace(options.clone())?;
+    let store = keyspace.read()?;
     let entries = wait(|done| store.lookup(vec![realm_key(&realm)], done))
         .map_err(|error| Failure::unavailable(format!("the database: {}", error.explain(&*store))))?;
     if entries.iter().all(Option::is_none) {
         return Err(Failure::usage("there is no workspace of that name"));
     }
-    let owner = Admin::connect(options)?.owner(&realm)?;
+    let owner = Admin::connect(keyspace.options()?)?.owner(&realm)?;
     owner.ok_or_else(|| Failure::unavailable("no node serves that workspace at present"))
 }
 

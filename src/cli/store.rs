@@ -3,20 +3,18 @@
 //! visible from here.
 
 use super::context::Context;
-use crate::base::database;
 use crate::base::file_user;
 use crate::base::output::Output;
 use crate::cli::store_check;
-use crate::config::Config;
+use crate::config::{Config, Database};
 use crate::failure::Failure;
 use crate::server;
-use crate::server::remote::{
-    ask_as_operator, no_store, refuse_a_stray_default_store, refuse_beside_a_relay, unexpected,
-};
+use crate::server::opening::{self, Folder, Intent, Located, Place, store_failure};
+use crate::server::remote::{ask_as_operator, unexpected};
 use drover_backends::scylla::Scylla;
 use drover_client::internal::operator::Request;
 use drover_storage::Store as _;
-use drover_storage::embedded::{Embedded, OpenError, version_in};
+use drover_storage::embedded::{Embedded, version_in};
 use drover_storage::formats::{Version, rise_notice};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -44,40 +42,58 @@ pub(crate) enum Command {
 
 impl Command {
     pub(crate) fn run(self, context: &Context<'_>, out: &mut Output<'_>) -> Result<(), Failure> {
-        let config = context.config_for_data()?;
-        config.refuse_former_store()?;
-
-        let embedded_only = |name: &str, instead: &str| {
-            Err(Failure::config(format!(
-                "{name} works only on the embedded store: for a database use {instead}"
-            )))
-        };
+        let config = &context.config_for_data()?;
         match self {
-            Self::Migrate => migrate(&config, out),
-            Self::Verify if !config.is_embedded() => embedded_only(
-                "verify",
-                "nodetool verify (Cassandra) or nodetool scrub --mode VALIDATE (ScyllaDB)",
-            ),
-            Self::Snapshot { .. } if !config.is_embedded() => embedded_only(
-                "snapshot",
-                "drover export. If you use nodetool snapshot, stop all nodes before you restore it, and run \
-                 drover node raise-floors before you start them",
-            ),
-            Self::Repair { .. } if !config.is_embedded() => {
-                embedded_only("repair", "nodetool repair (on tablets, nodetool cluster repair)")
-            }
-            Self::Verify => store_check::verify(&config, out),
-            Self::Snapshot { folder } => snapshot(&config, &folder, out),
-            Self::Repair { folder } => store_check::repair(&config, &folder, out),
+            Self::Migrate => migrate(config, out),
+            Self::Verify => verify(config, out),
+            Self::Snapshot { folder } => snapshot(config, &folder, out),
+            Self::Repair { folder } => repair(config, &folder, out),
         }
     }
 }
 
+/// The folder of the store, for a `command` that works only on the embedded one. `for_keyspace` is what to use instead
+/// on ScyllaDB or Cassandra.
+fn embedded_only<'a>(
+    located: &'a Located<'_>,
+    command: &str,
+    for_keyspace: &str,
+) -> Result<&'a Path, Failure> {
+    match &located.place {
+        Place::Folder(folder) => Ok(folder.path()),
+        Place::Keyspace(_) => Err(Failure::config(format!(
+            "{command} works only on the embedded store: for a database use {for_keyspace}"
+        ))),
+    }
+}
+
+/// Checks every byte of a stopped store's log.
+fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
+    let located = opening::locate(config, Intent::Verify)?;
+    let for_keyspace = "nodetool verify (Cassandra) or nodetool scrub --mode VALIDATE (ScyllaDB)";
+    let store = embedded_only(&located, "verify", for_keyspace)?;
+
+    // The verification holds the store while it runs.
+    let findings = Embedded::verify(store).map_err(store_failure)?;
+    located.check_once_held()?;
+    store_check::tell_findings(&findings, out)
+}
+
+/// Copies the intact data of a stopped store into a new one.
+fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
+    let located = opening::locate(config, Intent::Maintain)?;
+    let for_keyspace = "nodetool repair (on tablets, nodetool cluster repair)";
+    let store = embedded_only(&located, "repair", for_keyspace)?;
+    store_check::repair(config, store, to, out)
+}
+
 /// Copies the store: through the running relay if that has locked it, otherwise directly.
 fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Failure> {
-    if !config.store_dir().exists() {
-        return Err(no_store(config));
-    }
+    let located = opening::locate(config, Intent::Inspect)?;
+    let for_keyspace = "drover export. If you use nodetool snapshot, stop all nodes before you restore it, and run \
+                        drover node raise-floors before you start them";
+    embedded_only(&located, "snapshot", for_keyspace)?;
+
     // Make the path absolute, since the relay may have a different working directory.
     let folder =
         std::path::absolute(folder).map_err(|error| Failure::usage(format!("{folder:?}: {error}")))?;
@@ -87,8 +103,8 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
     };
     let existed = is_complete();
 
-    let copied = match database::open_embedded(config)? {
-        Err(OpenError::Locked(_)) => {
+    let copied = match located.open()?.store() {
+        None => {
             let body = serde_json::json!({ "folder": folder }).to_string();
             let request = Request::new("POST", "/snapshot", &body).waiting(SNAPSHOT_TIMEOUT);
             let answer = ask_as_operator(config, request)?;
@@ -97,12 +113,9 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
                 _ => return Err(unexpected(&answer)),
             }
         }
-        opened => {
-            let store = opened.map_err(database::store_failure)?;
-            // The store was not locked, so a relay that answers runs on another one, which the operator probably meant.
-            refuse_beside_a_relay(config)?;
+        Some(store) => {
             let _writer = file_user::for_copy(&folder);
-            server::snapshot::copy(&store, &folder).map_err(database::store_failure)?
+            server::snapshot::copy(store, &folder).map_err(store_failure)?
         }
     };
 
@@ -122,23 +135,17 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
 }
 
 fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
-    refuse_a_stray_default_store(config)?;
-    if config.is_embedded() && !Embedded::is_in(&config.store_dir()) {
-        crate::base::logging::complain(
-            "warning: no store found: creating a new, empty one. If the relay has run before, check DROVER_DATA_DIR",
-        );
-    }
     // These are the versions of the store's format or schema, before and after the migration.
-    let (before, after) = match database::cluster(config)? {
-        Some(options) => Scylla::migrate(options)?,
-        None => migrate_embedded(config)?,
+    let (before, after) = match opening::locate(config, Intent::Maintain)?.place {
+        Place::Folder(folder) => migrate_embedded(&folder)?,
+        Place::Keyspace(keyspace) => Scylla::migrate(keyspace.options()?)?,
     };
 
     let mut report = String::new();
     if after.current > before {
         report += &format!("{}\n", rise_notice(before, after.current));
     }
-    report += &format!("the store in {} is up to date\n", database::location(config));
+    report += &format!("the store in {} is up to date\n", config.store_location());
     // A keyspace of schema 1 or 2 keeps its version, because only a process that opens it for writing can upgrade it.
     if after.current < after.newest {
         report += &format!(
@@ -153,9 +160,15 @@ fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
 }
 
 /// Returns the number of the version that the store had before, and its version now.
-fn migrate_embedded(config: &Config) -> Result<(u32, Version), Failure> {
-    let before = version_in(&config.store_dir());
-    let store = database::open_embedded(config)?.map_err(database::store_failure)?;
+fn migrate_embedded(folder: &Folder<'_>) -> Result<(u32, Version), Failure> {
+    if !Embedded::is_in(folder.path()) {
+        crate::base::logging::complain(
+            "warning: no store found: creating a new, empty one. If the relay has run before, check DROVER_DATA_DIR",
+        );
+    }
+
+    let before = version_in(folder.path());
+    let store = folder.open()?.map_err(store_failure)?;
     let migrated = store.migrate();
     migrated.map_err(|error| Failure::unavailable(format!("the store: {}", error.explain(&store))))?;
 
@@ -167,13 +180,15 @@ fn migrate_embedded(config: &Config) -> Result<(u32, Version), Failure> {
 /// command has failed. The version is read from the store's folder, so it does not matter whether the command or a
 /// running relay has raised it.
 pub(super) fn telling_of_rise<T>(config: &Config, command: impl FnOnce() -> T) -> T {
-    if !config.is_embedded() {
-        return command();
-    }
+    let version = || match config.database() {
+        Database::Embedded(folder) => version_in(&folder),
+        // Only the database could tell a keyspace's version.
+        Database::Scylla(..) => None,
+    };
 
-    let before = version_in(&config.store_dir());
+    let before = version();
     let result = command();
-    let after = version_in(&config.store_dir());
+    let after = version();
     if let (Some(before), Some(after)) = (before, after)
         && after > before
     {

@@ -1,14 +1,14 @@
-//! `drover verify`, which checks every byte of a stopped store's log, and `drover repair`, which copies its intact data
-//! into a new store and applies the clients' earlier DROP requests (deletions of messages) there again. This module
-//! also prints the result of `drover snapshot`, and warns if a copy is on a temporary file system.
+//! The results of `drover verify` and `drover snapshot`, and the work of `drover repair`, which copies a store's intact data
+//! into a new store and applies the clients' earlier DROP requests (deletions of messages) there again. This module also
+//! warns if a copy is on a temporary file system.
 
-use crate::base::database::store_failure;
 use crate::base::folder::warning_if_temporary;
 use crate::base::output::Output;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
+use crate::server::opening::store_failure;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
-use drover_storage::embedded::{Damage, Embedded};
+use drover_storage::embedded::{Damage, Embedded, Findings};
 use serde_json::Value;
 use std::path::Path;
 
@@ -22,19 +22,11 @@ const LOST_CONTROL_COMMITS: &str = "the lost control commits were the newest cha
 const GAPS_STAY: &str = "Drover's clients put lost envelopes back only at the end of a group's log: a gap below intact \
     envelopes looks like a DROP to them, and they leave it\n";
 
-/// Verifies the store, and prints the location of any damage.
+/// Prints the result of `drover verify`, with the location of any damage.
 ///
 /// # Errors
-/// Exit code 78 if the store is damaged or unusable. Exit code 69 if a relay holds it, or if I/O fails. Also 69 if the
-/// store was chosen only by default while a relay runs on a different one, which the operator probably meant.
-pub(crate) fn verify(config: &Config, out: &mut Output) -> Result<(), Failure> {
-    let findings = Embedded::verify(&config.store_dir()).map_err(store_failure)?;
-    // The verification fails on a locked store. Only now is it known that a relay that answers runs on another store,
-    // in which case a verdict on the default store would mislead.
-    if !config.names_store() {
-        crate::server::remote::refuse_beside_a_relay(config)?;
-    }
-
+/// Exit code 78 if the store is damaged.
+pub(crate) fn tell_findings(findings: &Findings, out: &mut Output) -> Result<(), Failure> {
     let mut text = listed(&findings.damage);
     // Nothing has been changed: `mended` lists the faults that the relay will repair by itself.
     for fault in &findings.mended {
@@ -77,17 +69,15 @@ fn listed(damage: &[Damage]) -> String {
     lines.collect()
 }
 
-/// Copies the intact data into a new store.
+/// Copies the intact data of the store in `from` into a new store.
 ///
 /// # Errors
 /// Exit code 78 if a store is unusable, and 69 if it is in use or I/O fails.
-pub(crate) fn repair(config: &Config, to: &Path, out: &mut Output) -> Result<(), Failure> {
-    // If the settings name no store and a relay's data is elsewhere, the default store is probably the wrong one.
-    crate::server::remote::refuse_a_stray_default_store(config)?;
+pub(crate) fn repair(config: &Config, from: &Path, to: &Path, out: &mut Output) -> Result<(), Failure> {
     let _writer = crate::base::file_user::for_copy(to);
     let mut deleted = 0;
     let mut advice = "";
-    let saved = Embedded::repair(&config.store_dir(), to, |new, has_lost_control_commits| {
+    let saved = Embedded::repair(from, to, |new, has_lost_control_commits| {
         // Commits that the damage has destroyed may have deleted envelopes, so repeat the deletions of all recorded
         // DROP requests.
         deleted = drover_engine::weald::repeat_drops(new)?;

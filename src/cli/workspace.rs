@@ -7,18 +7,18 @@ pub(super) mod live;
 
 use super::context::Context;
 use super::listener::{Listener, Location};
-use crate::base::database::{self, Opened};
 use crate::base::output::Output;
 use crate::config::Config;
 use crate::config::sections::tls::link_hostname;
 use crate::failure::Failure;
 use crate::protocols::weald::inspect::{IMPORTING, NO_SUCH, Question};
 use crate::protocols::weald::{blob, workspace};
-use crate::server::remote::{no_store, refuse_a_stray_store, refuse_beside_a_relay, unexpected};
+use crate::server::opening::{self, Intent, Opened};
+use crate::server::remote::unexpected;
 use drover_engine::weald::removal;
 use drover_engine::weald::transfer::is_unfinished;
-use drover_storage::StoreError;
 use drover_storage::control::DirectoryKind;
+use drover_storage::{RealmId, Store, StoreError};
 use serde_json::{Value, json};
 use std::io;
 
@@ -152,43 +152,17 @@ impl Answer {
 /// Creates a workspace: through the running relay if the store is locked, otherwise directly. Prints the banner with
 /// its first invite, which is encrypted to the operator's handoff key if one is configured.
 fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<'_>) -> Result<(), Failure> {
-    let config = relay.config;
     let realm = workspace::new_realm(name).map_err(Failure::usage)?;
-    let is_new_store = !relay.is_remote() && database::is_missing(config);
-    // A relay that answers although this store is missing runs on another one, which the operator probably meant. This
-    // is checked first, because opening would create the store.
-    if is_new_store {
-        refuse_a_stray_store(config)?;
-    }
 
-    let opened = if relay.is_remote() {
-        None
-    } else {
-        Some(database::try_open(config)?)
-    };
     // There is no banner if the workspace exists already.
-    let banner = match opened {
-        None | Some(Opened::InUse) => mint_running(relay, name)?,
-        Some(Opened::Store(store)) => {
-            // No relay has this store open, so here too a relay that answers runs on another one.
-            refuse_beside_a_relay(config)?;
-            // Show where the store is: an invite is useless if no relay ever opens that store.
-            crate::base::logging::complain(stopped_store(config, is_new_store));
-            if let Some(warning) = config.hostname_warning() {
-                crate::base::logging::complain(format_args!("warning: {warning}"));
-            }
-
-            let hostname = link_hostname(config, &realm);
-            let minted = workspace::mint_stopped(&*store, &realm, &hostname, config.handoff_key());
-            // Advice is added if, with these settings, the invite's link does not lead straight to the relay.
-            let minted = minted.map(|banner| banner.map(|banner| banner.with_advice(config)));
-            minted.map_err(|error| {
-                let error = error.downcast().map_or_else(
-                    |other| other.to_string(),
-                    |error: StoreError| error.explain(&*store),
-                );
-                Failure::unavailable(format!("the store: {error}"))
-            })?
+    let banner = if relay.is_remote() {
+        mint_running(relay, name)?
+    } else {
+        let located = opening::locate(relay.config, Intent::Create)?;
+        let is_new_store = located.is_missing();
+        match located.open()?.store() {
+            Some(store) => mint_stopped(relay.config, store, is_new_store, &realm)?,
+            None => mint_running(relay, name)?,
         }
     };
 
@@ -212,7 +186,7 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
 
 fn replace_invite(
     relay: &Listener<'_>,
-    realm: drover_storage::RealmId,
+    realm: RealmId,
     json: bool,
     out: &mut Output<'_>,
 ) -> Result<(), Failure> {
@@ -235,11 +209,39 @@ fn replace_invite(
 pub(super) fn stopped_store(config: &Config, is_new: bool) -> String {
     format!(
         "no relay is running: the store in {} was {}",
-        database::location(config),
+        config.store_location(),
         if is_new { "created here" } else { "opened" }
     )
 }
 
+/// Creates a workspace in a store that no relay has open. Returns `None` if it exists already.
+fn mint_stopped(
+    config: &Config,
+    store: &dyn Store,
+    is_new_store: bool,
+    realm: &RealmId,
+) -> Result<Option<workspace::Banner>, Failure> {
+    // Show where the store is: an invite is useless if no relay ever opens that store.
+    crate::base::logging::complain(stopped_store(config, is_new_store));
+    if let Some(warning) = config.hostname_warning() {
+        crate::base::logging::complain(format_args!("warning: {warning}"));
+    }
+
+    let hostname = link_hostname(config, realm);
+    let minted = workspace::mint_stopped(store, realm, &hostname, config.handoff_key());
+    let banner = minted.map_err(|error| {
+        let error = error.downcast().map_or_else(
+            |other| other.to_string(),
+            |error: StoreError| error.explain(store),
+        );
+        Failure::unavailable(format!("the store: {error}"))
+    })?;
+
+    // Advice is added if, with these settings, the invite's link does not lead straight to the relay.
+    Ok(banner.map(|banner| banner.with_advice(config)))
+}
+
+/// Has the running relay create a workspace. Returns `None` if it exists already.
 fn mint_running(relay: &Listener<'_>, name: &str) -> Result<Option<workspace::Banner>, Failure> {
     let body = json!({ "name": name }).to_string();
     let answer = relay.ask("POST", "/workspaces", &body)?;
@@ -252,48 +254,38 @@ fn mint_running(relay: &Listener<'_>, name: &str) -> Result<Option<workspace::Ba
     }
 }
 
-/// Runs a query about workspaces. Changes nothing, and does not create a missing store.
+/// Runs a query about workspaces: on the store if this command can open it, and otherwise through the running relay.
 fn see(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
     let answer = if relay.is_remote() {
         see_running(relay, question)?
     } else {
-        see_here(relay, question)?
+        match opening::open(relay.config, Intent::Inspect)?.store() {
+            Some(store) => see_in_store(store, question)?,
+            None => see_running(relay, question)?,
+        }
     };
     let document = answer.ok_or_else(|| Failure::usage("there is no workspace of that name"))?;
     let text = question.tell(&document)?;
     Ok(Answer { document, text })
 }
 
-fn see_here(relay: &Listener<'_>, question: &Question) -> Result<Option<Value>, Failure> {
-    let config = relay.config;
-    if database::is_missing(config) {
-        return Err(no_store(config));
-    }
-
-    let opened = match database::cluster(config)? {
-        Some(options) => Opened::Store(database::read_keyspace(options)?),
-        None => database::try_open(config)?,
+/// Answers a query by reading the store. Returns `None` if there is no such workspace.
+fn see_in_store(store: &dyn Store, question: &Question) -> Result<Option<Value>, Failure> {
+    let failed = |error| match error {
+        StoreError::Damaged => Failure::config(format!("the store: {error}")),
+        error => Failure::unavailable(format!("the store: {}", error.explain(store))),
     };
-    match opened {
-        Opened::InUse => see_running(relay, question),
-        Opened::Store(store) => {
-            if config.is_embedded() {
-                refuse_beside_a_relay(config)?;
-            }
-            let failed = |error| match error {
-                StoreError::Damaged => Failure::config(format!("the store: {error}")),
-                error => Failure::unavailable(format!("the store: {}", error.explain(&*store))),
-            };
-            if let Question::Show(realm) = question
-                && is_unfinished(&*store, realm).map_err(failed)?
-            {
-                return Err(Failure::usage(IMPORTING));
-            }
-            question.ask_stopped(&*store).map_err(failed)
-        }
+
+    // A relay does not show a workspace whose import is unfinished either.
+    if let Question::Show(realm) = question
+        && is_unfinished(store, realm).map_err(failed)?
+    {
+        return Err(Failure::usage(IMPORTING));
     }
+    question.ask_stopped(store).map_err(failed)
 }
 
+/// Has the running relay answer a query. Returns `None` if there is no such workspace.
 fn see_running(relay: &Listener<'_>, question: &Question) -> Result<Option<Value>, Failure> {
     let answer = relay.ask("GET", &question.path(), "")?;
     match (answer.status, serde_json::from_str(&answer.body)) {
@@ -307,16 +299,11 @@ fn see_running(relay: &Listener<'_>, question: &Question) -> Result<Option<Value
 /// Removes a workspace from a store that no relay has open: first its objects, and then its records.
 fn remove(config: &Config, name: &str, yes: bool) -> Result<Answer, Failure> {
     let realm = workspace::realm(name).map_err(Failure::usage)?;
-    if database::is_missing(config) {
-        return Err(no_store(config));
-    }
-    let Opened::Store(store) = database::try_open(config)? else {
+    let Opened::Exclusive(store) = opening::open(config, Intent::Change)? else {
         return Err(Failure::unavailable(
             "the store is in use: stop the relay before you remove a workspace, or use workspace delete",
         ));
     };
-    // No relay has this store open, so a relay that answers runs on another one, which the operator probably meant.
-    refuse_beside_a_relay(config)?;
 
     let failed = |error: StoreError| {
         Failure::unavailable(format!(

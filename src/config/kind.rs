@@ -127,6 +127,9 @@ impl std::fmt::Display for HostPort {
 }
 
 /// The store that holds envelopes and control records, as `WEALD_RELAY_DATABASE_URL` names it.
+///
+/// Match on it without a wildcard, and do not use `if let` or `matches!`, so that the compiler finds every place that a
+/// new kind of store has to handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Database {
     /// The embedded store in this folder.

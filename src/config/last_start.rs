@@ -16,7 +16,7 @@ use super::kind::Kind;
 use super::saved::{SavedSettings, key_named};
 use super::stated::{Place, RawValue, SecretFiles};
 use super::table::keys;
-use super::{Config, ConfigError, Environment, Key, Source, Value, environment, typed};
+use super::{Config, ConfigError, Database, Environment, Key, Source, Value, environment, typed};
 use crate::os::private_file::write_private;
 use drover_common::atomic_file::IfExists;
 use serde::{Deserialize, Serialize};
@@ -62,14 +62,16 @@ enum SecretSource {
 }
 
 /// Tells apart the stores that may share a data folder. The name stays the same if the folder is moved or mounted
-/// elsewhere, or if a database is reached through other hosts.
+/// elsewhere, or if a database is reached through other hosts. It is written to the data folder, so it has no secret.
+/// Only the name of an embedded store begins with [`FOLDER`].
 fn store_name(config: &Config) -> String {
-    if let Some((_hosts, keyspace)) = config.keyspace() {
-        return format!("keyspace {keyspace}");
+    match config.database() {
+        Database::Embedded(folder) => {
+            let within = folder.strip_prefix(config.data_dir()).unwrap_or(&folder);
+            format!("{FOLDER}{}", within.display())
+        }
+        Database::Scylla(_hosts, keyspace) => format!("keyspace {keyspace}"),
     }
-    let folder = config.store_dir();
-    let within = folder.strip_prefix(config.data_dir()).unwrap_or(&folder);
-    format!("{FOLDER}{}", within.display())
 }
 
 impl LastStart {
@@ -141,10 +143,9 @@ impl LastStart {
         }
 
         // Two paths may lead to one folder.
-        let served = self
-            .store_dir(config)
-            .and_then(|folder| folder.canonicalize().ok());
-        config.is_embedded() && served.is_some() && served == config.store_dir().canonicalize().ok()
+        let canonical = |folder: Option<PathBuf>| folder?.canonicalize().ok();
+        let served = canonical(self.store_dir(config));
+        served.is_some() && served == canonical(config.store_dir())
     }
 
     /// The value that the relay had for a setting that is no secret. `None` if it was not stated.

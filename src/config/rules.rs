@@ -194,7 +194,7 @@ fn processes(config: &Config) -> Result<(), ConfigError> {
             "must be process: a shared fan-out is not implemented",
         );
     }
-    if config.is_set(Key::RedisUrl) && config.is_embedded() {
+    if config.is_set(Key::RedisUrl) && !config.is_store_shared() {
         return refuse(
             Key::RedisUrl,
             "declares several processes, and the embedded store belongs to exactly one: unset it",

@@ -558,11 +558,11 @@ fn the_report_shows_values_and_hides_secrets() {
 #[test]
 fn stated_paths_are_taken_and_the_rest_lies_in_the_data_folder() {
     let config = resolve(&[("DROVER_DATA_DIR", "/srv/drover")]).unwrap();
-    assert_eq!(config.store_dir(), Path::new("/srv/drover/store"));
+    assert_eq!(config.store_dir().unwrap(), Path::new("/srv/drover/store"));
     assert_eq!(config.storage(), Storage::Folder("/srv/drover/blobs".into()));
     let config = resolve(&[("DATABASE_URL", "file:///a"), ("STORAGE_URL", "file:///b")]).unwrap();
     assert_eq!(
-        (config.store_dir(), config.storage()),
+        (config.store_dir().unwrap(), config.storage()),
         ("/a".into(), Storage::Folder("/b".into()))
     );
     assert!(config.data_dir().is_absolute());

@@ -98,7 +98,10 @@ fn holds_data(key: Key, value: &Value) -> bool {
                 || entries.any(|entry| entry.path().join("journal").exists())
         }
         Value::Text(path) => matches!(key.kind, Kind::Path) && Path::new(path).exists(),
-        Value::Database(Database::Embedded(folder)) => Embedded::is_in(folder),
+        Value::Database(database) => match database {
+            Database::Embedded(folder) => Embedded::is_in(folder),
+            Database::Scylla(..) => false,
+        },
         Value::Storage(Storage::Folder(folder)) => folder.is_dir(),
         _ => false,
     }

@@ -65,17 +65,15 @@ fn features_of_serve(config: &Config) -> Vec<Feature> {
 /// The optional features to check for settings that have no effect. The database and the cluster are always included.
 /// The other features are included only for [`Role::WealdRelay`], that is, in `drover serve`.
 fn optional_features(config: &Config, role: Role) -> Vec<Feature> {
-    let is_off = config.is_embedded();
+    let is_off = config.keyspace().is_none();
     let remedy = "WEALD_RELAY_DATABASE_URL=scylla://HOST/KEYSPACE";
     let mut features = vec![feature("The database", "DROVER_SCYLLA_", is_off, remedy)];
 
     let is_alone = !config.is_set(Key::NodeSecret);
     let mut cluster = feature("The cluster", "DROVER_NODE_", is_alone, "DROVER_NODE_SECRET");
-    // A single relay on a database also holds a lease, so `DROVER_NODE_LEASE` is reported as unused only with the
-    // embedded store.
-    cluster
-        .settings
-        .retain(|key| *key != Key::NodeLease || config.is_embedded());
+    // A single relay on a keyspace also holds a lease, so `DROVER_NODE_LEASE` is reported as unused only with another
+    // store.
+    cluster.settings.retain(|key| *key != Key::NodeLease || is_off);
     features.push(cluster);
 
     if role == Role::WealdRelay {

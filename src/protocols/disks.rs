@@ -38,10 +38,9 @@ pub(super) fn budget(
     config: &Config,
     mut room_bytes: impl FnMut(Gauge) -> u64 + Send + 'static,
 ) -> Result<Option<Arc<DiskBudget>>, Failure> {
-    if !config.is_embedded() {
+    let Some(folder) = config.store_dir() else {
         return Ok(None);
-    }
-    let folder = config.store_dir();
+    };
     let budget = Arc::new(DiskBudget::default());
     let watched = Arc::downgrade(&budget);
 

@@ -5,16 +5,17 @@
 //! key, and for Weald on the object store. A joining node may not have a laxer [`policy`] than a member. A shared blob
 //! folder is recognised by a marker file in it. Without a node secret the relay must be the keyspace's only member.
 
+use super::opening::Keyspace;
 use super::policy;
 use crate::base::logging::Safe;
 use crate::base::member::Member;
-use crate::base::{database, random};
+use crate::base::random;
 use crate::config::sections::{federation, node as settings};
 use crate::config::{Config, Key, Storage};
 use crate::failure::Failure;
 use crate::protocols::service::listen_failure;
 use crate::protocols::trueseal::key_file;
-use drover_backends::scylla::{NodeOptions, Options};
+use drover_backends::scylla::NodeOptions;
 use drover_common::atomic_file::{self, IfExists};
 use drover_storage::Store;
 use drover_storage::cluster::Host;
@@ -40,7 +41,7 @@ const WEALD: &str = "WEALD";
 /// a node secret.
 pub(super) fn open(
     config: &Config,
-    keyspace: Options,
+    keyspace: &Keyspace<'_>,
     alone: Option<Key>,
 ) -> Result<(Arc<dyn Store>, Member), Failure> {
     let secrets = settings::secrets(config);
@@ -73,7 +74,7 @@ pub(super) fn open(
         }
     }
 
-    let (store, node) = database::open_node(config, keyspace, options)?;
+    let (store, node) = keyspace.open_node(options)?;
     Ok((store, Member { node, link }))
 }
 

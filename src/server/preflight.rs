@@ -7,21 +7,17 @@
 //! it only warns of inaccessible data if the data folder belongs to neither root nor the current user, and of a
 //! missed settings file or store.
 
-use crate::base::database::{open_embedded_to_serve, store_failure};
 use crate::base::settings_file;
 use crate::config::sections::{federation, node};
 use crate::config::{Config, HostPort, Key, Role, Storage, other_listeners};
 use crate::failure::Failure;
 use crate::os::owner::{owner_hint, user};
-use drover_storage::Store;
-use drover_storage::embedded::Embedded;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketType};
 use std::net::ToSocketAddrs as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Arc;
 
 const ROOT_UID: u32 = 0;
 /// The depth at which a path is checked for its owner, but none of its entries.
@@ -88,8 +84,7 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
         Storage::Folder(folder) => Some(folder),
         Storage::S3 { .. } => None,
     };
-    let store = config.is_embedded().then(|| config.store_dir());
-    for folder in blobs.into_iter().chain(store) {
+    for folder in blobs.into_iter().chain(config.store_dir()) {
         warnings.extend(lacks_directory_sync(&folder));
     }
     Ok(warnings)
@@ -171,15 +166,10 @@ pub(super) fn before_start(config: &Config, role: Role) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Opens the embedded store, and warns if that created it.
-pub(super) fn open_embedded(config: &Config) -> Result<Arc<dyn Store>, Failure> {
-    let is_new = !Embedded::is_in(&config.store_dir());
-    let store = open_embedded_to_serve(config)?.map_err(store_failure)?;
-    if is_new {
-        tracing::warn!(folder = %config.store_dir().display(),
-            "no store found: created a new, empty one. If this relay has run before, stop it and check DROVER_DATA_DIR and its mount");
-    }
-    Ok(Arc::new(store))
+/// Warns that a start has created the store in `folder`. Operators may filter their log for this module's warnings.
+pub(super) fn warn_of_new_store(folder: &Path) {
+    tracing::warn!(folder = %folder.display(),
+        "no store found: created a new, empty one. If this relay has run before, stop it and check DROVER_DATA_DIR and its mount");
 }
 
 /// Fails if the data folder has inaccessible files of another user. They are typically left by a command that ran as
@@ -187,7 +177,9 @@ pub(super) fn open_embedded(config: &Config) -> Result<Arc<dyn Store>, Failure> 
 pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     let data = config.data_dir();
     let write = Access::READ_OK | Access::WRITE_OK;
-    for (folder, depth) in [(&data, PATH_ONLY), (&config.store_dir(), STORE_DEPTH)] {
+    // A relay on a database writes to the default store's folder too, to mark that it has left it.
+    let store = config.store_dir().unwrap_or_else(|| config.default_store_dir());
+    for (folder, depth) in [(&data, PATH_ONLY), (&store, STORE_DEPTH)] {
         if folder.is_dir() {
             check_owner(folder, write, depth)?;
         }
@@ -204,7 +196,7 @@ pub(crate) fn check_owners(config: &Config) -> Result<(), Failure> {
     )?;
     if let Some((_, keyspace)) = config.keyspace() {
         check_owner(
-            &crate::base::store_lock::keyspace_path(config, keyspace),
+            &crate::base::store_lock::keyspace_path(config, &keyspace),
             write,
             PATH_ONLY,
         )?;
@@ -261,9 +253,7 @@ fn check_folders(config: &Config) -> Result<(), Failure> {
     let qlog = config
         .text(Key::QuicQlogDir)
         .map(|folder| (Key::QuicQlogDir, folder.into()));
-    let store = config
-        .is_embedded()
-        .then(|| (Key::DatabaseUrl, config.store_dir()));
+    let store = config.store_dir().map(|folder| (Key::DatabaseUrl, folder));
     for (key, folder) in [(Key::DataDir, config.data_dir())]
         .into_iter()
         .chain(store)

@@ -1,11 +1,7 @@
 //! Requests from a command to the running relay's private listener.
 //!
-//! The requests that manage the relay are authorised by `operator.key` in its data folder. This file also guards against
-//! a *stray* store: if a relay answers but does not hold the store that the command's settings name, the command was
-//! probably given the wrong data folder, and is refused.
+//! The requests that manage the relay are authorised by `operator.key` in its data folder.
 
-use crate::base::database::{cluster, open_embedded, read_keyspace, store_failure};
-use crate::base::logging::complain;
 use crate::base::store_id::StoreId;
 use crate::base::store_lock;
 use crate::config::{Config, Key};
@@ -13,19 +9,13 @@ use crate::failure::Failure;
 use crate::server::operator_key;
 use crate::server::preflight::check_owners;
 use drover_client::internal::operator::{self, Answer, Connection, Request, Response};
-use drover_storage::Store;
-use drover_storage::embedded::{Embedded, OpenError};
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// The size limit of an answer. It is enough for a workspace's transparency log of a few hundred thousand entries.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 32 << 20;
 /// The `Host` header of a request to the relay on this machine.
 const HOST: &str = "localhost";
-/// The data folder of `drover.service`.
-const SERVICE_DATA_DIR: &str = "/var/lib/drover";
 
 /// Whether a relay answers on the private listener, whichever store it has.
 pub(crate) fn a_relay_answers(config: &Config) -> bool {
@@ -36,114 +26,16 @@ pub(crate) fn a_relay_answers(config: &Config) -> bool {
     ask(config, Request::new("GET", "/readyz", "")).is_ok_and(is_relay)
 }
 
-/// Fails if a relay answers on the private listener. Call it once it is clear that no relay has the configured store
-/// open. A relay that answers anyway runs on another store, so the operator has probably named the wrong data folder.
-pub(crate) fn refuse_beside_a_relay(config: &Config) -> Result<(), Failure> {
-    if !a_relay_answers(config) {
-        return Ok(());
-    }
-    Err(Failure::unavailable(format!(
+/// The failure for a relay that answers, but does not hold the store of `config`. The operator has probably named the
+/// wrong data folder.
+pub(super) fn runs_on_another_store(config: &Config) -> Failure {
+    Failure::unavailable(format!(
         "a relay answers at {}, and its store is not the one in {}: name the folder it runs on with {} or {}",
         config.address(Key::ObservabilityListen),
-        crate::base::database::location(config),
+        config.store_location(),
         Key::DataDir.name(),
         Key::DatabaseUrl.name(),
-    )))
-}
-
-/// Fails if a relay is running but does not hold the embedded store that the settings name, which suggests a wrong data
-/// folder. It does not create a missing store.
-pub(crate) fn refuse_a_stray_store(config: &Config) -> Result<(), Failure> {
-    if !config.is_embedded() {
-        return Ok(());
-    }
-    config.refuse_former_store()?;
-    refuse_beside_a_relay(config).or_else(|refusal| {
-        if store_lock::is_held(config) {
-            Ok(())
-        } else {
-            check_owners(config).and(Err(refusal))
-        }
-    })
-}
-
-/// Like [`refuse_a_stray_store`], but only if the settings leave the store at its default location. A store that they
-/// name explicitly is accepted, so that an operator can prepare a second one beside a running relay.
-///
-/// With the default location there are two more checks. This fails if the working directory is a relay's data folder.
-/// It warns if the default store is missing, but the working directory or the systemd service's folder has a store.
-pub(crate) fn refuse_a_stray_default_store(config: &Config) -> Result<(), Failure> {
-    if config.names_store() {
-        return Ok(());
-    }
-    refuse_a_stray_store(config)?;
-    let here = std::env::current_dir().ok();
-    if let Some(folder) = here.filter(|folder| operator_key::read(folder).is_ok()) {
-        return Err(Failure::config(other_folder(config, &folder)));
-    }
-    if let Some(folder) = store_nearby(config) {
-        complain(format_args!("warning: {}", other_folder(config, &folder)));
-    }
-    Ok(())
-}
-
-/// Guards an import that is to replace data. Fails if the settings name no store and none exists at the default
-/// location, but the working directory or the systemd service's data folder has a store, which was probably meant.
-pub(crate) fn refuse_to_replace_nothing(config: &Config) -> Result<(), Failure> {
-    match store_nearby(config) {
-        Some(folder) => {
-            refuse_a_stray_store(config)?;
-            Err(Failure::config(other_folder(config, &folder)))
-        }
-        None => Ok(()),
-    }
-}
-
-/// Looks for a store that the operator may have meant, if the settings name none and the default store does not exist.
-/// Returns the working directory or the systemd service's data folder, whichever first has a relay's data.
-fn store_nearby(config: &Config) -> Option<PathBuf> {
-    if config.names_store() || Embedded::is_in(&config.store_dir()) {
-        return None;
-    }
-    let mut folders = std::env::current_dir()
-        .into_iter()
-        .chain([SERVICE_DATA_DIR.into()]);
-    folders.find(|folder| Embedded::is_complete(&folder.join("store")) || operator_key::read(folder).is_ok())
-}
-
-fn other_folder(config: &Config, folder: &Path) -> String {
-    format!(
-        "{} is not set, which means {}, but a relay's data is in {}. Set it to the folder that you mean, or for the \
-         systemd service run the command with drover-admin",
-        Key::DataDir.name(),
-        config.data_dir().display(),
-        folder.display(),
-    )
-}
-
-/// The store, opened for reading.
-pub(crate) enum StoreAccess {
-    /// The embedded store of a stopped relay.
-    Frozen(Arc<dyn Store>),
-    /// A database, to which a relay may be writing.
-    Live(Arc<dyn Store>),
-    /// A running relay holds the embedded store.
-    Locked,
-}
-
-/// Opens the configured store, unless a running relay has locked it. It does not create a missing store.
-pub(crate) fn open_for_reading(config: &Config) -> Result<StoreAccess, Failure> {
-    if let Some(options) = cluster(config)? {
-        return read_keyspace(options).map(StoreAccess::Live);
-    }
-    refuse_a_stray_store(config)?;
-    if !store_lock::is_held(config) && !Embedded::is_in(&config.store_dir()) {
-        return Err(no_store(config));
-    }
-    match open_embedded(config)? {
-        Err(OpenError::Locked(_)) => Ok(StoreAccess::Locked),
-        opened => Ok(StoreAccess::Frozen(Arc::new(opened.map_err(store_failure)?))),
-    }
+    ))
 }
 
 /// Sends a request as it is, and fails at once if no relay listens.
@@ -159,7 +51,7 @@ pub(crate) fn ask_as_operator(config: &Config, request: Request) -> Result<Answe
     let answer = operator::ask(stream, HOST, request, ANSWER_BYTES_MAX);
     let answer = answer.map_err(|error| no_response(config, error))?;
 
-    if answer.status == 401 && !config.is_embedded() {
+    if answer.status == 401 && config.is_store_shared() {
         return Err(Failure::unavailable(format!(
             "the relay at {} does not run on {}: {} and {} must be those of one node",
             config.address(Key::ObservabilityListen),
@@ -167,10 +59,11 @@ pub(crate) fn ask_as_operator(config: &Config, request: Request) -> Result<Answe
             Key::DataDir.name(),
             Key::ObservabilityListen.name(),
         )));
-    } else if answer.status == 401 {
-        // A relay that rejects this folder's key runs on another folder or store. If what answered is not a relay at all, the
-        // caller gets its response.
-        refuse_beside_a_relay(config)?;
+    }
+    // A relay that rejects this folder's key runs on another folder or store. If what answered is not a relay at all, the
+    // caller gets its response.
+    if answer.status == 401 && a_relay_answers(config) {
+        return Err(runs_on_another_store(config));
     }
     Ok(answer)
 }
@@ -238,21 +131,4 @@ fn no_answer(config: &Config, error: io::Error) -> Failure {
     Failure::unavailable(format!(
         "no answer from the private listener at {listener}: {error}"
     ))
-}
-
-/// The failure of a command that needs a store and finds none.
-pub(crate) fn no_store(config: &Config) -> Failure {
-    if let Err(refusal) = config.refuse_former_store() {
-        return refusal.into();
-    }
-    Failure::config(
-        match check_owners(config).and_then(|()| refuse_beside_a_relay(config)) {
-            Ok(()) => format!(
-                "there is no store yet in {}: check {}",
-                crate::base::database::location(config),
-                Key::DataDir.name()
-            ),
-            Err(elsewhere) => elsewhere.message,
-        },
-    )
 }

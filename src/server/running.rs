@@ -272,7 +272,7 @@ impl Running {
             Ok(Some(_)) => Ok(Mint::Minted(banner)),
             Ok(None) => Ok(Mint::Existed),
             Err(_) => match self.store.cause() {
-                Some(cause) if !self.config.is_embedded() => {
+                Some(cause) if self.config.store_dir().is_none() => {
                     anyhow::bail!("the store refused the write: {cause}")
                 }
                 Some(cause) => anyhow::bail!("the store refused the write{} ({cause})", self.room()),
@@ -514,9 +514,10 @@ impl Running {
         self.config.word(Key::WriteMode) == "full"
     }
 
-    /// The folder the store is in.
+    /// The folder the store is in. With a database it is the default store's, which is usually missing.
     pub(crate) fn store_dir(&self) -> PathBuf {
-        self.config.store_dir()
+        let config = &self.config;
+        config.store_dir().unwrap_or_else(|| config.default_store_dir())
     }
 }
 

@@ -13,11 +13,11 @@ mod last_resort;
 mod reload;
 mod settings;
 
-use crate::base::database;
 use crate::base::folder::{is_full, make_private, probe_folder};
 use crate::base::http::listener::{self, listen_http};
 use crate::base::limits;
 use crate::base::logging::{self, Safe};
+use crate::base::member::Member;
 use crate::base::store_id::StoreId;
 use crate::config::sections::connections;
 use crate::config::{Config, HostPort, Key, Role, Storage};
@@ -31,12 +31,14 @@ use crate::protocols::weald::gap;
 use crate::protocols::weald::handoff::HandoffPage;
 use crate::protocols::weald::ringer::{Posting, Ringer};
 use crate::server::digest::build_digest;
+use crate::server::opening::{self, Intent, Place, store_failure};
 use crate::server::running::Running;
 use crate::server::tenants::Upkeep;
 use crate::server::{node, operator_key, preflight, private, services, systemd, tls};
 use drover_common::process::pools::Pools;
 use drover_common::process::{resources, threads};
 use drover_engine::Directory;
+use drover_storage::embedded::Embedded;
 use drover_storage::{Health, Store, StoreError};
 use drover_transport::{Bound, Io, PublicListener, PublicPages, Relay, RelayOptions};
 use first_invite::{first_workspace, invite_once_possible};
@@ -194,12 +196,7 @@ impl Server {
         alone: Option<Key>,
         out: &mut dyn Write,
     ) -> Result<Self, Failure> {
-        let (store, member) = match database::cluster(&config)? {
-            Some(keyspace) => {
-                node::open(&config, keyspace, alone).map(|(store, member)| (store, Some(member)))?
-            }
-            None => (preflight::open_embedded(&config)?, None),
-        };
+        let (store, member) = open_store(&config, alone)?;
 
         super::key_log::start(&config)?;
         prepare_blob_folder(&config)?;
@@ -424,18 +421,38 @@ impl Server {
         drop(self.stop_private);
 
         let store = self.running.store.clone();
-        let is_embedded = self.running.config.is_embedded();
+        // A node has left its cluster, and has nothing else to close.
+        let must_close = self.running.member.is_none();
         drop(self.running);
         let closed = async {
             if !self.private_task.is_finished() {
                 let _ = self.private_task.await;
             }
-            if is_embedded {
+            if must_close {
                 close(store).await;
             }
         };
         // Nothing that was acknowledged is lost if the store is not closed in time.
         let _ = tokio::time::timeout(close_within, closed).await;
+    }
+}
+
+/// Opens the store for this relay, and warns if that created it. A store that several relays can share comes with this
+/// relay's place in their cluster.
+fn open_store(config: &Config, alone: Option<Key>) -> Result<(Arc<dyn Store>, Option<Member>), Failure> {
+    match opening::locate(config, Intent::Serve)?.place {
+        Place::Folder(folder) => {
+            let is_new = !Embedded::is_in(folder.path());
+            let store = folder.open()?.map_err(store_failure)?;
+            if is_new {
+                preflight::warn_of_new_store(folder.path());
+            }
+            Ok((Arc::new(store), None))
+        }
+        Place::Keyspace(keyspace) => {
+            let (store, member) = node::open(config, &keyspace, alone)?;
+            Ok((store, Some(member)))
+        }
     }
 }
 

@@ -322,8 +322,7 @@ fn clear(running: &Running, realm: &RealmId, generation: Generation) -> anyhow::
         realm,
         generation,
         pause: &pause,
-        // On the embedded store, deleting a whole stream costs one small record. A database deletes page by page.
-        deletes_ranges: running.config.is_embedded(),
+        deletes_ranges: running.config.store_deletes_ranges(),
     };
     removal.clear()?;
     // The workspace may still own directory entries that none of its records mention. Only the embedded store

@@ -10,7 +10,8 @@ use crate::backup::scratch;
 use crate::config::Config;
 use crate::failure::{Failure, Kind};
 use crate::server::identity::Identity;
-use crate::server::remote::{StoreAccess, ask_as_operator, download_as_operator, open_for_reading, unexpected};
+use crate::server::opening::{self, Intent, Opened};
+use crate::server::remote::{ask_as_operator, download_as_operator, unexpected};
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{
     CLAIMS_PAGE, Claim, GROUPS_PAGE, PREVIOUS_FILE, check_leaves_free, claims, group_id, groups,
@@ -70,13 +71,13 @@ fn unreadable(store: &dyn Store, error: StoreError) -> Failure {
 /// An export's access to the store, which is either direct or through the relay that has locked it.
 pub(crate) struct Origin<'a> {
     config: &'a Config,
-    store: StoreAccess,
+    store: Opened,
     reporter: &'a dyn Reporter,
 }
 
 impl<'a> Origin<'a> {
     pub(crate) fn open(config: &'a Config, reporter: &'a dyn Reporter) -> Result<Self, Failure> {
-        open_for_reading(config).map(|store| Self {
+        opening::open(config, Intent::ReadAll).map(|store| Self {
             config,
             store,
             reporter,
@@ -87,7 +88,7 @@ impl<'a> Origin<'a> {
     /// them. Does nothing if no node can be reached. An embedded store needs no such request, because its relay saves
     /// the counters before it supplies the records.
     pub(crate) fn save_totals(&self) {
-        if !matches!(self.store, StoreAccess::Live(_)) {
+        if !matches!(self.store, Opened::Shared(_)) {
             return;
         }
         let body = json!({ "save_totals": true }).to_string();
@@ -104,12 +105,12 @@ impl<'a> Origin<'a> {
 
     /// Whether nothing can change the store.
     pub(crate) fn is_frozen(&self) -> bool {
-        matches!(self.store, StoreAccess::Frozen(_))
+        matches!(self.store, Opened::Exclusive(_))
     }
 
     /// Whether a running relay holds the embedded store.
     pub(crate) fn is_locked(&self) -> bool {
-        matches!(self.store, StoreAccess::Locked)
+        matches!(self.store, Opened::InUse)
     }
 
     /// Calls `read_directly` with the store or, if a relay has locked the store, asks that relay for the JSON field
@@ -133,10 +134,10 @@ impl<'a> Origin<'a> {
         after: Option<&str>,
         read_directly: impl FnOnce(&dyn Store) -> Result<T, StoreError>,
     ) -> Result<Option<T>, Failure> {
-        if let StoreAccess::Frozen(store) | StoreAccess::Live(store) = &self.store {
-            return read_directly(&**store)
+        if let Some(store) = self.store.store() {
+            return read_directly(store)
                 .map(Some)
-                .map_err(|error| unreadable(&**store, error));
+                .map_err(|error| unreadable(store, error));
         }
 
         // `detailed` affects only the field `claims`. `incarnations` makes even the oldest relays answer a query, in which
@@ -149,8 +150,8 @@ impl<'a> Origin<'a> {
         let answer = match answer {
             Ok(answer) => answer,
             // The relay may have stopped since the export began, in which case its store can now be opened.
-            Err(failure) => match open_for_reading(self.config) {
-                Ok(StoreAccess::Frozen(store)) => {
+            Err(failure) => match opening::open(self.config, Intent::ReadAll) {
+                Ok(Opened::Exclusive(store)) => {
                     return read_directly(&*store)
                         .map(Some)
                         .map_err(|error| unreadable(&*store, error));
@@ -202,7 +203,7 @@ impl<'a> Origin<'a> {
     ///
     /// A database is never behind, since a clone of a node's disk reads the same keyspace.
     pub(crate) fn is_behind(&self, archived: &State, workspace: Option<&RealmId>) -> Result<bool, Failure> {
-        if matches!(self.store, StoreAccess::Live(_)) {
+        if matches!(self.store, Opened::Shared(_)) {
             return Ok(false);
         }
 
@@ -289,7 +290,7 @@ impl<'a> Origin<'a> {
     /// Fails if `import --replace` has begun on a database since `before` was read. The import empties every table, so
     /// the export may have found streams without their records. An embedded store is locked against such an import.
     pub(crate) fn refuse_if_replaced(&self, before: Option<&Identity>) -> Result<(), Failure> {
-        if !matches!(self.store, StoreAccess::Live(_)) {
+        if !matches!(self.store, Opened::Shared(_)) {
             return Ok(());
         }
 
@@ -322,11 +323,11 @@ impl<'a> Origin<'a> {
     ) -> Result<(T, Recheck), E> {
         let config = self.config;
         match &self.store {
-            StoreAccess::Frozen(store) => {
+            Opened::Exclusive(store) => {
                 let read = reader(Records::Store(&**store, Source::Frozen))?;
                 Ok((read, Recheck::Nothing))
             }
-            StoreAccess::Live(store) => {
+            Opened::Shared(store) => {
                 // The file holds each realm's control records until a second reading shows that they did not change.
                 let scratch =
                     tempfile::tempfile().map_err(|error| scratch::failure(Kind::Unavailable, &error))?;
@@ -334,7 +335,7 @@ impl<'a> Origin<'a> {
                 let read = reader(Records::Store(&**store, Source::Live(scratch)))?;
                 Ok((read, recheck))
             }
-            StoreAccess::Locked => {
+            Opened::InUse => {
                 // Locking the data folder lets only one export at a time use the files there. Not every file system has
                 // locks, so an error is ignored.
                 let data_dir = File::open(config.data_dir()).map_err(failed)?;

@@ -22,11 +22,10 @@ use crate::backup::relay_watch::RelayWatch;
 use crate::backup::reporter::Reporter;
 use crate::backup::repository::{Number, Repository};
 use crate::backup::scratch;
-use crate::base::database::{self, Opened};
 use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::protocols::weald::{blob, workspace};
-use crate::server::remote::{no_store, refuse_a_stray_default_store};
+use crate::server::opening::{self, Intent, Opened};
 use crate::server::transfer::receiver::Receiver;
 use crate::server::transfer::{Tenant, describe};
 use drover_engine::core::blocking::Problem;
@@ -83,11 +82,8 @@ pub(super) fn run(
     check_selection(&sorter, &wanted, from, point, reporter)?;
 
     // If no relay holds the store, this command opens it and writes the tenants itself.
-    check_store_exists(config, only_checks, reporter)?;
-    let store = match database::try_open(config)? {
-        Opened::Store(store) => Some(store),
-        Opened::InUse => None,
-    };
+    let opened = open_store(config, only_checks, reporter)?;
+    let store = opened.store();
 
     // A run is this import together with its repetitions. Its name is derived from the source, so a repeated command
     // finds the same marker file, and the same realm in which the store records the run's progress.
@@ -97,9 +93,7 @@ pub(super) fn run(
         config,
         reporter,
         watch: &watch,
-        local_receiver: store
-            .as_deref()
-            .map(|store| Receiver::stopped(store, &config.data_dir())),
+        local_receiver: store.map(|store| Receiver::stopped(store, &config.data_dir())),
         sorter: &sorter,
         replace: !wanted.is_empty(),
         run: runs::realm(&run_name),
@@ -118,7 +112,7 @@ pub(super) fn run(
     let counts = Counts::of(tenants());
     counts.warn_of_unserved(config, reporter);
     for (realm, archived) in &sorter.terms {
-        reverted_terms::warn(config, store.as_deref(), realm, archived, reporter);
+        reverted_terms::warn(config, store, realm, archived, reporter);
     }
 
     if only_checks {
@@ -224,19 +218,19 @@ fn check_selection(
     Ok(())
 }
 
-/// Handles a missing store. With `only_checks` that is a failure, because a check must not create a store. A real
-/// import only warns that it will create one.
-fn check_store_exists(config: &Config, only_checks: bool, reporter: &dyn Reporter) -> Result<(), Failure> {
-    refuse_a_stray_default_store(config)?;
-    if database::is_missing(config) {
-        if only_checks {
-            return Err(no_store(config));
-        }
+/// Opens the store, unless a relay holds it. A check must not create a missing store, and a real import says that it does.
+fn open_store(config: &Config, only_checks: bool, reporter: &dyn Reporter) -> Result<Opened, Failure> {
+    if only_checks {
+        return opening::open(config, Intent::TryAdding);
+    }
+
+    let located = opening::locate(config, Intent::Maintain)?;
+    if located.is_missing() {
         reporter.notice(format_args!(
             "no store found: adding to a new one. If the relay has one, check DROVER_DATA_DIR"
         ));
     }
-    Ok(())
+    located.open()
 }
 
 /// The tenants that are left out when an interrupted `import --add` is repeated, because the relay has them already.

@@ -10,11 +10,10 @@
 use crate::backup::format::reader::{self, Member};
 use crate::backup::format::writer::Writer;
 use crate::backup::reporter::Reporter;
-use crate::base::database::{cluster, open_keyspace};
-use crate::base::database::{open_embedded, store_failure};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::server::identity::Identity;
+use crate::server::opening::{Folder, Located, Place, store_failure};
 use drover_backends::scylla::Scylla;
 use drover_storage::Store;
 use drover_storage::archive::{Contents, Loader, Source, contents, dump};
@@ -51,48 +50,43 @@ fn count_contents(store: &dyn Store) -> io::Result<Contents> {
     Ok(held)
 }
 
-/// Replaces the store with what `fill` writes into an empty one. `fill` returns its source's [`Store::first_seq`],
-/// so that the new store can avoid the sequence numbers that the source may have used. `check` is called once the store
-/// may be replaced, and before anything changes.
+/// Replaces the store with what `fill` writes into an empty one. `check` is called once the store may be replaced, and
+/// before anything changes.
+///
+/// Every kind of store has to [`confirm`] first, and to keep its contents if `fill` fails. `fill` returns its source's
+/// [`Store::first_seq`]. The new store has to save one that is at least as high, or it could give a message a number that
+/// clients have seen already.
 pub(super) fn replace(
-    config: &Config,
+    target: &Located<'_>,
     consent: Consent,
     reporter: &dyn Reporter,
     check: impl FnOnce() -> Result<(), Failure>,
     fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
 ) -> Result<(), Failure> {
-    let Some(options) = cluster(config)? else {
-        return replace_embedded(config, consent, reporter, check, fill);
-    };
-
-    let store = open_keyspace(config, options)??;
-    let old = match count_contents(&store) {
-        Ok(contents) => OldContents::Counted(contents),
-        Err(error) if is_damage(&error) || store.was_interrupted() => OldContents::Unreadable(error),
-        Err(error) => {
-            return Err(database_failure(format!(
-                "cannot read what it holds: {error}. Nothing was changed"
-            )));
+    match &target.place {
+        Place::Folder(folder) => replace_embedded(folder, consent, reporter, check, fill),
+        Place::Keyspace(keyspace) => {
+            let store = keyspace.open()??;
+            confirm(&keyspace_contents(&store)?, consent, reporter, check)?;
+            replace_keyspace(target.config, &store, consent, reporter, fill)
         }
-    };
-    confirm(&old, consent, reporter, check)?;
-    replace_keyspace(config, &store, consent, reporter, fill)
+    }
 }
 
 /// Does the work of `replace` for an embedded store.
 fn replace_embedded(
-    config: &Config,
+    place: &Folder<'_>,
     consent: Consent,
     reporter: &dyn Reporter,
     check: impl FnOnce() -> Result<(), Failure>,
     fill: impl FnOnce(&dyn Store) -> io::Result<u64>,
 ) -> Result<(), Failure> {
-    let folder = config.store_dir();
+    let folder = place.path();
     let was_missing = !folder.exists();
-    let entries_before = entries(&folder);
-    let had_no_store = !Embedded::is_in(&folder);
+    let entries_before = entries(folder);
+    let had_no_store = !Embedded::is_in(folder);
 
-    let counted = match open_embedded(config)? {
+    let counted = match place.open()? {
         // An unusable store may be the very reason for the import, so it can be replaced like any that is not empty.
         Err(error @ OpenError::Unusable { .. }) => Err(io::Error::other(error)),
         opened => count_contents(&opened.map_err(store_failure)?),
@@ -102,7 +96,7 @@ fn replace_embedded(
 
     let failure = match confirm(&old, consent, reporter, check) {
         Err(refusal) => refusal,
-        Ok(()) => match Embedded::replace(&folder, |store| fill(store)) {
+        Ok(()) => match Embedded::replace(folder, |store| fill(store)) {
             Ok(()) => return Ok(()),
             // Another process has opened the store meanwhile, so return without the cleanup below.
             Err(error @ OpenError::Locked(_)) => return Err(store_failure(error)),
@@ -110,14 +104,14 @@ fn replace_embedded(
         },
     };
 
-    // If the folder held no store, `open_embedded` created an empty one. Remove it after a failure, or a relay would
+    // If the folder held no store, opening it created an empty one. Remove it after a failure, or a relay would
     // serve it without a warning.
     if has_created_store {
-        for made in entries(&folder).iter().filter(|it| !entries_before.contains(it)) {
+        for made in entries(folder).iter().filter(|it| !entries_before.contains(it)) {
             let _ = fs::remove_dir_all(made).or_else(|_| fs::remove_file(made));
         }
         if was_missing {
-            let _ = fs::remove_dir(&folder);
+            let _ = fs::remove_dir(folder);
         }
     }
     Err(failure)
@@ -135,6 +129,17 @@ fn is_damage(error: &io::Error) -> bool {
 
 fn database_failure(what: impl std::fmt::Display) -> Failure {
     Failure::unavailable(format!("the database: {what}"))
+}
+
+/// What a keyspace holds. It counts as unreadable only if it is damaged or half imported, and not if the database is away.
+fn keyspace_contents(store: &Scylla) -> Result<OldContents, Failure> {
+    match count_contents(store) {
+        Ok(contents) => Ok(OldContents::Counted(contents)),
+        Err(error) if is_damage(&error) || store.was_interrupted() => Ok(OldContents::Unreadable(error)),
+        Err(error) => Err(database_failure(format!(
+            "cannot read what it holds: {error}. Nothing was changed"
+        ))),
+    }
 }
 
 /// Replaces the contents of a ScyllaDB keyspace with what `fill` writes. The keyspace has to be emptied first, so its

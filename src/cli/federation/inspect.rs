@@ -1,14 +1,13 @@
 //! `drover federation status` and `drover federation log`.
 
-use crate::base::database::{self, Opened};
 use crate::base::output::Output;
 use crate::config::sections::federation as settings;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::protocols::federation::report::log_page;
+use crate::server::opening::{self, Intent};
 use crate::server::remote;
 use drover_client::internal::operator::Request;
-use drover_storage::Store;
 use serde_json::Value;
 
 const COLUMNS: [&str; 10] = [
@@ -79,32 +78,17 @@ fn table(status: &Value) -> String {
     text
 }
 
-/// The store, or `None` if a running relay holds it.
-fn open(config: &Config) -> Result<Option<std::sync::Arc<dyn Store>>, Failure> {
-    if database::is_missing(config) {
-        return Err(remote::no_store(config));
-    }
-    if let Some(cluster) = database::cluster(config)? {
-        return database::read_keyspace(cluster).map(Some);
-    }
-    remote::refuse_a_stray_store(config)?;
-    Ok(match database::try_open(config)? {
-        Opened::Store(store) => Some(store),
-        Opened::InUse => None,
-    })
-}
-
 pub(super) fn log(config: &Config, out: &mut Output<'_>) -> Result<(), Failure> {
-    let store = open(config)?;
+    let opened = opening::open(config, Intent::ReadHubLog)?;
     let retention_ms = settings::millis(config, Key::FederationLogRetention);
 
     let mut next = Some(0);
     while let Some(after) = next
         && !out.is_closed()
     {
-        let page = match &store {
-            Some(store) => log_page(&**store, after, retention_ms)
-                .map_err(|error| Failure::unavailable(error.explain(&**store)))?,
+        let page = match opened.store() {
+            Some(store) => log_page(store, after, retention_ms)
+                .map_err(|error| Failure::unavailable(error.explain(store)))?,
             None => ask(config, &format!("/federation/log/{after}"))?,
         };
         let rows = page["rows"].as_array().into_iter().flatten();

@@ -219,7 +219,7 @@ fn describe_workspace(document: Value) -> Result<Answer, Failure> {
 /// Runs a query about workspaces like [`see`], but asks a running relay first if the store is a database. The database
 /// could be read directly, but a relay answers faster, and only it knows the connections and the latest usage.
 pub(super) fn see_latest(relay: &Listener<'_>, question: &Question) -> Result<Answer, Failure> {
-    let is_beside = !relay.is_remote() && !relay.config.is_embedded();
+    let is_beside = !relay.is_remote() && relay.config.is_store_shared();
     if is_beside && let Ok(document) = relay.request("GET", &question.path(), "") {
         let text = question.tell(&document)?;
         return Ok(Answer { document, text });

@@ -8,7 +8,7 @@
 
 use super::{FOLDER, LastStart, store_name};
 use crate::config::table::keys;
-use crate::config::{Config, ConfigError, Database, Key, Source, Storage, Value};
+use crate::config::{Config, ConfigError, Database, Key, Source, Storage, Value, is_store_setting};
 use drover_storage::embedded::Embedded;
 use std::fs::{self, File};
 
@@ -27,9 +27,9 @@ pub(super) fn mark_default(config: &Config) -> bool {
 
 /// Removes the mark from the store of `config`, on which a relay has started.
 pub(super) fn unmark(config: &Config) {
-    if config.is_embedded() {
+    if let Some(folder) = config.store_dir() {
         // A mark that stays does no harm while the record names this store.
-        let _ = fs::remove_file(config.store_dir().join(FORMER));
+        let _ = fs::remove_file(folder.join(FORMER));
     }
 }
 
@@ -82,7 +82,7 @@ impl LastStart {
 
 impl Config {
     fn has_default_store(&self) -> bool {
-        self.is_embedded() && self.store_dir() == self.default_store_dir()
+        self.database() == Database::Embedded(self.default_store_dir())
     }
 
     /// The record of the last start, if it has the settings of the relay on the store of these settings.
@@ -102,7 +102,7 @@ impl Config {
         let Some(last) = LastStart::read(self) else {
             return Ok(None);
         };
-        if Embedded::is_held(&self.store_dir()) {
+        if Embedded::is_held(&self.default_store_dir()) {
             return Ok(None);
         }
 
@@ -126,7 +126,7 @@ impl Config {
             "is not set, but the relay in {} last served {served}{problem}. Set it to the store that you mean. The \
              default one is file://{}",
             self.data_dir().display(),
-            self.store_dir().display()
+            self.default_store_dir().display()
         );
         ConfigError::of_key(Key::DatabaseUrl, &what)
     }
@@ -145,7 +145,7 @@ impl Config {
             return Err(self.unnamed_store(last, ", whose messages the default store may lack"));
         }
 
-        let folder = self.store_dir();
+        let folder = self.default_store_dir();
         if !last.has_served(self) {
             return Ok(Some(format!(
                 "the last start served {}, but this one serves the store in {}, and exports will take that",
@@ -222,8 +222,7 @@ impl Config {
         let Some(relay) = last.settings_for(self).filter(|relay| last.has_served(relay)) else {
             return Err(self.unnamed_store(&last, ", whose address is in no file that this command can read"));
         };
-        let of_database =
-            keys().filter(|key| *key == Key::DatabaseUrl || key.name.starts_with("DROVER_SCYLLA_"));
+        let of_database = keys().filter(|key| is_store_setting(key.name));
         let unstated = Vec::from_iter(of_database.filter(|key| !self.is_stated(*key)));
         Ok(Some(self.with_values_of(&relay, &unstated)))
     }
@@ -232,7 +231,12 @@ impl Config {
     /// file may still name the store from before a move that was made with a variable.
     pub(crate) fn former_store_warning(&self) -> Option<String> {
         let last = LastStart::read(self)?;
-        if self.is_embedded() && Embedded::is_held(&self.store_dir()) {
+        let is_held = match self.database() {
+            Database::Embedded(folder) => Embedded::is_held(&folder),
+            // A database is not asked.
+            Database::Scylla(..) => false,
+        };
+        if is_held {
             return None;
         }
 
@@ -247,7 +251,7 @@ impl Config {
         let subject = if self.is_stated(Key::DatabaseUrl) {
             format!("{} names another store than", Key::DatabaseUrl.name)
         } else {
-            format!("exporting {} in the place of", self.store_dir().display())
+            format!("exporting {} in the place of", self.store_location())
         };
         Some(format!(
             "{subject} {}, which the relay in {} last served",

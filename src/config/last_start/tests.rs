@@ -255,8 +255,12 @@ fn a_move_is_noticed_without_the_mark_that_earlier_releases_do_not_leave() {
     assert!(unnamed.refuse_former_store().is_err());
     assert!(unnamed.check_for_dropped_settings().is_err());
 
-    fs::remove_dir_all(unnamed.store_dir()).unwrap();
-    fs::rename(machine.configs["one"].store_dir(), unnamed.store_dir()).unwrap();
+    fs::remove_dir_all(unnamed.default_store_dir()).unwrap();
+    fs::rename(
+        machine.configs["one"].store_dir().unwrap(),
+        unnamed.default_store_dir(),
+    )
+    .unwrap();
     assert!(unnamed.refuse_former_store().is_ok());
     assert!(unnamed.check_for_dropped_settings().is_ok());
     assert!(unnamed.former_store_warning().is_some());

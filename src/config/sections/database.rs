@@ -12,7 +12,10 @@ use std::sync::Arc;
 
 pub(crate) const SECTION: Section = Section {
     intro: "These apply when `WEALD_RELAY_DATABASE_URL` starts with `scylla://`. See [ScyllaDB](../operating/scylladb.md).",
-    check_files: |config| cluster(config).map(drop),
+    check_files: |config| match config.keyspace() {
+        Some((hosts, keyspace)) => options(config, &hosts, &keyspace).map(drop),
+        None => Ok(()),
+    },
     ..Section::new("ScyllaDB and Cassandra", "scylla", KEYS)
 };
 
@@ -39,12 +42,8 @@ settings! {
 /// Replicas that the hosted profile requires: the fewest with which a quorum survives the loss of a node.
 const HOSTED_REPLICAS: usize = 3;
 
-/// How to reach the database; `None` with the embedded store.
-pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
-    let Some((hosts, keyspace)) = config.keyspace() else {
-        return Ok(None);
-    };
-
+/// How to reach a keyspace on these hosts, which are separated by commas.
+pub(crate) fn options(config: &Config, hosts: &str, keyspace: &str) -> Result<Options, ConfigError> {
     let mut options = Options::new(hosts.split(',').map(str::to_owned).collect(), keyspace);
     options.credentials = both(config, Key::ScyllaUser, Key::ScyllaPassword)?;
     options.tls = tls(config)?.map(Arc::new);
@@ -81,7 +80,7 @@ pub(crate) fn cluster(config: &Config) -> Result<Option<Options>, ConfigError> {
         let what = format!("must be at least {HOSTED_REPLICAS} with the hosted profile");
         return Err(ConfigError::of_key(Key::ScyllaReplication, &what));
     }
-    Ok(Some(options))
+    Ok(options)
 }
 
 /// The values of two settings that must be set together; `None` if neither is set.

@@ -80,7 +80,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     let listen = config.address(Key::NodeListen);
     #[rustfmt::skip]
     let rules = [
-        (Key::DatabaseUrl, config.is_embedded(), "must start with scylla://", "the embedded store belongs to one process"),
+        (Key::DatabaseUrl, config.keyspace().is_none(), "must start with scylla://", "the embedded store belongs to one process"),
         (Key::Tls, config.word(Key::Tls) == "dev", "cannot be dev", "each node would make its own certificate"),
         (Key::Tls, config.word(Key::Tls) == "acme", "cannot be acme", "each node would make its own key. Run one ACME client, and give \
             all nodes its files with WEALD_RELAY_TLS=file and DROVER_TLS_CERT_DIR"),

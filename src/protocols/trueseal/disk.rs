@@ -16,7 +16,7 @@ pub(super) fn budget(
     config: &Config,
     min_free_setting: Arc<ArcSwapOption<u64>>,
 ) -> Result<Option<Arc<DiskBudget>>, Failure> {
-    if !config.is_embedded() {
+    if config.store_dir().is_none() {
         // A cluster cannot use `DROVER_TRUESEAL_MAX_STORE_BYTES`, since no node knows the size of all inboxes.
         let is_cluster = config.is_set(Key::NodeSecret);
         if is_cluster {

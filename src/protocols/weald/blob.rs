@@ -257,14 +257,14 @@ impl Media {
             let is_read_only = config.word(Key::WriteMode) != "full";
             // The endpoints skip their lookups of workspaces while a database is down. The embedded store answers reads
             // even when it is unhealthy, as on a full disk.
-            let is_embedded = config.is_embedded();
+            let is_local = config.store_dir().is_some();
             setup.relay.serve_bulk(Arc::new(http::Endpoints::new(
                 Arc::downgrade(&media),
                 objects.clone(),
                 setup.store.clone(),
                 &keys,
                 is_read_only,
-                is_embedded,
+                is_local,
                 directory.calls().clone(),
             )));
         } else {

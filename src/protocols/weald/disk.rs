@@ -17,7 +17,7 @@ pub(crate) fn watch(
     directory: &Arc<Directory>,
 ) -> Result<(), Failure> {
     let config = setup.config;
-    let store_folder = config.is_embedded().then(|| config.store_dir());
+    let store_folder = config.store_dir();
     if store_folder.is_none() && objects.as_directory().is_none() {
         return Ok(());
     }

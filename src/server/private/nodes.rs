@@ -139,8 +139,8 @@ fn figures(surface: &Surface) -> Option<Value> {
     let running = &*surface.running;
     let store_bytes = running
         .config
-        .is_embedded()
-        .then(|| surface.store_size.bytes(running));
+        .store_dir()
+        .map(|_| surface.store_size.bytes(running));
     let counters = running.counters()?;
     let transport = &counters.transport;
     let engines = &counters.engines;

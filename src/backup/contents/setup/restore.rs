@@ -14,7 +14,7 @@ use super::{FILE_SETTINGS, Setup};
 use crate::backup::format::key_names::{self, KeyFile};
 use crate::backup::reporter::Reporter;
 use crate::config::saved::{DEFAULT_FILE, SavedSettings, key_named};
-use crate::config::{Config, Environment, Key, Source};
+use crate::config::{Config, Database, Environment, Key, Source, is_store_setting};
 use crate::failure::{Failure, Kind};
 use crate::os::private_file::{create_private, write_private};
 use crate::server::remote::a_relay_answers;
@@ -198,15 +198,12 @@ fn files_of(key_files: Vec<KeyFile>, setup: &Setup) -> Result<Vec<File>, Failure
 fn is_place(name: &str) -> bool {
     let places = [
         Key::DataDir,
-        Key::DatabaseUrl,
         Key::StorageUrl,
         Key::S3PublicEndpoint,
         Key::RedisUrl,
         Key::BackupKeyFile,
     ];
-    places.iter().any(|key| key.name() == name)
-        || name.starts_with("DROVER_SCYLLA_")
-        || name.starts_with("DROVER_NODE_")
+    places.iter().any(|key| key.name() == name) || is_store_setting(name) || name.starts_with("DROVER_NODE_")
 }
 
 /// Splits the settings in two: first those that say how the relay serves, then those that say [where its data
@@ -261,12 +258,14 @@ fn is_second_store(config: &Config, environment: &Environment) -> bool {
         return false;
     };
 
-    if !usual.is_embedded() {
-        return usual.value(Key::DatabaseUrl) != config.value(Key::DatabaseUrl);
+    match usual.database() {
+        Database::Embedded(folder) => {
+            let own_folder = config.store_dir().and_then(|own| own.canonicalize().ok());
+            own_folder != folder.canonicalize().ok() && Embedded::is_in(&folder)
+        }
+        // A database is not asked whether it has the store.
+        database @ Database::Scylla(..) => database != config.database(),
     }
-    let folder = |config: &Config| config.store_dir().canonicalize().ok();
-    let is_same = config.is_embedded() && folder(config) == folder(&usual);
-    !is_same && Embedded::is_in(&usual.store_dir())
 }
 
 /// Builds the settings for a machine that takes over the archive's settings. `serving` holds the archive's settings,

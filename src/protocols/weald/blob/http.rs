@@ -158,8 +158,8 @@ pub(super) struct Endpoints {
     /// A signer for each accepted key.
     signers: Vec<UrlSigner>,
     read_only: bool,
-    /// Whether `records` is the embedded store, which answers reads also while it has a problem, such as a full disk.
-    is_embedded: bool,
+    /// Whether `records` is on this machine, and so answers reads also while it has a problem, such as a full disk.
+    is_local: bool,
     calls: Arc<CallTable>,
     places: Places,
 }
@@ -171,7 +171,7 @@ impl Endpoints {
         records: Arc<dyn Store>,
         keys: &[[u8; 32]],
         read_only: bool,
-        is_embedded: bool,
+        is_local: bool,
         calls: Arc<CallTable>,
     ) -> Self {
         // A transfer has up to two files open besides its socket, so the number of transfers is also bounded by the
@@ -183,7 +183,7 @@ impl Endpoints {
             records,
             signers: keys.iter().copied().map(UrlSigner::new).collect(),
             read_only,
-            is_embedded,
+            is_local,
             calls,
             places: Places::new(TRANSFERS_MAX.min(descriptors / 16) as usize),
         }
@@ -192,7 +192,7 @@ impl Endpoints {
     /// Whether the store with the workspaces' records can be read now. While a database is down, callers skip their
     /// lookups, so that transfers go on.
     fn has_records(&self) -> bool {
-        self.is_embedded || self.records.health().problem().is_none()
+        self.is_local || self.records.health().problem().is_none()
     }
 
     /// Whether the workspace's state is known to forbid the transfer.
