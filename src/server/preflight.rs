@@ -40,8 +40,13 @@ pub(crate) fn dry_run(config: &Config) -> Result<Vec<String>, Failure> {
     let mut warnings = config.warnings(Role::WealdRelay);
     warnings.extend(settings_file::warning(config));
     // The service may be given a settings file or a store that this check was not.
-    let dropped = config.check_for_dropped_settings();
-    warnings.extend(dropped.unwrap_or_else(|refusal| vec![refusal.to_string()]));
+    match config.check_for_dropped_settings() {
+        Ok(dropped) => warnings.extend(dropped),
+        Err(refusal) => {
+            warnings.push(refusal.to_string());
+            warnings.push("with these settings, drover serve would exit with 78 for that reason".to_owned());
+        }
+    }
     warnings.extend(super::tls::inspect(config)?);
     crate::protocols::weald::quic::check_ports(config)?;
     warnings.extend(federation::gateway_faults(config));

@@ -158,8 +158,11 @@ fn a_start_returns_to_the_default_store_only_if_that_is_named_once() {
     // The service may have the variable that this check lacks.
     let said = machine.run("--check-config", &[HOSTNAME], 0);
     assert!(said.contains("last served"), "{said}");
+    assert!(said.contains("drover serve would exit with 78"), "{said}");
 
     let named = [HOSTNAME, (STORE, &machine.url("data/store"))];
+    let said = machine.run("--check-config", &named, 0);
+    assert!(!said.contains("would exit"), "{said}");
     machine.serve(machine.top.path(), "serve", &named);
     let log = machine.serve(machine.top.path(), "serve", &[HOSTNAME]);
     assert!(!log.contains(STORE), "{log}");
