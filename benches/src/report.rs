@@ -3,9 +3,10 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`document`] | the model that all of them show, and its file |
-//! | [`bounds`] | performance targets, and ratios to the raw baselines |
+//! | [`kind`] | the figures and the performance targets that a scenario declares for its rows |
+//! | [`bounds`] | the verdicts on those targets, and ratios to the raw baselines |
 //! | [`text`] | tables on standard output, plain or in Markdown |
-//! | [`layout`] | the figures that answer each scenario's question |
+//! | [`layout`] | the figures that are shown for a row |
 //! | [`contest`] | who is ahead in what, if Drover was measured beside other servers |
 //! | [`origin`] | the command and the files with which a report can be repeated |
 //! | [`traces`] | the stretches of a bandwidth trace that the runs replayed |
@@ -37,6 +38,7 @@ pub(crate) mod document;
 mod drift;
 mod held;
 mod html;
+pub(crate) mod kind;
 pub(crate) mod labels;
 mod layout;
 mod limits;
@@ -60,12 +62,13 @@ use crate::figure::generator::Generator;
 use crate::server::measure::Row;
 use crate::server::operator::tenants;
 pub(crate) use document::{Document, RowDocument, Skipped};
+use kind::RowKind;
 use machine::Machine;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Whether a report's rows are checked against the performance targets in [`bounds`].
+/// Whether a report's rows are checked against the performance targets of their kinds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Targets {
     Checked,
@@ -79,20 +82,19 @@ pub(crate) struct Report {
     skipped: Vec<Skipped>,
     failures: Vec<String>,
     targets: Targets,
-    /// Pairs of row names whose ratio is reported.
-    compared: Vec<(&'static str, &'static str)>,
+    kinds: Vec<RowKind>,
     pictures: Vec<csv::PictureLines>,
 }
 
 impl Report {
-    /// An empty report.
-    pub(crate) fn new(targets: Targets, compared: Vec<(&'static str, &'static str)>) -> Self {
+    /// An empty report for rows of these kinds.
+    pub(crate) fn new(targets: Targets, kinds: Vec<RowKind>) -> Self {
         Self {
             rows: Vec::new(),
             skipped: Vec::new(),
             failures: Vec::new(),
             targets,
-            compared,
+            kinds,
             pictures: Vec::new(),
         }
     }
@@ -113,7 +115,10 @@ impl Report {
                     self.pictures.push(csv::PictureLines { row, run, file });
                 }
             }
-            self.rows.push(RowDocument::new(&row));
+            self.rows.push(RowDocument {
+                own_figures: kind::figures_of(&row.name, &self.kinds),
+                ..RowDocument::new(&row)
+            });
         }
     }
 
@@ -177,11 +182,11 @@ impl Report {
             measured_at_ms: since_1970.as_millis() as u64,
             machine: Machine::this(),
             seconds: args.seconds,
-            multiples: bounds::multiples(&self.rows, &self.compared),
+            multiples: bounds::multiples(&self.rows, &self.kinds),
             variants: bounds::variants(&self.rows),
             conditions,
             must_reach: if self.targets == Targets::Checked {
-                bounds::judged(&self.rows)
+                bounds::judged(&self.rows, &self.kinds)
             } else {
                 Vec::new()
             },
@@ -291,6 +296,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::figure::inflight::{latencies, record};
     use crate::figure::settings::{Saturation, Step};
+    use crate::scenario::table::row_kinds;
     use crate::server::measure::MeasuredRun;
     use crate::server::process::CpuTime;
 
@@ -370,7 +376,7 @@ pub(crate) mod tests {
         );
         baseline.settings.insert("calls".into(), 80usize.into());
 
-        let mut report = Report::new(Targets::Checked, crate::scenario::table::compared());
+        let mut report = Report::new(Targets::Checked, row_kinds());
         report.add([
             media("epoll", "ws", 80, &[3.0, 3.25, 3.5]),
             media("uring", "wss", 20, &[4.0]),
@@ -411,7 +417,7 @@ pub(crate) mod tests {
             "SEND".into(),
             vec![slowed],
         )));
-        document.must_reach = bounds::judged(&document.rows);
+        document.must_reach = bounds::judged(&document.rows, &row_kinds());
         let (text, page) = (text::plain(&document), html::page(&document));
         assert!(text.contains("  FAIL p99 of SEND beside 8 hashes"), "{text}");
         assert!(

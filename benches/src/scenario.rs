@@ -1,15 +1,19 @@
-//! The scenarios and their shared setup.
+//! The scenarios and their shared setup. Each is a [`Scenario`] at the head of its file, and is listed in [`table`].
 
 mod access;
 mod backup;
+mod baseline;
 mod blob;
+mod capacity;
 pub(crate) mod cluster;
 mod database;
+mod declaration;
 mod downlink;
 mod drain;
 mod drop;
 mod fanout;
 mod federation;
+mod flag;
 mod history;
 mod hosted;
 pub(crate) mod hostile;
@@ -20,6 +24,7 @@ mod link;
 mod media;
 mod open;
 mod paths;
+mod peers;
 mod recon;
 mod replay;
 mod shards;
@@ -29,12 +34,13 @@ mod stall;
 mod stamped;
 mod steady;
 pub(crate) mod table;
-pub(crate) mod transports;
+mod transports;
 mod trueseal;
 mod wakes;
 mod writer;
 
 pub(crate) use crate::base::threads::joined;
+pub(crate) use declaration::{Measure, Scenario};
 pub(crate) use media::serve::run as serve_as_generator;
 
 use crate::base::error::Error;
@@ -267,16 +273,6 @@ impl Bench {
         let relay = self.relay.as_ref();
         relay.ok_or_else(|| Error::Usage("--spawn is needed".into()))
     }
-}
-
-/// Returns a copy of the options, with the defaults that are particular to their scenario.
-pub(crate) fn with_presets(args: &Options) -> Options {
-    let mut args = media::with_presets(args);
-    // One round of `shards` already has sixteen runs on each store.
-    if args.scenario.name == "shards" && !args.stated.contains(&"runs".into()) {
-        args.runs = 1;
-    }
-    args
 }
 
 /// How long a load runs before it is measured. Over the emulated link, congestion control needs longer than [`RAMP`].

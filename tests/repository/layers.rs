@@ -89,7 +89,7 @@ const EMBEDDED_LAYERS: [&str; 9] = [
 const CIRCLES: &[(&str, &str)] = &[
     (
         "benches/src/scenario",
-        "the table lists the scenarios, which reuse the clients of `cluster`; `cluster` runs their loads on its nodes",
+        "`hosted` reuses the clients of `cluster`, which runs the load of `hosted` on its nodes",
     ),
     (
         "engine/src/federation",

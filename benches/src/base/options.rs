@@ -1,4 +1,4 @@
-//! The options of all scenarios. [`crate::base::options::usage`] says which of them each one takes.
+//! The options of all scenarios. A scenario's declaration says which of them each one takes.
 
 mod attack;
 pub(crate) mod calls;
@@ -27,6 +27,7 @@ use stated::StatedFlags;
 use std::path::PathBuf;
 use std::sync::Arc;
 pub(crate) use token::{TOKEN, TOKEN_FILE, read_token, token};
+use usage::Selected;
 
 /// The transport between the load generator and the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -129,14 +130,6 @@ pub(crate) enum Side {
     Near,
     /// The last of each call, which answers. Exits when no frame has arrived for 5 s.
     Far,
-}
-
-/// The scenario that the command line has selected, as far as the options need to know it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Selected {
-    pub(crate) name: &'static str,
-    /// The other server whose settings the relay has been given, if any.
-    pub(crate) beside: Option<&'static str>,
 }
 
 /// The position of the current run among the repeated runs of one variant, which is one combination of the compared
@@ -457,6 +450,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::BenchCommand;
     use crate::base::error::Error;
+    use crate::scenario::table::check;
     use clap::{CommandFactory, Parser};
 
     #[derive(Debug, Parser)]
@@ -541,7 +535,7 @@ pub(crate) mod tests {
             "cluster --spawn --env WEALD_RELAY_DATABASE_URL=scylla://h/{name} --workspaces 1,2",
         ] {
             let args = parse(wrong).expect(wrong);
-            assert!(matches!(args.check(), Err(Error::Usage(_))), "{wrong}");
+            assert!(matches!(check(&args), Err(Error::Usage(_))), "{wrong}");
         }
         for right in [
             "media --spawn --until-p99 2 --transports ws --drivers epoll,uring",
@@ -549,7 +543,7 @@ pub(crate) mod tests {
             "fanout --spawn --drivers epoll --size 100",
             "all --spawn --replay-mb 20",
         ] {
-            assert!(parse(right).expect(right).check().is_ok(), "{right}");
+            assert!(check(&parse(right).expect(right)).is_ok(), "{right}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! The command: a tool, or a scenario with its options.
 
+use crate::base::options::Options;
 use crate::base::options::tools::Tool;
-use crate::base::options::{Options, Selected};
-use crate::scenario::table::Scenario;
+use crate::scenario::Scenario;
 use clap::Args;
 
 /// `drover bench`: a measurement, or a subcommand for saved reports.
@@ -31,10 +31,7 @@ impl BenchCommand {
     /// The options, if the command is a measurement.
     pub(crate) fn options(&self) -> Option<Options> {
         let Measurement { scenario, options } = self.measurement.clone()?;
-        let scenario = Selected {
-            name: scenario.name,
-            beside: None,
-        };
+        let scenario = scenario.as_selected();
         Some(Options { scenario, ..options })
     }
 }

@@ -1,13 +1,9 @@
-//! Turns the [table of usages](crate::base::options::usage) into each scenario's help, and into the warnings about flags that a
-//! scenario ignores.
+//! Turns a scenario's declaration into its help, and into the warnings about flags that it ignores.
 
-mod notes;
-
-use crate::base::options::part::Part;
-use crate::base::options::usage::Usage;
 use crate::base::options::{Attack, Options, heading};
 use crate::cli::command::BenchCommand;
-use crate::scenario::table::{SCENARIOS, Scenario};
+use crate::scenario::Scenario;
+use crate::scenario::table::SCENARIOS;
 use clap::builder::PossibleValue;
 use clap::{Arg, Args as _, Command, ValueEnum};
 use std::ffi::OsString;
@@ -40,13 +36,12 @@ fn name(flag: &Arg) -> String {
 /// Returns a warning for each flag on the command line that has no effect on the selected scenario.
 pub(crate) fn warnings(args: &Options) -> Vec<String> {
     let scenario = args.scenario.name;
-    let usage = Usage::of(scenario);
 
     let mut warnings = Vec::new();
     for flag in flags().iter().filter(|flag| args.stated.contains(flag.get_id())) {
         let name = name(flag);
         let is_for_running_relay = flag.get_help_heading() == Some(heading::RUNNING);
-        if !usage.takes(flag) {
+        if !args.scenario.takes(flag) {
             warnings.push(format!(
                 "warning: {scenario} ignores {name}; `drover bench {scenario} --help` lists what it takes"
             ));
@@ -94,14 +89,15 @@ fn overview() -> String {
 }
 
 fn of_scenario(scenario: &Scenario) -> String {
-    let Scenario { name, about, .. } = *scenario;
-    let usage = Usage::of(name);
+    let Scenario {
+        name, about, example, ..
+    } = *scenario;
+    let usage = scenario.as_selected();
     let mut out = format!(
-        "{about}\n\nUsage: drover bench {name} [OPTIONS]\n\nExample:\n  drover bench {}\n",
-        usage.example
+        "{about}\n\nUsage: drover bench {name} [OPTIONS]\n\nExample:\n  drover bench {name} {example}\n"
     );
 
-    for note in notes::of(name) {
+    for note in scenario.notes {
         out.push('\n');
         fill(&mut out, String::new(), 0, note);
     }
@@ -123,7 +119,7 @@ fn of_scenario(scenario: &Scenario) -> String {
 /// Adds a flag with its meaning in this scenario, its default and its values.
 fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
     let field = flag.get_id().as_str();
-    let mut text = match Usage::of(scenario.name).meaning(field) {
+    let mut text = match scenario.as_selected().meaning(field) {
         // The default transports depend on the scenario, so their text is built here unless the scenario has its own.
         None if field == "transports" => {
             let names = Vec::from_iter(scenario.default_transports.iter().map(|it| it.name()));
@@ -150,11 +146,7 @@ fn describe(out: &mut String, flag: &Arg, scenario: &Scenario) {
     let values = match field {
         "transports" => possible(scenario.transports.iter()),
         "attacks" => possible(Attack::ALL.iter()),
-        "parts" => possible(
-            Part::value_variants()
-                .iter()
-                .filter(|part| part.scenario() == scenario.name),
-        ),
+        "parts" => possible(scenario.parts.iter()),
         _ if flag.get_action().takes_values() => flag.get_possible_values(),
         _ => Vec::new(),
     };

@@ -21,7 +21,7 @@ use crate::figure::settings::Settings;
 use crate::link;
 use crate::report::compare;
 use crate::report::{Report, Targets};
-use crate::scenario::table::{Measure, Scenario};
+use crate::scenario::{Measure, Scenario, table};
 use crate::server::baseline;
 use crate::server::competitor;
 use crate::server::measure::{Row, merge};
@@ -41,8 +41,8 @@ use std::ops::Range;
 /// See [`Error`].
 pub fn run(command: &BenchCommand, out: &mut dyn Write) -> Result<(), Error> {
     match (&command.tool, &command.options()) {
-        (Some(Tool::Compare(args)), _) => compare::run(args, out),
-        (Some(Tool::Merge(args)), _) => crate::report::merge::run(args, out),
+        (Some(Tool::Compare(args)), _) => compare::run(args, &table::row_kinds(), out),
+        (Some(Tool::Merge(args)), _) => crate::report::merge::run(args, &table::row_kinds(), out),
         (Some(Tool::Generator(args)), _) => crate::scenario::serve_as_generator(args, out),
         (Some(Tool::RawForwarder(args)), _) => baseline::forward::run(args, out),
         (None, Some(args)) => measure(args, out),
@@ -65,8 +65,8 @@ pub fn run_with(
 }
 
 fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
-    let stated = &crate::scenario::with_presets(stated);
-    stated.check()?;
+    let stated = &table::with_presets(stated);
+    table::check(stated)?;
 
     // The script `benches/link` uses the bench only to keep up an emulated link between two network namespaces.
     if let [client_namespace, relay_namespace] = &stated.network.join[..] {
@@ -100,7 +100,7 @@ fn measure(stated: &Options, out: &mut dyn Write) -> Result<(), Error> {
         && let Some(operator) = Operator::of(args)
     {
         limits::check(args, &operator, |args, needs| {
-            let parts = Scenario::named(args.scenario.name).parts(args);
+            let parts = table::selected(args).measurements(args);
             parts.iter().try_for_each(|part| (part.needs)(args, needs))
         })?;
     }
@@ -118,8 +118,7 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
     } else {
         Targets::Unchecked
     };
-    let compared_row_names = crate::scenario::table::compared();
-    let mut report = Report::new(targets, compared_row_names);
+    let mut report = Report::new(targets, table::row_kinds());
     let mut errors = Vec::new();
     if let Some(link) = link::description() {
         args.shared.conditions().entry("Link".to_owned()).or_insert(link);
@@ -133,7 +132,7 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
     }
 
     let tenants = Tenants::before_load(args);
-    for scenario in Scenario::named(args.scenario.name).parts(args) {
+    for scenario in table::selected(args).measurements(args) {
         let rows = rounds(args, scenario, &mut report, &mut errors)?;
         report.add(rows);
     }
@@ -161,7 +160,7 @@ fn measure_and_report(args: &Options, has_emulated_link: bool, out: &mut dyn Wri
 /// How long the command will take, in words.
 fn forecast(args: &Options) -> Result<String, Error> {
     let mut count = 0;
-    for scenario in Scenario::named(args.scenario.name).parts(args) {
+    for scenario in table::selected(args).measurements(args) {
         let variants = variants(args, scenario, &mut Report::new(Targets::Unchecked, Vec::new()))?;
         count += variants.len() + peer_variants(args, scenario, &variants).len();
     }
@@ -172,7 +171,7 @@ fn forecast(args: &Options) -> Result<String, Error> {
         args.size.len(),
     ];
     let calls = lists.iter().map(|length| length.max(&1)).product();
-    let windows = (Scenario::named(args.scenario.name).windows)(args, calls);
+    let windows = (table::selected(args).windows)(args, calls);
     Ok(sweep::forecast(args, count, windows))
 }
 
@@ -470,11 +469,15 @@ mod tests {
     #[test]
     fn drift_is_marked_as_spread_and_a_real_difference_is_not() {
         static COST: AtomicU64 = AtomicU64::new(100);
-        let scenario = Scenario::new("drifting", "", |args| {
+        let drifting: Measure = |args| {
             let extra = if args.env == ["DROVER_IO=slow"] { 500 } else { 0 };
             let runs = (0..args.runs).map(|_| run(1000, COST.fetch_add(10, Ordering::Relaxed) + extra, 1.0));
             Ok(vec![Row::new("row", String::new(), runs.collect())])
-        });
+        };
+        let scenario = Scenario {
+            run: drifting,
+            ..Scenario::DEFAULT
+        };
         let args = parse("ingest --spawn --drivers first,same,slow --runs 3").expect("arguments");
         let rows = rounds(
             &args,

@@ -91,8 +91,7 @@ pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let privileges = if is_linked {
         crate::base::options::network::check(args)?;
         namespace::gain_privileges()
-    } else if args.scenario.name == "call-paths" {
-        // This scenario sets up links of its own.
+    } else if args.scenario.traits.makes_own_links {
         namespace::gain_privileges()
     } else {
         Ok(())

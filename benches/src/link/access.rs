@@ -5,7 +5,6 @@ use super::shape::Shapes;
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::base::options::heading::CALLS;
-use crate::base::options::usage::Usage;
 use std::collections::HashMap;
 
 /// The access of each connection on a link.
@@ -67,7 +66,7 @@ pub(super) fn scattered(number: u64) -> f64 {
 
 /// Checks that the scenario has the participants that `only` chooses from.
 pub(crate) fn check_only(args: &Options, shapes: &Shapes) -> Result<(), Error> {
-    if shapes.only.is_some() && !Usage::of(args.scenario.name).has_heading(CALLS) {
+    if shapes.only.is_some() && !args.scenario.has_heading(CALLS) {
         return Err(Error::Usage(format!(
             "only chooses participants of calls, and {} has none",
             args.scenario.name

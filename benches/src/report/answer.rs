@@ -451,6 +451,7 @@ fn single(row: &RowDocument) -> String {
 mod tests {
     use super::*;
     use crate::report::tests::{document, media, run};
+    use crate::report::{Report, Targets};
 
     #[test]
     fn a_search_says_what_it_found_and_what_ended_it() {
@@ -494,7 +495,9 @@ mod tests {
     }
 
     fn said(rows: impl IntoIterator<Item = crate::server::measure::Row>) -> String {
-        let rows = rows.into_iter().map(|row| RowDocument::new(&row)).collect();
+        let mut report = Report::new(Targets::Unchecked, crate::scenario::table::row_kinds());
+        report.add(rows);
+        let rows = report.rows;
         sentence(&Document { rows, ..document() })
     }
 

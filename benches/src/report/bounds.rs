@@ -1,287 +1,52 @@
-//! Performance targets for the default options, and ratios between rows.
+//! The verdicts on the performance targets for the default options, and ratios between rows.
 //!
 //! The JSON has the verdict on every target. Reports for people show only the [`comparisons`], because an absolute
 //! figure says as much about the machine as about the relay.
 
 use super::document::{Document, Judged, Multiple, RowDocument};
-use crate::base::options::Attack;
+use super::kind::{Drivers, RowKind, Target};
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::settings::AXES;
 use crate::server::table::Role;
 
-/// A target that a release must meet with the default settings, on two cores shared with the generator.
-struct Target {
-    row: &'static str,
-    figure: Figure,
-    bound: Bound,
-    what: &'static str,
-}
-
-#[derive(Clone, Copy)]
-enum Bound {
-    AtMost(f64),
-    AtLeast(f64),
-}
-
-impl Bound {
-    fn met(self, value: f64) -> bool {
-        match self {
-            Bound::AtMost(bound) => value <= bound,
-            Bound::AtLeast(bound) => value >= bound,
-        }
-    }
-
-    fn text(self) -> String {
-        match self {
-            Bound::AtMost(bound) => format!("<= {bound}"),
-            Bound::AtLeast(bound) => format!(">= {bound}"),
-        }
-    }
-}
-
-const fn target(row: &'static str, figure: Figure, bound: Bound, what: &'static str) -> Target {
-    Target {
-        row,
-        figure,
-        bound,
-        what,
-    }
-}
-
-const TARGETS: [Target; 33] = [
-    target(
-        "ingest",
-        figure::CPU_MS_PER_1000,
-        Bound::AtMost(3.5),
-        "CPU ms per 1000 durable SENDs",
-    ),
-    target(
-        "ingest",
-        figure::RATE_PER_S,
-        Bound::AtLeast(250_000.0),
-        "durable SENDs per second",
-    ),
-    target(
-        "ingest",
-        figure::P99_MS,
-        Bound::AtMost(30.0),
-        "p99 ms of durable SENDs",
-    ),
-    target(
-        "fanout",
-        figure::RATE_PER_S,
-        Bound::AtLeast(2_500_000.0),
-        "PUSHes per second",
-    ),
-    target(
-        "fanout",
-        figure::CPU_MS_PER_1000,
-        Bound::AtMost(0.35),
-        "CPU ms per 1000 PUSHes",
-    ),
-    target(
-        "fanout-paced",
-        figure::CPU_MS_PER_1000,
-        Bound::AtMost(5.0),
-        "CPU ms per 1000 PUSHes, 100 SENDs/s",
-    ),
-    target(
-        "fanout-paced",
-        figure::P99_MS,
-        Bound::AtMost(3.0),
-        "p99 ms, 100 SENDs/s",
-    ),
-    target(
-        "replay",
-        figure::MB_PER_S,
-        Bound::AtLeast(800.0),
-        "MB per second of replay",
-    ),
-    target(
-        "replay",
-        figure::CPU_MS_PER_1000,
-        Bound::AtMost(0.8),
-        "CPU ms per 1000 envelopes replayed",
-    ),
-    target(
-        "media",
-        figure::CPU_MS_PER_1000,
-        Bound::AtMost(4.0),
-        "CPU ms per 1000 MEDIA frames",
-    ),
-    target(
-        "media",
-        figure::CPU_MS_PER_1000,
-        Bound::AtMost(3.5),
-        "CPU ms per 1000 MEDIA frames, uring",
-    ),
-    target("media", figure::P99_MS, Bound::AtMost(2.0), "p99 ms of MEDIA"),
-    target("recon", figure::ROUNDS_MAX, Bound::AtMost(3.0), "rounds of RECON"),
-    target(
-        "recon-cold",
-        figure::P50_MS,
-        Bound::AtMost(15.0),
-        "ms of RECON, group cold",
-    ),
-    target(
-        "compact",
-        figure::P99_TIMES,
-        Bound::AtMost(2.0),
-        "p99 of SENDs during a compaction, by that before it",
-    ),
-    target(
-        "recon",
-        figure::CPU_MS_EACH,
-        Bound::AtMost(3.0),
-        "CPU ms per reconciliation",
-    ),
-    target(
-        "access",
-        figure::CPU_MS_EACH,
-        Bound::AtMost(5.0),
-        "CPU ms per publication of 4096 entries",
-    ),
-    target(
-        "access",
-        figure::OPEN_AT_ANSWER_MAX,
-        Bound::AtMost(0.0),
-        "dropped connections open at the answer",
-    ),
-    // An upper bound is enough here, since the scenario itself fails if a race has no winner or several.
-    target(
-        "join-race",
-        figure::WINNERS_EACH,
-        Bound::AtMost(1.0),
-        "winners of a race for one seat",
-    ),
-    target(
-        "join-send",
-        figure::P99_RATIO,
-        Bound::AtMost(3.0),
-        "p99 of SEND beside 8 hashes / idle",
-    ),
-    target(
-        "drop",
-        figure::CPU_US_EACH,
-        Bound::AtMost(2.0),
-        "CPU us per envelope dropped",
-    ),
-    target(
-        "idle",
-        figure::KIB_PER_CONNECTION,
-        Bound::AtMost(4.0),
-        "KiB per idle connection, plain",
-    ),
-    target(
-        "idle-tls",
-        figure::KIB_PER_CONNECTION,
-        Bound::AtMost(20.0),
-        "KiB per idle connection, TLS",
-    ),
-    target(
-        "cluster-send",
-        figure::RATE_RATIO,
-        Bound::AtLeast(0.85),
-        "SEND rate of one node / the other build",
-    ),
-    target(
-        "send-forwarded",
-        figure::CPU_RATIO,
-        Bound::AtMost(1.7),
-        "CPU of a forwarded SEND / local",
-    ),
-    target(
-        "media-forwarded",
-        figure::CPU_RATIO,
-        Bound::AtMost(1.8),
-        "CPU of forwarded MEDIA / local",
-    ),
-    target(
-        "media-forwarded",
-        figure::P99_ADDED_MS,
-        Bound::AtMost(2.0),
-        "ms that forwarding adds to MEDIA's p99",
-    ),
-    target(
-        "unbatched-send",
-        figure::WRITES_PER_SEND,
-        Bound::AtMost(1.1),
-        "database writes per unbatched SEND",
-    ),
-    target(
-        "mix-routed",
-        figure::CPU_RATIO,
-        Bound::AtMost(0.7),
-        "CPU with clients on their owner / any node",
-    ),
-    target(
-        "cluster-failover",
-        figure::AFTER_LEASE_S,
-        Bound::AtMost(3.0),
-        "s of a failover beyond the lease",
-    ),
-    target(
-        "cluster-busy",
-        figure::TIMES_CREATING,
-        Bound::AtMost(3.0),
-        "recovery beyond the lease / creation",
-    ),
-    target(
-        "cluster-rolling",
-        figure::MAX_LEASES,
-        Bound::AtMost(0.25),
-        "longest wait in a rolling restart / lease",
-    ),
-    target(
-        "cluster-idle",
-        figure::RATE_RATIO,
-        Bound::AtMost(1.5),
-        "idle requests with 100 times the realms",
-    ),
-];
-
-/// The target for the load generator itself: it must not use more CPU per frame than the relay. Otherwise it could not
-/// drive the relay to its limit with the same number of cores.
-const GENERATOR_CPU_TARGET: Target = target(
-    "media",
-    figure::GENERATOR_CPU_RATIO,
-    Bound::AtMost(1.0),
-    "CPU per frame, generator / relay",
-);
-
-/// The largest factor by which an attack may raise the p99 latency of another client's SENDs.
-const P99_FACTOR_UNDER_ATTACK: Bound = Bound::AtMost(3.0);
-
-/// Checks `rows` against the performance targets, and returns a verdict for each figure that has a target.
-pub(super) fn judged(rows: &[RowDocument]) -> Vec<Judged> {
-    let hostile = Attack::ALL.iter().map(|attack| {
-        target(
-            attack.row(),
-            figure::TIMES_IDLE,
-            P99_FACTOR_UNDER_ATTACK,
-            "p99 of a SEND beside an attack, times idle",
-        )
-    });
-
+/// Checks `rows` against the performance targets of their `kinds`, and returns a verdict for each figure that has one.
+pub(super) fn judged(rows: &[RowDocument], kinds: &[RowKind]) -> Vec<Judged> {
     let mut judged = Vec::new();
-    for target in TARGETS.into_iter().chain([GENERATOR_CPU_TARGET]).chain(hostile) {
-        for row in rows.iter().filter(|row| target.is_for(row)) {
-            let Some(value) = row.median(target.figure) else {
-                continue;
-            };
-            judged.push(Judged {
-                row: row.label(),
-                figure: target.figure.key.to_owned(),
-                what: target.what.to_owned(),
-                value,
-                bound: target.bound.text(),
-                met: row.valid && target.bound.met(value),
-                valid: row.valid,
-            });
+    for kind in kinds {
+        for target in kind.targets {
+            let of_kind = rows.iter().filter(|row| kind.names.contains(&&*row.name));
+            judged.extend(of_kind.filter_map(|row| verdict(target, row)));
         }
     }
     judged
+}
+
+/// The verdict on a row. `None` if it lacks the figure, or if the target is stated for another transport or driver.
+fn verdict(target: &Target, row: &RowDocument) -> Option<Judged> {
+    let is_of_transport = row
+        .setting("transport")
+        .is_none_or(|transport| transport == target.transport.name());
+    let is_uring = row.setting("driver").is_some_and(|driver| driver == "uring");
+    let is_of_driver = match target.drivers {
+        Drivers::All => true,
+        Drivers::Uring => is_uring,
+        Drivers::Others => !is_uring,
+    };
+    if !is_of_transport || !is_of_driver {
+        return None;
+    }
+
+    let value = row.median(target.figure)?;
+    Some(Judged {
+        row: row.label(),
+        figure: target.figure.key.to_owned(),
+        what: target.what.to_owned(),
+        value,
+        bound: target.bound.to_string(),
+        met: row.valid && target.bound.met(value),
+        valid: row.valid,
+    })
 }
 
 /// The figures that compare two measurements of the relay in the same run.
@@ -301,28 +66,15 @@ pub(super) fn comparisons(document: &Document) -> Vec<&Judged> {
     document.must_reach.iter().filter(is_comparison).collect()
 }
 
-impl Target {
-    /// Whether this performance target applies to `row`. Each applies to one transport only, and the CPU time of MEDIA
-    /// has one target for io_uring and one for the other drivers.
-    fn is_for(&self, row: &RowDocument) -> bool {
-        let stated_for = if self.row == "idle-tls" { "wss" } else { "ws" };
-        let is_of_transport = row
-            .setting("transport")
-            .is_none_or(|transport| transport == stated_for);
-        let is_uring = row.setting("driver").is_some_and(|driver| driver == "uring");
-        let is_of_driver = match self.what {
-            "CPU ms per 1000 MEDIA frames" => !is_uring,
-            "CPU ms per 1000 MEDIA frames, uring" => is_uring,
-            _ => true,
-        };
-        row.name == self.row && is_of_transport && is_of_driver
-    }
-}
-
 /// The rate, CPU and p99 of Drover's rows as multiples of those that stand beside them: the rows of baselines and peers,
-/// and the second of each pair of names in `compared`.
-pub(super) fn multiples(rows: &[RowDocument], compared: &[(&str, &str)]) -> Vec<Multiple> {
-    let mut pairs = compared.to_vec();
+/// and those that their `kinds` are compared with.
+pub(super) fn multiples(rows: &[RowDocument], kinds: &[RowKind]) -> Vec<Multiple> {
+    let mut pairs: Vec<(&str, &str)> = Vec::new();
+    for kind in kinds {
+        if let Some(base_name) = kind.compared_with {
+            pairs.extend(kind.names.iter().map(|name| (*name, base_name)));
+        }
+    }
     for other in rows.iter().filter(|row| row.server.role != Role::Drover) {
         let pair = other.server.beside.as_deref().map(|own| (own, &*other.name));
         pairs.extend(pair.filter(|pair| !pairs.contains(pair)));
@@ -373,7 +125,9 @@ pub(super) fn variants(rows: &[RowDocument]) -> Vec<Multiple> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::kind::Bound;
     use crate::report::tests::{media, run};
+    use crate::scenario::table::row_kinds;
     use crate::server::measure::Row;
     use crate::server::table::{Identity, RAW};
 
@@ -394,10 +148,10 @@ mod tests {
             row(Identity::drover("ingest"), 300_000, 900),
             row(RAW.doing("durable"), 600_000, 450),
         ];
-        let judged = judged(&rows);
+        let judged = judged(&rows, &row_kinds());
         assert_eq!(judged.len(), 2);
         assert!(judged.iter().all(|judged| judged.met));
-        let multiples = multiples(&rows, &crate::scenario::table::compared());
+        let multiples = multiples(&rows, &row_kinds());
         assert_eq!(multiples.len(), 1);
         assert_eq!(
             (multiples[0].rate, multiples[0].cpu, multiples[0].p99),
@@ -409,7 +163,7 @@ mod tests {
     fn media_is_judged_by_its_driver_and_only_plain() {
         let row = |driver, transport| RowDocument::new(&media(driver, transport, 80, &[3.7]));
         let rows = [row("epoll", "ws"), row("uring", "ws"), row("epoll", "wss")];
-        let cpu: Vec<Judged> = judged(&rows)
+        let cpu: Vec<Judged> = judged(&rows, &row_kinds())
             .into_iter()
             .filter(|judged| judged.figure == figure::CPU_MS_PER_1000.key)
             .collect();
@@ -426,10 +180,7 @@ mod tests {
             RowDocument::new(&row)
         };
         let row = |calls| RowDocument::new(&media("epoll", "ws", calls, &[3.0]));
-        let multiples = multiples(
-            &[row(20), row(80), row(7), raw(20), raw(80)],
-            &crate::scenario::table::compared(),
-        );
+        let multiples = multiples(&[row(20), row(80), row(7), raw(20), raw(80)], &row_kinds());
         let rows: Vec<&str> = multiples.iter().map(|multiple| multiple.row.as_str()).collect();
         assert_eq!(rows.len(), 2, "{rows:?}");
         assert!(

@@ -17,6 +17,7 @@ use crate::figure;
 use crate::figure::Better;
 use crate::report::chart::{self, Bar};
 use crate::report::document::{Document, RowDocument};
+use crate::report::kind::RowKind;
 use crate::report::labels;
 use crate::report::layout;
 use crate::report::page::{self, Line};
@@ -70,7 +71,11 @@ impl Verdict {
 /// # Errors
 /// [`Error::System`] if printing fails; [`Error::Worse`] if a figure has regressed; [`Error::Failed`] if a variant has
 /// failed; [`Error::Usage`] if a file is not a report, or if the reports have no comparable rows.
-pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn Write) -> Result<(), Error> {
+pub(crate) fn run(
+    CompareOptions { args, html }: &CompareOptions,
+    kinds: &[RowKind],
+    out: &mut dyn Write,
+) -> Result<(), Error> {
     if !(args.tolerance >= 0.0 && args.tolerance.is_finite()) {
         return Err(Error::Usage("--tolerance has to be 0 or more per cent".into()));
     }
@@ -80,7 +85,7 @@ pub(crate) fn run(CompareOptions { args, html }: &CompareOptions, out: &mut dyn 
         check_apart(html, &args.after)?;
     }
 
-    let [before, after] = [&args.before, &args.after].map(|path| Document::load(path));
+    let [before, after] = [&args.before, &args.after].map(|path| Document::load(path, kinds));
     let comparison = Comparison::new(&before?, &after?, args.tolerance / 100.0);
     let page = html.clone().map(|path| (path, comparison.page()));
     let printed = crate::report::print(&comparison.text(), page.as_slice(), out);

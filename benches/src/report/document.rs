@@ -11,6 +11,7 @@ use crate::figure::inflight::{Latencies, buckets, latencies};
 use crate::figure::series::Sample;
 use crate::figure::settings::{Saturation, Setting, Settings};
 use crate::link::recording::Recording;
+use crate::report::kind::{self, RowKind};
 use crate::report::machine::Machine;
 use crate::server::measure::Row;
 use crate::server::table::{Role, RowServer};
@@ -91,6 +92,9 @@ pub(crate) struct Document {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RowDocument {
     pub(crate) name: String,
+    /// The figures that the row's [kind](RowKind) shows in place of the general ones. They follow from its name.
+    #[serde(skip)]
+    pub(crate) own_figures: &'static [Figure],
     #[serde(default)]
     pub(crate) server: RowServer,
     #[serde(default)]
@@ -230,13 +234,19 @@ pub(crate) struct Judged {
 }
 
 impl Document {
-    /// Reads a report from a file.
-    pub(crate) fn load(path: &Path) -> Result<Self, Error> {
+    /// Reads a report from a file, and looks its rows up in `kinds`.
+    pub(crate) fn load(path: &Path, kinds: &[RowKind]) -> Result<Self, Error> {
         let text = std::fs::read_to_string(path).map_err(|source| Error::File {
             path: path.to_owned(),
             source,
         })?;
-        Self::parse(&text).map_err(|what| Error::Usage(format!("{}: {what}", path.display())))
+        let mut document =
+            Self::parse(&text).map_err(|what| Error::Usage(format!("{}: {what}", path.display())))?;
+
+        for row in &mut document.rows {
+            row.own_figures = kind::figures_of(&row.name, kinds);
+        }
+        Ok(document)
     }
 
     /// Parses a report. The schema is read first, so that a report in another version of the format gets a different
@@ -338,6 +348,7 @@ impl RowDocument {
             picture_series: pictures().map(|run| run.samples.clone()).collect(),
             picture_histogram_ns: buckets(&all_pictures),
             name: row.name.clone(),
+            own_figures: &[],
             server: row.server.clone(),
             settings: row.settings.clone(),
             what: row.what.clone(),

@@ -25,225 +25,9 @@ pub(super) static LOAD: [Figure; 15] = [
     figure::GENERATOR_CORES,
 ];
 
-/// The figures that are shown in place of [`LOAD`] for the rows with these names. The first figure of each list is the
-/// row's main result.
-static QUESTIONS: &[(&[&str], &[Figure])] = &[
-    (&["cluster-failover"], &[figure::SERVED_S, figure::AFTER_LEASE_S]),
-    (
-        &["cluster-busy"],
-        &[figure::SERVED_S, figure::AFTER_LEASE_S, figure::CREATING_S],
-    ),
-    (
-        &["cluster-rolling"],
-        &[figure::MAX_MS, figure::MAX_LEASES, figure::P50_MS, figure::P99_MS],
-    ),
-    (
-        &["cluster-idle"],
-        &[
-            figure::RATE_PER_S.worded("request rate", 1).as_cost(),
-            figure::RATE_RATIO.worded("ratio to the first row", 2).as_cost(),
-        ],
-    ),
-    (
-        &["unbatched-send"],
-        &[
-            figure::RATE_PER_S,
-            figure::CPU_MS_PER_1000,
-            figure::WRITES_PER_SEND,
-            figure::RATE_RATIO,
-            figure::CPU_RATIO.worded("CPU / other build", 2),
-        ],
-    ),
-    (
-        &["unbatched-conditional"],
-        &[figure::RATE_PER_S.worded("request rate", 1).as_cost()],
-    ),
-    (
-        &["mix-routed", "mix-round-robin"],
-        &[
-            figure::CPU_MS_PER_1000,
-            figure::CPU_RATIO.worded("CPU / on any node", 2),
-            figure::FORWARDED_PERCENT,
-            figure::P99_MS,
-        ],
-    ),
-    (
-        &["media-forwarded", "send-forwarded"],
-        &[
-            figure::CPU_RATIO.worded("CPU / local", 2),
-            figure::P99_ADDED_MS,
-            figure::RATE_PER_S,
-            figure::CPU_MS_PER_1000,
-        ],
-    ),
-    (
-        &["hosted-console"],
-        &[
-            figure::CPU_RATIO.worded("CPU / without the console", 2),
-            figure::CPU_RATIO_AGAINST,
-        ],
-    ),
-    (
-        &["hosted-workspaces-page", "hosted-connections-page"],
-        &[figure::P50_MS, figure::P50_RATIO],
-    ),
-    (
-        &["hosted-flood"],
-        &[figure::P99_RATIO, figure::P99_MS, figure::REFUSED_PER_S],
-    ),
-    (
-        &["hosted-delete"],
-        &[
-            figure::P99_RATIO,
-            figure::P99_MS,
-            figure::DELETING_S,
-            figure::FREED_MIB,
-        ],
-    ),
-    (
-        &["scale-login"],
-        &[
-            figure::CPU_MS_PER_1000,
-            figure::RATE_PER_S,
-            figure::LONGEST_TURN_MS,
-            figure::TURNS_ABOVE_10_MS,
-        ],
-    ),
-    (
-        &["scale-idle"],
-        &[
-            figure::KIB_PER_DEVICE,
-            figure::MEMORY_RATIO,
-            figure::CPU_US_PER_DEVICE_S,
-            figure::CPU_RATIO.worded("CPU / that of a tenth", 2),
-            figure::LONGEST_TURN_MS,
-            figure::TURNS_ABOVE_10_MS,
-        ],
-    ),
-    (
-        &["scale-traffic"],
-        &[
-            figure::CPU_US_PER_FRAME,
-            figure::CPU_RATIO.worded("CPU / that of a tenth", 2),
-            figure::CPU_MS_PER_1000,
-            figure::RATE_PER_S,
-            figure::LONGEST_TURN_MS,
-            figure::TURNS_ABOVE_10_MS,
-        ],
-    ),
-    (
-        &["scale-listings"],
-        &[
-            figure::SECONDS.worded("time for all", 1).as_cost(),
-            figure::LONGEST_TURN_MS,
-            figure::TURNS_ABOVE_10_MS,
-        ],
-    ),
-    (
-        &["scale-reconnect"],
-        &[
-            figure::ALL_BACK_S,
-            figure::REPEATED,
-            figure::LONGEST_TURN_MS,
-            figure::TURNS_ABOVE_10_MS,
-        ],
-    ),
-    (
-        &["history-send"],
-        &[
-            figure::P50_MS.worded("latency", 1),
-            figure::OTHERS_MAX_MS,
-            figure::MEMORY_MIB,
-        ],
-    ),
-    (
-        &["history-recon"],
-        &[figure::CPU_MS_EACH, figure::REPEAT_CPU_MS, figure::OTHERS_MAX_MS],
-    ),
-    (
-        &["recon", "recon-cold"],
-        &[
-            figure::P50_MS,
-            figure::P99_MS,
-            figure::CPU_MS_EACH,
-            figure::ROUNDS_MAX,
-        ],
-    ),
-    (
-        &["access"],
-        &[figure::P50_MS, figure::CPU_MS_EACH, figure::LAST_EVICTION_MS_MAX],
-    ),
-    (&["drop"], &[figure::CPU_US_EACH, figure::RATE_PER_S]),
-    (
-        &["drop-send"],
-        &[
-            figure::P99_MS,
-            figure::P99_MS_IDLE,
-            figure::MAX_MS,
-            figure::DROP_MS,
-        ],
-    ),
-    (
-        &["compact", "blob-send"],
-        &[figure::P99_TIMES, figure::P99_MS, figure::P99_MS_IDLE],
-    ),
-    (
-        &["shards-send", "shards-replay", "shards-call", "shards-login"],
-        &[
-            figure::RATE_PER_S,
-            figure::CPU_MS_PER_1000,
-            figure::SERVER_CORES,
-            figure::GENERATOR_CORES,
-        ],
-    ),
-    (
-        &["wakes"],
-        &[
-            figure::RATE_PER_S,
-            figure::LOST_PERCENT,
-            figure::P50_MS,
-            figure::P99_MS,
-            figure::CPU_MS_PER_1000,
-        ],
-    ),
-    (
-        &["join-send", "backup-add"],
-        &[figure::P99_RATIO, figure::P99_MS, figure::RATE_PER_S],
-    ),
-    (
-        &["backup-increment"],
-        &[figure::BYTES_PERCENT, figure::TIME_PERCENT],
-    ),
-    (
-        &["export-200m", "import-200m", "export-2g", "import-2g"],
-        &[figure::MEMORY_MIB],
-    ),
-    (&["blob-collect"], &[figure::MAX_MS, figure::TURNS_ABOVE_5_MS]),
-    (
-        &["media-replay"],
-        &[
-            figure::REPLAYER_P99_MS,
-            figure::P50_MS,
-            figure::P99_MS,
-            figure::LOST_PERCENT,
-            figure::REPLAYED_MB,
-        ],
-    ),
-    (
-        &["link-up", "link-down", "loopback"],
-        &[
-            figure::P50_MS,
-            figure::P99_MS,
-            figure::ADDED_P99_MS,
-            figure::LOST_PERCENT,
-            figure::KBIT_PER_S,
-        ],
-    ),
-];
-
-/// Further lists of figures that are shown in place of [`LOAD`]. A list applies to any row that has its first figure,
-/// whatever the row's name.
-static KINDS: &[&[Figure]] = &[
+/// The lists of figures that are shown in place of [`LOAD`] for rows of several scenarios, and of other servers. A list
+/// applies to any row that has its first figure, unless the row's kind has a list of its own.
+static BY_MAIN_FIGURE: &[&[Figure]] = &[
     &[figure::KIB_PER_CONNECTION],
     &[
         figure::GAP_MS,
@@ -317,9 +101,13 @@ pub(super) fn is_video(row: &RowDocument) -> bool {
 /// Returns the figures that are specific to this kind of row, with its main result first. `None` means that the general
 /// figures of [`LOAD`] apply.
 pub(super) fn question(row: &RowDocument) -> Option<&'static [Figure]> {
-    let named = QUESTIONS.iter().find(|(names, _)| names.contains(&&*row.name));
-    let figures = named.map(|(_, figures)| figures).into_iter().chain(KINDS);
-    figures.copied().find(|figures| row.median(figures[0]).is_some())
+    let has_main_figure =
+        |figures: &&[Figure]| figures.first().is_some_and(|main| row.median(main).is_some());
+    [&row.own_figures]
+        .into_iter()
+        .chain(BY_MAIN_FIGURE)
+        .copied()
+        .find(has_main_figure)
 }
 
 /// The figure as this kind of row understands it, which may be with another direction than the catalogue's.
@@ -392,20 +180,26 @@ impl Direction {
 mod tests {
     use super::*;
     use crate::figure::Better;
+    use crate::scenario::table::row_kinds;
+
+    /// Every list of figures that can take the place of [`LOAD`].
+    fn lists() -> impl Iterator<Item = &'static [Figure]> {
+        let own = row_kinds().into_iter().map(|kind| kind.figures);
+        own.filter(|figures| !figures.is_empty())
+            .chain(BY_MAIN_FIGURE.iter().copied())
+    }
 
     #[test]
     fn the_main_figure_of_every_kind_of_row_has_a_direction() {
-        let lists = QUESTIONS.iter().map(|(_, figures)| figures).chain(KINDS);
         let general = [LOAD[0], figure::VIDEO[0]].into_iter().chain(PLOTTED);
-        for main in lists.map(|figures| figures[0]).chain(general) {
+        for main in lists().map(|figures| figures[0]).chain(general) {
             assert_ne!(main.better, Better::Neither, "{}", main.key);
         }
     }
 
     #[test]
     fn no_title_is_a_path_of_the_source() {
-        let lists = QUESTIONS.iter().map(|(_, figures)| figures).chain(KINDS);
-        let figures = lists.flat_map(|figures| *figures).chain(&LOAD).chain(&PLOTTED);
+        let figures = lists().flatten().chain(&LOAD).chain(&PLOTTED);
         for title in figures.map(|figure| figure.title()) {
             assert!(!title.contains("::"), "{title}");
         }

@@ -10,6 +10,7 @@ use crate::figure::combine::{Histograms, Parts, combine};
 use crate::figure::inflight::{buckets, latencies};
 use crate::figure::settings::Setting;
 use crate::report::document::{Document, RowDocument, curve};
+use crate::report::kind::RowKind;
 use crate::report::{origin, publish};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,11 +24,11 @@ const APART_FRACTION_MAX: f64 = 0.2;
 ///
 /// # Errors
 /// [`Error::Usage`] if the reports cannot be joined; [`Error::File`] and [`Error::Output`].
-pub(crate) fn run(args: &MergeArgs, out: &mut dyn Write) -> Result<(), Error> {
+pub(crate) fn run(args: &MergeArgs, kinds: &[RowKind], out: &mut dyn Write) -> Result<(), Error> {
     let reports = args
         .reports
         .iter()
-        .map(|path| Ok((path.display().to_string(), Document::load(path)?)));
+        .map(|path| Ok((path.display().to_string(), Document::load(path, kinds)?)));
     let merged = merge(&reports.collect::<Result<Vec<_>, Error>>()?).map_err(Error::Usage)?;
     args.outputs.check()?;
     publish(merged, &args.outputs, out)
@@ -184,6 +185,7 @@ fn join(rows: &[&RowDocument]) -> RowDocument {
     };
     RowDocument {
         name: rows[0].name.clone(),
+        own_figures: rows[0].own_figures,
         server: rows[0].server.clone(),
         is_pooled: false,
         settings,

@@ -1,7 +1,7 @@
 //! Publishes access sets of the maximum size, each replacing some connected devices with new ones. An operation is one
 //! publication, including its response and the closing of the removed devices' connections.
 
-use super::{Bench, row};
+use super::{Bench, Scenario, flag, row};
 use crate::base::error::Error;
 use crate::base::keys::new_key;
 use crate::base::options::Options;
@@ -10,12 +10,30 @@ use crate::client::workspace::DEVICES_MAX;
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
+use crate::report::kind::{RowKind, at_most};
 use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_wire::id::Hash;
 use drover_wire::weald::frame::Frame;
 use ed25519_dalek::SigningKey;
 use std::thread;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const ACCESS: Scenario = Scenario {
+    name: "access",
+    about: "Publishing an access set that evicts devices",
+    example: "--spawn",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, ("connections", "Connections that each publication evicts [default: 100]")],
+    run: |args| Ok(vec![run(args)?]),
+    rows: &[RowKind::named(&["access"])
+        .showing(&[figure::P50_MS, figure::CPU_MS_EACH, figure::LAST_EVICTION_MS_MAX])
+        .reaching(&[
+            at_most(5.0, figure::CPU_MS_EACH, "CPU ms per publication of 4096 entries"),
+            at_most(0.0, figure::OPEN_AT_ANSWER_MAX, "dropped connections open at the answer"),
+        ])],
+    ..Scenario::DEFAULT
+};
 
 /// The default number of connected devices that one publication removes.
 const DROPPED: usize = 100;
@@ -28,7 +46,7 @@ const SETTLE: Duration = Duration::from_millis(5);
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the scenario.
-pub(super) fn run(args: &Options) -> Result<Row, Error> {
+fn run(args: &Options) -> Result<Row, Error> {
     let dropped = args.connections.unwrap_or(DROPPED).clamp(1, DEVICES_MAX);
     let mut bench = Bench::enter(args, DEVICES_MAX)?;
     let entries = bench.workspace.authority()?.entries();

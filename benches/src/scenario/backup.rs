@@ -3,18 +3,40 @@
 
 use super::ingest::Ingest;
 use super::steady::{self, Steady};
-use super::{Bench, DRAIN_TIMEOUT, LOADERS, RAMP, joined, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, LOADERS, RAMP, Scenario, flag, joined, row, turn_until};
 use crate::base::error::{Doing, Error};
-use crate::base::options::Options;
+use crate::base::options::{Options, Transport};
 use crate::client::event_loop::Net;
 use crate::client::workspace::Workspace;
 use crate::figure;
 use crate::figure::inflight::latencies;
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::spawn::Relay;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
+
+#[rustfmt::skip]
+pub(super) const BACKUP: Scenario = Scenario {
+    name: "backup",
+    about: "An increment beside a full export; SENDs during import --add (needs --spawn)",
+    example: "--spawn --envelopes 100000",
+    headings: flag::OWN_PLAIN_RELAY,
+    flags: &[
+        flag::SECONDS, flag::SIZE_256,
+        ("envelopes", "Envelopes in the workspace [default: 1000000]"),
+        ("groups", "Groups that they are spread over [default: 50]"),
+    ],
+    notes: &["The figure p99_ratio divides the p99 of SENDs during the import by their p99 before it."],
+    transports: &[Transport::Ws],
+    run,
+    rows: &[
+        RowKind::named(&["backup-increment"]).showing(&[figure::BYTES_PERCENT, figure::TIME_PERCENT]),
+        RowKind::named(&["backup-add"]).showing(&[figure::P99_RATIO, figure::P99_MS, figure::RATE_PER_S]),
+    ],
+    ..Scenario::DEFAULT
+};
 
 const ENVELOPES: usize = 1_000_000;
 const GROUPS: usize = 50;
@@ -25,7 +47,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 
 /// Fills a workspace with `--envelopes` envelopes. Each run then exports the whole relay, adds 1 % more envelopes to
 /// every group, makes an incremental export, and imports an archive of the workspace into another relay.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let devices = 1;
     let mut source = Bench::enter(args, devices)?;
     // The workspace that is filled is a new one with a known name, which `export --workspace` needs.

@@ -4,16 +4,18 @@
 pub(super) mod upkeep;
 
 use super::steady::{self, Steady};
-use super::{Bench, RAMP, joined, row};
+use super::{Bench, RAMP, Scenario, flag, joined, row};
 use crate::base::children;
 use crate::base::error::{Doing, Error};
 use crate::base::keys::random;
-use crate::base::options::Options;
+use crate::base::options::heading::SPAWNED;
+use crate::base::options::{Options, Transport};
 use crate::client::blocking::BlockingClient;
 use crate::client::event_loop::Net;
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::latencies;
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::ports::free_address;
 use crate::server::table::{DD, NGINX};
@@ -28,6 +30,31 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const BLOB: Scenario = Scenario {
+    name: "blob",
+    about: "Media transfers beside dd and nginx (needs --spawn)",
+    example: "--spawn",
+    headings: &[SPAWNED],
+    flags: &[("size", "Bytes of the object, rounded up to whole MiB [default: 1073741824]")],
+    transports: &[Transport::Ws],
+    run,
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(super) const BLOB_SEND: Scenario = Scenario {
+    name: "blob-send",
+    about: "SEND latency during media transfers (needs --spawn)",
+    example: "--spawn --seconds 2 --runs 5",
+    headings: flag::OWN_PLAIN_RELAY,
+    flags: &[flag::SECONDS],
+    transports: &[Transport::Ws],
+    run: sends,
+    rows: &[RowKind::named(&["blob-send"]).showing(&[figure::P99_TIMES, figure::P99_MS, figure::P99_MS_IDLE])],
+    ..Scenario::DEFAULT
+};
 
 const MIB: usize = 1 << 20;
 const PART_MIB: u64 = 64;
@@ -193,7 +220,7 @@ fn download(url: &[u8], mib: u64) -> Result<MeasuredRun, Error> {
 }
 
 /// Measures the upload and the download beside `dd` and, if it is installed, nginx. `sends` measures the SENDs.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let devices = 1;
     let bench = Bench::enter(args, devices)?;
     let scratch = bench.spawned()?.data_dir();
@@ -240,7 +267,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// Measures the latency of SENDs during eight concurrent blob transfers, which go as fast as the relay lets them.
-pub(super) fn sends(args: &Options) -> Result<Vec<Row>, Error> {
+fn sends(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
     let mut device = Device::connect(&bench, 0)?;
     let url = device.upload(PART_MIB + 1)?;

@@ -1,13 +1,15 @@
 //! Measures the relay on a CQL database (ScyllaDB or Cassandra). For comparison, it also measures the database driver
 //! alone on the same tables, and the relay on its embedded store.
 
-use super::{Bench, LOADERS, ingest, replay};
+use super::{Bench, LOADERS, Scenario, flag, ingest, replay};
 use crate::base::error::Error;
 use crate::base::keys::random;
 use crate::base::options::Options;
 use crate::base::options::env::{self, URL};
+use crate::base::options::heading::{SPAWNED, TRANSPORTS};
 use crate::figure;
 use crate::figure::inflight::latencies;
+use crate::report::kind::RowKind;
 use crate::server::keyspace::Keyspace;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::table::RAW;
@@ -17,6 +19,26 @@ use scylla::client::session_builder::SessionBuilder;
 use scylla::statement::batch::{Batch, BatchType};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const DATABASE: Scenario = Scenario {
+    name: "database",
+    about: "Ingest and replay on ScyllaDB or Cassandra, beside the bare driver (needs --spawn)",
+    example: "--spawn --env 'WEALD_RELAY_DATABASE_URL=scylla://127.0.0.1:9042/{name}'",
+    headings: &[TRANSPORTS, SPAWNED],
+    flags: &[
+        flag::SECONDS, flag::WRITERS_GROUPS, flag::WINDOW, flag::STORED,
+        ("connections", "Writers [default: 64]"),
+        ("size", "Ciphertext of one envelope, bytes [default: 256; replay 1024]"),
+    ],
+    notes: &[DATABASE_NOTE],
+    run,
+    rows: &[RowKind::named(&["ingest-cql"]).compared_with("ingest-embedded")],
+    ..Scenario::DEFAULT
+};
+
+pub(super) const DATABASE_NOTE: &str = "The database must need no login. The bench replaces {name} with a new keyspace whose name begins \
+    with bench_, and drops that keyspace at the end.";
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
@@ -28,7 +50,7 @@ const STREAM_NAME_BYTES: usize = 33;
 /// same number.
 const BUCKET_ROWS: usize = 16_384;
 
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let hosts = env::hosts(args)?;
     measure(args, hosts).map_err(|error| Error::Unexpected(error.to_string()))
 }

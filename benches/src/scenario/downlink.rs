@@ -4,10 +4,10 @@
 //! In the `media` scenario the senders cross the link too, so an outage also makes frames wait at their senders. Here a
 //! frame can only wait in the relay or on its way to the listener.
 
-use super::{Bench, row, stamped};
+use super::{Bench, Scenario, flag, row, stamped};
 use crate::base::error::Error;
 use crate::base::keys::random;
-use crate::base::options::Options;
+use crate::base::options::{Options, Transport};
 use crate::client::blocking;
 use crate::client::event_loop::{Load, Net};
 use crate::client::wsframe::encoded;
@@ -18,13 +18,26 @@ use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_wire::id::CallId;
 use drover_wire::weald::frame::Frame;
 
+#[rustfmt::skip]
+pub(super) const CALL_DOWNLINK: Scenario = Scenario {
+    name: "call-downlink",
+    about: "The age of a call's frames when only the way to the listener crosses the link",
+    example: "--spawn --seconds 14 --link delay=20,down.outage=4000,period=9000",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS],
+    transports: Transport::FOR_CALLS,
+    default_transports: &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
+    run,
+    ..Scenario::DEFAULT
+};
+
 const FRAME_NS: u64 = 20_000_000;
 const FRAME_BYTES: usize = 160;
 /// A frame above this age is of no use in a conversation.
 const OLD_NS: u64 = 500_000_000;
 
 /// Runs the scenario.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, 2)?;
     let runs = (0..args.runs)
         .map(|_| call(args, &bench))

@@ -4,7 +4,7 @@
 
 use super::ingest::Ingest;
 use super::steady::{self, Carries, Steady};
-use super::{Bench, RAMP, row, turn_until};
+use super::{Bench, RAMP, Scenario, flag, row, turn_until};
 use crate::base::error::Error;
 use crate::base::keys::new_key;
 use crate::base::options::Options;
@@ -14,6 +14,7 @@ use crate::client::wsframe;
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
+use crate::report::kind::{RowKind, at_most};
 use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_wire::id::{GroupId, Hash, Signature};
 use drover_wire::weald::blob;
@@ -23,6 +24,43 @@ use drover_wire::weald::retention::{Control, Policy};
 use ed25519_dalek::SigningKey;
 use std::thread;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const DROP: Scenario = Scenario {
+    name: "drop",
+    about: "DROP of a long log, and its effect on other groups",
+    example: "--spawn",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, flag::SIZE_256, ("envelopes", "Envelopes to drop [default: 100000]")],
+    run,
+    // `compact` watches the relay's files, which needs a spawned one.
+    expand: Some(|args| if args.is_spawned() { vec![DROP, COMPACT] } else { vec![DROP] }),
+    rows: &[
+        RowKind::named(&["drop"])
+            .showing(&[figure::CPU_US_EACH, figure::RATE_PER_S])
+            .reaching(&[at_most(2.0, figure::CPU_US_EACH, "CPU us per envelope dropped")]),
+        RowKind::named(&["drop-send"])
+            .showing(&[figure::P99_MS, figure::P99_MS_IDLE, figure::MAX_MS, figure::DROP_MS]),
+    ],
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(super) const COMPACT: Scenario = Scenario {
+    name: "compact",
+    about: "SENDs during a compaction (needs --spawn)",
+    example: "--spawn",
+    headings: flag::OWN_RELAY,
+    flags: &[
+        flag::SECONDS, flag::SIZE_256,
+        ("envelopes", "Envelopes to drop, at least enough to fill a segment file [default and most: 425000]"),
+    ],
+    run: |args| Ok(vec![compact(args)?]),
+    rows: &[RowKind::named(&["compact"])
+        .showing(&[figure::P99_TIMES, figure::P99_MS, figure::P99_MS_IDLE])
+        .reaching(&[at_most(2.0, figure::P99_TIMES, "p99 of SENDs during a compaction, by that before it")])],
+    ..Scenario::DEFAULT
+};
 
 /// The default number of envelopes to delete.
 const ENVELOPES: usize = 100_000;
@@ -35,7 +73,7 @@ const SETTLE: Duration = Duration::from_millis(200);
 const UNSIGNED: Signature = Signature([0; 64]);
 
 /// Measures the DROP, alone and beside SENDs.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let envelopes = args.envelopes.unwrap_or(ENVELOPES).max(1);
     let size_bytes = args.size_or(SIZE_BYTES);
     let (mut bench, second_authorizer) = enter_with_two_authorizers(args)?;
@@ -91,7 +129,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Measures SEND latency during compaction. One compaction lasts a second or two, too short for a reliable p99, so the
 /// samples of all runs are pooled, as are the idle samples taken before each compaction.
-pub(super) fn compact(args: &Options) -> Result<Row, Error> {
+fn compact(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let (mut bench, second_authorizer) = enter_with_two_authorizers(args)?;
 

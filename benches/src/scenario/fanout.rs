@@ -7,28 +7,90 @@
 use super::ingest::read_uint;
 use super::spread::{self, Spread};
 use super::writer::send_ack;
-use super::{Bench, DRAIN_TIMEOUT, TAG_PUSH, TICK, keeping, ramp, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, Scenario, TAG_PUSH, TICK, flag, keeping, ramp, row, turn_until};
 use crate::base::error::Error;
 use crate::base::options::Options;
+use crate::base::options::usage::Flag;
 use crate::client::blocking;
 use crate::client::event_loop::{Load, Net};
 use crate::client::send_source::SendSource;
 use crate::client::workspace::Workspace;
+use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
 use crate::figure::link::DIRECTIONS;
 use crate::link;
+use crate::report::kind::{RowKind, at_least, at_most};
+use crate::server::baseline;
 use crate::server::measure::{MeasuredRun, Row, Window, lateness};
 use crate::server::operator::limits::{Held, Needs};
 use drover_wire::weald::frame::Frame;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const FANOUT: Scenario = Scenario {
+    name: "fanout",
+    about: "PUSHes from one writer to many subscribers",
+    example: "--spawn --drivers epoll,uring",
+    headings: flag::ANY_RELAY,
+    flags: &[
+        flag::SECONDS, SUBSCRIBERS_FLAG, GROUPS_FLAG, flag::SIZE_256, flag::WINDOW, flag::SPREAD,
+        flag::BASELINES,
+        ("rate", "SENDs per second, in place of the window"),
+    ],
+    run,
+    baselines: baseline::fanout,
+    needs,
+    rows: &[RowKind::named(&["fanout"]).reaching(&[
+        at_least(2_500_000.0, figure::RATE_PER_S, "PUSHes per second"),
+        at_most(0.35, figure::CPU_MS_PER_1000, "CPU ms per 1000 PUSHes"),
+    ])],
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(super) const FANOUT_PACED: Scenario = Scenario {
+    name: "fanout-paced",
+    about: "Fanout at --rate, by default 100 SENDs/s",
+    example: "--spawn --rate 500",
+    headings: flag::ANY_RELAY,
+    flags: &[
+        flag::SECONDS, SUBSCRIBERS_FLAG, GROUPS_FLAG, flag::SIZE_256, flag::SPREAD, flag::BASELINES,
+        ("rate", "SENDs per second [default: 100]"),
+    ],
+    run: |args| run(&paced(args)),
+    baselines: |args| baseline::fanout(&paced(args)),
+    needs: |args, limits| needs(&paced(args), limits),
+    rows: &[RowKind::named(&["fanout-paced"]).reaching(&[
+        at_most(5.0, figure::CPU_MS_PER_1000, "CPU ms per 1000 PUSHes, 100 SENDs/s"),
+        at_most(3.0, figure::P99_MS, "p99 ms, 100 SENDs/s"),
+    ])],
+    ..Scenario::DEFAULT
+};
+
+const SUBSCRIBERS_FLAG: Flag = (
+    "connections",
+    "Subscribers [default: 200, and at least 16 for each workspace]",
+);
+const GROUPS_FLAG: Flag = (
+    "groups",
+    "Groups that they are spread over, each with one writer [default: one for each workspace]",
+);
 
 /// The default number of subscribers.
 const SUBSCRIBERS: usize = 200;
 /// The default size of a ciphertext, in bytes.
 const SIZE_BYTES: usize = 256;
 
+/// The options of `fanout-paced`, which always has a rate.
+pub(super) fn paced(args: &Options) -> Options {
+    Options {
+        rate: args.rate.or(Some(baseline::PACED_RATE)),
+        ..args.clone()
+    }
+}
+
 /// Runs the scenario with each number of workspaces.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(args, |rows| {
         for count in spread::counts(args)? {
             let shape = Shape::of(args, count);
@@ -40,7 +102,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     })
 }
 
-pub(super) fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
+fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     for count in spread::counts(args)? {
         let shape = Shape::of(args, count);

@@ -2,9 +2,11 @@
 //! many unacknowledged as its window allows. An operation is one envelope that is verified, made durable, delivered and
 //! acknowledged. For comparison, the bench verifies the same signatures itself before each short burst.
 
+use super::{Scenario, flag};
 use crate::base::error::{Doing, Error};
 use crate::base::keys::random;
-use crate::base::options::Options;
+use crate::base::options::heading::{SPAWNED, TRANSPORTS};
+use crate::base::options::{Options, Transport};
 use crate::figure;
 use crate::figure::inflight::{InFlight, Latencies, latencies};
 use crate::server::measure::{MeasuredRun, Row, Window};
@@ -20,6 +22,18 @@ use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 use tokio::task::JoinSet;
 
+#[rustfmt::skip]
+pub(super) const FEDERATION: Scenario = Scenario {
+    name: "federation",
+    about: "Envelopes through the federation hub, beside bare signature checks (needs --spawn)",
+    example: "--spawn --transports wss,quic-control",
+    headings: &[TRANSPORTS, SPAWNED],
+    flags: &[flag::SECONDS, flag::SIZE_1024, flag::WINDOW, ("connections", "Edges [default: 16]")],
+    transports: &[Transport::Ws, Transport::Wss, Transport::QuicControl],
+    run,
+    ..Scenario::DEFAULT
+};
+
 const EDGES: usize = 16;
 const ENVELOPE_BYTES: usize = 1024;
 /// A smaller `--size` is raised to this, because an envelope's fields and signature take room even without content.
@@ -34,7 +48,7 @@ fn unexpected(error: impl ToString) -> Error {
     Error::Unexpected(error.to_string())
 }
 
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage("federation needs --spawn".into()));
     }

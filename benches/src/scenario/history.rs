@@ -3,16 +3,37 @@
 
 use super::ingest::Ingest;
 use super::steady::{self, Steady};
-use super::{Bench, DRAIN_TIMEOUT, FILL_TIMEOUT, LOADERS, RAMP, recon, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, FILL_TIMEOUT, LOADERS, RAMP, Scenario, flag, recon, row, turn_until};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::client::event_loop::Net;
 use crate::figure;
 use crate::figure::inflight::latencies;
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_wire::id::GroupId;
 use std::thread;
 use std::time::Duration;
+
+#[rustfmt::skip]
+pub(super) const HISTORY: Scenario = Scenario {
+    name: "history",
+    about: "First use of a long log after a restart (needs --spawn)",
+    example: "--spawn --envelopes 300000",
+    headings: flag::OWN_RELAY,
+    flags: &[
+        flag::SECONDS, flag::SIZE_256, flag::MISSING,
+        ("envelopes", "Envelopes in the log [default: 300000, and then 3000000]"),
+    ],
+    run,
+    rows: &[
+        RowKind::named(&["history-send"])
+            .showing(&[figure::P50_MS.worded("latency", 1), figure::OTHERS_MAX_MS, figure::MEMORY_MIB]),
+        RowKind::named(&["history-recon"])
+            .showing(&[figure::CPU_MS_EACH, figure::REPEAT_CPU_MS, figure::OTHERS_MAX_MS]),
+    ],
+    ..Scenario::DEFAULT
+};
 
 /// The default numbers of envelopes that are stored in the measured group. Each number is measured separately.
 const ENVELOPES: [usize; 2] = [300_000, 3_000_000];
@@ -20,7 +41,7 @@ const SIZE_BYTES: usize = 256;
 const SETTLE: Duration = Duration::from_millis(1500);
 
 /// Measures each length of history on a relay of its own.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
             "history restarts the relay: --spawn is needed".into(),

@@ -4,12 +4,13 @@
 //! The total rate of each kind of traffic and the distribution of sizes do not depend on the number of workspaces, so
 //! the CPU time per operation shows what more workspaces and connections cost. An operation is one frame delivered.
 //! [`operating`] and [`scale`] have the measurements that `--parts` selects, and [`routed`] runs the mixed traffic on a
-//! cluster.
+//! cluster. [`declaration`] has the scenario's flags and kinds of row.
 
+pub(super) mod declaration;
 mod dump;
 mod operating;
 pub(super) mod routed;
-pub(super) mod scale;
+mod scale;
 mod turns;
 
 use super::cluster::tenants::FOUNDERS;
@@ -166,7 +167,7 @@ fn devices_in(workspaces: usize, online: fn(usize) -> usize) -> usize {
     of_whole_periods.saturating_add(of_first(workspaces % PERIOD))
 }
 
-pub(super) fn demand(args: &Options) -> Demand {
+fn demand(args: &Options) -> Demand {
     if !args.parts.is_empty() {
         return operating::demand(args);
     }
@@ -174,7 +175,7 @@ pub(super) fn demand(args: &Options) -> Demand {
     Demand::with_shared_sockets(devices_in(*most, size))
 }
 
-pub(super) fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
+fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
     for &count in counts(args) {
         let devices = devices_in(count, size);
         // One more device at a time reconnects.
@@ -207,7 +208,7 @@ pub(super) fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
 
 /// Starts one relay for each number in `--workspaces`, or creates a set of workspaces for each on a running relay. It
 /// measures them one after another in each of `--runs` rounds. After an error, the rows that were already measured are kept.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let args = with_limits_lifted(args);
     if !args.parts.is_empty() {
         return operating::run(&args);

@@ -21,7 +21,7 @@ mod crowd;
 mod sink;
 
 use super::writer::Writer;
-use super::{Bench, DRAIN_TIMEOUT, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, Scenario, flag, row, turn_until};
 use crate::base::error::{Doing, Error};
 use crate::base::options::Attack;
 use crate::base::options::Options;
@@ -30,6 +30,7 @@ use crate::client::connection::Target;
 use crate::client::event_loop::{Load, Net};
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies};
+use crate::report::kind::{RowKind, at_most};
 use crate::server::measure::{MeasuredRun, Row, Window};
 use attack::Scene;
 use crowd::Crowd;
@@ -39,6 +40,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const HOSTILE: Scenario = Scenario {
+    name: "hostile",
+    about: "A well-behaved client beside hostile ones (needs --spawn)",
+    example: "pings fragments --spawn",
+    headings: flag::OWN_RELAY,
+    flags: &[flag::SECONDS, ("attacks", "Attacks to measure [default: all]")],
+    run,
+    rows: &[RowKind::named(&Attack::ROWS)
+        .reaching(&[at_most(3.0, figure::TIMES_IDLE, "p99 of a SEND beside an attack, times idle")])],
+    ..Scenario::DEFAULT
+};
 
 /// SENDs of the well-behaved client, per second.
 const RATE: f64 = 200.0;
@@ -56,7 +70,7 @@ const CALM: Duration = Duration::from_millis(500);
 const LOG: usize = 20_000;
 
 /// Measures the attacks that the options select, or all of them if none is selected.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
             "hostile attacks a relay of its own only: --spawn is needed".into(),

@@ -1,14 +1,16 @@
 //! Memory and CPU time of authenticated connections that do nothing.
 
-use super::{Bench, TICK, row};
+use super::{Bench, Scenario, TICK, flag, row};
 use crate::base::error::Error;
 use crate::base::options::tools::Stack;
+use crate::base::options::usage::Flag;
 use crate::base::options::{Options, Transport};
 use crate::client::blocking::{self, BlockingClient, open_all};
 use crate::client::event_loop::{Load, Net};
 use crate::client::login::{Device, Logins};
 use crate::figure;
 use crate::figure::inflight::latencies;
+use crate::report::kind::{RowKind, at_most};
 use crate::server::baseline::forward::Forwarder;
 use crate::server::baseline::quic;
 use crate::server::measure::{MeasuredRun, Row, Window};
@@ -18,6 +20,43 @@ use crate::server::table::RAW;
 use std::thread;
 use std::time::{Duration, Instant};
 
+#[rustfmt::skip]
+pub(super) const IDLE: Scenario = Scenario {
+    name: "idle",
+    about: "Memory of idle connections",
+    example: "--spawn --connections 5000",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, CONNECTIONS_FLAG, flag::BASELINES],
+    run: |args| Ok(vec![run(args)?]),
+    // Unless the user has chosen the transports, only ws is measured, so TLS is added.
+    expand: Some(|args| {
+        if args.is_spawned() && args.transports.is_empty() { vec![IDLE, IDLE_TLS] } else { vec![IDLE] }
+    }),
+    baselines,
+    demand,
+    rows: &[RowKind::named(&["idle"])
+        .reaching(&[at_most(4.0, figure::KIB_PER_CONNECTION, "KiB per idle connection, plain")])],
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(super) const IDLE_TLS: Scenario = Scenario {
+    name: "idle-tls",
+    about: "Idle, over TLS only",
+    example: "--spawn --connections 5000",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, CONNECTIONS_FLAG],
+    default_transports: &[Transport::Wss],
+    run: |args| Ok(vec![run(args)?]),
+    demand,
+    rows: &[RowKind::named(&["idle-tls"]).reaching(&[
+        at_most(20.0, figure::KIB_PER_CONNECTION, "KiB per idle connection, TLS").over(Transport::Wss),
+    ])],
+    ..Scenario::DEFAULT
+};
+
+const CONNECTIONS_FLAG: Flag = ("connections", "Idle connections [default: 9000]");
+
 /// The default number of connections.
 const CONNECTIONS: usize = 9000;
 /// The allocator, the kernel and QUIC's path probing get this long to settle.
@@ -25,12 +64,12 @@ const SETTLE: Duration = Duration::from_secs(1);
 
 /// Returns the most connections that are open at once: a batch that warms the relay up, and a second one whose memory
 /// is measured.
-pub(super) fn demand(args: &Options) -> Demand {
+fn demand(args: &Options) -> Demand {
     Demand::with_shared_sockets(connections(args).saturating_mul(2))
 }
 
 /// Measures the relay.
-pub(super) fn run(args: &Options) -> Result<Row, Error> {
+fn run(args: &Options) -> Result<Row, Error> {
     let connections = connections(args);
     let runs = (0..args.runs).map(|_| {
         // Each run needs a fresh relay, because a used one would reuse the memory of an earlier run.
@@ -54,7 +93,7 @@ pub(super) fn run(args: &Options) -> Result<Row, Error> {
 }
 
 /// Measures the bare quinn-proto forwarder, if one of the transports is QUIC.
-pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
+fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.has_transport(|transport| transport.quic().is_some()) {
         return Ok(Vec::new());
     }

@@ -3,21 +3,45 @@
 
 use super::spread::{self, Spread};
 use super::writer::Writer;
-use super::{Bench, DRAIN_TIMEOUT, TICK, WARM_UP, keeping, ramp, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, Scenario, TICK, WARM_UP, flag, keeping, ramp, row, turn_until};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::client::blocking::{OPENED_AT_ONCE, open_all};
 use crate::client::event_loop::{Load, Net};
 use crate::client::workspace::Workspace;
+use crate::figure;
 use crate::figure::inflight::{Latencies, latencies};
 use crate::figure::link::DIRECTIONS;
 use crate::figure::series::LONG;
 use crate::link;
+use crate::report::kind::{RowKind, at_least, at_most};
+use crate::server::baseline;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::operator::limits::{Held, Needs};
 use crate::server::process::Process;
 use drover_wire::id::GroupId;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const INGEST: Scenario = Scenario {
+    name: "ingest",
+    about: "Durable SENDs from many writers",
+    example: "--spawn --transports ws,wss",
+    headings: flag::ANY_RELAY,
+    flags: &[
+        flag::SECONDS, flag::WRITERS_GROUPS, flag::SIZE_256, flag::WINDOW, flag::SPREAD, flag::BASELINES,
+        ("connections", "Writers [default: 64, and at least 16 for each workspace]"),
+    ],
+    run,
+    baselines: baseline::ingest,
+    needs,
+    rows: &[RowKind::named(&["ingest"]).reaching(&[
+        at_most(3.5, figure::CPU_MS_PER_1000, "CPU ms per 1000 durable SENDs"),
+        at_least(250_000.0, figure::RATE_PER_S, "durable SENDs per second"),
+        at_most(30.0, figure::P99_MS, "p99 ms of durable SENDs"),
+    ])],
+    ..Scenario::DEFAULT
+};
 
 /// Envelopes are prepared ahead of a run, at the rate seen in the warm-up. Their number is multiplied by this factor,
 /// in case the run is faster.
@@ -29,7 +53,7 @@ const CONNECTIONS: usize = 64;
 pub(super) const SIZE_BYTES: usize = 256;
 
 /// Runs the scenario with each number of workspaces.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     keeping(args, |rows| {
         for count in spread::counts(args)? {
             let shape = Shape::of(args, count);
@@ -41,7 +65,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     })
 }
 
-pub(super) fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
+fn needs(args: &Options, needs: &mut Needs) -> Result<(), Error> {
     for count in spread::counts(args)? {
         let shape = Shape::of(args, count);
         let held = Held {

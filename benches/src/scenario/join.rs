@@ -7,7 +7,7 @@
 //! limited per connection and minute.
 
 use super::steady::{self, Carries, Steady};
-use super::{Bench, RAMP, row, turn_until};
+use super::{Bench, RAMP, Scenario, flag, row, turn_until};
 use crate::base::error::Error;
 use crate::base::keys::random;
 use crate::base::options::Options;
@@ -19,12 +19,32 @@ use crate::client::wsframe;
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
+use crate::report::kind::{RowKind, at_most};
 use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_wire::id::Token;
 use drover_wire::weald::error::Code;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::join::{Request, Response};
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const JOIN: Scenario = Scenario {
+    name: "join",
+    about: "JOINs racing for one seat, and SENDs while invite codes are hashed",
+    example: "--spawn",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, ("connections", "Devices that race for one seat [default: 64]")],
+    run,
+    rows: &[
+        // An upper bound is enough here, since the scenario itself fails if a race has no winner or several.
+        RowKind::named(&["join-race"])
+            .reaching(&[at_most(1.0, figure::WINNERS_EACH, "winners of a race for one seat")]),
+        RowKind::named(&["join-send"])
+            .showing(&[figure::P99_RATIO, figure::P99_MS, figure::RATE_PER_S])
+            .reaching(&[at_most(3.0, figure::P99_RATIO, "p99 of SEND beside 8 hashes / idle")]),
+    ],
+    ..Scenario::DEFAULT
+};
 
 /// The default number of racing connections.
 const RACERS: usize = 64;
@@ -44,7 +64,7 @@ const RACE_TIMEOUT: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// Runs both measurements.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env.push("WEALD_RELAY_TRUSTED_PROXY_HOPS=1".into());
     let racers = args.connections.unwrap_or(RACERS).max(1);

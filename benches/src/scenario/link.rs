@@ -4,18 +4,42 @@
 //! `added_p99_ms` is the p99 latency over the link, minus its configured delay and minus the p99 over loopback. Without
 //! a bottleneck or reordering, that is the error of the emulation.
 
-use super::{joined, row};
+use super::{Scenario, flag, joined, row};
 use crate::base::error::{Doing, Error};
-use crate::base::options::Options;
+use crate::base::options::usage::Traits;
+use crate::base::options::{Options, heading};
 use crate::figure;
 use crate::figure::inflight::{latencies, record};
 use crate::link::{self, shape::Shapes};
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window, lateness};
 use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const LINK: Scenario = Scenario {
+    name: "link",
+    about: "The delay, loss and rate that the emulated link delivers, without a relay",
+    example: "--link delay=20,loss=1",
+    headings: &[heading::LINK],
+    flags: &[
+        flag::SECONDS,
+        ("size", "Bytes of one IP packet [default: 200]"),
+        ("rate", "Packets per second [default: 20000]"),
+        ("vary", "Compare values of a parameter of --link. Repeat it for every combination"),
+    ],
+    traits: Traits { measures_link: true, ..Traits::NONE },
+    transports: &[],
+    run,
+    windows: |_, _| 3,
+    rows: &[RowKind::named(&["link-up", "link-down", "loopback"]).showing(&[
+        figure::P50_MS, figure::P99_MS, figure::ADDED_P99_MS, figure::LOST_PERCENT, figure::KBIT_PER_S,
+    ])],
+    ..Scenario::DEFAULT
+};
 
 /// Packets per second.
 const RATE: f64 = 20_000.0;
@@ -30,7 +54,7 @@ const SILENCE: Duration = Duration::from_millis(50);
 
 /// Measures the latency and loss of UDP packets. Each round sends them over loopback, then over the emulated link
 /// towards the relay, and then towards the client.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let size = args.size_or(SIZE_BYTES);
     let rate = args.rate.unwrap_or(RATE);
     // The payload must hold a time stamp of eight bytes.

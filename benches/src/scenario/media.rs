@@ -50,13 +50,15 @@ mod viewers;
 
 use super::ingest::Ingest;
 use super::spread::{self, Spread};
-use super::{Bench, LOADERS, keeping, repeat, row};
+use super::{Bench, LOADERS, Scenario, flag, keeping, repeat, row};
 use crate::base::error::Error;
-use crate::base::options::{Options, Side};
+use crate::base::options::usage::Traits;
+use crate::base::options::{Options, Side, Transport};
 use crate::base::traffic::Traffic;
 use crate::client::workspace::Workspace;
 use crate::figure;
 use crate::figure::settings::Settings;
+use crate::report::kind::{Drivers, RowKind, at_most};
 use crate::server::measure::{MeasuredRun, Row};
 use crate::server::operator::limits::Needs;
 use crate::server::table::Identity;
@@ -69,50 +71,68 @@ pub(super) use room::join_and_wait;
 use saturate::{Venue as _, saturate};
 use viewers::Viewers;
 
-/// The default bound on the p99 latency in the `capacity` scenario. It is the length of one frame of voice.
-const CAPACITY_P99_MS: f64 = 20.0;
-/// That default in a search for viewers. A picture that takes this much longer than the one before it makes a freeze.
-const VIEWERS_P99_MS: f64 = 150.0;
+#[rustfmt::skip]
+pub(super) const MEDIA: Scenario = Scenario {
+    name: "media",
+    about: "Calls: MEDIA frames at their recipients",
+    example: "--spawn --traffic voice --calls 200 --workspaces 4",
+    headings: flag::ANY_RELAY_WITH_CALLS,
+    flags: &[
+        flag::SECONDS, flag::FRAME_SIZE, flag::SPREAD, flag::GENERATORS, flag::UNTIL_P99, flag::REPLAY_MB,
+        flag::BASELINES,
+    ],
+    notes: &[TRAFFIC_NOTE, LATE_FRAMES_NOTE, BASELINES_NOTE],
+    traits: Traits { stores_nothing: true, follows_handover: true, ..Traits::NONE },
+    transports: Transport::FOR_CALLS,
+    default_transports: &[Transport::Ws, Transport::Wss],
+    run,
+    baselines,
+    needs,
+    rows: &[
+        RowKind::named(&["media"]).reaching(&[
+            at_most(4.0, figure::CPU_MS_PER_1000, "CPU ms per 1000 MEDIA frames").on(Drivers::Others),
+            at_most(3.5, figure::CPU_MS_PER_1000, "CPU ms per 1000 MEDIA frames, uring").on(Drivers::Uring),
+            at_most(2.0, figure::P99_MS, "p99 ms of MEDIA"),
+            // A costlier generator could not drive the relay to its limit with the same number of cores.
+            at_most(1.0, figure::GENERATOR_CPU_RATIO, "CPU per frame, generator / relay"),
+        ]),
+        RowKind::named(&["media-replay"]).showing(&[
+            figure::REPLAYER_P99_MS, figure::P50_MS, figure::P99_MS, figure::LOST_PERCENT, figure::REPLAYED_MB,
+        ]),
+    ],
+    ..Scenario::DEFAULT
+};
+
+pub(super) const TRAFFIC_NOTE: &str = "With --traffic voice, a participant sends only during talk spurts. Spurts and silences are \
+    exponentially distributed, with means of 1 s and 1.6 s. With video, the size of a picture varies by 50 %, and a key \
+    frame of --key-frame times that size follows every 2 s. A file is replayed in a loop, from a random point.";
+
+const LATE_FRAMES_NOTE: &str = "Senders are spread evenly over time, because bursts would be cheaper for the server than real \
+    traffic. A frame that arrives after the run has ended counts as late, not as lost.";
+
+const BASELINES_NOTE: &str = "Two baselines forward the bytes over TCP without parsing them: raw-forward at once, and \
+    raw-forward-turns every 0.5 ms.";
+
 /// More participants of voice calls than one shard carries. A relay whose limits allow this many in each workspace leaves
 /// it to its CPU to end a search.
 const AMPLE_PARTICIPANTS: usize = 10_000;
 /// The devices of each workspace in a search. If it comes to more participants, a device takes part in several calls.
 const SEARCH_DEVICES: usize = 1000;
 
-/// Returns a copy of the options, with what `--viewers` stands for, and with the defaults of the scenario `capacity`.
-pub(crate) fn with_presets(args: &Options) -> Options {
-    let mut args = args.clone();
-    let has_viewers = !args.call.viewers.is_empty();
-    if has_viewers {
-        args.participants = Vec::from_iter(args.call.viewers.iter().map(|viewers| viewers + 1));
-        args.call.senders = Some(1);
-        if args.call.traffic.is_empty() {
-            args.call.traffic.push(Traffic::VIDEO);
-        }
-        if args.calls.is_empty() {
-            args.calls = vec![1];
-        }
+/// Sets the options that `--viewers` stands for.
+pub(super) fn apply_viewers(args: &mut Options) {
+    if args.call.viewers.is_empty() {
+        return;
     }
 
-    if args.scenario.name == "capacity" {
-        if has_viewers {
-            args.until_p99.get_or_insert(VIEWERS_P99_MS);
-            // A stream stays on one shard, so the question is what one core carries.
-            if args.workspaces.is_empty() && args.creates_workspaces() {
-                args.workspaces = vec![1];
-            }
-        }
-        if args.call.traffic.is_empty() {
-            args.call.traffic.push(Traffic::VOICE);
-        }
-        args.until_p99.get_or_insert(CAPACITY_P99_MS);
-        // A workspace lives on one shard. With a single workspace, further shards would only pass their connections on
-        // to that one, so start no others.
-        if args.workspaces == [1] && args.is_spawned() {
-            args.env.insert(0, "DROVER_SHARDS=1".into());
-        }
+    args.participants = Vec::from_iter(args.call.viewers.iter().map(|viewers| viewers + 1));
+    args.call.senders = Some(1);
+    if args.call.traffic.is_empty() {
+        args.call.traffic.push(Traffic::VIDEO);
     }
-    args
+    if args.calls.is_empty() {
+        args.calls = vec![1];
+    }
 }
 
 /// Returns how many devices a workspace needs for the largest of the plans.
@@ -194,7 +214,7 @@ fn run_as(args: &Options, identity: &Identity) -> Result<Vec<Row>, Error> {
 /// The numbers of workspaces to measure with. `None` stands for one workspace on each shard.
 fn workspace_counts(args: &Options) -> Result<Vec<Option<usize>>, Error> {
     // A spawned relay's shards are not known until it has started.
-    if args.is_spawned() && args.scenario.name == "capacity" && args.workspaces.is_empty() {
+    if args.is_spawned() && args.scenario.traits.fills_every_shard && args.workspaces.is_empty() {
         return Ok(vec![None]);
     }
     Ok(spread::counts(args)?.into_iter().map(Some).collect())

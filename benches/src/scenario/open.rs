@@ -1,7 +1,7 @@
 //! Measures opening and authenticating connections, `--connections` of them at a time. An operation is the TCP (and
 //! TLS) handshake, the WebSocket upgrade, CONNECT, AUTH up to AUTH_ACK, and the close after it.
 
-use super::{Bench, DRAIN_TIMEOUT, TICK, ramp, row};
+use super::{Bench, DRAIN_TIMEOUT, Scenario, TICK, flag, ramp, row};
 use crate::base::error::{Doing, Error};
 use crate::base::options::Options;
 use crate::client::blocking::{self, auth_frame, connect_frame, upgrade_request, upgraded};
@@ -17,13 +17,24 @@ use mio::{Events, Poll};
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
+#[rustfmt::skip]
+pub(super) const OPEN: Scenario = Scenario {
+    name: "open",
+    about: "Opening and authenticating connections",
+    example: "--spawn --transports ws,wss,quic-control",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, ("connections", "Connections that are being opened at once [default: 64]")],
+    run: |args| Ok(vec![run(args)?]),
+    ..Scenario::DEFAULT
+};
+
 /// The default number of connections.
 const CONNECTIONS: usize = 64;
 /// Bytes asked for by one read.
 const READ_BYTES: usize = 4096;
 
 /// Runs the scenario.
-pub(super) fn run(args: &Options) -> Result<Row, Error> {
+fn run(args: &Options) -> Result<Row, Error> {
     let connections = args.connections.unwrap_or(CONNECTIONS).max(1);
     let bench = Bench::enter(args, connections)?;
     let mut opener = Opener::new(&bench, connections)?;

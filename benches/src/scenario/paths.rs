@@ -4,12 +4,15 @@
 //! Each path has an emulated link and a relay of its own, and only one end of the call crosses the link. In the part
 //! [`listener`] the relay decides which frames to drop, and in the part [`speaker`] the Rust client library does.
 
-pub(super) mod listener;
+mod listener;
 mod proxy;
-pub(super) mod speaker;
+mod speaker;
 
-use super::{Bench, keeping, row};
+use super::{Bench, Scenario, keeping, row};
 use crate::base::error::Error;
+use crate::base::options::heading::{SPAWNED, TRANSPORTS};
+use crate::base::options::part::Part;
+use crate::base::options::usage::Traits;
 use crate::base::options::{Options, Transport};
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
@@ -19,6 +22,49 @@ use crate::server::measure::{MeasuredRun, Row, Window};
 use proxy::Proxy;
 use std::ops::Range;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const CALL_PATHS: Scenario = Scenario {
+    name: "call-paths",
+    about: "What is heard of a call, and how late, on narrow paths and on busy ones",
+    example: "--spawn --seconds 15 --runs 1",
+    headings: &[TRANSPORTS, SPAWNED],
+    flags: &[
+        ("seconds", "Seconds of speech that count on each path"),
+        ("parts", "The sides to measure: listener, speaker [default: both]"),
+    ],
+    parts: &[Part::Listener, Part::Speaker],
+    traits: Traits { makes_own_links: true, ..Traits::NONE },
+    transports: Transport::FOR_CALLS,
+    expand: Some(expand),
+    ..Scenario::DEFAULT
+};
+
+/// Returns the measurements that `--parts` selects.
+fn expand(args: &Options) -> Vec<Scenario> {
+    let mut all = Vec::new();
+    if Part::Listener.is_selected(args) {
+        all.push(Scenario {
+            run: listener::run,
+            default_transports: &[
+                Transport::Wss,
+                Transport::QuicStreams,
+                Transport::QuicDatagrams,
+                Transport::Webtransport,
+            ],
+            ..CALL_PATHS
+        });
+    }
+    if Part::Speaker.is_selected(args) {
+        all.push(Scenario {
+            run: speaker::run,
+            transports: speaker::TRANSPORTS,
+            default_transports: &[Transport::Wss, Transport::QuicDatagrams],
+            ..CALL_PATHS
+        });
+    }
+    all
+}
 
 const FRAME_GAP: Duration = Duration::from_millis(20);
 /// With its header, a MEDIA frame then has 191 bytes.

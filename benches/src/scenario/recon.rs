@@ -5,19 +5,64 @@
 //! help.
 
 use super::ingest::Ingest;
-use super::{Bench, row};
+use super::{Bench, Scenario, flag, row};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::client::blocking::BlockingClient;
 use crate::client::wsframe::encoded;
 use crate::figure;
+use crate::figure::Figure;
 use crate::figure::inflight::{Latencies, latencies, record};
+use crate::report::kind::{RowKind, at_most};
 use crate::server::measure::{MeasuredRun, Part, Row, Window};
 use drover_wire::id::{GroupId, Hash};
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::Frame;
 use drover_wire::weald::recon::{self, Item, Range};
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const RECON: Scenario = Scenario {
+    name: "recon",
+    about: "A client that lacks a few envelopes reconciles",
+    example: "--spawn --missing 100",
+    headings: flag::ANY_RELAY,
+    flags: &[
+        flag::SECONDS, flag::STORED, flag::SIZE_256, flag::MISSING,
+        ("groups", "Groups of recon-cold, which follows with --spawn [default: 8]"),
+    ],
+    run: |args| Ok(vec![run(args)?]),
+    expand: Some(|args| if args.is_spawned() { vec![RECON, RECON_COLD] } else { vec![RECON] }),
+    rows: &[RowKind::named(&["recon"]).showing(FIGURES).reaching(&[
+        at_most(3.0, figure::ROUNDS_MAX, "rounds of RECON"),
+        at_most(3.0, figure::CPU_MS_EACH, "CPU ms per reconciliation"),
+    ])],
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(super) const RECON_COLD: Scenario = Scenario {
+    name: "recon-cold",
+    about: "Recon after a restart (needs --spawn)",
+    example: "--spawn",
+    headings: flag::OWN_RELAY,
+    flags: &[
+        flag::STORED, flag::SIZE_1024, flag::MISSING,
+        ("groups", "Groups, each with a log of its own [default: 8]"),
+    ],
+    run: |args| Ok(vec![cold(args)?]),
+    rows: &[RowKind::named(&["recon-cold"])
+        .showing(FIGURES)
+        .reaching(&[at_most(15.0, figure::P50_MS, "ms of RECON, group cold")])],
+    ..Scenario::DEFAULT
+};
+
+const FIGURES: &[Figure] = &[
+    figure::P50_MS,
+    figure::P99_MS,
+    figure::CPU_MS_EACH,
+    figure::ROUNDS_MAX,
+];
 
 /// The default size of a ciphertext, in bytes.
 const SIZE_BYTES: usize = 256;
@@ -27,7 +72,7 @@ const PER_CONNECTION: u64 = 60;
 const ROUNDS_MAX: usize = 64;
 
 /// Runs the scenario.
-pub(super) fn run(args: &Options) -> Result<Row, Error> {
+fn run(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(SIZE_BYTES);
     let bench = Bench::enter(args, super::LOADERS)?;
     let group = bench.workspace.groups(1)[0];
@@ -74,7 +119,7 @@ const COLD_GROUPS: usize = 8;
 const COLD_SIZE_BYTES: usize = 1024;
 
 /// Measures RECON on groups that are not in memory: the relay is killed and restarted before each run.
-pub(super) fn cold(args: &Options) -> Result<Row, Error> {
+fn cold(args: &Options) -> Result<Row, Error> {
     let size_bytes = args.size_or(COLD_SIZE_BYTES);
     let mut bench = Bench::enter(args, super::LOADERS)?;
     let groups = bench

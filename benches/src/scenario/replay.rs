@@ -9,7 +9,7 @@
 
 use super::fanout::push_seq;
 use super::ingest::Ingest;
-use super::{Bench, TAG_SUB_ACK, row};
+use super::{Bench, Scenario, TAG_SUB_ACK, flag, row};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::client::blocking::{self, BlockingClient};
@@ -20,10 +20,28 @@ use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::{InFlight, Latencies, latencies};
 use crate::link;
+use crate::report::kind::{RowKind, at_least, at_most};
+use crate::server::baseline;
 use crate::server::measure::{MeasuredRun, Part, Row, Window};
 use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const REPLAY: Scenario = Scenario {
+    name: "replay",
+    about: "One reader fetches a stored log",
+    example: "--spawn --envelopes 100000",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS, flag::STORED, flag::SIZE_1024, flag::BASELINES],
+    run: |args| Ok(vec![run(args)?]),
+    baselines: baseline::replay,
+    rows: &[RowKind::named(&["replay"]).reaching(&[
+        at_least(800.0, figure::MB_PER_S, "MB per second of replay"),
+        at_most(0.8, figure::CPU_MS_PER_1000, "CPU ms per 1000 envelopes replayed"),
+    ])],
+    ..Scenario::DEFAULT
+};
 
 /// The default size of a ciphertext, in bytes.
 const SIZE_BYTES: usize = 1024;

@@ -11,15 +11,17 @@ mod loads;
 
 use super::cluster::nodes::{Cluster, await_settled};
 use super::cluster::tenants::FOUNDERS;
-use super::table::Measure;
-use super::{Bench, keeping, row};
+use super::{Bench, Measure, Scenario, flag, keeping, row};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::base::options::env::{self, URL};
+use crate::base::options::heading::{CALLS, SPAWNED, TRANSPORTS};
 use crate::base::options::part::Part;
 use crate::base::threads::in_parallel;
 use crate::client::connection::Target;
 use crate::client::workspace::Workspace;
+use crate::figure;
+use crate::report::kind::RowKind;
 use crate::server::keyspace::Keyspace;
 use crate::server::measure::Row;
 use crate::server::operator::placement::Placement;
@@ -28,12 +30,72 @@ use crate::server::resources::Demand;
 use crate::server::spawn::Relay;
 use loads::LOADS;
 
+#[rustfmt::skip]
+pub(super) const SHARDS: Scenario = Scenario {
+    name: "shards",
+    about: "SEND, replay, calls and logins by number of shards, and the load of each pool of threads (needs --spawn)",
+    example: "--spawn --shards 2,64 --parts sends,replays",
+    headings: &[CALLS, TRANSPORTS, SPAWNED],
+    flags: &[
+        flag::SECONDS,
+        ("window", "SENDs in flight on each connection [default: 64, or fewer with many more shards than cores]"),
+        ("shards", "Numbers of shards; a list [default: 1,4,16,64, and one for each core if that is more]"),
+        ("parts", "The loads and stores to measure; a list [default: all loads, on all stores that are there]"),
+        ("connections", "Writers on each shard [default: 16]"),
+        ("calls", "Calls on each shard [default: 40, or fewer without two cores for each shard]"),
+        ("envelopes", "Envelopes in the log that each shard replays [default: 2000]"),
+        ("size", "Ciphertext of one envelope, bytes [default: 256; replay 1024]"),
+        ("runs", "Runs of each variant; medians and spread are shown [default: 1]"),
+    ],
+    parts: &[Part::Sends, Part::Replays, Part::Calls, Part::Logins, Part::Embedded, Part::Database, Part::Forwarding],
+    notes: &[
+        "The rates mean little unless the machine has two cores for each shard. Use --seconds 20 or more, because a \
+         short run seals no segment of the log.",
+        "The column `ceiling` estimates from CPU times how many shards the shared threads could serve. It is not a \
+         limit of the server, since most pools grow with the shards, and CPU times show neither locks nor syncs.",
+    ],
+    presets,
+    check,
+    expand: Some(expand),
+    demand,
+    rows: &[RowKind::named(&["shards-send", "shards-replay", "shards-call", "shards-login"])
+        .showing(&[figure::RATE_PER_S, figure::CPU_MS_PER_1000, figure::SERVER_CORES, figure::GENERATOR_CORES])],
+    ..Scenario::DEFAULT
+};
+
 /// The default numbers of shards. A small machine runs all of them too, because only a relay with many shards has the
 /// thread pools of one.
 const COUNTS: [usize; 4] = [1, 4, 16, 64];
 
+fn presets(args: &mut Options) {
+    // One round already has sixteen runs on each store.
+    if !args.stated.contains(&"runs".into()) {
+        args.runs = 1;
+    }
+}
+
+fn check(args: &Options) -> Result<(), Error> {
+    let lists = [
+        args.calls.len(),
+        args.participants.len(),
+        args.frames.len(),
+        args.size.len(),
+    ];
+    if !args.is_spawned() || lists.iter().any(|length| *length > 1) {
+        return Err(Error::Usage(
+            "shards needs --spawn, and takes no list of --calls, --participants, --frames or --size".into(),
+        ));
+    }
+
+    let needs_database = args.parts.contains(&Part::Database) || args.parts.contains(&Part::Forwarding);
+    if needs_database || args.env.iter().any(|pair| pair.starts_with(URL)) {
+        env::hosts(args)?;
+    }
+    Ok(())
+}
+
 /// Returns a measurement for each store that `--parts` names. If it names none, they are all that can be measured.
-pub(super) fn selected(args: &Options) -> Vec<Measure> {
+fn expand(args: &Options) -> Vec<Scenario> {
     let all: [(Part, Measure); 3] = [
         (Part::Embedded, |args| at_each_count(args, "embedded", embedded)),
         (Part::Database, |args| at_each_count(args, "database", database)),
@@ -48,10 +110,13 @@ pub(super) fn selected(args: &Options) -> Vec<Measure> {
     } else if env::hosts(args).is_err() {
         stores.retain(|(part, _)| *part == Part::Embedded);
     }
-    stores.into_iter().map(|(_, measure)| measure).collect()
+    stores
+        .into_iter()
+        .map(|(_, run)| Scenario { run, ..SHARDS })
+        .collect()
 }
 
-pub(super) fn demand(args: &Options) -> Demand {
+fn demand(args: &Options) -> Demand {
     let clients = |shards: usize| loads::clients_each(args, shards).saturating_mul(shards);
     Demand::with_own_sockets(counts(args).into_iter().map(clients).max().unwrap_or(0))
 }

@@ -1,15 +1,17 @@
 //! Measures the Skald protocol: live and store-and-forward messages from agents to their phones, presence, and idle
 //! connections.
 
-use super::{DRAIN_TIMEOUT, TICK, fanout, ramp, row, turn_until};
+use super::{DRAIN_TIMEOUT, Scenario, TICK, fanout, flag, ramp, row, turn_until};
 use crate::base::error::Error;
-use crate::base::options::Options;
+use crate::base::options::heading::{LINK, SPAWNED, TRANSPORTS};
+use crate::base::options::{Options, Transport};
 use crate::client::blocking::{BlockingClient, open_all};
 use crate::client::connection::Target;
 use crate::client::event_loop::{Load, Net};
 use crate::client::wsframe;
 use crate::figure;
 use crate::figure::inflight::{InFlight, Latencies, latencies, record};
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::process::Process;
 use crate::server::resources::Demand;
@@ -17,6 +19,38 @@ use crate::server::spawn::Relay;
 use drover_client::Identity;
 use drover_wire::skald::{Device, Frame, Login, NamespaceId, PATH, Role, Sealed, challenge_bytes, proto};
 use std::time::{Duration, Instant};
+
+#[rustfmt::skip]
+pub(super) const SKALD: Scenario = Scenario {
+    name: "skald",
+    about: "Skald messages and presence, beside Weald",
+    example: "--spawn",
+    headings: &[TRANSPORTS, SPAWNED, LINK],
+    flags: &[
+        flag::SECONDS, flag::SIZE_1024, flag::WINDOW, flag::BASELINES, ("ca", ""), ("pid", ""),
+        ("connections", "Pairs of an agent and a phone [default: 100]"),
+        ("rate", "SENDs per second of the Weald pairs that it is compared with, in place of the window"),
+        ("url", "A running relay: ws://HOST:PORT or wss://HOST:PORT"),
+    ],
+    transports: &[Transport::Ws, Transport::Wss],
+    run,
+    baselines: weald,
+    rows: &[RowKind::named(&["skald-live", "skald-stored"]).compared_with("weald-pairs")],
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(super) const SKALD_IDLE: Scenario = Scenario {
+    name: "skald-idle",
+    about: "Memory of idle Skald connections",
+    example: "--spawn --runs 1",
+    headings: flag::OWN_RELAY,
+    flags: &[("connections", "Idle connections [default: 10000]")],
+    transports: &[Transport::Ws, Transport::Wss],
+    run: idle,
+    demand: idle_demand,
+    ..Scenario::DEFAULT
+};
 
 const PAIRS: usize = 100;
 const SIZE_BYTES: usize = 1024;
@@ -28,7 +62,7 @@ const NO_PUSH_TOKEN: &str = "";
 const DUMMY_X25519: [u8; 32] = [9; 32];
 
 /// Messages and presence between pairs of an agent and a phone.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let count = args.connections.unwrap_or(PAIRS).max(1);
     let size = args.size_or(SIZE_BYTES);
     let site = Site::enter(args)?;
@@ -91,7 +125,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
 
 /// Measures a comparable load on the Weald protocol: a group with one writer and one subscriber stands for each pair of
 /// an agent and a phone.
-pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
+fn weald(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Ok(Vec::new());
     }
@@ -109,14 +143,14 @@ pub(super) fn weald(args: &Options) -> Result<Vec<Row>, Error> {
 }
 
 /// The connections of `skald-idle`: those that are measured, and half as many again that warm the relay up.
-pub(super) fn idle_demand(args: &Options) -> Demand {
+fn idle_demand(args: &Options) -> Demand {
     let measured = args.connections.unwrap_or(IDLE_CONNECTIONS);
     Demand::with_own_sockets(measured.saturating_add(measured / 2))
 }
 
 /// Measures the resident memory per idle connection. An agent and its phone share a namespace, so the figure includes
 /// half of a namespace's memory.
-pub(super) fn idle(args: &Options) -> Result<Vec<Row>, Error> {
+fn idle(args: &Options) -> Result<Vec<Row>, Error> {
     let pair_count = args.connections.unwrap_or(IDLE_CONNECTIONS).div_ceil(2).max(1);
     let measure = |_| {
         let mut site = Site::enter(args)?;

@@ -4,10 +4,10 @@
 //! crosses the link only once, on its way to a listener.
 
 use super::drain::{Ending, drain};
-use super::{Bench, TICK, row, stamped};
+use super::{Bench, Scenario, TICK, flag, row, stamped};
 use crate::base::error::Error;
 use crate::base::keys::random;
-use crate::base::options::Options;
+use crate::base::options::{Options, Transport};
 use crate::client::blocking::{self, open_all};
 use crate::client::call::weald::probe;
 use crate::client::event_loop::{Load, Net};
@@ -19,6 +19,19 @@ use crate::server::measure::{MeasuredRun, Row, Window, lateness};
 use drover_wire::id::CallId;
 use drover_wire::weald::frame::{Frame, Wake};
 
+#[rustfmt::skip]
+pub(super) const CALL_BESIDE_STALL: Scenario = Scenario {
+    name: "call-beside-stall",
+    about: "A call whose listeners stop reading another group",
+    example: "--spawn --link delay=20",
+    headings: flag::ANY_RELAY,
+    flags: &[flag::SECONDS],
+    transports: Transport::FOR_CALLS,
+    default_transports: &[Transport::Wss, Transport::QuicStreams, Transport::QuicDatagrams],
+    run,
+    ..Scenario::DEFAULT
+};
+
 const LISTENERS: usize = 4;
 /// The time between two MEDIA frames of the speaker, who sends one envelope to the busy group with each frame.
 const FRAME_NS: u64 = 20_000_000;
@@ -28,7 +41,7 @@ const FRAME_BYTES: usize = 160;
 const ENVELOPE_BYTES: usize = 256;
 
 /// Runs the scenario.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let bench = Bench::enter(args, LISTENERS + 1)?;
     let runs = super::repeat(args, |args| call(args, &bench))?;
     let what = format!("MEDIA to {LISTENERS} listeners whose other group is not read half of the time");

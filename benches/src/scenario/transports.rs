@@ -9,7 +9,7 @@
 //!
 //! The lowest latency of a run is the link's own delay, so `p99_above_min_ms` is what loss and queueing add.
 
-use super::{Bench, DRAIN_TIMEOUT, media, row, stamped, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, Scenario, flag, media, row, stamped, turn_until};
 use crate::base::error::Error;
 use crate::base::options::{Options, Transport};
 use crate::client::blocking::{self, BlockingClient, open_all};
@@ -23,6 +23,25 @@ use crate::server::ports;
 use drover_wire::id::GroupId;
 use drover_wire::weald::envelope::Envelope;
 use drover_wire::weald::frame::Frame;
+
+#[rustfmt::skip]
+pub(super) const COMPARE_TRANSPORTS: Scenario = Scenario {
+    name: "compare-transports",
+    about: "Calls and chat over each transport of one relay",
+    example: "--spawn --link delay=40,loss=2",
+    headings: flag::ANY_RELAY_WITH_CALLS,
+    flags: &[
+        flag::SECONDS, flag::FRAME_SIZE,
+        ("calls", "Calls; a list [default: 20]"),
+        ("transports", "Transports to compare; a list [default: wss,ws,quic-streams,quic-datagrams]"),
+        ("connections", "Subscribers of the chat [default: 16]"),
+        ("rate", "SENDs per second to each of the chat's two groups [default: 40]"),
+    ],
+    run,
+    interleaves: true,
+    windows,
+    ..Scenario::DEFAULT
+};
 
 /// The default transports. Ratios are relative to the first.
 const TRANSPORTS: [Transport; 4] = [
@@ -50,7 +69,7 @@ enum Other {
 
 /// Returns the number of measurements in one run, each of which lasts `--seconds`. It is used to estimate how long the
 /// bench will take. `calls` is the number of combinations of call options.
-pub(crate) fn windows(args: &Options, calls: usize) -> usize {
+fn windows(args: &Options, calls: usize) -> usize {
     let transports = if args.transports.is_empty() {
         TRANSPORTS.len()
     } else {
@@ -61,7 +80,7 @@ pub(crate) fn windows(args: &Options, calls: usize) -> usize {
 }
 
 /// Measures every transport in alternation.
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     // The one relay is set up as for QUIC, so that it has TLS and serves `wss` and QUIC on the same port.
     // Each measurement below selects its own QUIC variant.

@@ -1,11 +1,13 @@
 //! TrueSeal through the client library: durable pushes, delivery of a full inbox, and idle receive sessions. Each is
 //! measured on a fresh relay; Weald's SEND and replay over TLS are the baselines.
 
-use super::{WARM_UP, ingest, replay};
+use super::{Scenario, WARM_UP, flag, ingest, replay};
 use crate::base::error::{Doing, Error};
+use crate::base::options::heading::SPAWNED;
 use crate::base::options::{Options, Transport};
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies};
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::ports::free_address;
 use crate::server::process::Process;
@@ -19,6 +21,29 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
+#[rustfmt::skip]
+pub(super) const TRUESEAL: Scenario = Scenario {
+    name: "trueseal",
+    about: "TrueSeal push, delivery and idle sessions, beside Weald (needs --spawn)",
+    example: "--spawn",
+    headings: &[SPAWNED],
+    flags: &[
+        flag::SECONDS, flag::SIZE_1024, flag::WINDOW, flag::BASELINES,
+        ("connections", "Sessions [default: 64 that push; 10000 idle ones]"),
+        ("groups", "Groups of the Weald writers that it is compared with [default: one for each]"),
+        ("envelopes", "Blobs in the inbox that is delivered [default: 10000]"),
+    ],
+    transports: &[],
+    run,
+    baselines,
+    demand,
+    rows: &[
+        RowKind::named(&["trueseal-push"]).compared_with("weald-send-wss"),
+        RowKind::named(&["trueseal-deliver"]).compared_with("weald-replay-wss"),
+    ],
+    ..Scenario::DEFAULT
+};
+
 const SIZE_BYTES: usize = 1024;
 const PUSHERS: usize = 64;
 const INBOX_BLOBS: usize = 10_000;
@@ -29,12 +54,12 @@ const RAISED_LIMITS: &str = "PUSH_RATE_PER_SECOND=1000000000 PUSH_RATE_BURST=100
 
 /// Returns the most connections that are open at once. The peak is in the idle measurement, which opens the measured
 /// sessions and half as many again to warm the relay up.
-pub(super) fn demand(args: &Options) -> Demand {
+fn demand(args: &Options) -> Demand {
     let measured = args.connections.unwrap_or(IDLE_SESSIONS);
     Demand::with_own_sockets(measured.saturating_add(measured / 2))
 }
 
-pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
+fn run(args: &Options) -> Result<Vec<Row>, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage("trueseal needs --spawn".into()));
     }
@@ -47,7 +72,7 @@ pub(super) fn run(args: &Options) -> Result<Vec<Row>, Error> {
     })
 }
 
-pub(super) fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
+fn baselines(args: &Options) -> Result<Vec<Row>, Error> {
     let args = Options {
         transports: vec![Transport::Wss],
         size: vec![args.size_or(SIZE_BYTES)],

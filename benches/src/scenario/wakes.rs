@@ -6,9 +6,9 @@
 //! operation is one wake, and its latency runs from the SEND to the gateway, including that window.
 
 use super::cluster::tenants::FOUNDERS;
-use super::{Bench, row, stamped};
+use super::{Bench, Scenario, flag, row, stamped};
 use crate::base::error::{Doing, Error};
-use crate::base::options::Options;
+use crate::base::options::{Options, Transport};
 use crate::base::threads::in_parallel;
 use crate::base::wait;
 use crate::client::authority::exchange;
@@ -16,6 +16,7 @@ use crate::client::blocking::BlockingClient;
 use crate::client::workspace::Workspace;
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
+use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_client::clock::now_ms;
 use drover_client::wake::{WakeFor, WakeHandle, register_wake};
@@ -27,6 +28,22 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
+
+#[rustfmt::skip]
+pub(super) const WAKES: Scenario = Scenario {
+    name: "wakes",
+    about: "Wakes of absent devices, through a push gateway that answers in 100 ms",
+    example: "--spawn --runs 1",
+    headings: flag::OWN_PLAIN_RELAY,
+    flags: &[flag::SECONDS, ("connections", "Absent devices [default: 15000]")],
+    notes: &["Use an idle machine. A wake that is so late that it merges with the next one counts as lost."],
+    transports: &[Transport::Ws],
+    run: |args| Ok(vec![run(args)?]),
+    rows: &[RowKind::named(&["wakes"]).showing(&[
+        figure::RATE_PER_S, figure::LOST_PERCENT, figure::P50_MS, figure::P99_MS, figure::CPU_MS_PER_1000,
+    ])],
+    ..Scenario::DEFAULT
+};
 
 /// The default number of devices. With one message per [`ROUND`] in each workspace, they need 6000 wakes a second.
 const DEVICES: usize = 15_000;
@@ -150,7 +167,7 @@ async fn answer(mut stream: TcpStream, received: Arc<Mutex<Received>>) -> Option
 }
 
 /// Registers the devices with a spawned relay, and measures the rate and latency of their wakes.
-pub(super) fn run(args: &Options) -> Result<Row, Error> {
+fn run(args: &Options) -> Result<Row, Error> {
     if !args.is_spawned() {
         return Err(Error::Usage(
             "wakes sets the relay's push gateway: --spawn is needed".into(),

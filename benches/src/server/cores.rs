@@ -14,8 +14,8 @@ pub(crate) struct Split {
 }
 
 impl Split {
-    /// Divides the calling thread's cores, if `args` asks for the capacity of a spawned relay with one shard and there are
-    /// at least two.
+    /// Divides the calling thread's cores, if there are at least two and the scenario pins them, for a spawned relay with
+    /// one shard.
     pub(crate) fn of(args: &Options) -> Option<Self> {
         let shards = args
             .env
@@ -23,7 +23,7 @@ impl Split {
             .rev()
             .find_map(|pair| pair.strip_prefix("DROVER_SHARDS="));
         let is_one_shard = args.workspaces == [1] && shards == Some("1");
-        if args.scenario.name != "capacity" || !args.is_spawned() || !is_one_shard {
+        if !args.scenario.traits.pins_cores || !args.is_spawned() || !is_one_shard {
             return None;
         }
 

@@ -48,6 +48,17 @@ impl Attack {
         Self::DeclaredLengths,
     ];
 
+    /// The names of all attacks' rows.
+    pub(crate) const ROWS: [&'static str; Self::ALL.len()] = {
+        let mut rows = [""; Self::ALL.len()];
+        let mut at = 0;
+        while at < rows.len() {
+            rows[at] = Self::ALL[at].row();
+            at += 1;
+        }
+        rows
+    };
+
     /// The name of this attack's row in the report.
     pub(crate) const fn row(self) -> &'static str {
         match self {

@@ -2,8 +2,7 @@
 
 use super::heading::CALLS;
 use super::outputs::{check_apart, is_standard_output, scratch_beside};
-use super::usage::Usage;
-use super::{CallOptions, Latency, Options, Part, Side, TOKEN, Transport, env};
+use super::{CallOptions, Latency, Options, Side, TOKEN, Transport};
 use crate::base::error::Error;
 use crate::base::traffic::Traffic;
 use std::fs::OpenOptions;
@@ -11,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 impl Options {
-    /// Checks the rules that the argument parser cannot express.
+    /// Checks the rules of all scenarios that the argument parser cannot express.
     ///
     /// # Errors
     /// [`Error::Usage`].
@@ -26,8 +25,8 @@ impl Options {
             || (self.latency, self.side) != (Latency::OneWay, Side::Both)
             || self.call != CallOptions::default()
             || self.size.len() > 1;
-        // The headings in a scenario's usage define which groups of flags it takes.
-        if media_only && !Usage::of(self.scenario.name).has_heading(CALLS) {
+        // The headings in a scenario's declaration define which groups of flags it takes.
+        if media_only && !self.scenario.has_heading(CALLS) {
             return usage(
                 "--calls, --participants, --frames, --until-p99, --latency, --side, --replay-mb, \
                  --traffic, --key-frame, --adapt, --pictures, --senders, --viewers, --playout-ms, --threads and a list of sizes are for media",
@@ -36,53 +35,13 @@ impl Options {
 
         self.check_video()?;
 
-        if self.scenario.name == "cluster" {
-            // This only checks that `--env` names a database for the cluster. Its hosts are not needed yet.
-            env::hosts(self)?;
-            let has_search_or_replay = self.until_p99.or(self.replay_mb).is_some();
-            if self.workspaces.len() > 1 || has_search_or_replay || self.latency != Latency::OneWay {
-                return usage(
-                    "cluster takes one number of --workspaces, and no --until-p99, --replay-mb or --latency",
-                );
-            }
-        } else if self.lease.is_some() {
+        if self.lease.is_some() && self.scenario.meaning("lease").is_none() {
             return usage("--lease is for cluster");
-        }
-
-        if self.scenario.name == "shards" {
-            let lists = [
-                self.calls.len(),
-                self.participants.len(),
-                self.frames.len(),
-                self.size.len(),
-            ];
-            if !self.is_spawned() || lists.iter().any(|length| *length > 1) {
-                return usage(
-                    "shards needs --spawn, and takes no list of --calls, --participants, --frames or --size",
-                );
-            }
-            let needs_database =
-                self.parts.contains(&Part::Database) || self.parts.contains(&Part::Forwarding);
-            if needs_database || self.env.iter().any(|pair| pair.starts_with(env::URL)) {
-                env::hosts(self)?;
-            }
-        }
-
-        if let Some(part) = self
-            .parts
-            .iter()
-            .find(|part| part.scenario() != self.scenario.name)
-        {
-            return usage(&format!("--parts names a part of {}", part.scenario()));
-        }
-        // The part `fanout` sends as fast as it can. Its counterpart at a fixed rate is the part `fanout-paced`.
-        if self.rate.is_some() && self.parts.contains(&Part::Fanout) {
-            return usage("--parts fanout is saturated; --rate is for fanout-paced");
         }
 
         if !self.is_spawned() {
             // The scenario `link` measures the emulated link without any relay, so it has nothing to spawn.
-            let varies_relay = !self.vary.is_empty() && self.scenario.name != "link";
+            let varies_relay = !self.vary.is_empty() && !self.scenario.traits.measures_link;
             if !self.drivers.is_empty() || varies_relay || self.against.is_some() {
                 return usage("--drivers, --vary and --against need --spawn");
             }
@@ -112,16 +71,6 @@ impl Options {
             }
             if self.call.main_traffic().file().is_some() {
                 return usage("--generators takes --traffic steady, voice or video, and no file");
-            }
-        }
-        if self.scenario.name == "hosted" && !self.is_spawned() {
-            if !self.parts.is_empty() {
-                return usage("the --parts of hosted need --spawn");
-            }
-            if !self.is_operator() {
-                return usage(&format!(
-                    "hosted creates workspaces: it needs --spawn, or --url and --metrics with {TOKEN} set"
-                ));
             }
         }
         if self.is_spawned() && self.side != Side::Both {

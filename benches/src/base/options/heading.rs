@@ -1,8 +1,8 @@
 //! The headings under which the help lists the flags. A scenario takes the flags of most headings all together, so a new flag
 //! needs only its heading. See [`crate::base::options::usage`].
 
-/// The heading of the flags whose meaning depends on the scenario. A scenario does not take them as a group: its entry
-/// in `USAGES` names each one that it takes.
+/// The heading of the flags whose meaning depends on the scenario. A scenario does not take them as a group: its
+/// declaration names each one that it takes.
 pub(crate) const WORKLOAD: &str = "Workload";
 pub(crate) const CALLS: &str = "Calls";
 pub(crate) const SPAWNED: &str = "A temporary relay";

@@ -3,7 +3,6 @@
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::base::options::heading::{LINK, TRANSPORTS};
-use crate::base::options::usage::Usage;
 use clap::Args;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -96,7 +95,7 @@ pub(crate) fn has_link(args: &Options) -> bool {
     !network.link.is_empty()
         || network.congestion.is_some()
         || network.pcap.is_some()
-        || args.scenario.name == "link"
+        || args.scenario.traits.measures_link
 }
 
 /// As [`has_link`], for a whole command, whose `--vary` may bring the link in. A name in lower case is one of the link's.
@@ -108,19 +107,18 @@ pub(crate) fn sweeps_link(args: &Options) -> bool {
 /// Checks that the scenario can run over the emulated link, and that the relay is spawned, without which the link would
 /// have no effect.
 pub(crate) fn check(args: &Options) -> Result<(), Error> {
-    match args.scenario.name {
-        "link" => Ok(()),
-        // Some scenarios do not take the link's flags, because they use a server or a port that is unreachable from
-        // the link's network namespaces.
-        name if !Usage::of(name).has_heading(LINK) => Err(Error::Usage(format!(
+    // Some scenarios do not take the link's flags, because they use a server or a port that is unreachable from the
+    // link's network namespaces.
+    if !args.scenario.has_heading(LINK) {
+        let name = args.scenario.name;
+        return Err(Error::Usage(format!(
             "{name} does not run over the emulated link"
-        ))),
-        "peers" if args.parts.iter().any(|part| !part.has_calls()) => Err(Error::Usage(
-            "of the parts of peers, only media and moq run over the emulated link".into(),
-        )),
-        _ if args.is_spawned() => Ok(()),
-        _ => Err(Error::Usage(
-            "--link, --congestion and --pcap need --spawn".into(),
-        )),
+        )));
     }
+    if !args.is_spawned() && !args.scenario.traits.measures_link {
+        return Err(Error::Usage(
+            "--link, --congestion and --pcap need --spawn".into(),
+        ));
+    }
+    Ok(())
 }

@@ -63,28 +63,6 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// The scenario that this part belongs to.
-    pub(crate) fn scenario(self) -> &'static str {
-        match self {
-            Self::Console | Self::Pages | Self::Flood | Self::Delete | Self::Scale => "hosted",
-            Self::Ingest | Self::Fanout | Self::FanoutPaced | Self::Media | Self::Moq => "peers",
-            Self::Listener | Self::Speaker => "call-paths",
-            Self::Sends
-            | Self::Replays
-            | Self::Calls
-            | Self::Logins
-            | Self::Embedded
-            | Self::Database
-            | Self::Forwarding => "shards",
-            _ => "cluster",
-        }
-    }
-
-    /// Whether this is a part of `peers` that measures calls. Its other parts cannot run over the emulated link.
-    pub(crate) fn has_calls(self) -> bool {
-        matches!(self, Self::Media | Self::Moq)
-    }
-
     pub(crate) fn is_selected(self, args: &Options) -> bool {
         args.parts.is_empty() || args.parts.contains(&self)
     }

@@ -89,7 +89,7 @@ pub(crate) fn check_handover(args: &Options, shapes: &Shapes) -> Result<(), Erro
     };
     let usage = |what: &str| Err(Error::Usage(what.into()));
 
-    if args.scenario.name != "media" || !args.call.main_traffic().is_audio() {
+    if !args.scenario.traits.follows_handover || !args.call.main_traffic().is_audio() {
         return usage("a handover is for media, with steady or voice traffic");
     }
     if args.until_p99.or(args.replay_mb).is_some() || args.latency != Latency::OneWay {

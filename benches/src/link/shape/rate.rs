@@ -2,7 +2,6 @@
 
 use crate::base::error::Error;
 use crate::base::options::Options;
-use crate::base::options::usage::Usage;
 
 pub(super) const UNIT: &str = "kbit/s";
 const KBIT_MAX: f64 = 1e8;
@@ -93,7 +92,7 @@ fn parse_kbit(text: &str) -> Result<f64, String> {
 
 /// Checks that the measurement lasts until the last step of the link's rates.
 pub(crate) fn check_steps(args: &Options, shapes: &super::Shapes) -> Result<(), Error> {
-    let is_timed = Usage::of(args.scenario.name).meaning("seconds").is_some();
+    let is_timed = args.scenario.meaning("seconds").is_some();
     match shapes.last_step_ns().map(|ns| ns as f64 / 1e9) {
         Some(last_s) if is_timed && last_s >= args.seconds => Err(Error::Usage(format!(
             "--seconds has to be longer than {last_s}, where the link's rate changes for the last time"

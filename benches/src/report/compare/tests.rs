@@ -123,7 +123,7 @@ fn compared(before: &Document, after: &Document) -> (Result<(), Error>, String) 
     };
 
     let mut out = Vec::new();
-    let result = run(&options, &mut out);
+    let result = run(&options, &crate::scenario::table::row_kinds(), &mut out);
     (result, String::from_utf8(out).expect("text"))
 }
 
@@ -214,11 +214,8 @@ fn a_main_figure_is_judged_in_the_direction_of_its_row() {
         ("cluster-idle", figure::RATE_PER_S),
     ] {
         let [low, high] = [2.0, 100.0].map(|value| with_figure(name, figure, value));
-        assert_eq!(
-            Comparison::new(&low, &high, 0.1).count(Verdict::Worse),
-            1,
-            "{name}"
-        );
+        let (result, text) = compared(&low, &high);
+        assert!(matches!(result, Err(Error::Worse(1))), "{name}: {text}");
     }
 }
 

@@ -3,13 +3,14 @@
 use super::{Device, object_path, timed};
 use crate::base::error::{Doing, Error};
 use crate::base::keys::random;
-use crate::base::options::Options;
+use crate::base::options::{Options, Transport};
 use crate::client::workspace::Workspace;
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::{latencies, record};
+use crate::report::kind::RowKind;
 use crate::scenario::ingest::Ingest;
-use crate::scenario::{Bench, LOADERS, joined, row};
+use crate::scenario::{Bench, LOADERS, Scenario, flag, joined, row};
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::process::parse_kib;
 use drover_wire::id::Hash;
@@ -17,6 +18,34 @@ use drover_wire::weald::frame::{Frame, Wake};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
+
+#[rustfmt::skip]
+pub(in crate::scenario) const BLOB_COLLECT: Scenario = Scenario {
+    name: "blob-collect",
+    about: "The collector on 100 000 objects (needs --spawn)",
+    example: "--spawn --runs 1",
+    headings: flag::OWN_RELAY,
+    flags: &[("envelopes", "Objects to collect [default: 100000]")],
+    run: collect,
+    rows: &[RowKind::named(&["blob-collect"]).showing(&[figure::MAX_MS, figure::TURNS_ABOVE_5_MS])],
+    ..Scenario::DEFAULT
+};
+
+#[rustfmt::skip]
+pub(in crate::scenario) const ARCHIVE: Scenario = Scenario {
+    name: "archive",
+    about: "Memory of export and import (needs --spawn)",
+    example: "--spawn --runs 1",
+    headings: flag::OWN_PLAIN_RELAY,
+    flags: &[
+        ("envelopes", "Envelopes of 4 KiB in the larger archive, beside an object as large as all of them. Each \
+                       takes 24 kB of temporary space [default: 262144]"),
+    ],
+    transports: &[Transport::Ws],
+    run: archive,
+    rows: &[RowKind::named(&["export-200m", "import-200m", "export-2g", "import-2g"]).showing(&[figure::MEMORY_MIB])],
+    ..Scenario::DEFAULT
+};
 
 const OBJECTS: usize = 100_000;
 /// The uploads that the relay's budget allows a device in one minute.
@@ -32,7 +61,7 @@ const ARCHIVE_ENVELOPES: usize = 1024 * ENVELOPES_PER_MIB;
 ///
 /// Meanwhile a second workspace on the same shard repeats a request that does not use the store. The run's latencies
 /// are those of that request.
-pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
+fn collect(args: &Options) -> Result<Vec<Row>, Error> {
     let mut args = args.clone();
     args.env
         .extend(["DROVER_SHARDS=1", "WEALD_RELAY_MEDIA_UNCLAIMED_GRACE_SECONDS=0"].map(String::from));
@@ -95,7 +124,7 @@ pub(in crate::scenario) fn collect(args: &Options) -> Result<Vec<Row>, Error> {
 /// data is envelopes and the other half is one object. An operation is one MiB of that data.
 ///
 /// `--envelopes` scales both archives, whose halves are rounded up to whole MiB. The rows keep their names.
-pub(in crate::scenario) fn archive(args: &Options) -> Result<Vec<Row>, Error> {
+fn archive(args: &Options) -> Result<Vec<Row>, Error> {
     let envelopes = args.envelopes.unwrap_or(ARCHIVE_ENVELOPES).max(1);
     let large_half_mib = envelopes.div_ceil(ENVELOPES_PER_MIB);
     let small_half_mib = (large_half_mib * 200).div_ceil(2048);

@@ -152,7 +152,10 @@ fn options(setup: &Setup) -> Result<Options, Error> {
         "one-way"
     };
     let mut words = vec![
+        // As in a search, each run has its own number of calls, so `--calls` must not limit the threads. The lead judges
+        // the latencies, and the bound has no effect here.
         "--calls=1".to_owned(),
+        "--until-p99=20".to_owned(),
         format!("--url={}", setup.url),
         format!("--transports={}", setup.transport),
         format!("--traffic={}", setup.traffic),
@@ -170,13 +173,10 @@ fn options(setup: &Setup) -> Result<Options, Error> {
         words.push("--no-sender-repeats".into());
     }
     let parser = Options::augment_args(clap::Command::new("bench")).no_binary_name(true);
-    let mut args = parser
+    parser
         .try_get_matches_from(words)
         .and_then(|matches| Options::from_arg_matches(&matches))
-        .map_err(|error| Error::Usage(error.to_string()))?;
-
-    args.scenario.name = "capacity";
-    Ok(super::with_presets(&args))
+        .map_err(|error| Error::Usage(error.to_string()))
 }
 
 fn out_of_turn() -> Error {

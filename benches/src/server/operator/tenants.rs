@@ -49,7 +49,7 @@ impl Tenants {
             args.shared.conditions().insert(NOTE.into(), note);
         }
 
-        let stores_nothing = matches!(args.scenario.name, "media" | "capacity") && args.replay_mb.is_none();
+        let stores_nothing = args.scenario.traits.stores_nothing && args.replay_mb.is_none();
         let disk = if stores_nothing { None } else { before.disk };
         Some(Self {
             _disk_is_short: disk.map(|disk| watch_disk(meter.clone(), disk)),

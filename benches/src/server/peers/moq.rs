@@ -151,8 +151,7 @@ fn threads(args: &Options) -> usize {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     match args.workspaces.iter().max() {
         Some(workspaces) => cores.min(*workspaces),
-        // The search has a workspace on each shard by default.
-        None if args.scenario.name == "capacity" => cores,
+        None if args.scenario.traits.fills_every_shard => cores,
         None => 1,
     }
 }

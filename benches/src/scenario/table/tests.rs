@@ -1,18 +1,28 @@
-//! Compares the table of usages with the scenarios, the flags and the code that reads them.
+//! Compares the declarations with each other, with the flags, and with the code that reads those.
 
 use super::*;
 use crate::base::options::heading::{self, WORKLOAD};
+use crate::base::options::part::Part;
 use crate::base::options::tests::parse;
 use crate::cli::help::flags;
-use crate::scenario::table::{SCENARIOS, Scenario};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 #[test]
-fn every_scenario_has_an_entry_and_every_flag_a_heading_and_a_scenario() {
-    let listed = Vec::from_iter(SCENARIOS.iter().map(|scenario| scenario.name));
-    assert_eq!(Vec::from_iter(USAGES.iter().map(Usage::scenario)), listed);
+fn every_part_and_every_name_of_a_row_is_declared_once() {
+    for part in Part::value_variants() {
+        let owners = SCENARIOS.iter().filter(|scenario| scenario.parts.contains(part));
+        assert_eq!(owners.count(), 1, "{part:?}");
+    }
 
+    let mut names = BTreeSet::new();
+    for name in row_kinds().iter().flat_map(|kind| kind.names) {
+        assert!(names.insert(name), "{name} has two kinds");
+    }
+}
+
+#[test]
+fn every_flag_has_a_heading_and_a_scenario() {
     let flags = flags();
     for flag in &flags {
         let heading = flag.get_help_heading().unwrap_or_default();
@@ -22,12 +32,14 @@ fn every_scenario_has_an_entry_and_every_flag_a_heading_and_a_scenario() {
             flag.get_id()
         );
         assert!(
-            USAGES.iter().any(|usage| usage.takes(flag)),
+            SCENARIOS
+                .iter()
+                .any(|scenario| scenario.as_selected().takes(flag)),
             "no scenario takes {}",
             flag.get_id()
         );
     }
-    for (name, _) in USAGES.iter().flat_map(|usage| usage.flags) {
+    for (name, _) in SCENARIOS.iter().flat_map(|scenario| scenario.flags) {
         assert!(
             flags.iter().any(|flag| flag.get_id() == name),
             "{name} is no flag"
@@ -37,22 +49,28 @@ fn every_scenario_has_an_entry_and_every_flag_a_heading_and_a_scenario() {
 
 #[test]
 fn every_example_is_accepted_without_a_warning() {
-    for usage in USAGES {
-        let args = parse(&usage.example.replace('\'', "")).expect(usage.example);
-        args.check().expect(usage.example);
-        assert_eq!(crate::cli::help::warnings(&args), [""; 0], "{}", usage.example);
+    for scenario in SCENARIOS {
+        let line = format!("{} {}", scenario.name, scenario.example);
+        assert!(
+            !scenario.about.is_empty() && !scenario.example.is_empty(),
+            "{line}"
+        );
+        let args = parse(&line.replace('\'', "")).expect(&line);
+        check(&args).expect(&line);
+        assert_eq!(crate::cli::help::warnings(&args), [""; 0], "{line}");
     }
 }
 
 #[test]
 fn a_scenario_of_several_parts_takes_their_workloads() {
-    for name in ["all", "recon", "drop", "idle", "peers"] {
+    for scenario in SCENARIOS {
+        let name = scenario.name;
         let args = parse(&format!("{name} --spawn")).expect("arguments");
-        for part in Scenario::named(name).parts(&args) {
+        for part in scenario.measurements(&args) {
             for flag in workload() {
-                let takes = |scenario| Usage::of(scenario).meaning(&flag).is_some();
+                let takes = |scenario: &Scenario| scenario.as_selected().meaning(&flag).is_some();
                 assert!(
-                    takes(name) || !takes(part.name),
+                    takes(scenario) || !takes(&part),
                     "{name} lacks {flag} of {}",
                     part.name
                 );
@@ -71,7 +89,7 @@ fn sources(scenario: &str) -> Vec<&str> {
         "recon-cold" => vec!["recon"],
         "idle-tls" => vec!["idle"],
         "compact" => vec!["drop"],
-        "capacity" => vec!["media", "spread"],
+        "capacity" => vec!["capacity", "media", "spread"],
         "blob-send" | "blob-collect" | "archive" => vec!["blob"],
         "trueseal" | "database" => vec![scenario, "ingest"],
         "cluster" => vec!["cluster", "ingest", "hosted"],
@@ -80,17 +98,20 @@ fn sources(scenario: &str) -> Vec<&str> {
         "baseline" => vec!["../server/baseline"],
         "compare-transports" => vec!["transports", "media"],
         "call-downlink" => vec!["downlink"],
-        "call-paths" => vec!["paths", "table"],
+        "call-paths" => vec!["paths"],
         "call-beside-stall" => vec!["stall"],
         _ => vec![scenario],
     }
 }
 
-/// The code in a file, in a folder, or in both, without its tests and white space.
+/// The code in a file, in a folder, or in both, without its tests and white space. A scenario's `check` is left out too,
+/// since it reads flags in order to refuse them.
 fn code(path: &Path) -> String {
     let file = std::fs::read_to_string(path.with_extension("rs")).unwrap_or_default();
     let product = file.split("#[cfg(test)]").next().unwrap_or_default();
-    let mut all: String = product.split_whitespace().collect();
+    let (before_check, rest) = product.split_once("\nfn check(").unwrap_or((product, ""));
+    let (_, after_check) = rest.split_once("\n}\n").unwrap_or_default();
+    let mut all: String = [before_check, after_check].concat().split_whitespace().collect();
     for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
         all += &code(&entry.path());
     }
@@ -126,17 +147,17 @@ fn read_by(source: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_table_names_the_flags_that_the_code_reads() {
+fn a_declaration_names_the_flags_that_the_code_reads() {
     let mut taken_by_source: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for usage in USAGES {
-        let sources = sources(usage.scenario());
+    for scenario in SCENARIOS {
+        let sources = sources(scenario.name);
         let Some(own) = sources.first() else { continue };
 
-        let is_taken = |flag: &String| usage.meaning(flag).is_some();
+        let is_taken = |flag: &String| scenario.as_selected().meaning(flag).is_some();
         let taken = BTreeSet::from_iter(workload().into_iter().filter(is_taken));
         let read = BTreeSet::from_iter(sources.iter().flat_map(|source| read_by(source)));
         let unread = Vec::from_iter(taken.difference(&read));
-        assert!(unread.is_empty(), "{} does not read {unread:?}", usage.scenario());
+        assert!(unread.is_empty(), "{} does not read {unread:?}", scenario.name);
 
         taken_by_source.entry(own).or_default().extend(taken);
     }
@@ -146,7 +167,7 @@ fn the_table_names_the_flags_that_the_code_reads() {
         let unlisted = Vec::from_iter(read.difference(&taken));
         assert!(
             unlisted.is_empty(),
-            "{source} reads {unlisted:?}, which USAGES must name"
+            "{source} reads {unlisted:?}, which its declaration must name"
         );
     }
 }
