@@ -3,19 +3,18 @@
 
 use super::ingest::Ingest;
 use super::steady::{self, Steady};
-use super::{Bench, DRAIN_TIMEOUT, LOADERS, RAMP, Scenario, flag, joined, row, turn_until};
+use super::{Bench, DRAIN_TIMEOUT, LOADERS, Scenario, flag, row};
 use crate::base::error::{Doing, Error};
 use crate::base::options::{Options, Transport};
-use crate::client::event_loop::Net;
 use crate::client::workspace::Workspace;
 use crate::figure;
 use crate::figure::inflight::latencies;
 use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use crate::server::spawn::Relay;
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, thread};
 
 #[rustfmt::skip]
 pub(super) const BACKUP: Scenario = Scenario {
@@ -137,36 +136,18 @@ fn command(relay: &Relay, arguments: &[&str], ops: u64) -> Result<MeasuredRun, E
 fn add_beside_sends(args: &Options, archive: &str, envelopes: u64) -> Result<MeasuredRun, Error> {
     let bench = Bench::enter(args, steady::WRITERS)?;
     let relay = bench.spawned()?;
-    let groups = bench.workspace.groups(steady::WRITERS);
-    let mut net = Net::new()?;
-    let mut load = Steady::new(groups.iter().copied());
-    for (number, group) in groups.into_iter().enumerate() {
-        net.add(bench.workspace.connect(&bench.target, number, group)?)?;
-    }
+    let mut steady = Steady::connect(&bench)?;
 
     // The disk may still be writing and freeing the files of the earlier exports. Finish that now, so that it does not
     // slow the SENDs that are measured next for comparison.
     rustix::fs::sync();
-    // The load warms up while the new relay finishes its first writes, so the longer of the two waits covers both.
-    steady::turn_for(&mut net, &mut load, RAMP.max(SETTLE))?;
-    load.latencies.reset();
-    steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
-    let alone_ms = load.take_latencies().value_at_quantile(0.99) as f64 / 1e6;
+    steady.send_for(SETTLE)?;
+    let alone = steady.alone(Duration::from_secs_f64(args.seconds))?;
 
-    let mut run = thread::scope(|scope| {
-        let adding = scope.spawn(|| command(relay, &["import", "--add", archive], envelopes));
-        while !adding.is_finished() {
-            steady::turn(&mut net, &mut load)?;
-        }
-        joined(adding)
-    })?;
-    turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "SEND_ACK", Steady::is_quiet)?;
+    let mut run = steady.during(|| command(relay, &["import", "--add", archive], envelopes))?;
+    steady.drain(DRAIN_TIMEOUT)?;
 
-    run.latencies = load.take_latencies();
-    let p99_ms = run.latency_ms(0.99).unwrap_or(f64::NAN);
-    run.extra = vec![
-        (figure::ALONE_P99_MS, alone_ms),
-        (figure::P99_RATIO, p99_ms / alone_ms),
-    ];
+    run.latencies = steady.take_latencies();
+    run.extra = steady::p99_figures(&alone, &run.latencies, figure::ALONE_P99_MS, figure::P99_RATIO);
     Ok(run)
 }

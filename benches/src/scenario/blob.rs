@@ -4,14 +4,13 @@
 pub(super) mod upkeep;
 
 use super::steady::{self, Steady};
-use super::{Bench, RAMP, Scenario, flag, joined, row};
+use super::{Bench, Scenario, flag, joined, row};
 use crate::base::children;
 use crate::base::error::{Doing, Error};
 use crate::base::keys::random;
 use crate::base::options::heading::SPAWNED;
 use crate::base::options::{Options, Transport};
 use crate::client::blocking::BlockingClient;
-use crate::client::event_loop::Net;
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::latencies;
@@ -328,26 +327,17 @@ fn nginx(file: &Path, mib: u64, scratch: &Path) -> Result<Option<MeasuredRun>, E
 /// Measures SENDs at a fixed rate, first alone and then while each of the `jobs` repeats its transfer. A job is a URL
 /// and the MiB to upload to it, or 0 for a download.
 fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Result<MeasuredRun, Error> {
-    let groups = bench.workspace.groups(steady::WRITERS);
-    let mut net = Net::new()?;
-    let mut load = Steady::new(groups.iter().copied());
-    for (number, group) in groups.into_iter().enumerate() {
-        net.add(bench.workspace.connect(&bench.target, number, group)?)?;
-    }
-
+    let mut steady = Steady::connect(bench)?;
     let stop = AtomicBool::new(false);
     let transferred_mib = AtomicU64::new(0);
     let mut measure = || {
-        steady::turn_for(&mut net, &mut load, RAMP)?;
-        load.latencies.reset();
+        steady.warm_up()?;
         transferred_mib.store(0, Relaxed);
         let no_server_cpu = None;
         let window = Window::open(no_server_cpu)?;
-        steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
-        Ok::<_, Error>((
-            window.close(load.latencies.len(), load.take_latencies())?,
-            bench.memory_mib()?,
-        ))
+        steady.send_for(Duration::from_secs_f64(args.seconds))?;
+        let latencies = steady.take_latencies();
+        Ok::<_, Error>((window.close(latencies.len(), latencies)?, bench.memory_mib()?))
     };
 
     let repeat = |(url, mib): &(Vec<u8>, u64)| {
@@ -371,10 +361,13 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
         measured
     })?;
 
-    let p99_ms = |run: &MeasuredRun| run.latency_ms(0.99).unwrap_or(f64::NAN);
-    busy.extra = vec![
-        (figure::P99_MS_IDLE, p99_ms(&idle)),
-        (figure::P99_TIMES, p99_ms(&busy) / p99_ms(&idle)),
+    busy.extra = steady::p99_figures(
+        &idle.latencies,
+        &busy.latencies,
+        figure::P99_MS_IDLE,
+        figure::P99_TIMES,
+    );
+    busy.extra.extend([
         (
             figure::TRANSFER_MIB_PER_S,
             transferred_mib.into_inner() as f64 / args.seconds,
@@ -383,6 +376,6 @@ fn sends_beside(args: &Options, bench: &Bench, jobs: &[(Vec<u8>, u64)]) -> Resul
             figure::MEMORY_MIB_EACH,
             (busy_memory_mib - idle_memory_mib) / jobs.len() as f64,
         ),
-    ];
+    ]);
     Ok(busy)
 }

@@ -3,14 +3,12 @@
 //! latency of SENDs is also measured during the compaction that follows a DROP.
 
 use super::ingest::Ingest;
-use super::steady::{self, Carries, Steady};
-use super::{Bench, RAMP, Scenario, flag, row, turn_until};
+use super::steady::{self, Steady, quantile_ms};
+use super::{Bench, Scenario, flag, row};
 use crate::base::error::Error;
 use crate::base::keys::new_key;
 use crate::base::options::Options;
-use crate::client::blocking::{BlockingClient, public_key};
-use crate::client::event_loop::{Load, Net};
-use crate::client::wsframe;
+use crate::client::blocking::{self, BlockingClient, public_key};
 use crate::client::wsframe::encoded;
 use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
@@ -153,13 +151,9 @@ fn compact(args: &Options) -> Result<Row, Error> {
 
     let compactions = windows.len() as f64;
     let mut run = MeasuredRun::merged(windows).ok_or_else(|| Error::Usage("--runs: at least 1".into()))?;
-    let p99_ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
-    let ratio_to_idle = p99_ms(&run.latencies) / p99_ms(&idle).max(1e-6);
-    run.extra = vec![
-        (figure::P99_MS_IDLE, p99_ms(&idle)),
-        (figure::P99_TIMES, ratio_to_idle),
-        (figure::COMPACTION_MS, run.elapsed_ns as f64 / 1e6 / compactions),
-    ];
+    run.extra = steady::p99_figures(&idle, &run.latencies, figure::P99_MS_IDLE, figure::P99_TIMES);
+    run.extra
+        .push((figure::COMPACTION_MS, run.elapsed_ns as f64 / 1e6 / compactions));
     let what = format!(
         "SEND, {} per s, while half-dead segments are rewritten",
         steady::RATE
@@ -199,9 +193,15 @@ fn enter_with_two_authorizers(args: &Options) -> Result<(Bench, SigningKey), Err
 /// A group that has been filled with envelopes, with the DROP frame that deletes them and a connection to send it on.
 struct Log {
     client: BlockingClient,
+    request: DropRequest,
+}
+
+/// A DROP that has not been sent yet.
+struct DropRequest {
+    /// The encoded frame.
+    frame: Vec<u8>,
+    /// The number of envelopes that it has to delete.
     envelopes: usize,
-    /// The encoded DROP frame.
-    drop_frame: Vec<u8>,
 }
 
 impl Log {
@@ -275,24 +275,22 @@ impl Log {
 
         // Let the store finish its background writes, so they are not charged to the DROP.
         thread::sleep(SETTLE);
-        Ok(Self {
-            client,
-            envelopes,
-            drop_frame: encoded(&Frame::Drop { payload: &payload }),
-        })
+        let frame = encoded(&Frame::Drop { payload: &payload });
+        let request = DropRequest { frame, envelopes };
+        Ok(Self { client, request })
     }
 
     fn drop_alone(mut self, bench: &Bench) -> Result<MeasuredRun, Error> {
         let mut latencies = latencies();
         let window = Window::open(bench.server.as_ref())?;
-        self.client.send(&self.drop_frame)?;
+        self.client.send(&self.request.frame)?;
         let deleted = self.client.answer(|frame| match frame {
             Frame::Drop { payload } => Some(deleted(payload)),
             _ => None,
         })??;
         record(&mut latencies, window.elapsed().as_nanos() as u64, 1);
 
-        self.check(deleted)?;
+        self.request.check(deleted)?;
         thread::sleep(SETTLE);
         let mut run = window.close(deleted, latencies)?;
         if let Some(server) = run.server {
@@ -304,28 +302,15 @@ impl Log {
     /// Returns the latencies of SENDs before the DROP, and a run of SENDs that lasts from the end of the DROP until
     /// compaction has removed a segment file.
     fn compact_beside_sends(self, args: &Options, bench: &Bench) -> Result<(Latencies, MeasuredRun), Error> {
-        let (mut net, mut load, dropper, drop_frame) = self.connect_writers(bench)?;
-        steady::turn_for(&mut net, &mut load, RAMP)?;
-        load.steady.latencies.reset();
-        steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds))?;
-        let idle = load.steady.take_latencies();
+        let mut steady = Steady::connect(bench)?;
+        let dropper = steady.add(self.client)?;
+        let idle = steady.alone(Duration::from_secs_f64(args.seconds))?;
 
         let relay = bench.spawned()?;
         let before = relay.segments()?;
-        // The nudge makes the load send the DROP at once.
-        load.drop_to_send = Some(drop_frame);
-        net.nudge(dropper, &mut load)?;
-        let started = Instant::now();
-        while load.deleted.is_none() {
-            if started.elapsed() > DROP_TIMEOUT {
-                return Err(Error::Unexpected(format!(
-                    "a DROP did not end within {DROP_TIMEOUT:?}"
-                )));
-            }
-            steady::turn(&mut net, &mut load)?;
-        }
+        self.request.run_beside(&mut steady, dropper)?;
 
-        load.steady.latencies.reset();
+        steady.discard_latencies();
         let window = Window::open(bench.server.as_ref())?;
         while relay.segments()?.is_superset(&before) {
             if window.elapsed() > COMPACT_TIMEOUT {
@@ -333,72 +318,54 @@ impl Log {
                     "nothing was compacted within {COMPACT_TIMEOUT:?}"
                 )));
             }
-            steady::turn_for(&mut net, &mut load, LOOK_EVERY)?;
+            steady.send_for(LOOK_EVERY)?;
         }
-        let busy = load.steady.take_latencies();
+        let busy = steady.take_latencies();
         Ok((idle, window.close(busy.len(), busy)?))
-    }
-
-    /// Sets up a background load of SENDs to other groups at a fixed rate. Also returns the index in the `Net` of the
-    /// connection for the DROP, and the DROP frame.
-    fn connect_writers(self, bench: &Bench) -> Result<(Net, Beside, usize, Vec<u8>), Error> {
-        let groups: Vec<GroupId> = bench.workspace.groups(steady::WRITERS);
-        let mut net = Net::new()?;
-        for (number, &group) in groups.iter().enumerate() {
-            net.add(bench.workspace.connect(&bench.target, number, group)?)?;
-        }
-        let dropper = net.add(self.client)?;
-        let load = Beside {
-            steady: Steady::new(groups.into_iter()),
-            drop_to_send: None,
-            deleted: None,
-        };
-        Ok((net, load, dropper, self.drop_frame))
     }
 
     /// Measures SEND latency for half a run's length before the DROP, and then during it.
     fn drop_beside_sends(self, args: &Options, bench: &Bench) -> Result<MeasuredRun, Error> {
-        let envelopes = self.envelopes;
-        let (mut net, mut load, dropper, drop_frame) = self.connect_writers(bench)?;
-        steady::turn_for(&mut net, &mut load, RAMP)?;
-        load.steady.latencies.reset();
-        steady::turn_for(&mut net, &mut load, Duration::from_secs_f64(args.seconds / 2.0))?;
-        let idle = load.steady.take_latencies();
+        let mut steady = Steady::connect(bench)?;
+        let dropper = steady.add(self.client)?;
+        let idle = steady.alone(Duration::from_secs_f64(args.seconds / 2.0))?;
 
         let window = Window::open(bench.server.as_ref())?;
-        // The nudge makes the load send the DROP at once.
-        load.drop_to_send = Some(drop_frame);
-        net.nudge(dropper, &mut load)?;
-        while load.deleted.is_none() {
-            if window.elapsed() > DROP_TIMEOUT {
-                return Err(Error::Unexpected(format!(
-                    "no end of a DROP within {DROP_TIMEOUT:?}"
-                )));
-            }
-            steady::turn(&mut net, &mut load)?;
-        }
+        self.request.run_beside(&mut steady, dropper)?;
         let took = window.elapsed();
 
         // Include the SENDs that were in flight when the DROP finished.
-        turn_until(&mut net, &mut load, DROP_TIMEOUT, "SEND_ACK", |load| {
-            load.steady.is_quiet()
-        })?;
-        let busy = load.steady.take_latencies();
+        steady.drain(DROP_TIMEOUT)?;
+        let busy = steady.take_latencies();
 
-        if load.deleted != Some(envelopes as u64) {
-            return Err(Error::Unexpected(format!("{:?} envelopes deleted", load.deleted)));
-        }
-
-        let ms = |latencies: &Latencies, quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
-        let extra = vec![
-            (figure::P99_MS_IDLE, ms(&idle, 0.99)),
-            (figure::MAX_MS_IDLE, ms(&idle, 1.0)),
-            (figure::MAX_MS, ms(&busy, 1.0)),
+        let mut run = window.close(busy.len(), busy)?;
+        run.extra = vec![
+            (figure::P99_MS_IDLE, quantile_ms(&idle, 0.99)),
+            (figure::MAX_MS_IDLE, quantile_ms(&idle, 1.0)),
+            (figure::MAX_MS, quantile_ms(&run.latencies, 1.0)),
             (figure::DROP_MS, took.as_secs_f64() * 1e3),
         ];
-        let mut run = window.close(busy.len(), busy)?;
-        run.extra = extra;
         Ok(run)
+    }
+}
+
+impl DropRequest {
+    /// Sends the DROP on this connection of `steady`, whose SENDs go on until it is answered.
+    fn run_beside(&self, steady: &mut Steady, connection: usize) -> Result<(), Error> {
+        let started = Instant::now();
+        steady.request(connection, &self.frame)?;
+        while started.elapsed() < DROP_TIMEOUT {
+            steady.turn()?;
+            if let Some(answer) = steady.take_answers().pop() {
+                return match blocking::decode(&answer.frame)? {
+                    Frame::Drop { payload } => self.check(deleted(payload)?),
+                    frame => Err(blocking::unexpected(&frame)),
+                };
+            }
+        }
+        Err(Error::Unexpected(format!(
+            "no end of a DROP within {DROP_TIMEOUT:?}"
+        )))
     }
 
     fn check(&self, deleted: u64) -> Result<(), Error> {
@@ -430,42 +397,5 @@ fn deleted(payload: &[u8]) -> Result<u64, Error> {
         Ok(Response::Ran { deleted, .. }) => Ok(deleted),
         Ok(Response::Against(verdict)) => Err(Error::Unexpected(format!("DROP was answered {verdict}"))),
         Err(_) => Err(Error::Unexpected("a DROP answer that does not decode".into())),
-    }
-}
-
-/// Steady SENDs, and one further connection that sends a DROP.
-struct Beside {
-    steady: Steady,
-    /// The DROP frame that is waiting to be sent, if any. `settle` takes it and sends it.
-    drop_to_send: Option<Vec<u8>>,
-    deleted: Option<u64>,
-}
-
-impl Load for Beside {
-    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
-        if self.steady.has(connection) {
-            return self.steady.message(connection, message);
-        }
-        match crate::client::blocking::decode(message)? {
-            Frame::Drop { payload } => self.deleted = Some(deleted(payload)?),
-            frame => return Err(crate::client::blocking::unexpected(&frame)),
-        }
-        Ok(())
-    }
-
-    fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
-        if self.steady.has(connection) {
-            return self.steady.settle(connection, now_ns, out);
-        }
-        if let Some(drop) = self.drop_to_send.take() {
-            wsframe::put_message(&drop, out);
-        }
-        Ok(())
-    }
-}
-
-impl Carries for Beside {
-    fn steady(&mut self) -> &mut Steady {
-        &mut self.steady
     }
 }

@@ -2,7 +2,7 @@
 //! SENDs to other groups wait meanwhile.
 
 use super::ingest::Ingest;
-use super::steady::{self, Steady};
+use super::steady::{Steady, quantile_ms};
 use super::{Bench, DRAIN_TIMEOUT, FILL_TIMEOUT, LOADERS, RAMP, Scenario, flag, recon, row, turn_until};
 use crate::base::error::Error;
 use crate::base::options::Options;
@@ -13,7 +13,7 @@ use crate::report::kind::RowKind;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use drover_wire::id::GroupId;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[rustfmt::skip]
 pub(super) const HISTORY: Scenario = Scenario {
@@ -126,13 +126,7 @@ fn beside_sends(
     bench: &Bench,
     work: impl FnOnce(&Bench) -> Result<MeasuredRun, Error> + Send,
 ) -> Result<MeasuredRun, Error> {
-    let groups = bench.workspace.groups(steady::WRITERS);
-    let mut net = Net::new()?;
-    let mut load = Steady::new(groups.iter().copied());
-    for (number, group) in groups.into_iter().enumerate() {
-        net.add(bench.workspace.connect(&bench.target, number, group)?)?;
-    }
-
+    let mut steady = Steady::connect(bench)?;
     let length = Duration::from_secs_f64(args.seconds);
     // Recovery after a restart takes memory, which the relay gives back to the system only after a delay. Wait until
     // its memory has stopped falling, so that this does not hide what `work` adds.
@@ -141,28 +135,20 @@ fn beside_sends(
         && mib < settled_mib - 1.0
     {
         settled_mib = mib;
-        steady::turn_for(&mut net, &mut load, SETTLE)?;
+        steady.send_for(SETTLE)?;
     }
-
-    steady::turn_for(&mut net, &mut load, RAMP)?;
-    load.latencies.reset();
-    steady::turn_for(&mut net, &mut load, length)?;
-    let idle_ms = load.take_latencies().max() as f64 / 1e6;
+    let alone = steady.alone(length)?;
 
     let before_mib = bench.memory_mib()?;
-    let mut run = thread::scope(|scope| {
-        let working = scope.spawn(|| work(bench));
-        steady::turn_for(&mut net, &mut load, length)?;
-        while !working.is_finished() {
-            steady::turn(&mut net, &mut load)?;
-        }
-        super::joined(working)
-    })?;
-    turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "SEND_ACK", Steady::is_quiet)?;
+    let started = Instant::now();
+    let mut run = steady.during(|| work(bench))?;
+    // A maximum grows with the number of samples, so the SENDs go on for at least as long as they did alone.
+    steady.send_for(length.saturating_sub(started.elapsed()))?;
+    steady.drain(DRAIN_TIMEOUT)?;
 
     run.extra = vec![
-        (figure::OTHERS_MAX_MS, load.latencies.max() as f64 / 1e6),
-        (figure::OTHERS_IDLE_MAX_MS, idle_ms),
+        (figure::OTHERS_MAX_MS, quantile_ms(&steady.take_latencies(), 1.0)),
+        (figure::OTHERS_IDLE_MAX_MS, quantile_ms(&alone, 1.0)),
         (figure::MEMORY_MIB, bench.memory_mib()? - before_mib),
     ];
     Ok(run)

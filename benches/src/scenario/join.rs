@@ -6,7 +6,7 @@
 //! header. A relay that is not spawned needs `WEALD_RELAY_TRUSTED_PROXY_HOPS=1` for that. JOINs are also
 //! limited per connection and minute.
 
-use super::steady::{self, Carries, Steady};
+use super::steady::{self, Steady};
 use super::{Bench, RAMP, Scenario, flag, row, turn_until};
 use crate::base::error::Error;
 use crate::base::keys::random;
@@ -247,171 +247,100 @@ fn beside_hashes(args: &Options, bench: &mut Bench) -> Result<MeasuredRun, Error
         .authority()?
         .invite(&mut founder, root, JOINERS as u8)?;
 
-    let groups = bench.workspace.groups(steady::WRITERS);
-    let mut net = Net::new()?;
-    for (number, &group) in groups.iter().enumerate() {
-        net.add(bench.workspace.connect(&bench.target, number, group)?)?;
-    }
-    let mut load = Beside {
-        steady: Steady::new(groups.into_iter()),
-        joiners: Vec::new(),
-        hashed: 0,
-        busy_answers: 0,
-    };
-
-    for joiner in 0..JOINERS {
+    let mut steady = Steady::connect(bench)?;
+    let mut joiners = Vec::new();
+    for number in 0..JOINERS {
         // Each joiner needs its own source address. It may be a racer's, since attempts are also counted by token.
-        let target = source(bench, RACERS + joiner);
+        let target = source(bench, RACERS + number);
         // The relay limits JOINs per connection and minute, so each joiner needs many connections.
+        let mut connections = Vec::new();
         for _ in 0..SPARES {
-            net.add(BlockingClient::authenticated(
-                &target,
-                bench.workspace.device(joiner),
-                &[root],
-            )?)?;
+            let client = BlockingClient::authenticated(&target, bench.workspace.device(number), &[root])?;
+            connections.push(steady.add(client)?);
         }
-        load.joiners.push(Joiner {
+        joiners.push(Joiner {
             request: reservation(&invite),
+            connections,
             asked: 0,
-            state: State::Idle { until_ns: 0 },
+            due: Some(Instant::now()),
         });
     }
 
     let half = Duration::from_secs_f64(args.seconds / 2.0);
-    steady::turn_for(&mut net, &mut load, RAMP)?;
-    load.steady.latencies.reset();
-    steady::turn_for(&mut net, &mut load, half)?;
-    let idle = load.steady.take_latencies();
+    let idle = steady.alone(half)?;
 
-    let deadline = Instant::now() + RAMP;
-    load.hash_until(&mut net, deadline)?;
-    load.steady.latencies.reset();
-    load.hashed = 0;
-    load.busy_answers = 0;
+    hash_for(RAMP, &mut joiners, &mut steady)?;
+    steady.discard_latencies();
     let window = Window::open(bench.server.as_ref())?;
-    load.hash_until(&mut net, Instant::now() + half)?;
+    let answers = hash_for(half, &mut joiners, &mut steady)?;
 
-    let busy = load.steady.take_latencies();
-    let sent = busy.len();
-    let hashed = load.hashed;
-    let busy_answers = load.busy_answers;
-    let p99_ms = |latencies: &Latencies| latencies.value_at_quantile(0.99) as f64 / 1e6;
-    let idle_ms = p99_ms(&idle);
-    let busy_ms = p99_ms(&busy);
-    let mut run = window.close(sent, busy)?;
-    run.extra = vec![
-        (figure::P99_MS_IDLE, idle_ms),
-        (figure::P99_RATIO, busy_ms / idle_ms),
-        (figure::HASHES_PER_S, hashed as f64 / half.as_secs_f64()),
-        (figure::TOLD_TO_COME_AGAIN, busy_answers as f64),
-    ];
+    let busy = steady.take_latencies();
+    let mut run = window.close(busy.len(), busy)?;
+    run.extra = steady::p99_figures(&idle, &run.latencies, figure::P99_MS_IDLE, figure::P99_RATIO);
+    run.extra.extend([
+        (figure::HASHES_PER_S, answers.hashed as f64 / half.as_secs_f64()),
+        (figure::TOLD_TO_COME_AGAIN, answers.busy as f64),
+    ]);
 
-    turn_until(&mut net, &mut load, RACE_TIMEOUT, "answer to a JOIN", |load| {
-        load.steady.is_quiet()
-            && load
-                .joiners
-                .iter()
-                .all(|joiner| !matches!(joiner.state, State::Asked))
-    })?;
+    steady.drain(RACE_TIMEOUT)?;
     Ok(run)
-}
-
-/// The load that measures steady SENDs beside JOINs. The relay hashes the invite code of each JOIN to verify it.
-struct Beside {
-    steady: Steady,
-    joiners: Vec<Joiner>,
-    hashed: u64,
-    busy_answers: u64,
 }
 
 /// A device that repeats the same JOIN to reserve an invite. The repetitions do not use the invite up, but the relay
 /// hashes the invite code each time.
 struct Joiner {
     request: Vec<u8>,
+    /// The numbers of the joiner's connections.
+    connections: Vec<usize>,
     /// JOINs sent so far, which selects the connection for the next one.
     asked: usize,
-    state: State,
+    /// When the next JOIN is due. `None` while one awaits its answer.
+    due: Option<Instant>,
 }
 
-enum State {
-    /// The joiner waits until this time on the loop's clock before its next JOIN.
-    Idle { until_ns: u64 },
-    /// The relay was busy and has asked the joiner to retry. `Load::settle`, which knows the time, schedules the retry.
-    ToldToComeAgain,
-    /// The JOIN is due, and the next call of `Load::settle` for the joiner's connection writes it.
-    Asking,
-    /// The JOIN awaits its answer.
-    Asked,
+/// How the relay has answered the joiners.
+#[derive(Default)]
+struct Answers {
+    hashed: u64,
+    /// The JOINs that it was too busy for.
+    busy: u64,
 }
 
-impl Beside {
-    fn joiner_of(&self, connection: usize) -> Option<usize> {
-        (!self.steady.has(connection)).then(|| (connection - steady::WRITERS) / SPARES)
-    }
-
-    /// Runs the event loop until `deadline`, sending the steady SENDs and a new JOIN for each joiner that is ready for
-    /// one.
-    fn hash_until(&mut self, net: &mut Net, deadline: Instant) -> Result<(), Error> {
-        while Instant::now() < deadline {
-            let now_ns = net.now_ns();
-            for number in 0..self.joiners.len() {
-                let joiner = &mut self.joiners[number];
-                if matches!(joiner.state, State::Idle { until_ns } if until_ns <= now_ns) {
-                    let spare = joiner.asked / PER_CONNECTION % SPARES;
-                    joiner.asked += 1;
-                    joiner.state = State::Asking;
-                    net.nudge(steady::WRITERS + number * SPARES + spare, self)?;
-                }
+/// Has the joiners repeat their JOINs for this long, beside the SENDs of `steady`.
+fn hash_for(length: Duration, joiners: &mut [Joiner], steady: &mut Steady) -> Result<Answers, Error> {
+    let mut answers = Answers::default();
+    let started = Instant::now();
+    while started.elapsed() < length {
+        let now = Instant::now();
+        for joiner in joiners.iter_mut() {
+            if joiner.due.is_some_and(|due| due <= now) {
+                let connection = joiner.connections[joiner.asked / PER_CONNECTION % SPARES];
+                steady.request(connection, &joiner.request)?;
+                joiner.asked += 1;
+                joiner.due = None;
             }
-            steady::turn(net, self)?;
         }
-        Ok(())
-    }
-}
 
-impl Load for Beside {
-    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
-        let Some(number) = self.joiner_of(connection) else {
-            return self.steady.message(connection, message);
-        };
+        steady.turn()?;
 
-        self.joiners[number].state = match outcome(message)? {
-            Outcome::Reserved => {
-                self.hashed += 1;
-                State::Idle { until_ns: 0 }
-            }
-            Outcome::HasherBusy => {
-                self.busy_answers += 1;
-                State::ToldToComeAgain
-            }
-            Outcome::Refused => return Err(Error::Unexpected("a joiner with a seat was refused".into())),
-        };
-        Ok(())
-    }
-
-    fn settle(&mut self, connection: usize, now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
-        let Some(number) = self.joiner_of(connection) else {
-            return self.steady.settle(connection, now_ns, out);
-        };
-        let joiner = &mut self.joiners[number];
-        match joiner.state {
-            State::Asking => {
-                joiner.state = State::Asked;
-                wsframe::put_message(&joiner.request, out);
-            }
-            State::ToldToComeAgain => {
-                joiner.state = State::Idle {
-                    until_ns: now_ns + AGAIN.as_nanos() as u64,
+        for answer in steady.take_answers() {
+            let is_asker = |joiner: &&mut Joiner| joiner.connections.contains(&answer.connection);
+            let joiner = joiners
+                .iter_mut()
+                .find(is_asker)
+                .expect("only joiners send requests");
+            match outcome(&answer.frame)? {
+                Outcome::Reserved => {
+                    answers.hashed += 1;
+                    joiner.due = Some(now);
                 }
+                Outcome::HasherBusy => {
+                    answers.busy += 1;
+                    joiner.due = Some(Instant::now() + AGAIN);
+                }
+                Outcome::Refused => return Err(Error::Unexpected("a joiner with a seat was refused".into())),
             }
-            State::Idle { .. } | State::Asked => (),
         }
-        Ok(())
     }
-}
-
-impl Carries for Beside {
-    fn steady(&mut self) -> &mut Steady {
-        &mut self.steady
-    }
+    Ok(answers)
 }
