@@ -108,6 +108,20 @@ impl Net {
         self.install(number, target, stream)
     }
 
+    /// As [`Self::open`], but a QUIC connection has a socket of its own, as that of a real client has.
+    pub(crate) fn open_unshared(
+        &mut self,
+        number: usize,
+        target: &Target,
+    ) -> Result<Option<ByteStream>, Error> {
+        let mut stream = target.connect()?;
+        // `install` watches only TCP sockets, since the shared ones are watched already.
+        if matches!(stream, ByteStream::Quic(_)) {
+            stream.register(&self.poller.poll, number)?;
+        }
+        self.install(number, target, stream)
+    }
+
     /// The first half of [`Self::open`], which takes most of its time. A connection with this number is not disturbed.
     pub(crate) fn prepare(&mut self, number: usize, target: &Target) -> Result<ByteStream, Error> {
         target.connect_sharing(|relay| self.share(number, relay))

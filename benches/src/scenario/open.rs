@@ -2,19 +2,16 @@
 //! TLS) handshake, the WebSocket upgrade, CONNECT, AUTH up to AUTH_ACK, and the close after it.
 
 use super::{Bench, DRAIN_TIMEOUT, Scenario, TICK, flag, ramp, row};
-use crate::base::error::{Doing, Error};
+use crate::base::error::Error;
 use crate::base::options::Options;
-use crate::client::blocking::{self, auth_frame, connect_frame, upgrade_request, upgraded};
-use crate::client::connection::ByteStream;
-use crate::client::wsframe::{self, Inbound};
+use crate::client::blocking::{self, auth_frame, connect_frame};
+use crate::client::event_loop::{Load, Net};
+use crate::client::workspace::Workspace;
+use crate::client::wsframe;
 use crate::figure::inflight::{Latencies, latencies, record};
 use crate::link;
 use crate::server::measure::{Row, Window};
-use drover_wire::id::GroupId;
 use drover_wire::weald::frame::Frame;
-use ed25519_dalek::SigningKey;
-use mio::{Events, Poll};
-use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
 #[rustfmt::skip]
@@ -30,8 +27,6 @@ pub(super) const OPEN: Scenario = Scenario {
 
 /// The default number of connections.
 const CONNECTIONS: usize = 64;
-/// Bytes asked for by one read.
-const READ_BYTES: usize = 4096;
 
 /// Runs the scenario.
 fn run(args: &Options) -> Result<Row, Error> {
@@ -63,21 +58,22 @@ fn run(args: &Options) -> Result<Row, Error> {
 /// Clients that log in over and over.
 pub(super) struct Opener<'a> {
     bench: &'a Bench,
-    connect_groups: [GroupId; 2],
-    poll: Poll,
-    attempts: Vec<Attempt>,
+    net: Net,
+    load: Authentication<'a>,
+    connect_frame: Vec<u8>,
+    /// When each connection began to open.
+    started: Vec<Instant>,
     pub(super) opened: u64,
     latencies: Latencies,
 }
 
-/// One connection on its way to AUTH_ACK.
-struct Attempt {
-    stream: ByteStream,
-    started: Instant,
-    inbound: Vec<u8>,
-    out: Vec<u8>,
-    upgraded: bool,
-    ready: bool,
+/// Answers the relay's challenges. Each connection is that of the workspace's device with the same number.
+struct Authentication<'a> {
+    workspace: &'a Workspace,
+    /// The AUTH to send on the connection that was just read.
+    answer: Vec<u8>,
+    /// The connections that have received their AUTH_ACK in this turn, and when.
+    finished: Vec<(usize, Instant)>,
 }
 
 impl<'a> Opener<'a> {
@@ -86,51 +82,37 @@ impl<'a> Opener<'a> {
         let group = bench.workspace.groups(1)[0];
         let mut opener = Self {
             bench,
-            connect_groups: bench.workspace.named(group),
-            poll: Poll::new().doing("make an epoll instance")?,
-            attempts: Vec::new(),
+            net: Net::new()?,
+            load: Authentication {
+                workspace: &bench.workspace,
+                answer: Vec::new(),
+                finished: Vec::new(),
+            },
+            connect_frame: connect_frame(&bench.workspace.named(group)),
+            started: vec![Instant::now(); connections],
             opened: 0,
             latencies: latencies(),
         };
 
-        for index in 0..connections {
-            let attempt = opener.attempt(index)?;
-            opener.attempts.push(attempt);
+        for number in 0..connections {
+            opener.open(number)?;
         }
         Ok(opener)
     }
 
-    /// Begins to open the connection of this index.
-    fn attempt(&self, index: usize) -> Result<Attempt, Error> {
-        let started = Instant::now();
-        let mut stream = self.bench.target.connect()?;
-        stream.register(&self.poll, index)?;
-
-        // A QUIC connection needs no WebSocket upgrade, so it counts as upgraded from the start.
-        let upgraded = matches!(stream, ByteStream::Quic(_));
-        let mut out = Vec::new();
-        if upgraded {
-            wsframe::put_message(&connect_frame(&self.connect_groups), &mut out);
-        } else {
-            out.extend(upgrade_request(&self.bench.target).into_bytes());
-        }
-
-        let mut attempt = Attempt {
-            stream,
-            started,
-            inbound: Vec::new(),
-            out,
-            upgraded,
-            ready: false,
-        };
-        attempt.write()?;
-        Ok(attempt)
+    /// Begins to open the connection with this number, and closes the one that it replaces.
+    fn open(&mut self, number: usize) -> Result<(), Error> {
+        self.started[number] = Instant::now();
+        let replaced = self.net.open_unshared(number, &self.bench.target)?;
+        self.net.send(number, &self.connect_frame)?;
+        drop(replaced);
+        Ok(())
     }
 
     /// Runs the event loop until every connection that is being opened now has received its AUTH_ACK.
     pub(super) fn finish(&mut self) -> Result<(), Error> {
         let now = Instant::now();
-        while self.attempts.iter().any(|attempt| attempt.started < now) {
+        while self.started.iter().any(|started| *started < now) {
             if now.elapsed() > DRAIN_TIMEOUT {
                 return Err(Error::Unexpected(format!("no AUTH_ACK within {DRAIN_TIMEOUT:?}")));
             }
@@ -141,93 +123,36 @@ impl<'a> Opener<'a> {
 
     /// Opens one connection after another for this long.
     pub(super) fn work(&mut self, length: Duration) -> Result<(), Error> {
-        let mut events = Events::with_capacity(1024);
         let deadline = Instant::now() + length;
         while Instant::now() < deadline {
-            crate::base::interruption::check()?;
-            match self.poll.poll(&mut events, Some(TICK)) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                result => result.doing("wait for sockets")?,
-            }
-
-            let now = Instant::now();
-            // A QUIC connection also needs a turn without a socket event, when a timer fires or frames wait to be read.
-            let due = (0..self.attempts.len()).filter(|index| {
-                self.attempts[*index]
-                    .stream
-                    .deadline()
-                    .is_some_and(|at| at <= now)
-            });
-            let indexes: Vec<usize> = events.iter().map(|event| event.token().0).chain(due).collect();
-
-            for index in indexes {
-                let device = self.bench.workspace.device(index);
-                let attempt = &mut self.attempts[index];
-                attempt.advance(device, &self.connect_groups)?;
-                if attempt.ready {
-                    let latency = attempt.started.elapsed();
-                    record(&mut self.latencies, latency.as_nanos() as u64, 1);
-                    self.opened += 1;
-                    // Replacing the connection closes it.
-                    self.attempts[index] = self.attempt(index)?;
-                }
+            self.net.turn(Some(TICK), &mut self.load)?;
+            for (number, finished) in std::mem::take(&mut self.load.finished) {
+                let latency = finished - self.started[number];
+                record(&mut self.latencies, latency.as_nanos() as u64, 1);
+                self.opened += 1;
+                self.open(number)?;
             }
         }
         Ok(())
     }
 }
 
-impl Attempt {
-    /// Reads the available input, answers it, and writes as much as the socket accepts.
-    fn advance(&mut self, device: &SigningKey, connect_groups: &[GroupId]) -> Result<(), Error> {
-        self.write()?;
-
-        let mut buffer = [0; READ_BYTES];
-        loop {
-            match self.stream.read(&mut buffer) {
-                Ok(0) => return Err(Error::Unexpected("the relay ended a connection".into())),
-                Ok(count) => self.inbound.extend_from_slice(&buffer[..count]),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error).doing("receive"),
+impl Load for Authentication<'_> {
+    fn message(&mut self, connection: usize, message: &[u8]) -> Result<(), Error> {
+        match blocking::decode(message)? {
+            Frame::ConnectAck { .. } => (),
+            Frame::AuthChallenge { challenge } => {
+                let auth = auth_frame(self.workspace.device(connection), challenge);
+                wsframe::put_message(&auth, &mut self.answer);
             }
+            Frame::AuthAck { .. } => self.finished.push((connection, Instant::now())),
+            frame => return Err(blocking::unexpected(&frame)),
         }
-
-        if !self.upgraded {
-            let Some(end) = upgraded(&self.inbound)? else {
-                return Ok(());
-            };
-            self.inbound.drain(..end);
-            self.upgraded = true;
-            wsframe::put_message(&connect_frame(connect_groups), &mut self.out);
-        }
-
-        while let Some((inbound, len)) = wsframe::first(&self.inbound)? {
-            if let Inbound::Message(message) = inbound {
-                match blocking::decode(message)? {
-                    Frame::ConnectAck { .. } => (),
-                    Frame::AuthChallenge { challenge } => {
-                        wsframe::put_message(&auth_frame(device, challenge), &mut self.out);
-                    }
-                    Frame::AuthAck { .. } => self.ready = true,
-                    frame => return Err(blocking::unexpected(&frame)),
-                }
-            }
-            self.inbound.drain(..len);
-        }
-        self.write()
+        Ok(())
     }
 
-    fn write(&mut self) -> Result<(), Error> {
-        while !self.out.is_empty() {
-            match self.stream.write(&self.out) {
-                Ok(count) => drop(self.out.drain(..count)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error).doing("send"),
-            }
-        }
-        match self.stream.flush() {
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error).doing("send"),
-            _ => Ok(()),
-        }
+    fn settle(&mut self, _connection: usize, _now_ns: u64, out: &mut Vec<u8>) -> Result<(), Error> {
+        out.append(&mut self.answer);
+        Ok(())
     }
 }
