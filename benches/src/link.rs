@@ -328,7 +328,8 @@ pub(crate) fn ramp_begins() {
 pub(crate) fn record_ramp() -> Option<Recorder> {
     let link = current()?;
     ramp_begins();
-    let interval = round_trip().clamp(RAMP_INTERVAL_MIN, link.sample_interval);
+    let round_trip = Duration::from_secs_f64(link.shapes.first_round_trip_ms() / 1e3);
+    let interval = round_trip.clamp(RAMP_INTERVAL_MIN, link.sample_interval);
     Some(link.record(interval, Duration::MAX))
 }
 
@@ -409,9 +410,9 @@ pub(crate) fn is_emulated() -> bool {
     current().is_some()
 }
 
-/// The emulated link's delay in both directions together, without its queues. Zero if there is no such link.
+/// The emulated link's longest delay in both directions together, without its queues. Zero if there is no such link.
 pub(crate) fn round_trip() -> Duration {
-    let ms = current().map_or(0.0, |link| link.shapes.up.delay_ms + link.shapes.down.delay_ms);
+    let ms = current().map_or(0.0, |link| link.shapes.longest_round_trip_ms());
     Duration::from_secs_f64(ms / 1e3)
 }
 

@@ -6,7 +6,7 @@ use crate::base::options::env::varied_settings;
 use crate::base::options::network::{CONGESTION, has_link};
 use crate::link::access::check_only;
 use crate::link::shape::handover::check_handover;
-use crate::link::shape::rate::check_steps;
+use crate::link::shape::steps::check_steps;
 use crate::link::shape::{self, Shapes};
 use crate::link::{self, namespace};
 use std::collections::BTreeSet;

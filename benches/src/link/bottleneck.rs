@@ -176,7 +176,8 @@ impl Bottleneck {
     /// Sends a packet that reaches the head of the queue at `head_ns`, and returns the time at which its last byte leaves.
     fn transmit(&mut self, conditions: &Conditions, head_ns: u64, bytes: u64) -> u64 {
         let Some(times) = conditions.shape.trace.as_deref() else {
-            return head_ns + (bytes as f64 * 8e6 / conditions.rate_kbit(head_ns)).round() as u64;
+            let rate_kbit = conditions.value(&conditions.shape.rate_kbit, head_ns);
+            return head_ns + (bytes as f64 * 8e6 / rate_kbit).round() as u64;
         };
 
         // The trace's opportunities to send that passed while the queue was empty cannot be used later, so skip them.

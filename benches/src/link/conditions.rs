@@ -1,6 +1,7 @@
 //! The parameters of one direction of the link as they change with the time and with the phase of a run.
 
 use super::shape::Shape;
+use super::shape::steps::Steps;
 use std::ops::Range;
 
 /// What a run is doing, which decides the impairments that apply.
@@ -10,7 +11,7 @@ pub(super) enum Phase {
     Setup,
     /// The load approaches its steady state, so the random impairments apply too.
     Ramp,
-    /// The periodic impairments apply as well.
+    /// The periodic impairments apply as well, and the rate, the delay and the loss follow their steps.
     Measurement,
 }
 
@@ -18,7 +19,7 @@ pub(super) enum Phase {
 pub(super) struct Conditions {
     pub(super) shape: Shape,
     pub(super) phase: Phase,
-    /// The time of the last restart, from which the cycle of outages, the steps of the rate and the position in the
+    /// The time of the last restart, from which the cycle of outages, the steps and the position in the
     /// bandwidth trace are counted.
     pub(super) origin_ns: u64,
     /// The moment of the bandwidth trace at `origin_ns`.
@@ -37,15 +38,15 @@ impl Conditions {
         }
     }
 
-    /// The bottleneck's rate at this time. It changes only during a measurement.
-    pub(super) fn rate_kbit(&self, at_ns: u64) -> f64 {
+    /// The value of one of the shape's parameters at this time. It changes only during a measurement.
+    pub(super) fn value(&self, steps: &Steps, at_ns: u64) -> f64 {
         if self.phase != Phase::Measurement {
-            return self.shape.rate.first_kbit;
+            return steps.first;
         }
-        self.shape.rate.kbit_at(at_ns.saturating_sub(self.origin_ns))
+        steps.at(at_ns.saturating_sub(self.origin_ns))
     }
 
-    /// The bytes that can pass at that rate in this time.
+    /// The bytes that can pass at the bottleneck's rate in this time.
     pub(super) fn rate_bytes(&self, time_ns: Range<u64>) -> f64 {
         let Range { start, end } = time_ns;
         let measured_from_ns = if self.phase == Phase::Measurement {
@@ -54,7 +55,7 @@ impl Conditions {
             end
         };
         let [from_ns, to_ns] = [measured_from_ns, end].map(|ns| ns.saturating_sub(self.origin_ns));
-        let earlier_bytes = (measured_from_ns - start) as f64 * self.shape.rate.first_kbit / 8e6;
-        earlier_bytes + self.shape.rate.bytes_between(from_ns, to_ns)
+        let earlier_kbit_ns = (measured_from_ns - start) as f64 * self.shape.rate_kbit.first;
+        (earlier_kbit_ns + self.shape.rate_kbit.integral(from_ns..to_ns)) / 8e6
     }
 }

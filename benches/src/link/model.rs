@@ -18,6 +18,8 @@ pub(super) struct Model {
     /// Provides the seed of each connection's random numbers, in the order of the connections' first packets.
     seeds: Rng,
     flows: HashMap<u32, Flow>,
+    /// When each connection's latest packet arrives.
+    last_arrivals_ns: HashMap<u32, u64>,
     /// The bottlenecks by the connection that owns them. The shared one has no owner.
     bottlenecks: BTreeMap<Option<u32>, Bottleneck>,
     /// The counts since `counted_ns`.
@@ -30,8 +32,6 @@ struct Flow {
     rng: Rng,
     /// Whether the connection is in the bad state of the Gilbert-Elliott model.
     is_bad: bool,
-    /// When the connection's latest packet arrives.
-    last_arrival_ns: u64,
 }
 
 impl Model {
@@ -49,13 +49,14 @@ impl Model {
             },
             seeds,
             flows: HashMap::new(),
+            last_arrivals_ns: HashMap::new(),
             bottlenecks,
             counts: Counts::default(),
             counted_ns: 0,
         }
     }
 
-    /// Begins the cycle of outages and the steps of the rate again, and moves the bandwidth trace to where it is after
+    /// Begins the cycle of outages and the steps again, and moves the bandwidth trace to where it is after
     /// `moment_ms`. Queued packets keep their departure times, and the link counts as fully used until they have left.
     pub(super) fn restart(&mut self, now_ns: u64, moment_ms: u64) {
         self.conditions.origin_ns = now_ns;
@@ -97,54 +98,54 @@ impl Model {
 
     /// Sends a packet into the link, and returns when it arrives; `None` if it is lost. `now_ns` must not decrease.
     pub(super) fn send(&mut self, now_ns: u64, packet: Packet) -> Option<Passage> {
-        if packet.access == Access::Clear {
-            return Some(Passage {
-                at_ns: now_ns + (self.conditions.shape.delay_ms * 1e6).round() as u64,
-                is_marked: false,
-            });
+        let is_spared = packet.access == Access::Clear;
+        let mut variation_ms = 0.0;
+        let mut passage = Passage {
+            at_ns: now_ns,
+            is_marked: false,
+        };
+        if !is_spared {
+            variation_ms = self.draw_variation_ms(now_ns, packet)?;
+            passage = self.pass(now_ns, packet)?;
         }
 
-        let delay_ms = self.draw_delay_ms(now_ns, packet)?;
-        let mut passage = self.pass(now_ns, packet)?;
-        passage.at_ns += (delay_ms * 1e6).round() as u64;
+        let shape = &self.conditions.shape;
+        let delay_ms = self.conditions.value(&shape.delay_ms, passage.at_ns) + variation_ms;
+        passage.at_ns += (delay_ms.max(0.0) * 1e6).round() as u64;
 
-        // Only `reorder` lets a packet overtake another of its connection.
-        if self.conditions.shape.reorder_ms == 0.0
-            && let Some(flow) = self.flows.get_mut(&packet.connection)
-        {
-            passage.at_ns = passage.at_ns.max(flow.last_arrival_ns);
-            flow.last_arrival_ns = passage.at_ns;
+        // Only `reorder` lets a packet overtake another of its connection. Jitter and a delay that falls do not.
+        if is_spared || shape.reorder_ms == 0.0 {
+            let last_arrival_ns = self.last_arrivals_ns.entry(packet.connection).or_default();
+            passage.at_ns = passage.at_ns.max(*last_arrival_ns);
+            *last_arrival_ns = passage.at_ns;
         }
         Some(passage)
     }
 
-    /// Counts a packet and chooses its delay; `None` if random loss or an outage takes it.
-    fn draw_delay_ms(&mut self, now_ns: u64, packet: Packet) -> Option<f64> {
+    /// Counts a packet, and chooses by how much its delay differs from the link's; `None` if random loss or an outage
+    /// takes it.
+    fn draw_variation_ms(&mut self, now_ns: u64, packet: Packet) -> Option<f64> {
         let is_counted = packet.competitor().is_none();
         if is_counted {
             self.counts.packets += 1;
         }
 
         let shape = &self.conditions.shape;
+        let mut loss_percent = self.conditions.value(&shape.loss_percent, now_ns);
         let flow = self.flows.entry(packet.connection).or_insert_with(|| {
             let mut rng = self.seeds.fork();
-            let is_bad = rng.f64() < shape.bad_share();
-            Flow {
-                rng,
-                is_bad,
-                last_arrival_ns: 0,
-            }
+            let is_bad = rng.f64() < shape.bad_share(loss_percent);
+            Flow { rng, is_bad }
         });
         if self.conditions.phase == Phase::Setup {
-            return Some(shape.delay_ms);
+            return Some(0.0);
         }
 
         // Every packet draws all three random numbers, even those that it does not need. So setting a parameter such as
         // `reorder` does not change which later packets are lost.
         let [transition, loss, variation] = [(); 3].map(|()| flow.rng.f64());
-        let mut loss_percent = shape.loss_percent;
         if shape.burst_packets > 0.0 {
-            let (enter, leave) = shape.transitions();
+            let (enter, leave) = shape.transitions(loss_percent);
             let change_probability = if flow.is_bad { leave } else { enter };
             if transition < change_probability {
                 flow.is_bad = !flow.is_bad;
@@ -164,8 +165,7 @@ impl Model {
             return None;
         }
 
-        let variation_ms = (2.0 * variation - 1.0) * shape.reorder_ms.max(shape.jitter_ms);
-        Some((shape.delay_ms + variation_ms).max(0.0))
+        Some((2.0 * variation - 1.0) * shape.reorder_ms.max(shape.jitter_ms))
     }
 
     /// Takes a packet through its bottleneck, and returns when it leaves that; `None` if the queue drops it.
@@ -347,6 +347,32 @@ mod tests {
             [5990, 6000].map(|ms| taken_ms(&mut model, ms)),
             [Some(1), Some(4)]
         );
+    }
+
+    #[test]
+    fn the_delay_follows_its_steps_and_no_packet_overtakes_when_it_falls() {
+        for access in [Access::Shared, Access::Clear] {
+            let mut model = model("delay=10+50@1+5@2", 1);
+            let arrivals = [999, 1000, 1999, 2000, 2100].map(|ms| model.arrival_by(access, ms * MS, 0, 100));
+            assert_eq!(arrivals, [1009, 1050, 2049, 2049, 2105].map(|ms| Some(ms * MS)));
+        }
+
+        // The packet leaves the bottleneck after the step.
+        let mut queued = model("rate=8192,delay=10+50@1", 1);
+        assert_eq!(queued.arrival(999 * MS, 0, 2048), Some(1051 * MS));
+    }
+
+    #[test]
+    fn the_loss_follows_its_steps_with_and_without_bursts() {
+        for (list, burst) in [("loss=0+20@10+0@40", 1.25), ("loss=0+20@10+0@40,burst=4", 4.0)] {
+            let lost = losses(model(list, 1), 50_000);
+            // A burst that is under way runs its course.
+            assert!(!lost[..10_000].contains(&true) && !lost[40_100..].contains(&true));
+
+            let (found_percent, found_burst) = statistics(&lost[10_000..40_000]);
+            assert!((found_percent - 20.0).abs() < 2.0, "{list}: {found_percent}");
+            assert!((found_burst / burst - 1.0).abs() < 0.1, "{list}: {found_burst}");
+        }
     }
 
     #[test]

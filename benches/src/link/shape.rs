@@ -1,11 +1,12 @@
 //! The parameters of the emulated link, as `--link` states them.
 
 pub(crate) mod handover;
-pub(crate) mod rate;
+pub(crate) mod steps;
 mod trace;
 
+use self::Field::{Fixed, Stepped};
 use self::handover::Handover;
-use self::rate::Rate;
+use self::steps::Steps;
 use crate::base::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,17 +31,18 @@ struct NumericParameter {
     unit: &'static str,
     min: f64,
     max: f64,
-    /// Selects the field that the parameter sets.
-    field: fn(&mut Shape) -> &mut f64,
+    field: Field,
 }
 
-const fn numeric(
-    name: &'static str,
-    unit: &'static str,
-    min: f64,
-    max: f64,
-    field: fn(&mut Shape) -> &mut f64,
-) -> NumericParameter {
+/// Selects the field that a parameter sets.
+#[derive(Clone, Copy)]
+enum Field {
+    Fixed(fn(&mut Shape) -> &mut f64),
+    /// The parameter may change during a measurement.
+    Stepped(fn(&mut Shape) -> &mut Steps),
+}
+
+const fn numeric(name: &'static str, unit: &'static str, min: f64, max: f64, field: Field) -> NumericParameter {
     NumericParameter {
         name,
         unit,
@@ -50,31 +52,43 @@ const fn numeric(
     }
 }
 
-const NUMBERS: [NumericParameter; 11] = [
-    numeric("delay", "ms", 0.0, 10_000.0, |shape| &mut shape.delay_ms),
-    numeric("reorder", "ms", 0.0, 10_000.0, |shape| &mut shape.reorder_ms),
-    numeric("jitter", "ms", 0.0, 10_000.0, |shape| &mut shape.jitter_ms),
-    numeric("loss", "%", 0.0, 100.0, |shape| &mut shape.loss_percent),
-    numeric("burst", "packets", 1.0, 1e6, |shape| &mut shape.burst_packets),
-    numeric("bad-loss", "%", 0.0, 100.0, |shape| &mut shape.bad_percent),
-    numeric("good-loss", "%", 0.0, 100.0, |shape| &mut shape.good_percent),
-    numeric("outage", "ms", 0.0, 3.6e6, |shape| &mut shape.outage_ms),
-    numeric("pause", "ms", 0.0, 10_000.0, |shape| &mut shape.pause_ms),
-    numeric("period", "ms", 1.0, 3.6e6, |shape| &mut shape.period_ms),
-    numeric("queue", "KiB", 2.0, 65_536.0, |shape| &mut shape.queue_kib),
+const NUMBERS: [NumericParameter; 12] = [
+    numeric("delay", "ms", 0.0, 10_000.0, Stepped(|it| &mut it.delay_ms)),
+    numeric("reorder", "ms", 0.0, 10_000.0, Fixed(|it| &mut it.reorder_ms)),
+    numeric("jitter", "ms", 0.0, 10_000.0, Fixed(|it| &mut it.jitter_ms)),
+    numeric("loss", "%", 0.0, 100.0, Stepped(|it| &mut it.loss_percent)),
+    numeric("burst", "packets", 1.0, 1e6, Fixed(|it| &mut it.burst_packets)),
+    numeric("bad-loss", "%", 0.0, 100.0, Fixed(|it| &mut it.bad_percent)),
+    numeric("good-loss", "%", 0.0, 100.0, Fixed(|it| &mut it.good_percent)),
+    numeric("outage", "ms", 0.0, 3.6e6, Fixed(|it| &mut it.outage_ms)),
+    numeric("pause", "ms", 0.0, 10_000.0, Fixed(|it| &mut it.pause_ms)),
+    numeric("period", "ms", 1.0, 3.6e6, Fixed(|it| &mut it.period_ms)),
+    numeric("queue", "KiB", 2.0, 65_536.0, Fixed(|it| &mut it.queue_kib)),
+    numeric("rate", "kbit/s", 0.0, 1e8, Stepped(|it| &mut it.rate_kbit)),
 ];
+
+impl NumericParameter {
+    /// Parses one value, which may end in its unit.
+    fn parse(&self, text: &str) -> Result<f64, String> {
+        let Self { unit, min, max, .. } = self;
+        let number = text.strip_suffix(unit).unwrap_or(text).trim().parse().ok();
+        number
+            .filter(|number| (*min..=*max).contains(number))
+            .ok_or_else(|| format!("a number from {min} to {max} expected, in {unit}"))
+    }
+}
 
 /// One direction of a link.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Shape {
-    pub(crate) delay_ms: f64,
+    pub(crate) delay_ms: Steps,
     /// Each packet's delay varies at random by up to this much either way, which reorders packets.
     pub(super) reorder_ms: f64,
     /// As `reorder_ms`, but a packet waits for the earlier ones of its connection.
     pub(super) jitter_ms: f64,
     /// The mean percentage of packets that are lost. With `burst_packets`, it is the mean over the good and the bad
     /// state.
-    pub(super) loss_percent: f64,
+    pub(super) loss_percent: Steps,
     /// The mean number of packets for which a connection stays in the bad state of the Gilbert-Elliott loss model. With
     /// 0 there are no states, and losses are independent.
     pub(super) burst_packets: f64,
@@ -87,7 +101,8 @@ pub(crate) struct Shape {
     /// The length of a pause, during which packets wait. There is one at the end of each `period_ms`.
     pub(super) pause_ms: f64,
     pub(super) period_ms: f64,
-    pub(super) rate: Rate,
+    /// The bottleneck's rate, or 0 for no limit.
+    pub(super) rate_kbit: Steps,
     /// A bandwidth trace, which takes the place of a fixed rate: the times in ms at which 1500 bytes may leave. They
     /// ascend, and the last is above 0.
     pub(super) trace: Option<Arc<[u64]>>,
@@ -193,17 +208,17 @@ impl Shapes {
         // loss in the two states of the burst model, apply only with `burst`, and `period_ms` only with `outage`
         // or `pause`.
         let clean = Shape {
-            delay_ms: 0.0,
+            delay_ms: Steps::default(),
             reorder_ms: 0.0,
             jitter_ms: 0.0,
-            loss_percent: 0.0,
+            loss_percent: Steps::default(),
             burst_packets: 0.0,
             bad_percent: 100.0,
             good_percent: 0.0,
             outage_ms: 0.0,
             pause_ms: 0.0,
             period_ms: 2000.0,
-            rate: Rate::default(),
+            rate_kbit: Steps::default(),
             trace: None,
             queue_kib: 64.0,
             is_per_client: false,
@@ -249,7 +264,6 @@ impl Shapes {
             for shape in shapes {
                 match name {
                     "trace" => shape.trace = Some(trace::read(value)?),
-                    "rate" => shape.rate = Rate::parse(value).map_err(|why| refuse(&why))?,
                     "each" if matches!(value, "on" | "off") => shape.is_per_client = value == "on",
                     "compete" => {
                         shape.competitors = Competitor::parse_all(value).map_err(|why| refuse(&why))?
@@ -313,9 +327,23 @@ impl Shapes {
         }
     }
 
-    /// When the rate of either direction changes for the last time, if it changes.
+    /// When a parameter of either direction changes for the last time, if any changes.
     fn last_step_ns(&self) -> Option<u64> {
-        self.up.rate.last_step_ns().max(self.down.rate.last_step_ns())
+        [&self.up, &self.down]
+            .into_iter()
+            .flat_map(|shape| [&shape.rate_kbit, &shape.delay_ms, &shape.loss_percent])
+            .filter_map(Steps::last_step_ns)
+            .max()
+    }
+
+    /// The delay of both directions together before any step, without the queues.
+    pub(super) fn first_round_trip_ms(&self) -> f64 {
+        self.up.delay_ms.first + self.down.delay_ms.first
+    }
+
+    /// The highest delays of both directions together, without the queues.
+    pub(super) fn longest_round_trip_ms(&self) -> f64 {
+        self.up.delay_ms.highest() + self.down.delay_ms.highest()
     }
 
     /// The length of the longer bandwidth trace, or 0 without any.
@@ -326,7 +354,7 @@ impl Shapes {
 
     /// How long a new connection takes to reach its steady state on this link.
     pub(crate) fn settling_time(&self) -> Duration {
-        let round_trip_ms = self.up.delay_ms + self.down.delay_ms;
+        let round_trip_ms = self.first_round_trip_ms();
         let queue_ms = self.up.full_queue_ms().max(self.down.full_queue_ms());
         let queue_ms = queue_ms.min(FILLED_QUEUE_ROUND_TRIPS_MAX * round_trip_ms);
         let slow_start_ms = SLOW_START_ROUND_TRIPS * (round_trip_ms + queue_ms);
@@ -334,8 +362,9 @@ impl Shapes {
         // At a loss rate of p, Reno loses a packet every sqrt(2 / 3p) round trips. Either direction may carry the load.
         let losses_ms = [&self.up, &self.down]
             .into_iter()
-            .filter(|shape| shape.loss_percent > 0.0)
-            .map(|shape| SETTLING_LOSSES * round_trip_ms * (2.0 / (3.0 * shape.loss_percent / 100.0)).sqrt())
+            .map(|shape| shape.loss_percent.first / 100.0)
+            .filter(|loss| *loss > 0.0)
+            .map(|loss| SETTLING_LOSSES * round_trip_ms * (2.0 / (3.0 * loss)).sqrt())
             .fold(0.0, f64::max);
         Duration::from_secs_f64((slow_start_ms + losses_ms.min(SETTLING_LOSSES_MS_MAX)) / 1e3)
     }
@@ -343,7 +372,7 @@ impl Shapes {
     /// The most bytes that the link holds in one direction: its rate times the round trip, plus a full queue. With a
     /// handover, the path that holds more counts. A direction without a bottleneck has no rate, and is ignored.
     pub(super) fn held_bytes(&self) -> f64 {
-        let round_trip_ms = self.up.delay_ms + self.down.delay_ms;
+        let round_trip_ms = self.longest_round_trip_ms();
         let next_bytes = self
             .handover
             .as_ref()
@@ -367,32 +396,31 @@ impl Shapes {
 
 impl Shape {
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let Some(NumericParameter {
-            unit,
-            min,
-            max,
-            field,
-            ..
-        }) = NUMBERS.iter().find(|number| number.name == name)
-        else {
+        let Some(parameter) = NUMBERS.iter().find(|number| number.name == name) else {
             let names = NUMBERS.map(|number| number.name).join(", ");
             return Err(format!(
-                "unknown; the link has {names}, rate, trace, aqm, ecn, compete, each, only, tcp, handover, offline and migration"
+                "unknown; the link has {names}, trace, aqm, ecn, compete, each, only, tcp, handover, offline and migration"
             ));
         };
-        let number = value.strip_suffix(unit).unwrap_or(value).trim().parse().ok();
-        *field(self) = number
-            .filter(|number| (*min..=*max).contains(number))
-            .ok_or_else(|| format!("a number from {min} to {max} expected, in {unit}"))?;
+        match parameter.field {
+            Stepped(field) => *field(self) = Steps::parse(value, |text| parameter.parse(text))?,
+            Fixed(_) if value.contains('@') => return Err("only rate, delay and loss can change".into()),
+            Fixed(field) => *field(self) = parameter.parse(value)?,
+        }
         Ok(())
     }
 
     fn check(&self) -> Result<(), &'static str> {
         let has_states = self.burst_packets > 0.0;
-        let (enter_probability, _) = self.transitions();
-        if !has_states && (self.bad_percent, self.good_percent) != (100.0, 0.0) {
+        let possible_percent = self.good_percent..self.bad_percent;
+        let is_loss_possible = self.loss_percent.values().all(|loss| possible_percent.contains(&loss));
+        let (enter_probability, _) = self.transitions(self.loss_percent.highest());
+
+        if self.rate_kbit.highest() > 0.0 && self.rate_kbit.lowest() < 1.0 {
+            Err("rate has to be at least 1 throughout, or 0 for no limit")
+        } else if !has_states && (self.bad_percent, self.good_percent) != (100.0, 0.0) {
             Err("bad-loss and good-loss need burst")
-        } else if has_states && !(self.good_percent..self.bad_percent).contains(&self.loss_percent) {
+        } else if has_states && !is_loss_possible {
             Err("with burst, loss has to be at least good-loss and below bad-loss")
         } else if has_states && enter_probability > 1.0 {
             Err("so much loss needs a longer burst")
@@ -402,7 +430,7 @@ impl Shape {
             Err("pause has to be shorter than period, which is 2000 ms by default")
         } else if self.jitter_ms > 0.0 && self.reorder_ms > 0.0 {
             Err("a direction takes either jitter or reorder")
-        } else if self.rate.first_kbit > 0.0 && self.trace.is_some() {
+        } else if self.rate_kbit.first > 0.0 && self.trace.is_some() {
             Err("a direction takes either rate or trace")
         } else {
             Ok(())
@@ -410,21 +438,21 @@ impl Shape {
     }
 
     pub(super) fn has_bottleneck(&self) -> bool {
-        self.rate.first_kbit > 0.0 || self.trace.is_some()
+        self.rate_kbit.first > 0.0 || self.trace.is_some()
     }
 
     /// The mean rate of a trace, or the highest step of a rate.
     fn bytes_per_ms(&self) -> f64 {
         match self.trace.as_deref() {
             Some(times @ [.., last_ms]) => 1500.0 * times.len() as f64 / *last_ms as f64,
-            _ => self.rate.highest_kbit() / 8.0,
+            _ => self.rate_kbit.highest() / 8.0,
         }
     }
 
     /// The wait in a full queue; 0 without a fixed rate.
     fn full_queue_ms(&self) -> f64 {
-        if self.rate.first_kbit > 0.0 {
-            self.queue_kib * 1024.0 * 8.0 / self.rate.first_kbit
+        if self.rate_kbit.first > 0.0 {
+            self.queue_kib * 1024.0 * 8.0 / self.rate_kbit.first
         } else {
             0.0
         }
@@ -447,13 +475,13 @@ impl Shape {
 
     /// The fraction of packets that must be sent in the bad state of the Gilbert-Elliott model for the mean loss to be
     /// `loss_percent`.
-    pub(super) fn bad_share(&self) -> f64 {
-        (self.loss_percent - self.good_percent) / (self.bad_percent - self.good_percent)
+    pub(super) fn bad_share(&self, loss_percent: f64) -> f64 {
+        (loss_percent - self.good_percent) / (self.bad_percent - self.good_percent)
     }
 
     /// The probabilities of entering and of leaving the bad state, per packet: Gilbert-Elliott's p and r.
-    pub(super) fn transitions(&self) -> (f64, f64) {
-        let share = self.bad_share();
+    pub(super) fn transitions(&self, loss_percent: f64) -> (f64, f64) {
+        let share = self.bad_share(loss_percent);
         let leave = 1.0 / self.burst_packets;
         (leave * share / (1.0 - share), leave)
     }
@@ -466,20 +494,23 @@ pub(crate) fn unit(name: &str) -> Option<&'static str> {
     }
 
     let name = name.rsplit('.').next()?;
-    if name == "rate" {
-        return Some(rate::UNIT);
-    }
     let found = NUMBERS.iter().find(|number| number.name == name);
     found.map(|number| number.unit)
 }
 
-/// Puts a valid `NAME=VALUE` of `--link` in words for the report, such as `delay 20 ms`.
+/// Puts a valid `NAME=VALUE` of `--link` in words for the report, such as `delay 20 ms then 50 ms from 10 s`.
 pub(crate) fn describe(pair: &str) -> String {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-    match unit(name) {
-        Some(unit) => format!("{name} {} {unit}", value.trim_end_matches(unit)),
-        None => format!("{name} {value}"),
-    }
+    let Some(unit) = unit(name) else {
+        return format!("{name} {value}");
+    };
+
+    let amount = |text: &str| format!("{} {unit}", text.trim_end_matches(unit));
+    let steps = steps::split(value).map(|step| match step.split_once('@') {
+        Some((value, start)) => format!("{} from {} s", amount(value), start.trim_end_matches('s')),
+        None => amount(step),
+    });
+    format!("{name} {}", Vec::from_iter(steps).join(" then "))
 }
 
 #[cfg(test)]
@@ -535,11 +566,11 @@ pub(super) mod tests {
     fn a_direction_overrides_what_both_have() {
         let Shapes { up, down, .. } = parse("delay=20ms,loss=2%,down.delay=5,up.rate=100").expect("a link");
         assert_eq!(
-            (up.delay_ms, up.loss_percent, up.rate.first_kbit),
+            (up.delay_ms.first, up.loss_percent.first, up.rate_kbit.first),
             (20.0, 2.0, 100.0)
         );
         assert_eq!(
-            (down.delay_ms, down.loss_percent, down.rate.first_kbit),
+            (down.delay_ms.first, down.loss_percent.first, down.rate_kbit.first),
             (5.0, 2.0, 0.0)
         );
     }
@@ -577,6 +608,15 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn the_report_tells_a_steps_value_from_its_time() {
+        assert_eq!(describe("delay=20ms"), "delay 20 ms");
+        assert_eq!(
+            describe("up.delay=20+50ms@10s+5@12.5"),
+            "up.delay 20 ms then 50 ms from 10 s then 5 ms from 12.5 s"
+        );
+    }
+
+    #[test]
     fn wrong_parameters_are_refused_by_name() {
         for (list, said) in [
             ("dealy=3", "the link has delay"),
@@ -608,11 +648,18 @@ pub(super) mod tests {
                 "rate=100,compete=tcp+tcp+tcp+tcp+tcp+tcp+tcp+tcp+tcp",
                 "at most 8",
             ),
-            ("rate=100+200", "1000+2500@40"),
-            ("rate=100@5", "1000+2500@40"),
-            ("rate=100+200@5+300", "1000+2500@40"),
+            ("rate=100+200", "10+25@40"),
+            ("rate=100@5", "10+25@40"),
+            ("rate=100+200@5+300", "10+25@40"),
             ("rate=100+200@5+300@5", "later than the one before"),
             ("rate=100+0@5", "at least 1 throughout"),
+            ("delay=10+20", "10+25@40"),
+            ("delay=10+20000@5", "in ms"),
+            ("loss=0+101@5", "0 to 100"),
+            ("loss=1+60@5,burst=1", "longer burst"),
+            ("loss=2+0@5,burst=3,good-loss=1", "good-loss"),
+            ("jitter=1+2@5", "only rate, delay and loss"),
+            ("handover=1,delay=10+20@5", "handover takes no"),
             ("each=on,loss=1", "each needs a rate"),
             ("rate=100,each=on,compete=tcp", "one bottleneck"),
             ("rate=100,down.each=on", "both directions"),

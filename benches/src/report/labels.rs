@@ -149,6 +149,10 @@ impl<'a> Sweep<'a> {
             let unit_start = value.find(|c: char| !c.is_ascii_digit() && c != '.');
             let (number, unit) = value.split_at(unit_start.unwrap_or(value.len()));
             let x: f64 = number.parse().ok()?;
+            // A value that changes during the run has no one place on the axis.
+            if unit.contains('@') {
+                return None;
+            }
             // Zero fits any unit, and may be written without one, as in `loss=0` beside `loss=2%`.
             if x != 0.0 && common_unit.get_or_insert_with(|| unit.to_owned()).as_str() != unit {
                 return None;
@@ -248,7 +252,7 @@ mod tests {
 
     #[test]
     fn words_and_mixed_units_are_no_sweep() {
-        for settings in [["cc=bbr", "cc=cubic"], ["wait=500ms", "wait=2s"]] {
+        for settings in [["cc=bbr", "cc=cubic"], ["wait=500ms", "wait=2s"], ["loss=0+5@2", "loss=1"]] {
             assert!(Sweep::of(&varied(&settings)).is_none(), "{settings:?}");
         }
     }

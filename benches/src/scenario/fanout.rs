@@ -204,7 +204,7 @@ fn run_in(args: &Options, bench: &Bench, workspaces: &[&Workspace], shape: Shape
         let mut run = measure(args, bench, &mut net, &mut load)?;
         if let (Some(link), None) = (crate::link::shapes(), args.rate) {
             // The writer is beside the relay, and learns at once that a message has arrived.
-            run.add_delay_share(DIRECTIONS[1].delay_share, link.down.delay_ms);
+            run.add_delay_share(DIRECTIONS[1].delay_share, link.down.delay_ms.lowest());
         }
         Ok(run)
     })?;

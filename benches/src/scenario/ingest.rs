@@ -149,7 +149,8 @@ fn run_in(args: &Options, bench: &Bench, workspaces: &[&Workspace], shape: Shape
         let mut run = measure(args, bench.server.as_ref(), &mut net, &mut load)?;
         bench.add_relay_figures(&mut run);
         if let Some(link) = crate::link::shapes() {
-            run.add_delay_share(DIRECTIONS[0].delay_share, link.up.delay_ms + link.down.delay_ms);
+            let round_trip_ms = link.up.delay_ms.lowest() + link.down.delay_ms.lowest();
+            run.add_delay_share(DIRECTIONS[0].delay_share, round_trip_ms);
         }
         Ok(run)
     })?;

@@ -1,7 +1,7 @@
 //! Measures the bench's emulated network link itself: evenly spaced UDP packets in each direction, and the same packets
 //! over loopback for comparison. No relay takes part.
 //!
-//! `added_p99_ms` is the p99 latency over the link, minus its configured delay and minus the p99 over loopback. Without
+//! `added_p99_ms` is the p99 latency over the link, minus its highest stated delay and minus the p99 over loopback. Without
 //! a bottleneck or reordering, that is the error of the emulation.
 
 use super::{Scenario, flag, joined, row};
@@ -90,8 +90,8 @@ fn run(args: &Options) -> Result<Vec<Row>, Error> {
         let client = bind(link::CLIENT)?;
         let relay = link::at_relay(|| bind(&link::relay_host()))?;
         for (direction, from, to, delay_ms) in [
-            (&mut *up, &client, &relay, shapes.up.delay_ms),
-            (&mut *down, &relay, &client, shapes.down.delay_ms),
+            (&mut *up, &client, &relay, shapes.up.delay_ms.highest()),
+            (&mut *down, &relay, &client, shapes.down.delay_ms.highest()),
         ] {
             let mut run = send(args, from, to, delay_ms)?;
             let p99s = run.latency_ms(0.99).zip(plain.latency_ms(0.99));

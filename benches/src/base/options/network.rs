@@ -22,7 +22,7 @@ pub(crate) struct NetworkOptions {
     /// burst=PACKETS, bad-loss=PERCENT, good-loss=PERCENT, outage=MS, pause=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB,
     /// aqm=codel, ecn=off, tcp=CONTROLLER, compete=tcp or quic (a competing flow; tcp:bbr chooses its controller, tcp@2
     /// starts it 2 s into the measurement, and + joins several). rate=1000+2500@40 changes the rate 40 s into
-    /// the measurement. each=on gives every client a bottleneck of its own, and with only=N, all but the last N participants
+    /// the measurement, and delay and loss change likewise. each=on gives every client a bottleneck of its own, and with only=N, all but the last N participants
     /// of each call meet only the delay. For media, handover=MS changes a caller's network at that
     /// time, with offline=MS, migration=off, and next. before the parameters of the new path.
     /// With up. or down. in front, a parameter is for one direction

@@ -70,7 +70,7 @@ impl Handover {
         }
         if next.up.is_per_client || next.only.is_some() || next.last_step_ns().is_some() {
             return Err(Error::Usage(
-                "a link with a handover takes no each, no only and no rate that changes".into(),
+                "a link with a handover takes no each, no only and no rate, delay or loss that changes".into(),
             ));
         }
         Ok(Some(Self {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn the_second_path_inherits_what_it_does_not_state() {
         let link = parse("next.up.delay=30,handover=2000,delay=10,loss=1").expect("a link");
-        assert_eq!(link.up.delay_ms, 10.0);
+        assert_eq!(link.up.delay_ms.first, 10.0);
         assert_eq!(
             Ok(link.handover.expect("a handover").next),
             parse("delay=10,loss=1,up.delay=30")

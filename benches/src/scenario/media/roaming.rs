@@ -132,8 +132,8 @@ impl Roaming {
             &self.handover.next
         };
         let delay_ms = match (from, to) {
-            (PHONE, _) => path.up.delay_ms,
-            (_, PHONE) => path.down.delay_ms,
+            (PHONE, _) => path.up.delay_ms.first,
+            (_, PHONE) => path.down.delay_ms.first,
             _ => 0.0,
         };
         (delay_ms * 1e6) as u64
