@@ -113,7 +113,7 @@ impl Bottleneck {
                 continue;
             }
             if conditions.shape.trace.is_some() && left.leaves_ns <= self.inherited_until_ns {
-                counts.capacity_bytes += left.packet.bytes as f64;
+                counts.add_capacity(left.packet.owner(), left.packet.bytes as f64);
             }
             counts.carry(left.packet);
         }

@@ -83,9 +83,10 @@ impl Model {
     /// Returns what this direction has carried, dropped and lost since the last call, and resets the counts.
     pub(super) fn take_counts(&mut self, now_ns: u64) -> Counts {
         let from_ns = std::mem::replace(&mut self.counted_ns, now_ns);
-        for bottleneck in self.bottlenecks.values_mut() {
+        for (owner, bottleneck) in &mut self.bottlenecks {
             bottleneck.release(&self.conditions, now_ns, &mut self.counts);
-            self.counts.capacity_bytes += bottleneck.capacity_bytes(&self.conditions, from_ns..now_ns);
+            let capacity_bytes = bottleneck.capacity_bytes(&self.conditions, from_ns..now_ns);
+            self.counts.add_capacity(*owner, capacity_bytes);
         }
         std::mem::take(&mut self.counts)
     }
@@ -180,12 +181,10 @@ impl Model {
             });
         }
 
-        let (owner, trace_shift_ms) = match packet.access {
-            Access::Own { trace_shift_ms } => (Some(packet.connection), trace_shift_ms),
-            Access::Shared | Access::Clear => (None, 0),
-        };
-        let bottleneck = self.bottlenecks.entry(owner).or_default();
-        bottleneck.shift_trace(trace_shift_ms);
+        let bottleneck = self.bottlenecks.entry(packet.owner()).or_default();
+        if let Access::Own { trace_shift_ms } = packet.access {
+            bottleneck.shift_trace(trace_shift_ms);
+        }
         bottleneck.pass(conditions, now_ns, packet, &mut self.counts)
     }
 }
@@ -337,7 +336,7 @@ mod tests {
         let mut model = model("rate=8192+2048@1", 1);
         let taken_ms = |model: &mut Model, ms| model.arrival(ms * MS, 0, 1024).map(|ns| ns / MS - ms);
         assert_eq!([990, 1000].map(|ms| taken_ms(&mut model, ms)), [Some(1), Some(4)]);
-        assert_eq!(model.take_counts(2000 * MS).capacity_bytes, 1_280_000.0);
+        assert_eq!(model.take_counts(2000 * MS).capacity_bytes(), 1_280_000.0);
 
         model.conditions.phase = Phase::Ramp;
         assert_eq!(taken_ms(&mut model, 3000), Some(1));
@@ -388,12 +387,31 @@ mod tests {
         };
         assert_eq!(arrivals_ms(1, 0), [Some(10), Some(20)]);
         assert_eq!(arrivals_ms(2, 15), [Some(5), Some(85)]);
-        assert_eq!(model.take_counts(100 * MS).capacity_bytes, 2.0 * 4500.0);
+        assert_eq!(model.take_counts(100 * MS).capacity_bytes(), 2.0 * 4500.0);
 
         // A client that sends nothing in the next run has no part in its capacity.
         model.restart(100 * MS, 0);
         model.arrival_by(Access::Own { trace_shift_ms: 0 }, 100 * MS, 1, 1500);
-        assert_eq!(model.take_counts(200 * MS).capacity_bytes, 4500.0);
+        assert_eq!(model.take_counts(200 * MS).capacity_bytes(), 4500.0);
+    }
+
+    #[test]
+    fn the_use_of_the_links_leaves_out_those_that_carry_only_acknowledgements() {
+        // Each link can carry 1024 bytes in a ms.
+        let used_percent = |sizes: &[u64]| {
+            let mut model = model("rate=8192,each=on", 1);
+            let mut counts = Counts::default();
+            for ms in 0..10 {
+                for (connection, bytes) in (1..).zip(sizes) {
+                    model.arrival_by(Access::Own { trace_shift_ms: 0 }, ms * MS, connection, *bytes);
+                }
+                counts.add(&model.take_counts((ms + 1) * MS));
+            }
+            counts.used_percent()
+        };
+        assert_eq!(used_percent(&[1024, 52, 52, 52]), 100.0);
+        assert_eq!(used_percent(&[1024, 512, 52]), 75.0);
+        assert_eq!(used_percent(&[64, 64]), 6.25);
     }
 
     #[test]
@@ -484,7 +502,7 @@ mod tests {
         assert_eq!(counts.competing_bytes[..3], [1024, 1024, 0]);
         assert_eq!(counts.carried_bytes, 3072);
         assert_eq!(
-            (counts.capacity_bytes, counts.packets, counts.dropped),
+            (counts.capacity_bytes(), counts.packets, counts.dropped),
             (5120.0, 12, 4)
         );
         assert_eq!((counts.waits_ns.len(), counts.waits_ns.max() / MS), (8, 9));

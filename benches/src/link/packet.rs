@@ -2,9 +2,14 @@
 
 use super::shape::COMPETITORS_MAX;
 use hdrhistogram::Histogram;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub(super) const MS: u64 = 1_000_000;
+
+/// A client's own bottleneck counts as idle if the busiest one has carried more than this many times as much. One that
+/// carries only acknowledgements is well beyond that.
+const IDLE_FACTOR: u64 = 5;
 
 /// The ports that the competing flows use at the client's end: first for the flows towards the relay, then for those
 /// from it. They lie below the ephemeral range, so the kernel never gives them to another connection.
@@ -38,6 +43,11 @@ pub(super) struct Packet {
 }
 
 impl Packet {
+    /// The connection that owns the packet's bottleneck, or `None` for the shared one.
+    pub(super) fn owner(self) -> Option<u32> {
+        matches!(self.access, Access::Own { .. }).then_some(self.connection)
+    }
+
     /// The index of the packet's flow in [`Counts::competing_bytes`], if it is a competing flow.
     pub(super) fn competitor(self) -> Option<usize> {
         let port = self.connection as u16;
@@ -56,12 +66,19 @@ pub(super) struct Passage {
     pub(super) is_marked: bool,
 }
 
+/// What one bottleneck has carried for all flows during an interval, and what it could have carried.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Utilisation {
+    carried_bytes: u64,
+    capacity_bytes: f64,
+}
+
 /// What one direction did during an interval. Clients that meet only the delay are left out, and so are competing
 /// flows, except in `competing_bytes`.
 #[derive(Clone, Debug)]
 pub(super) struct Counts {
-    /// The bytes that the bottlenecks could have carried during the interval; 0 if the direction has none.
-    pub(super) capacity_bytes: f64,
+    /// Each bottleneck by its [owner](Packet::owner).
+    pub(super) bottlenecks: BTreeMap<Option<u32>, Utilisation>,
     /// Bytes of IP packets that left the bottleneck.
     pub(super) carried_bytes: u64,
     /// The bytes of each competing flow, in the order of their ports. The flows of both directions have entries,
@@ -82,7 +99,7 @@ pub(super) struct Counts {
 impl Default for Counts {
     fn default() -> Self {
         Self {
-            capacity_bytes: 0.0,
+            bottlenecks: BTreeMap::new(),
             carried_bytes: 0,
             competing_bytes: [0; _],
             packets: 0,
@@ -96,7 +113,11 @@ impl Default for Counts {
 
 impl Counts {
     pub(super) fn add(&mut self, other: &Self) {
-        self.capacity_bytes += other.capacity_bytes;
+        for (owner, added) in &other.bottlenecks {
+            let sum = self.bottlenecks.entry(*owner).or_default();
+            sum.carried_bytes += added.carried_bytes;
+            sum.capacity_bytes += added.capacity_bytes;
+        }
         self.carried_bytes += other.carried_bytes;
         for (sum, bytes) in self.competing_bytes.iter_mut().zip(other.competing_bytes) {
             *sum += bytes;
@@ -109,9 +130,30 @@ impl Counts {
     }
 
     pub(super) fn carry(&mut self, packet: Packet) {
+        self.bottlenecks.entry(packet.owner()).or_default().carried_bytes += packet.bytes;
         match packet.competitor() {
             Some(flow) => self.competing_bytes[flow] += packet.bytes,
             None => self.carried_bytes += packet.bytes,
         }
+    }
+
+    pub(super) fn add_capacity(&mut self, owner: Option<u32>, bytes: f64) {
+        self.bottlenecks.entry(owner).or_default().capacity_bytes += bytes;
+    }
+
+    /// The bytes that all bottlenecks together could have carried; 0 if the direction has none.
+    pub(super) fn capacity_bytes(&self) -> f64 {
+        self.bottlenecks.values().fold(0.0, |sum, one| sum + one.capacity_bytes)
+    }
+
+    /// The share of their capacity that the bottlenecks have used, without the [idle](IDLE_FACTOR) ones. A viewer's
+    /// uplink would otherwise make the sender's full one seem half empty.
+    pub(super) fn used_percent(&self) -> f64 {
+        let all = || self.bottlenecks.values();
+        let busiest_bytes = all().map(|one| one.carried_bytes).max().unwrap_or(0);
+        let busy = || all().filter(|one| IDLE_FACTOR * one.carried_bytes >= busiest_bytes);
+
+        let carried_bytes: u64 = busy().map(|one| one.carried_bytes).sum();
+        100.0 * carried_bytes as f64 / busy().map(|one| one.capacity_bytes).sum::<f64>()
     }
 }

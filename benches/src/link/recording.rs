@@ -194,11 +194,8 @@ impl Way {
         };
 
         let own_kbit_per_s = kbit_per_s(own, seconds);
-        let capacity_kbit_per_s = only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes, seconds));
-        let used_percent = only(
-            parts.has_bottleneck,
-            100.0 * (own + competing) / link.capacity_bytes,
-        );
+        let capacity_kbit_per_s = only(parts.has_bottleneck, kbit_per_s(link.capacity_bytes(), seconds));
+        let used_percent = only(parts.has_bottleneck, link.used_percent());
         let competing_kbit_per_s = only(has_competitor, kbit_per_s(competing, seconds));
         let Contested {
             flows,
