@@ -165,7 +165,8 @@ impl Carrier {
             .map(|model| model.dead_stretch(self.shared.now_ns()))
     }
 
-    /// Chooses the impairments that apply. A link begins in [`Phase::Setup`].
+    /// Tells both directions which [`Phase`] the run has reached, which turns random loss, outages and steps on or off.
+    /// Until the first call they are off, so that the clients can connect.
     pub(super) fn enter(&self, phase: Phase) {
         for model in self.shared.models().iter_mut() {
             model.conditions.phase = phase;
