@@ -426,6 +426,14 @@ pub(crate) fn has_carried(time: Instant) -> bool {
     current().is_none_or(|link| link.carrier.has_carried(time))
 }
 
+/// Drops the packets that are still on the emulated link. A slow link's queue can hold minutes of them, behind which
+/// the next measurement could not even connect.
+pub(crate) fn discard_packets() {
+    if let Some(link) = current() {
+        link.carrier.discard_packets();
+    }
+}
+
 /// The delay, loss and other impairments in words, if the bench runs under the script `benches/link`.
 pub(crate) fn description() -> Option<String> {
     env::var("LINK_DESCRIPTION").ok()

@@ -29,6 +29,16 @@ fn frames_that_arrive_long_after_the_run_are_late_and_not_lost() {
     );
 }
 
+/// The first load leaves two minutes of packets in the queue. The second then connects over the same link.
+#[test]
+#[ignore = "needs the emulated link"]
+fn what_a_very_slow_link_has_not_delivered_after_a_minute_is_lost() {
+    let load = "--senders 1 --size 1400,0 --transports ws --seconds 1 --runs 1";
+    let report = report(&format!("{CALL} {load} --link down.rate=1000+1@0.5"));
+    let lost = Vec::from_iter(rows(&report, "media").into_iter().map(|row| figure(row, "lost")));
+    assert!(lost[0] > 0.0 && lost[1] == 0.0, "{lost:?}");
+}
+
 #[test]
 #[ignore = "needs the emulated link"]
 fn a_replay_over_a_long_path_fetches_each_envelope_once() {

@@ -61,6 +61,8 @@ struct Shared {
     last_empty_ns: AtomicU64,
     /// Whether the clients are on the second path of a handover.
     is_handed_over: AtomicBool,
+    /// Asks the thread to drop the packets that are in transit.
+    must_discard: AtomicBool,
     is_stopped: AtomicBool,
 }
 
@@ -93,6 +95,7 @@ impl Carrier {
             records_lateness: AtomicBool::new(false),
             last_empty_ns: AtomicU64::new(0),
             is_handed_over: AtomicBool::new(false),
+            must_discard: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
         let theirs = shared.clone();
@@ -147,6 +150,12 @@ impl Carrier {
         for (model, shape) in models.iter_mut().zip([&shapes.up, &shapes.down]) {
             model.change_path(self.shared.now_ns(), shape.clone());
         }
+    }
+
+    /// Drops the packets that are in transit, and empties the queues.
+    pub(super) fn discard_packets(&self) {
+        self.shared.models().iter_mut().for_each(Model::discard_packets);
+        self.shared.must_discard.store(true, Relaxed);
     }
 
     /// Returns what each direction has counted since the last call. See [`Model::take_counts`].
@@ -228,6 +237,11 @@ fn carry(devices: &[File; 2], shared: &Shared) -> io::Result<Latencies> {
         if readable == 0 && held.is_empty() {
             // `has_carried` reads this. It is the time from before the poll, since a packet may have been sent since.
             shared.last_empty_ns.store(now_ns, Relaxed);
+        }
+
+        if shared.must_discard.swap(false, Relaxed) {
+            held.clear();
+            held_bytes = 0;
         }
 
         // Take in new packets. The model of their direction decides whether and when they arrive.

@@ -80,6 +80,12 @@ impl Model {
         self.conditions.origin_ns = now_ns;
     }
 
+    /// Forgets the packets that are under way, so that later ones do not wait for them.
+    pub(super) fn discard_packets(&mut self) {
+        self.bottlenecks.values_mut().for_each(|bottleneck| *bottleneck = Bottleneck::default());
+        self.last_arrivals_ns.clear();
+    }
+
     /// Returns what this direction has carried, dropped and lost since the last call, and resets the counts.
     pub(super) fn take_counts(&mut self, now_ns: u64) -> Counts {
         let from_ns = std::mem::replace(&mut self.counted_ns, now_ns);
@@ -412,6 +418,14 @@ mod tests {
         assert_eq!(used_percent(&[1024, 52, 52, 52]), 100.0);
         assert_eq!(used_percent(&[1024, 512, 52]), 75.0);
         assert_eq!(used_percent(&[64, 64]), 6.25);
+    }
+
+    #[test]
+    fn no_packet_waits_for_those_that_were_discarded() {
+        let mut model = model("rate=1", 1);
+        assert_eq!(model.arrival(0, 0, 1500), Some(12_000 * MS));
+        model.discard_packets();
+        assert_eq!(model.arrival(0, 0, 125), Some(1000 * MS));
     }
 
     #[test]

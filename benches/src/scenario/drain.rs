@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 /// The bench stops waiting for outstanding frames when none has arrived for this long plus one round trip. It waits like
 /// this twice: before it sends the probes, and after they are answered.
 const QUIET: Duration = Duration::from_millis(250);
-/// How long the probes may stay unanswered while nothing else arrives. It allows for several doublings of TCP's
-/// retransmission timeout.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest wait after a run. What has not arrived by then counts as lost. It allows for several doublings of TCP's
+/// retransmission timeout, but not for the minutes in which a very slow link empties its queue.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// A longer wait than this is announced, so that the bench does not seem to hang.
+const UNANNOUNCED: Duration = Duration::from_secs(5);
 
 /// A load on its event loop, after its last frame was sent.
 pub(super) trait Ending {
@@ -34,67 +36,172 @@ pub(super) trait Ending {
     fn has_unanswered_probes(&self) -> bool;
 }
 
-/// Runs the event loop until no frame is missing, or until the missing ones can no longer arrive.
+/// Runs the event loop until no frame is missing, until the missing ones can no longer arrive, or for [`WAIT_MAX`].
+///
+/// # Errors
+/// [`Error::Unexpected`] if the relay has been silent for most of that time, and the link is not the cause.
 pub(super) fn drain(load: &mut dyn Ending) -> Result<(), Error> {
-    await_silence(load, QUIET + link::round_trip())?;
+    Wait::new(load, WAIT_MAX).run()
+}
 
-    // The first round is for the way to the server, and the second for the way to the listeners.
-    let mut round_trip = Duration::ZERO;
-    for _ in 0..2 {
-        if load.missing() == 0 {
-            break;
+/// One wait for a load's frames.
+struct Wait<'a> {
+    load: &'a mut dyn Ending,
+    waited: Duration,
+    limit: Duration,
+}
+
+impl<'a> Wait<'a> {
+    fn new(load: &'a mut dyn Ending, limit: Duration) -> Self {
+        Self {
+            load,
+            waited: Duration::ZERO,
+            limit,
         }
+    }
 
-        // By now every frame has been exposed to the emulated link's packet loss. Turn the loss off, since it would only delay
-        // the probes.
-        link::end_loss();
-        let began = Instant::now();
-        if load.probe()? {
-            await_answers(load)?;
-            round_trip = began.elapsed();
-        } else {
-            // No probe shows that this server's frames have left the emulated link's queues, but the link itself does.
-            while load.missing() > 0 && !link::has_carried(began) && began.elapsed() < PROBE_TIMEOUT {
-                load.turn()?;
+    fn run(mut self) -> Result<(), Error> {
+        self.await_silence(QUIET + link::round_trip())?;
+
+        // The first round is for the way to the server, and the second for the way to the listeners.
+        let mut round_trip = Duration::ZERO;
+        for _ in 0..2 {
+            if self.load.missing() == 0 || self.is_over() {
+                break;
+            }
+
+            // By now every frame has been exposed to the emulated link's packet loss. Turn the loss off, since it would
+            // only delay the probes.
+            link::end_loss();
+            let began = Instant::now();
+            if self.load.probe()? {
+                self.await_answers(began)?;
+                round_trip = began.elapsed();
+            } else {
+                // No probe shows that this server's frames have left the emulated link's queues, but the link itself does.
+                while self.load.missing() > 0 && !link::has_carried(began) && !self.is_over() {
+                    self.turn()?;
+                }
             }
         }
-    }
+        self.await_silence(QUIET + round_trip)?;
 
-    await_silence(load, QUIET + round_trip)
-}
-
-/// Runs the loop until no frame is missing, or until their number has not changed for `quiet`.
-fn await_silence(load: &mut dyn Ending, quiet: Duration) -> Result<(), Error> {
-    let mut silent = Duration::ZERO;
-    while let before @ 1.. = load.missing()
-        && silent < quiet
-    {
-        let began = Instant::now();
-        load.turn()?;
-        if load.missing() == before {
-            // Count at most two ticks for one iteration. Otherwise a pause in which this thread was not scheduled would
-            // pass for silence, and frames would be counted as lost.
-            silent += began.elapsed().min(2 * TICK);
-        } else {
-            silent = Duration::ZERO;
+        if self.is_over() {
+            link::discard_packets();
         }
+        Ok(())
     }
-    Ok(())
-}
 
-/// Runs the loop until every probe is answered. Fails once nothing has arrived for [`PROBE_TIMEOUT`].
-fn await_answers(load: &mut dyn Ending) -> Result<(), Error> {
-    let mut heard = Instant::now();
-    while load.has_unanswered_probes() {
-        let messages = load.messages();
-        load.turn()?;
-        if load.messages() != messages {
-            heard = Instant::now();
-        } else if heard.elapsed() > PROBE_TIMEOUT {
+    fn is_over(&self) -> bool {
+        self.waited >= self.limit
+    }
+
+    /// Runs the loop once, and counts the time.
+    fn turn(&mut self) -> Result<(), Error> {
+        let began = Instant::now();
+        self.load.turn()?;
+
+        // Count at most two ticks for one iteration. Otherwise a pause in which this thread was not scheduled would
+        // pass for a wait, and frames would be counted as lost.
+        let before = self.waited;
+        self.waited += began.elapsed().min(2 * TICK);
+
+        if before < UNANNOUNCED && self.waited >= UNANNOUNCED {
+            tell!(
+                "waiting for {} frames, which count as lost unless they arrive within {} s of the run's end",
+                self.load.missing(),
+                self.limit.as_secs()
+            );
+        }
+        Ok(())
+    }
+
+    /// Runs the loop until no frame is missing, or until their number has not changed for `quiet`.
+    fn await_silence(&mut self, quiet: Duration) -> Result<(), Error> {
+        let mut changed = self.waited;
+        while let before @ 1.. = self.load.missing()
+            && self.waited - changed < quiet
+            && !self.is_over()
+        {
+            self.turn()?;
+            if self.load.missing() != before {
+                changed = self.waited;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the loop until every probe that was sent at the time `probed` is answered.
+    fn await_answers(&mut self, probed: Instant) -> Result<(), Error> {
+        let mut heard = self.waited;
+        while self.load.has_unanswered_probes() && !self.is_over() {
+            let messages = self.load.messages();
+            self.turn()?;
+            if self.load.messages() != messages {
+                heard = self.waited;
+            }
+        }
+
+        // A slow path lets something through now and then, and the emulated link knows whether it is the cause.
+        let silence = self.waited - heard;
+        if self.is_over() && silence > self.limit / 2 && link::has_carried(probed) {
             return Err(Error::Unexpected(format!(
-                "no answer from the relay within {PROBE_TIMEOUT:?}"
+                "no answer from the relay within {} s",
+                silence.as_secs()
             )));
         }
+        Ok(())
     }
-    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A load whose probes are never answered, and of which one frame arrives in each turn if it `trickles`.
+    struct Stuck {
+        trickles: bool,
+        arrived: u64,
+    }
+
+    impl Ending for Stuck {
+        fn turn(&mut self) -> Result<(), Error> {
+            std::thread::sleep(TICK);
+            self.arrived += u64::from(self.trickles);
+            Ok(())
+        }
+
+        fn missing(&self) -> u64 {
+            1000 - self.arrived
+        }
+
+        fn messages(&self) -> u64 {
+            self.arrived
+        }
+
+        fn probe(&mut self) -> Result<bool, Error> {
+            Ok(true)
+        }
+
+        fn has_unanswered_probes(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn frames_that_trickle_in_do_not_prolong_the_wait_and_a_silent_relay_is_an_error() {
+        let mut slow = Stuck {
+            trickles: true,
+            arrived: 0,
+        };
+        Wait::new(&mut slow, 10 * TICK).run().expect("a slow path");
+        assert!((5..=10).contains(&slow.arrived), "{}", slow.arrived);
+
+        let mut silent = Stuck {
+            trickles: false,
+            arrived: 0,
+        };
+        let error = Wait::new(&mut silent, 3 * QUIET).run().expect_err("no answer");
+        assert!(error.to_string().contains("no answer from the relay"));
+    }
 }

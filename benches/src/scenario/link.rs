@@ -5,6 +5,7 @@
 //! a bottleneck or reordering, that is the error of the emulation.
 
 use super::{Scenario, flag, joined, row};
+use super::drain::WAIT_MAX;
 use crate::base::error::{Doing, Error};
 use crate::base::options::usage::Traits;
 use crate::base::options::{Options, heading};
@@ -143,6 +144,11 @@ fn send(args: &Options, from: &UdpSocket, to: &UdpSocket, delay_ms: f64) -> Resu
 
         let mut stamp = [0; 8];
         while transit_times.len() < packets {
+            if ended.get().is_some_and(|time| time.elapsed() > WAIT_MAX) {
+                link::discard_packets();
+                break;
+            }
+
             // No more can arrive once the sender has ended and all its packets have left the emulated link.
             let is_over = ended.get().is_some_and(|time| link::has_carried(*time));
             match to.recv(&mut stamp) {
