@@ -64,6 +64,11 @@ impl Traffic {
         self.0.defaults()
     }
 
+    /// The length of one frame, if the traffic is taken for speech at its default pace.
+    pub(crate) fn frame_ms(self) -> f64 {
+        self.0.frame_ms()
+    }
+
     /// Whether the traffic consists of equal frames, as speech does.
     pub(crate) fn is_audio(self) -> bool {
         self.0.content() == Content::Speech

@@ -4,6 +4,7 @@ use super::ffprobe;
 use super::source::{
     BURST_BYTES_MAX, Content, Defaults, Entry, FRAMES_PER_S_MAX, Kind, Pace, SPAN_S_MAX, Source,
 };
+use super::video::KEY_INTERVAL_S;
 use crate::base::columns::{self, Column, Notation, Table, titles};
 use crate::base::error::Error;
 use std::path::{Path, PathBuf};
@@ -107,6 +108,15 @@ impl Kind for Recording {
         }
     }
 
+    /// This is the median interval, since the mean would include a speaker's pauses.
+    fn frame_ms(&self) -> f64 {
+        let intervals_s = self.entries.windows(2).map(|pair| pair[1].at_s - pair[0].at_s);
+        let mut intervals_s = Vec::from_iter(intervals_s.filter(|interval_s| *interval_s > 0.0));
+        intervals_s.sort_by(f64::total_cmp);
+        // A recording has at least two different times.
+        1e3 * intervals_s[(intervals_s.len() - 1) / 2]
+    }
+
     fn file(&self) -> Option<&Path> {
         Some(&self.path)
     }
@@ -117,6 +127,8 @@ impl Kind for Recording {
             recording: self,
             from_s,
             step: self.entries.partition_point(|entry| entry.at_s < from_s),
+            phase: pace.phase,
+            measured_from_s: None,
         })
     }
 }
@@ -127,31 +139,67 @@ struct Replay {
     from_s: f64,
     /// The position of the next entry, over all repetitions.
     step: usize,
+    /// The sender's place among all senders, from 0 to 1.
+    phase: f64,
+    /// When the measurement begins, until the replay has got there.
+    measured_from_s: Option<f64>,
 }
 
 impl Replay {
-    fn next(&self) -> Entry {
+    /// The entry at this position, with its time in the replay.
+    fn entry(&self, step: usize) -> Entry {
         let Recording {
             entries, period_s, ..
         } = self.recording;
-        let entry = entries[self.step % entries.len()];
-        let round_s = (self.step / entries.len()) as f64 * period_s;
+        let entry = entries[step % entries.len()];
+        let round_s = (step / entries.len()) as f64 * period_s;
         Entry {
             at_s: round_s - self.from_s + entry.at_s,
             ..entry
         }
     }
+
+    /// Goes on from the next key frame, if the recording has any. Pictures are scored only from there, and a clip of a
+    /// real call has one in minutes.
+    ///
+    /// A later sender goes on from a little before it, so that the key frames of all do not come at once.
+    fn skip_to_key_frame(&mut self) {
+        // The search begins one repetition ahead, so that the key frame has a whole repetition before it.
+        let count = self.recording.entries.len();
+        let is_key = |step: &usize| self.entry(*step).is_key;
+        let Some(key) = (self.step + count..self.step + 2 * count).find(is_key) else {
+            return;
+        };
+        let previous_key = (0..key).rfind(is_key).unwrap_or(0);
+
+        let key_s = self.entry(key).at_s;
+        let lead_s = self.phase * KEY_INTERVAL_S.min(key_s - self.entry(previous_key).at_s);
+        let lead = (previous_key..key).rev().take_while(|step| key_s - self.entry(*step).at_s < lead_s);
+        let step = key - lead.count();
+
+        self.from_s += self.entry(step).at_s - self.next_due_s();
+        self.step = step;
+    }
 }
 
 impl Source for Replay {
     fn next_due_s(&self) -> f64 {
-        self.next().at_s
+        self.entry(self.step).at_s
     }
 
     fn take(&mut self) -> Entry {
-        let entry = self.next();
+        let at_s = self.next_due_s();
+        if self.measured_from_s.take_if(|from_s| *from_s <= at_s).is_some() {
+            self.skip_to_key_frame();
+        }
+
+        let entry = self.entry(self.step);
         self.step += 1;
         entry
+    }
+
+    fn measure_from(&mut self, at_s: f64) {
+        self.measured_from_s = Some(at_s);
     }
 }
 

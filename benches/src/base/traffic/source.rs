@@ -26,6 +26,11 @@ pub(crate) trait Kind: Sync {
 
     fn defaults(&self) -> Defaults;
 
+    /// The usual time between two entries at its default pace, which for speech is the length of a frame.
+    fn frame_ms(&self) -> f64 {
+        1e3 / self.defaults().frames_per_s
+    }
+
     /// The file that it was read from.
     fn file(&self) -> Option<&Path> {
         None
@@ -47,6 +52,9 @@ pub(crate) trait Source: Send {
 
     /// Makes the entry that is due.
     fn take(&mut self) -> Entry;
+
+    /// Tells the source that its entries are scored from this second on. The time of the next entry stays the same.
+    fn measure_from(&mut self, _at_s: f64) {}
 }
 
 /// What a traffic's entries are, which decides how they are scored.
@@ -89,6 +97,8 @@ pub(crate) struct Pace {
     pub(super) key_frame: usize,
     /// When the first entry is due.
     pub(super) offset_s: f64,
+    /// See [`Self::new`].
+    pub(super) phase: f64,
     pub(super) rng: fastrand::Rng,
 }
 
@@ -101,6 +111,7 @@ impl Pace {
             size_bytes,
             key_frame: KEY_FRAME,
             offset_s: phase / frames_per_s,
+            phase,
             rng: fastrand::Rng::with_seed(seed),
         }
     }

@@ -104,6 +104,39 @@ fn a_recording_repeats_in_the_unit_of_its_header() {
     }
 }
 
+/// The times of a sender's key frames in the first 3 s of a measurement, in tenths of a second. Its clip has ten
+/// pictures a second for four minutes, and a key frame after every `interval` pictures.
+fn measured_key_frames(interval: usize, phase: f64, seed: u64) -> Vec<usize> {
+    let line = |number: usize| {
+        let flags = if number.is_multiple_of(interval) { "K_" } else { "__" };
+        format!("{:.1},900,{flags}\n", number as f64 / 10.0)
+    };
+    let clip = recorded(String::from_iter((0..2400).map(line))).expect("a clip");
+    let mut source = clip.source(Pace::new(10.0, 900, phase, seed));
+    source.measure_from(0.5);
+
+    let sent = Vec::from_iter((0..35).map(|_| source.take()));
+    assert!(sent.windows(2).all(|pair| (pair[1].at_s - pair[0].at_s - 0.1).abs() < 1e-6));
+    (0..30).filter(|tenth| sent[5 + tenth].is_key).collect()
+}
+
+#[test]
+fn a_clip_begins_its_measurement_at_a_key_frame_and_later_senders_are_staggered() {
+    for seed in 1..4 {
+        assert_eq!(measured_key_frames(2400, 0.0, seed), [0]);
+        assert_eq!(measured_key_frames(2400, 0.52, seed), [10]);
+        assert_eq!(measured_key_frames(10, 0.0, seed), [0, 10, 20]);
+        assert_eq!(measured_key_frames(10, 0.52, seed), [5, 15, 25]);
+    }
+}
+
+#[test]
+fn the_frames_of_a_recorded_voice_are_not_lengthened_by_its_pauses() {
+    let voice = recorded("0 50\n20 50\n40 50\n440 3\n840 50\n860 50\n").expect("a voice");
+    assert_eq!(voice.frame_ms().round(), 20.0);
+    assert_eq!(Traffic::VOICE.frame_ms(), 20.0);
+}
+
 /// Checks the times, in seconds since the first, at which the lines of a file are played.
 fn assert_times(text: &str, expected_s: &[f64]) {
     let recording = read(text);

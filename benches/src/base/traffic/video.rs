@@ -3,7 +3,7 @@
 use super::source::{Content, Defaults, Entry, Kind, Pace, Source};
 
 /// The seconds between two key frames of video.
-const KEY_INTERVAL_S: f64 = 2.0;
+pub(super) const KEY_INTERVAL_S: f64 = 2.0;
 
 pub(super) struct Video;
 

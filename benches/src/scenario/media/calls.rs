@@ -240,6 +240,10 @@ impl Calls {
     pub(super) fn open_window(&mut self, now_ns: u64, length_ns: u64) {
         self.opens_ns = now_ns + 1;
         self.ends_ns = self.opens_ns.saturating_add(length_ns);
+        let tracks = self.participants.iter_mut().flat_map(|it| &mut it.tracks);
+        for source in tracks.filter_map(|track| track.source.as_mut()) {
+            source.measure_from((self.opens_ns - self.began_ns) as f64 / 1e9);
+        }
         if link::is_emulated() && self.plan.is_one_way() {
             self.timeline = Some(Timeline::new(self.opens_ns, length_ns));
         }

@@ -222,13 +222,10 @@ impl Plan {
 
     /// The length of one frame of that track in ms, if it is audio.
     pub(super) fn audio_frame_ms(&self) -> Option<f64> {
-        let frames_per_s = self
-            .voice
-            .map_or(self.frames_per_s, |voice| voice.defaults().frames_per_s);
-        self.voice
-            .unwrap_or(self.traffic)
-            .is_audio()
-            .then_some(1e3 / frames_per_s)
+        match self.voice {
+            Some(voice) => Some(voice.frame_ms()),
+            None => self.traffic.is_audio().then_some(1e3 / self.frames_per_s),
+        }
     }
 
     /// Whether `only` has chosen the participant with index `place` in its call.
