@@ -414,8 +414,8 @@ impl RowDocument {
 
     /// Half the range of a figure relative to its median, such as `±3%`.
     pub(crate) fn plus_minus(&self, figure: impl AsRef<str> + Copy) -> Option<String> {
-        let median = self.median(figure).filter(|median| *median > 0.0)?;
-        Some(format!("±{:.0}%", 50.0 * self.range(figure)? / median))
+        let median = self.median(figure).filter(|median| *median != 0.0)?;
+        Some(format!("±{:.0}%", 50.0 * self.range(figure)? / median.abs()))
     }
 
     /// The transport of one of Drover's rows, if its settings name one.

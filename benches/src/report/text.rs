@@ -76,11 +76,21 @@ impl Column {
         rows.iter().any(|row| row.median(self.figure).is_some())
     }
 
-    /// This column's text for `row`: the median with its spread, such as `1.20 ±3%`. It is empty if the row lacks the
-    /// figure.
+    /// This column's text for `row`: the median with its spread, such as `1.20 ±3%`. No share of 0 says anything, so that
+    /// median gets the range of the runs, as in `0.0 (0.0 to 33.1)`. The text is empty if the row lacks the figure.
     pub(super) fn cell(&self, row: &RowDocument) -> String {
-        let median = row.median(self.figure);
-        let text = median.map_or_else(String::new, |value| number(value, self.digits));
+        let Some(median) = row.median(self.figure) else {
+            return String::new();
+        };
+        let shown = |value| number(value, self.digits);
+        let text = shown(median);
+
+        if shown(median.abs()) == shown(0.0)
+            && let Some((least, most)) = row.spread(self.figure)
+            && shown(least) != shown(most)
+        {
+            return format!("{text} ({} to {})", shown(least), shown(most));
+        }
         match row.plus_minus(self.figure) {
             Some(spread) if spread != "±0%" => format!("{text} {spread}"),
             _ => text,
@@ -501,6 +511,21 @@ mod tests {
         assert_eq!(number(1_234_567.8, 0), "1 234 568");
         assert_eq!(number(-1234.5, 1), "-1 234.5");
         assert_eq!((number(999.0, 0), number(0.25, 2)), ("999".into(), "0.25".into()));
+    }
+
+    #[test]
+    fn a_median_of_zero_or_below_shows_its_spread_too() {
+        let cell = |values: [f64; 3]| {
+            let mut row = document().rows.remove(0);
+            row.runs = values.map(|value| figure::by_key([(figure::FROZEN_PERCENT, value)])).into();
+            row.median = row.runs[1].clone();
+            Column::of(&figure::FROZEN_PERCENT).cell(&row)
+        };
+        assert_eq!(cell([0.0, 0.0, 33.1]), "0.0 (0.0 to 33.1)");
+        assert_eq!(cell([0.0, 0.01, 33.1]), "0.0 (0.0 to 33.1)");
+        assert_eq!(cell([0.0; 3]), "0.0");
+        assert_eq!(cell([9.0, 10.0, 11.0]), "10.0 ±10%");
+        assert_eq!(cell([-11.0, -10.0, -9.0]), "-10.0 ±10%");
     }
 
     #[test]
