@@ -125,6 +125,15 @@ fn controller(name: &str) -> Option<&'static str> {
     }
 }
 
+/// Says which congestion controllers the two servers have.
+fn controllers(args: &Options) -> String {
+    match quic_settings(args).get(CONGESTION).map(String::as_str) {
+        Some("bbr") => "Their congestion controllers differ: Drover has BBRv1, and moq-relay 0.17 has BBRv3".to_owned(),
+        Some(name) => format!("Both have the congestion controller {name}"),
+        None => "Each has its own default congestion controller, which is BBRv3 in moq-relay 0.17".to_owned(),
+    }
+}
+
 /// Returns the options with which Drover and the bench's clients match moq-relay.
 pub(crate) fn matched(args: &Options) -> Options {
     let mut matched = args.clone();
@@ -173,12 +182,7 @@ impl Installed {
         let arguments = self.arguments(args).replace(HOST, "HOST").replace(PORT, "PORT");
         // A shell would expand the pattern.
         let arguments = arguments.replace("**", "'**'");
-        let controllers = match quic_settings(args).get(CONGESTION) {
-            Some(name) => format!("Both have the congestion controller {name}"),
-            None => {
-                "Each has its own default congestion controller, which is BBRv3 in moq-relay 0.17".to_owned()
-            }
-        };
+        let controllers = controllers(args);
         let mut text = format!(
             "release {}, started as `{PROGRAM} {arguments}`. The clients speak {ALPN}. Both servers have packets of \
              {PACKET_BYTES} bytes. {controllers}. moq-relay gives up a group {AGE_MS_MAX} ms after the next one began.",
@@ -333,6 +337,13 @@ mod tests {
             let expected = format!("60s {controller}--runtime-workers {threads} ");
             assert!(installed.arguments(&args).contains(&expected), "{options}");
         }
+    }
+
+    #[test]
+    fn the_two_versions_of_bbr_are_not_called_the_same() {
+        let said = |name| controllers(&with(&format!("--env {CONGESTION}={name}")));
+        assert!(said("bbr").contains("BBRv1") && said("bbr").contains("BBRv3"));
+        assert!(said("cubic").starts_with("Both have"));
     }
 
     #[test]
