@@ -6,9 +6,11 @@
 
 mod clock;
 mod rows;
+mod sheet;
 pub(crate) mod titles;
 
 use crate::base::error::Error;
+pub(crate) use sheet::Sheet;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
@@ -30,16 +32,6 @@ const SHOWN_CHARS_MAX: usize = 40;
 /// Field separators in order of preference, since a comma may be a decimal comma. If none occurs, spaces
 /// separate.
 const SEPARATORS: [char; 4] = ['\t', ';', '|', ','];
-/// The labels, in lower case, of the rows in which a spreadsheet sums up the others.
-const SUMMARY_LABELS: [&str; 7] = [
-    "total",
-    "totals",
-    "subtotal",
-    "grand total",
-    "sum",
-    "average",
-    "mean",
-];
 
 /// A column to read.
 #[derive(Clone, Copy)]
@@ -92,7 +84,7 @@ impl Column {
 
     /// Parses one field of this column. `has_decimal_commas` means that other numbers in the file show that a comma
     /// is not a thousands separator.
-    fn number(&self, field: &str, has_decimal_commas: bool) -> Result<f64, String> {
+    pub(crate) fn number(&self, field: &str, has_decimal_commas: bool) -> Result<f64, String> {
         let name = self.name;
 
         let comma_is_ambiguous = could_be_thousands(field, ',') && (self.is_whole || !has_decimal_commas);
@@ -245,17 +237,13 @@ fn decode(bytes: &[u8]) -> String {
         .replace('\r', "\n")
 }
 
-/// Finds these columns in the text of the file at `path`.
+/// Reads these columns of a sheet.
 ///
 /// # Errors
-/// [`Error::Usage`] if it has a wrong line or no numbers.
-pub(crate) fn parse<const N: usize>(
-    path: &Path,
-    text: &str,
-    columns: [Column; N],
-) -> Result<Table<N>, Error> {
+/// [`Error::Usage`] if it has a wrong line.
+pub(crate) fn parse<const N: usize>(sheet: &Sheet<'_>, columns: [Column; N]) -> Result<Table<N>, Error> {
     let mut table = Table {
-        path: path.to_owned(),
+        path: sheet.path.to_owned(),
         titles: [const { String::new() }; N],
         header: Vec::new(),
         others: Vec::new(),
@@ -263,35 +251,10 @@ pub(crate) fn parse<const N: usize>(
         lines: Vec::new(),
     };
 
-    let is_filler = |c: char| c.is_whitespace() || c == '"' || SEPARATORS.contains(&c);
-    let lines = rows::numbered(text);
-    let lines = lines.filter(|(_, line)| !is_comment(line) && !line.chars().all(is_filler));
-
-    // The first line with a number decides the separator.
-    let has_number = |line: &str, separator: Option<char>| {
-        let is_number = |field: &&str| field.replace(',', ".").parse().is_ok_and(f64::is_finite);
-        // A line that starts with a digit counts even if it is malformed, so that it is refused and not skipped as a
-        // title. Between separators, any field may be the number. Between spaces only the first may, since a title such
-        // as "Call of 3 May" can contain one.
-        line.trim_start().starts_with(|c: char| c.is_ascii_digit())
-            || (separator.is_some() && fields(line, separator).iter().any(is_number))
-            || fields(line, None).first().is_some_and(is_number)
-    };
-    let mut line_before = "";
-    let found = lines.clone().find_map(|(number, line)| {
-        let separator = separator_under(line_before, line, &columns).or_else(|| separator_of(line));
-        line_before = line;
-        has_number(line, separator).then_some((number, line, separator))
-    });
-    let Some((first, line, separator)) = found else {
-        return Err(Error::Usage(format!("{}: no line has numbers", path.display())));
-    };
-
-    // The line just before the first line of numbers may be a header. If it has a title for every wanted column, the
-    // columns are found by their titles. Otherwise they are taken from left to right.
-    let header = lines.clone().take_while(|(number, _)| *number < first).last();
-    let header = header.map_or_else(Vec::new, |(_, line)| fields(line, separator));
-    let named = places(&header, &columns);
+    // If the header has a title for every wanted column, the columns are found by their titles. Otherwise they are
+    // taken from left to right.
+    let header = &sheet.header;
+    let named = places(header, &columns);
     let width = if named.is_some() { header.len() } else { N };
     let places = named.unwrap_or(std::array::from_fn(|at| at));
     // Even unrecognised titles are kept, because a caller may read a column's unit from its title.
@@ -300,23 +263,14 @@ pub(crate) fn parse<const N: usize>(
         table.header = header.iter().map(|title| title.to_lowercase()).collect();
     }
 
-    let lines = lines.skip_while(|(number, _)| *number < first);
-    let lines = lines.map(|(number, line)| (number, fields(line, separator)));
-    let has_decimal_commas = lines.clone().any(|(_, fields)| {
+    let has_decimal_commas = sheet.rows().any(|(_, fields)| {
         let mut read = places.iter().filter_map(|at| fields.get(*at));
         read.any(|field| field.contains(',') && !could_be_thousands(field, ','))
     });
 
-    // The first line has nothing to sum up. If it has such a label, the word is part of the data.
-    let may_have_summaries = !is_summary(&fields(line, separator));
-
     let mut other_ranges: Vec<Option<(f64, f64)>> = vec![None; table.header.len()];
 
-    // The header may be repeated further down, as in files that were joined.
-    for (number, fields) in lines.filter(|(_, fields)| *fields != header) {
-        if may_have_summaries && is_summary(&fields) {
-            continue;
-        }
+    for (number, fields) in sheet.rows() {
         if fields.len() > width || places.iter().any(|at| *at >= fields.len()) {
             let names = columns.map(|column| column.name).join(", ");
             let why = format!("{} field(s) instead of {width} ({names})", fields.len());
@@ -362,38 +316,6 @@ fn shown(field: &str) -> String {
     field.chars().take(SHOWN_CHARS_MAX).collect()
 }
 
-/// Whether one of a line's fields labels it as a total or an average.
-fn is_summary(fields: &[&str]) -> bool {
-    fields.iter().any(|field| {
-        let word = field.trim_end_matches(':');
-        SUMMARY_LABELS
-            .iter()
-            .any(|label| word.eq_ignore_ascii_case(label))
-    })
-}
-
-/// Finds the separator with which `header` names the columns, and `line` has a value in each. The line's other fields are
-/// then free to contain any other separator.
-fn separator_under<const N: usize>(header: &str, line: &str, columns: &[Column; N]) -> Option<char> {
-    // A comma within a value may be a decimal comma.
-    let is_one_value = |field: &&str| !field.contains(|c| c != ',' && SEPARATORS.contains(&c));
-
-    let mut shared = SEPARATORS
-        .into_iter()
-        .filter(|mark| header.contains(*mark) && line.contains(*mark));
-    shared.find(|mark| {
-        let values = fields(line, Some(*mark));
-        let named = places(&fields(header, Some(*mark)), columns);
-        named.is_some_and(|places| places.iter().all(|at| values.get(*at).is_some_and(is_one_value)))
-    })
-}
-
-/// Finds the separator of a line's fields. Quoted text is ignored, because Wireshark's column `Info` may contain commas.
-fn separator_of(line: &str) -> Option<char> {
-    let unquoted = String::from_iter(line.trim().split('"').step_by(2));
-    SEPARATORS.into_iter().find(|mark| unquoted.contains(*mark))
-}
-
 /// Whether a line is a comment or a Markdown fence. A spreadsheet's error value, such as `#N/A` or `#REF!`,
 /// is neither.
 fn is_comment(line: &str) -> bool {
@@ -419,23 +341,6 @@ fn places<const N: usize>(header: &[&str], columns: &[Column; N]) -> Option<[usi
     Some(places)
 }
 
-/// The fields of a line without their quotes, and without the empty ones at its end.
-fn fields(line: &str, separator: Option<char>) -> Vec<&str> {
-    let mut is_quoted = false;
-    let split = line.split(|c: char| {
-        is_quoted ^= c == '"';
-        !is_quoted && separator.map_or(c.is_whitespace(), |separator| c == separator)
-    });
-    let bare = split.map(|field| field.trim().trim_matches('"').trim());
-    let mut fields: Vec<&str> = bare
-        .filter(|field| separator.is_some() || !field.is_empty())
-        .collect();
-    while fields.last() == Some(&"") {
-        fields.pop();
-    }
-    fields
-}
-
 /// Whether `mark` could be a thousands separator in `field`, as the comma could in `1,200`.
 fn could_be_thousands(field: &str, mark: char) -> bool {
     field.split_once(mark).is_some_and(|(before, after)| {
@@ -450,7 +355,9 @@ mod tests {
     const COLUMNS: [Column; 2] = [Column::time("time", &["time"]), Column::whole("size", &["size"])];
 
     fn values(bytes: &[u8]) -> Result<Vec<[f64; 2]>, String> {
-        let table = parse(Path::new("f"), &decode(bytes), COLUMNS).map_err(|error| error.to_string())?;
+        let text = decode(bytes);
+        let table = Sheet::new(Path::new("f"), &text, &COLUMNS).and_then(|sheet| parse(&sheet, COLUMNS));
+        let table = table.map_err(|error| error.to_string())?;
         Ok(table.lines.into_iter().map(|(_, values)| values).collect())
     }
 
@@ -465,6 +372,9 @@ mod tests {
             "# a call\ntime_ms\tsize\n0\t160\n20.5\t1200\n\t\n",
             "sep=;\nCall of 3 May\n\nZeit;Bytes\n0;160\n20,5;1200;\n;;\n",
             "\"Size\",\"Note\",\"Time\"\n\"160\",\"a, b\",\"0\"\n1200.0,,20.5\n",
+            "Run 2\n0,160\n20.5,1200\n",
+            "Run 2\nt s\n0 160\n20.5 1200\n",
+            "Call of 3 May\n0 160\n20.5 1200\n",
             "0,160\n20.5,1200\nTotal,1360\n",
             "No.,time,size\n1,0,160\nSubtotal,0,160\n2,20.5,1200\nTOTAL:,20.5,1360\nAverage,,680\n",
             "kind,time,size\ntotal,0,160\ntotal,20.5,1200\n",
@@ -498,6 +408,10 @@ mod tests {
                 "line 4: the time \"x\"",
             ),
             ("x,160\n20,160\n", "line 1: the time \"x\""),
+            ("x 160\n20 160\n", "line 1: \"x 160\" is neither"),
+            ("soon 160\n20 160\n", "line 1: \"soon 160\" is neither"),
+            ("O,l6O\n20,160\n", "line 1: \"O,l6O\" is neither"),
+            ("time,size\n?0;l60\n20,160\n", "line 2: \"?0;l60\" is neither"),
             ("time,size\n#N/A,160\n20,160\n", "line 2: the time \"#N/A\""),
             ("0,160\n#DIV/0!,160\n", "line 2: the time"),
             ("0,160\n20\n", "line 2: 1 field(s) instead of 2"),

@@ -690,6 +690,7 @@ pub(super) mod tests {
         for (wrong, line) in [
             ("1\n\n5\n4\n", 4),
             ("1\nx\n3\n", 2),
+            ("l2\n24\n", 1),
             ("1\n-2\n", 2),
             ("0\n0\n", 2),
             ("1\n1e15\n", 2),

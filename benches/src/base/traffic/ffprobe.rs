@@ -6,7 +6,10 @@
 
 mod tracks;
 
+use super::recording::{SIZE, TIME};
 use super::source::Entry;
+use crate::base::columns::{self, Sheet, titles};
+use crate::base::error::Error;
 use tracks::Listed;
 
 /// The command that prints such a list. `V:0` is the first video that is no cover picture.
@@ -14,43 +17,87 @@ pub(super) const COMMAND: &str =
     "ffprobe -v error -select_streams V:0 -show_entries packet=pts_time,size,flags -of csv CLIP > clip.csv";
 /// What ffprobe prints for a time that the clip does not have.
 const UNKNOWN: &str = "N/A";
-
-/// Why a list was refused.
-pub(super) struct Refusal {
-    pub(super) line: usize,
-    pub(super) why: String,
-}
+const EXPECTED: &str = "a time in seconds, a size and flags are expected";
 
 /// One line of the list.
 struct Packet {
     line: usize,
     /// `pts_time`, `dts_time` or both. A time may be unknown.
     times_s: [Option<f64>; 2],
+    /// Whether each of those is written with a fraction.
+    has_fraction: [bool; 2],
     bytes: usize,
     is_key: bool,
 }
 
-/// Whether a text is such a list, and not a table of times and sizes.
-pub(super) fn is_list(text: &str) -> bool {
-    lines(text).next().is_some_and(|(_, line)| {
-        let begins_with_time = line.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == 'N');
-        let is_titled = line.starts_with("packet,") && !line.contains("time");
-        (is_titled && line.contains(|c: char| c.is_ascii_digit()))
-            || (begins_with_time && line.split(',').any(is_flags))
-    })
+/// The places of a packet's fields in a row.
+#[derive(Clone, Copy)]
+struct Places {
+    times: [Option<usize>; 2],
+    size: usize,
+    flags: usize,
+}
+
+impl Places {
+    /// The places that a header gives, if it names times in seconds, a size and the flags.
+    fn named(header: &[&str]) -> Option<Self> {
+        let header = Vec::from_iter(header.iter().map(|title| title.to_lowercase()));
+        let mut times = (0..header.len()).filter(|at| titles::unit_s(&header[*at]) == Some(1.0));
+        Some(Self {
+            times: [Some(times.next()?), times.next()],
+            size: header.iter().position(|title| titles::is_size(title))?,
+            flags: header.iter().position(|title| title.contains("flags"))?,
+        })
+    }
+
+    /// The places in a row that has ffprobe's own order. Side data may follow the flags.
+    fn of(fields: &[&str]) -> Option<Self> {
+        let first = usize::from(fields.first() == Some(&"packet"));
+        let flags = fields.iter().position(|field| is_flags(field))?;
+        let times = match flags - first {
+            2 => [Some(first), None],
+            3 => [Some(first), Some(first + 1)],
+            _ => return None,
+        };
+        Some(Self {
+            times,
+            size: flags - 1,
+            flags,
+        })
+    }
+}
+
+/// Whether a sheet is such a list, and not a table of times and sizes.
+pub(super) fn is_list(sheet: &Sheet<'_>) -> bool {
+    // The first row may be damaged, and the second may be its side data.
+    let mut first_fields = sheet.rows().take(3).flat_map(|(_, fields)| fields);
+    if sheet.names(&[TIME, SIZE]) {
+        Places::named(&sheet.header).is_some() && first_fields.any(is_flags)
+    } else {
+        first_fields.any(|field| field == "packet" || is_flags(field))
+    }
 }
 
 /// Returns the pictures with the numbers of their lines. The times ascend from 0.
-pub(super) fn read(text: &str) -> Result<Vec<(usize, Entry)>, Refusal> {
-    let refuse = |line, what: &str| Refusal {
-        line,
-        why: what.to_owned(),
-    };
+pub(super) fn read(sheet: &Sheet<'_>) -> Result<Vec<(usize, Entry)>, Error> {
+    let refuse = |line, why: &str| columns::refuse(sheet.path, line, why);
 
+    let named = Places::named(&sheet.header);
     let mut packets = Vec::new();
-    for (line, text) in lines(text) {
-        let wrong = || refuse(line, "a time in seconds, a size and flags are expected");
-        packets.push(packet(line, text).ok_or_else(wrong)?);
+    for (line, fields) in sheet.rows().filter(|(_, fields)| !is_side_data(fields)) {
+        // A header of ffprobe's own fields has no title for the word `packet`.
+        let fitting = named.filter(|places| fields.get(places.flags).is_some_and(|field| is_flags(field)));
+        let places = fitting.or_else(|| Places::of(&fields));
+        let places = places.ok_or_else(|| refuse(line, EXPECTED))?;
+        packets.push(packet(line, &fields, places).map_err(|why| refuse(line, &why))?);
+    }
+
+    // The fields `pts` and `dts` are whole numbers of an unknown unit. A spreadsheet writes some seconds like that too.
+    for at in 0..2 {
+        let has_unit = named.is_some() || packets.iter().any(|packet| packet.has_fraction[at]);
+        if !has_unit && let Some(timed) = packets.iter().find(|packet| packet.times_s[at].is_some()) {
+            return Err(refuse(timed.line, EXPECTED));
+        }
     }
 
     let column = |at: usize| Vec::from_iter(packets.iter().map(|packet| packet.times_s[at]));
@@ -89,17 +136,10 @@ pub(super) fn read(text: &str) -> Result<Vec<(usize, Entry)>, Refusal> {
     Ok(entries.collect())
 }
 
-/// The numbered lines that describe packets. A packet's side data may get lines of its own, and a user may have added
-/// comments, or a header with the names of ffprobe's fields.
-fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let is_other = |line: &str| {
-        let has_title = |title: &str| line.split(',').any(|field| field.trim() == title);
-        let is_header = (has_title("pts_time") || has_title("dts_time")) && line.contains("flags");
-        line.is_empty() || line.starts_with(['#', ',']) || line.starts_with("side_data") || is_header
-    };
-    (1..)
-        .zip(text.lines().map(str::trim))
-        .filter(move |(_, line)| !is_other(line))
+/// Whether a row has only a packet's side data, which may get lines of its own.
+fn is_side_data(fields: &[&str]) -> bool {
+    let is_marked = fields.first().is_none_or(|first| first.is_empty() || first.starts_with("side_data"));
+    is_marked && !fields.iter().any(|field| is_flags(field))
 }
 
 /// Whether a field holds a packet's flags: `K` for a key frame, `D` for discarded, and in later releases `C` for corrupt.
@@ -110,30 +150,27 @@ fn is_flags(field: &str) -> bool {
     )
 }
 
-fn packet(line: usize, text: &str) -> Option<Packet> {
-    let fields = Vec::from_iter(text.strip_prefix("packet,").unwrap_or(text).split(','));
-    // Side data follows the flags.
-    let flags_at = fields.iter().position(|field| is_flags(field))?;
-    let (times, size) = match fields[..flags_at] {
-        [time, size] => ([time, UNKNOWN], size),
-        [pts, dts, size] => ([pts, dts], size),
-        _ => return None,
-    };
+fn packet(line: usize, fields: &[&str], places: Places) -> Result<Packet, String> {
+    let field = |at: usize| fields.get(at).copied().unwrap_or_default();
+    // The times are seconds, so 1,200 is far more likely to have a decimal comma than to count thousands.
+    let has_decimal_commas = true;
 
     let mut times_s = [None; 2];
-    for (time_s, field) in times_s.iter_mut().zip(times) {
-        if field != UNKNOWN {
-            // The fields `pts` and `dts` are whole numbers of an unknown unit.
-            let is_seconds = |time: &f64| time.is_finite() && field.contains('.');
-            *time_s = Some(field.parse().ok().filter(is_seconds)?);
-        }
+    for (time_s, at) in times_s.iter_mut().zip(places.times) {
+        let text = at.map_or(UNKNOWN, field);
+        *time_s = match text.strip_prefix('-') {
+            Some(before_zero) => Some(-TIME.number(before_zero, has_decimal_commas)?),
+            None if text == UNKNOWN => None,
+            None => Some(TIME.number(text, has_decimal_commas)?),
+        };
     }
 
-    Some(Packet {
+    Ok(Packet {
         line,
         times_s,
-        bytes: size.parse().ok()?,
-        is_key: fields[flags_at].starts_with('K'),
+        has_fraction: places.times.map(|at| at.is_some_and(|at| field(at).contains(['.', ',']))),
+        bytes: SIZE.number(field(places.size), has_decimal_commas)? as usize,
+        is_key: field(places.flags).starts_with('K'),
     })
 }
 
@@ -177,6 +214,12 @@ mod tests {
             "packet,N/A,1.00,900,K_\npacket,N/A,1.04,30,__\npacket,N/A,1.08,10,__\npacket,N/A,1.12,20,__\n",
             "packet,1.40,900,K_,side_data,\n\npacket,1.52,30,__\nside_data,\n1.44,10,__,\n\n1.48,20,__\n",
             "pts_time,size,flags\n0.00,900,K_\n0.12,30,__\n0.04,10,__\n0.08,20,__\n",
+            "pts_time,size,flags\npacket,0.00,900,K_\npacket,0.12,30,__\npacket,0.04,10,__\npacket,0.08,20,__\n",
+            "packet;0;900;K_\npacket;0,12;30;__\npacket;0,04;10;__\npacket;0,08;20;__\n;;;\nTotal;;960\n",
+            "Clip of 3 May\n\n0.00\t900\tK_\n0.12\t30\t__\n0.04\t10\t__\n0.08\t20\t__\n",
+            "\"0.00\",\"900\",\"K_\"\n\"0.12\",\"30\",\"__\"\n0.04, 10, __\n0.08,20.0,__\n",
+            "packet 0.00 900 K_\npacket 0.12 30 __\npacket 0.04 10 __\npacket 0.08 20 __\n",
+            "Flags|Note|Size|time_s\nK_|a|900|0\n__||30|0.12\n__||10|0.04\n__||20|0.08\n",
         ] {
             let recording = read(text);
             let entries = recording.entries.iter();
@@ -262,6 +305,10 @@ mod tests {
             ("packet,0,900,K_\npacket,512,30,__\n", "line 1: a time in seconds"),
             ("packet,0.00,900\npacket,0.04,30\n", "-show_entries"),
             ("0.00,900,K_\n0.04,900,48,__\n", "line 2: a time in seconds"),
+            (",900,K_\n0.04,30,K_\n0.08,30,__\n", "line 1: the time"),
+            ("#N/A,900,K_\n0.04,30,K_\n0.08,30,__\n", "line 1: the time"),
+            ("pocket,0.00,900,K_\npacket,0.04,30,__\n", "line 1: the time"),
+            ("O.OO0 900 K_\n0.04 30 K_\n0.08 30 __\n", "line 1: \"O.OO0 900 K_\" is"),
             ("0.00,900,K_\n0.04,9999999,__\n", "line 2: the size is above"),
             (
                 "0.00,900,K_\n1.0e300,9,__\n",

@@ -5,10 +5,13 @@ use super::source::{
     BURST_BYTES_MAX, Content, Defaults, Entry, FRAMES_PER_S_MAX, Kind, Pace, SPAN_S_MAX, Source,
 };
 use super::video::KEY_INTERVAL_S;
-use crate::base::columns::{self, Column, Notation, Table, titles};
+use crate::base::columns::{self, Column, Notation, Sheet, Table, titles};
 use crate::base::error::Error;
 use std::path::{Path, PathBuf};
 
+/// The columns of a list. Each is recognised by any of these substrings in its title.
+pub(super) const TIME: Column = Column::time("time", &["time", "ms", "sec"]);
+pub(super) const SIZE: Column = Column::whole("size", &["size", "len", "bytes"]);
 /// The shortest usual time between two frames of speech, in milliseconds.
 const SPEECH_INTERVAL_MS_MIN: f64 = 10.0;
 /// The titles that Wireshark and tshark give to the seconds since the previous packet.
@@ -39,10 +42,11 @@ impl Recording {
             return Err(Error::Usage(format!("{} {what}", path.display())));
         }
 
-        let lines = if ffprobe::is_list(&text) {
-            ffprobe::read(&text).map_err(|refusal| columns::refuse(path, refusal.line, refusal.why))?
+        let sheet = Sheet::new(path, &text, &[TIME, SIZE])?;
+        let lines = if ffprobe::is_list(&sheet) {
+            ffprobe::read(&sheet)?
         } else {
-            read_table(path, &text)?
+            read_table(&sheet)?
         };
 
         let refuse = |line, why: &str| Err(columns::refuse(path, line, why));
@@ -216,13 +220,9 @@ fn mistaken_for_list(text: &str) -> Option<&'static str> {
 }
 
 /// Returns the entries of a table of times and sizes, with the numbers of their lines. The times ascend from 0.
-fn read_table(path: &Path, text: &str) -> Result<Vec<(usize, Entry)>, Error> {
-    // A column is recognised by any of these substrings in its title.
-    let columns = [
-        Column::time("time", &["time", "ms", "sec"]),
-        Column::whole("size", &["size", "len", "bytes"]),
-    ];
-    let table = columns::parse(path, text, columns)?;
+fn read_table(sheet: &Sheet<'_>) -> Result<Vec<(usize, Entry)>, Error> {
+    let path = sheet.path;
+    let table = columns::parse(sheet, [TIME, SIZE])?;
     if let Some(title) = contrary_title(&table) {
         let why = "does not fit: --traffic reads a time in ms and a size in bytes for each packet or picture. \
                    If the file has those, title them time_ms and size";

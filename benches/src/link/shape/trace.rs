@@ -3,7 +3,7 @@
 //! The other common format has a time and a rate on each line. Its times alone would make a valid trace of a very slow
 //! link, so whatever shows that a file is no list of packets is a reason to refuse it.
 
-use crate::base::columns::{self, Column, OtherColumn, Table, titles};
+use crate::base::columns::{self, Column, OtherColumn, Sheet, Table, titles};
 use crate::base::error::Error;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -34,7 +34,8 @@ pub(super) fn read(path: &str) -> Result<Arc<[u64]>, Error> {
 }
 
 fn parse(path: &Path, text: &str) -> Result<Arc<[u64]>, Error> {
-    let table = columns::parse(path, text, [Column::whole("time", &["time", "ms"])])?;
+    let wanted = [Column::whole("time", &["time", "ms"])];
+    let table = columns::parse(&Sheet::new(path, text, &wanted)?, wanted)?;
     if let Some(title) = contrary_title(&table) {
         let why = "suggests that this is no list of packets' times in ms. If it is one, keep only the times";
         return Err(table.refuse_column(&title, why));
