@@ -52,7 +52,7 @@ fn a_generator_that_was_stopped_reports_the_wait_and_an_invalid_row() {
     assert!(
         std::fs::read_to_string(html)
             .unwrap()
-            .contains("<h1>No valid result")
+            .contains("This result is invalid, because")
     );
 }
 

@@ -1,5 +1,5 @@
 //! Sums up a measurement in the sentence that its report gives as the answer, and chooses the figure that the sentence
-//! is about. Values of invalid rows are never used in it.
+//! is about. It uses the values of an invalid row only if no row is valid, and then says so.
 
 use super::bounds;
 use super::contest::Contest;
@@ -45,10 +45,15 @@ fn results(document: &Document) -> Vec<&RowDocument> {
     }
 }
 
+/// The result that the summary is about: the first that is valid, or else the first of all.
+fn leading<'a>(results: &[&'a RowDocument]) -> Option<&'a RowDocument> {
+    results.iter().find(|row| row.valid).or(results.first()).copied()
+}
+
 /// Chooses the report's main figure, which the summary compares between rows and the page plots first.
 pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     let results = results(document);
-    let first = results.first()?;
+    let first = leading(&results)?;
     // Some kinds of row have figures of their own, listed with the main result first.
     if let Some(own_figures) = question(first) {
         return own_figures.first();
@@ -84,7 +89,7 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
 /// The sentence that sums up the report.
 pub(super) fn sentence(document: &Document) -> String {
     let results = results(document);
-    let Some(first) = results.first() else {
+    let Some(first) = leading(&results) else {
         return "Nothing was measured.".to_owned();
     };
 
@@ -112,10 +117,7 @@ pub(super) fn sentence(document: &Document) -> String {
 
     let main_figure = lead(document);
     let mut answer = match (&valid[..], main_figure) {
-        ([], _) => {
-            let why = first.invalid_reason.as_deref().unwrap_or_default();
-            return format!("No valid result for {}, because {why}.", first.name);
-        }
+        ([], _) => return invalid_result(first),
         _ if first.saturation.is_some() => {
             let each = valid.iter().filter_map(|(row, label)| {
                 let found = capacity(row, row.saturation.as_ref()?)?;
@@ -128,7 +130,7 @@ pub(super) fn sentence(document: &Document) -> String {
             // The other searches are those on other servers, and on the relay with such a server's settings.
             let labelled = document.rows.iter().zip(labels::short(&document.rows));
             let others = labelled
-                .filter(|(row, _)| row.name != first.name)
+                .filter(|(row, _)| row.valid && row.name != first.name)
                 .filter_map(|(row, label)| {
                     let found = capacity(row, row.saturation.as_ref()?)?;
                     Some(format!("{}: {found}", label.replacen("-saturated", "", 1)))
@@ -138,7 +140,7 @@ pub(super) fn sentence(document: &Document) -> String {
         ([_, _, ..], Some(figure)) if *figure == figure::GAP_MS => gaps(&valid),
         ([_, _, ..], Some(figure)) => {
             let compared = |figure| {
-                let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, figure));
+                let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, &first.name, figure));
                 swept.or_else(|| extremes(&valid, figure))
             };
             let mut said = compared(figure).unwrap_or_else(|| single(valid[0].0));
@@ -169,10 +171,25 @@ pub(super) fn sentence(document: &Document) -> String {
         let met = comparisons.iter().filter(|judged| judged.met).count();
         answer += &format!(" {met} of {} targets are reached.", comparisons.len());
     }
-    if valid.len() < alike.len() {
+    if valid.len() < alike.len() || !results[0].valid {
         answer += " Invalid rows are left out.";
     }
     answer
+}
+
+/// Sums up a report without a valid result by its first row, and says why that is not to be trusted. One late moment
+/// makes a run of minutes invalid, and its reader still wants to see what came out.
+fn invalid_result(row: &RowDocument) -> String {
+    let why = row.invalid_reason.as_deref().unwrap_or_default();
+    let result = match &row.saturation {
+        Some(saturation) => capacity(row, saturation),
+        None if row.median(figure::OPS) == Some(0.0) => None,
+        None => Some(single(row)),
+    };
+    match result {
+        Some(result) => format!("{result} This result is invalid, because {why}."),
+        None => format!("No valid result for {}, because {why}.", row.name),
+    }
 }
 
 /// Says how long a handover has silenced the call in each row. A gap is a count of frames that follows from the link's
@@ -268,13 +285,12 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
 /// Says how `figure` changes from the lowest to the highest value of the swept setting, for each combination of the
 /// other settings. Returns `None` if there are more than [`LISTED_MAX`] combinations, if they cover different ranges
 /// of the setting, or if one has fewer than two valid values.
-fn swept(sweep: &Sweep<'_>, figure: &Figure) -> Option<String> {
+fn swept(sweep: &Sweep<'_>, name: &str, figure: &Figure) -> Option<String> {
     // Lines whose rows have another name, such as baselines, measure something else and are left out.
-    let name = &sweep.lines[0].first_row().name;
     let lines: Vec<_> = sweep
         .lines
         .iter()
-        .filter(|line| line.first_row().name == *name)
+        .filter(|line| line.first_row().name == name)
         .collect();
 
     let mut span = None;
@@ -543,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_row_is_never_the_answer() {
+    fn an_invalid_row_is_the_answer_only_if_none_is_valid() {
         let said = |rows: &[(&str, f64, f64)]| {
             let rows = rows.iter().map(|&(transport, p99_ms, late_ms)| {
                 let mut row = media("epoll", transport, 80, &[]);
@@ -565,6 +581,20 @@ mod tests {
             !answer.contains("quic") && answer.contains("Invalid rows"),
             "{answer}"
         );
-        assert!(said(&[("ws", 1.0, 50.0)]).starts_with("No valid result"));
+
+        let alone = said(&[("ws", 1.0, 50.0)]);
+        let (result, why) = alone.split_once(" This result is invalid, because ").expect(&alone);
+        assert!(result.contains("a p99 of 1.0") && why.contains("fell behind"), "{alone}");
+    }
+
+    #[test]
+    fn an_invalid_first_row_does_not_hide_the_valid_ones_of_another_kind() {
+        let mut late = media("epoll", "ws", 80, &[1.0]);
+        late.runs[0].extra.push((figure::LATE_P99_MS, 50.0));
+        let valid = crate::server::measure::Row::new("ingest", "SEND".into(), vec![run(700, 1, 8.0)]);
+
+        let answer = said([late, valid]);
+        assert!(answer.starts_with("SEND: 700 a second"), "{answer}");
+        assert!(answer.ends_with("Invalid rows are left out."), "{answer}");
     }
 }
