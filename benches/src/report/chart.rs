@@ -277,12 +277,26 @@ fn error_bar(xml: &mut Xml, [from, to]: [(f64, f64); 2], colour: &str) {
     }
 }
 
-/// Writes a heading and plots `series` below it, with at most [`LINES_MAX`] lines in each plot. Writes nothing if
-/// `series` is empty.
+/// Whether the largest of these values exceeds the smallest by more than 1 %. A plot of values that do not, such as one
+/// bar or a level line, shows nothing that the tables lack.
+pub(super) fn vary(values: impl Iterator<Item = f64>) -> bool {
+    let (least, most) = values.fold((f64::INFINITY, f64::NEG_INFINITY), |(least, most), value| {
+        (least.min(value), most.max(value))
+    });
+    most - least > 0.01 * least.abs()
+}
+
+/// Writes a heading and plots `series` below it, with at most [`LINES_MAX`] lines in each plot. Writes nothing unless
+/// their values [`vary`].
 pub(super) fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
-    if !series.is_empty() {
-        xml.words("h2", &[], title);
+    let heights = series.iter().flat_map(|one| &one.points).map(|(_, y)| *y);
+    // Series of single points, as in a scatter plot, also differ by where they stand.
+    let dots = series.iter().filter(|one| one.points.len() == 1);
+    if !vary(heights) && !vary(dots.map(|one| one.points[0].0)) {
+        return;
     }
+
+    xml.words("h2", &[], title);
     for part in series.chunks(LINES_MAX) {
         lines(xml, titles, axes, part, None);
     }

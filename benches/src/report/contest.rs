@@ -276,7 +276,12 @@ mod tests {
             (figure::PICTURES_SHOWN_PERCENT, 100.0),
             (figure::FROZEN_PERCENT, frozen_percent),
         ];
-        RowDocument::new(&row)
+
+        let sample = [("at_s".into(), 1.0), (figure::FROZEN_S.key.into(), frozen_percent / 100.0)];
+        RowDocument {
+            picture_series: vec![vec![sample.into()]],
+            ..RowDocument::new(&row)
+        }
     }
 
     #[test]

@@ -77,14 +77,16 @@ fn body(xml: &mut Xml, document: &Document) {
     let is_handover = lead.is_some_and(|figure| *figure == figure::GAP_MS);
     let (first_over_time, other_over_time) = CALLS_OVER_TIME.split_at(usize::from(is_handover));
     shown.calls_over_time(xml, first_over_time);
-    // The page of a sender that adapts begins with its rates, above the delay that they answer.
+    // The page of a sender that adapts begins with its rates, above the delay that they answer. The delay also leads if
+    // no picture is missing.
+    let rows = || document.rows.iter();
+    let adapts = rows().any(|row| row.median(figure::TARGET_KBIT_PER_S).is_some());
+    let mut shown_percents = rows().filter_map(|row| row.median(figure::PICTURES_SHOWN_PERCENT));
     let [mut first_of_pictures, mut other_of_pictures] = PICTURES_OVER_TIME.each_ref();
-    if document
-        .rows
-        .iter()
-        .any(|row| row.median(figure::TARGET_KBIT_PER_S).is_some())
-    {
+    if adapts {
         shown.rates_over_time(xml);
+    }
+    if adapts || shown_percents.all(|percent| percent == 100.0) {
         std::mem::swap(&mut first_of_pictures, &mut other_of_pictures);
     }
     shown.pictures_over_time(xml, first_of_pictures);
@@ -132,9 +134,7 @@ fn body(xml: &mut Xml, document: &Document) {
         .chain(&PLOTTED)
         .filter(|figure| lead.is_none_or(|lead| lead.key != figure.key))
     {
-        if shown.differs(figure) {
-            shown.plot(xml, figure, &figure.title());
-        }
+        shown.plot(xml, figure, &figure.title());
     }
 
     shown.pictures_over_time(xml, other_of_pictures);
@@ -180,15 +180,13 @@ impl Shown<'_> {
         }
     }
 
-    /// Whether the largest median of `figure` among the rows exceeds the smallest by more than 1%.
-    pub(super) fn differs(&self, figure: &Figure) -> bool {
-        let values = || self.document.rows.iter().filter_map(|row| row.median(figure));
-        values().fold(0.0, f64::max) > 1.01 * values().fold(f64::INFINITY, f64::min)
-    }
-
     /// Plots one figure: as lines if the rows form a sweep over a numeric setting, and otherwise as one bar for each
-    /// row.
+    /// row. There is no plot unless the rows' medians [vary](chart::vary).
     pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
+        if !chart::vary(self.document.rows.iter().filter_map(|row| row.median(figure))) {
+            return;
+        }
+
         let swept = self
             .sweep
             .iter()
@@ -249,7 +247,7 @@ impl Shown<'_> {
             Vec::from_iter(bars)
         };
         let [good, bad] = [figure::GOOD_FROZEN_PERCENT, figure::BAD_FROZEN_PERCENT].map(bars);
-        if bad.is_empty() {
+        if bad.is_empty() || !chart::vary(good.iter().chain(&bad).map(|bar| bar.value)) {
             return;
         }
 
@@ -411,7 +409,7 @@ impl Shown<'_> {
             });
         }
 
-        if !series.is_empty() {
+        if series.iter().any(|one| one.points.len() + one.failed.len() > 1) {
             chart::lines(
                 xml,
                 [unit, "p99 latency, ms"],
@@ -471,7 +469,7 @@ fn method(xml: &mut Xml, document: &Document) {
     let statistic = document.statistic();
     let text = format!(
         "On {}, with {}. Figures are {statistic} of {runs} run(s) of {} s. ± is half the range of repeated runs, which the \
-         error bars show too. Baselines are grey. Data: {SCHEMA}.",
+         error bars show too. A median of 0 has that range beside it. Baselines are grey. Data: {SCHEMA}.",
         document.date(),
         document.machine.line(),
         document.seconds,

@@ -56,7 +56,7 @@ pub(super) fn headline() -> Vec<Figure> {
     [&load, figure::VIDEO, &results].concat()
 }
 
-/// The figures that can get a plot. Except for the main figure, each gets one only if its value varies between rows.
+/// The figures that can get a plot. Each gets one only if its value varies between rows.
 pub(super) static PLOTTED: [Figure; 12] = [
     figure::MOS.titled("Voice quality, MOS"),
     figure::P99_ABOVE_MIN_MS.titled("p99 latency above the minimum, ms"),

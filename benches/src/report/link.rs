@@ -75,7 +75,7 @@ impl Shown<'_> {
         self.tables(xml, way.title, columns.collect());
 
         self.throughput_against_delay(xml, way);
-        for figure in way.plotted().into_iter().filter(|figure| self.differs(figure)) {
+        for figure in way.plotted() {
             self.plot(xml, figure, &format!("{} {}", way.title, figure.title()));
         }
 
@@ -184,14 +184,13 @@ fn plot_over_time(xml: &mut Xml, title: &str, lines: &[Series]) {
 
 /// Plots `lines` over time, with an upright line at each handover.
 fn plot_with_handovers(xml: &mut Xml, title: &str, lines: &[Series], handovers_s: &[f64]) {
-    if lines.is_empty() {
-        return;
-    }
-
     // `axis` chooses a logarithmic scale if the values span a wide range. The delay of an empty queue is recorded as a
     // fraction of a microsecond, so the values are rounded first to keep it from widening the range.
     let points = lines.iter().flat_map(|line| &line.points);
     let values = points.map(|point| (point.1 * 100.0).round() / 100.0);
+    if !chart::vary(values.clone()) {
+        return;
+    }
     let axes = [Axis::Linear, axis(values.clone())];
 
     let top = values.clone().fold(0.0, f64::max);

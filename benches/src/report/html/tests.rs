@@ -129,7 +129,7 @@ fn a_link_gets_a_point_for_each_row_and_a_colour_for_each_flow() {
         let sample = |at_s| {
             figures(&[
                 ("at_s", at_s),
-                ("up_kbit_per_s", 5.0),
+                ("up_kbit_per_s", 5.0 + at_s),
                 ("up_flow1_kbit_per_s", 4.0),
                 ("up_flow2_kbit_per_s", 3.0),
             ])
@@ -162,8 +162,8 @@ fn a_handover_begins_with_the_frames_played_over_time_and_marks_its_moment() {
     for row in &mut document.rows {
         row.median
             .extend([("gap_ms".into(), 40.0), ("handover_s".into(), 1.5)]);
-        let sample = |at_s| [("at_s".into(), at_s), ("played_percent".into(), 100.0)].into();
-        row.link_series = vec![vec![sample(1.0), sample(2.0)]];
+        let sample = |at_s, played| [("at_s".into(), at_s), ("played_percent".into(), played)].into();
+        row.link_series = vec![vec![sample(1.0, 100.0), sample(2.0, 60.0)]];
     }
 
     let plots = plots(&document);
@@ -177,6 +177,26 @@ fn a_handover_begins_with_the_frames_played_over_time_and_marks_its_moment() {
             .count(),
         1
     );
+}
+
+#[test]
+fn one_bar_one_point_and_a_level_line_get_no_plot() {
+    let mut document = document();
+    document.rows.truncate(1);
+    let row = &mut document.rows[0];
+    row.latency_curve_ms.clear();
+    let link = [("up_kbit_per_s".to_owned(), 900.0), ("up_queue_p50_ms".to_owned(), 10.0)];
+    for figures in row.runs.iter_mut().chain([&mut row.median]) {
+        figures.extend(link.clone());
+    }
+    let sample = |at_s: f64| {
+        let values = [("at_s", at_s), ("up_dropped_percent", 0.0), ("up_rtt_ms", 40.0 * at_s)];
+        values.map(|(key, value)| (key.to_owned(), value)).into()
+    };
+    row.link_series = vec![vec![sample(1.0), sample(2.0)]];
+
+    let names = Vec::from_iter(plots(&document).into_iter().map(|(name, _)| name));
+    assert_eq!(names, ["uplink-over-time-round-trip-ms.svg"]);
 }
 
 #[test]
