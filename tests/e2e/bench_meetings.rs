@@ -123,11 +123,18 @@ fn a_clip_with_one_key_frame_in_minutes_and_a_voice_from_a_file_are_both_scored(
     let files = Files::new();
     let [clip, voice] = ["clip.csv", "voice.txt"].map(|name| files.shown(name));
     let pictures = (1..2400).map(|tenth| format!("packet,{:.1},500,__\n", f64::from(tenth) / 10.0));
-    fs::write(&clip, format!("packet,0.0,2500,K_\n{}", String::from_iter(pictures))).unwrap();
+    fs::write(
+        &clip,
+        format!("packet,0.0,2500,K_\n{}", String::from_iter(pictures)),
+    )
+    .unwrap();
     fs::write(&voice, "0 50\n20 50\n40 50\n").unwrap();
 
     let load = "--spawn --runs 1 --viewers 1 --seconds 1 --transports ws --no-baselines";
-    let report = report(&files, &format!("media {load} --traffic {clip} --traffic {voice}"));
+    let report = report(
+        &files,
+        &format!("media {load} --traffic {clip} --traffic {voice}"),
+    );
     let row = rows(&report, "media")[0];
     assert_eq!(figure(row, "pictures_expected"), 10.0, "{row}");
     assert_eq!(figure(row, "pictures_shown_percent"), 100.0, "{row}");

@@ -82,7 +82,9 @@ impl Model {
 
     /// Forgets the packets that are under way, so that later ones do not wait for them.
     pub(super) fn discard_packets(&mut self) {
-        self.bottlenecks.values_mut().for_each(|bottleneck| *bottleneck = Bottleneck::default());
+        self.bottlenecks
+            .values_mut()
+            .for_each(|bottleneck| *bottleneck = Bottleneck::default());
         self.last_arrivals_ns.clear();
     }
 
@@ -469,7 +471,7 @@ mod tests {
         model.take_counts(2000 * MS);
         assert_eq!(send(&mut model, 2000, &[1500; 3]), [2001, 2006, 2008]);
         let counts = model.take_counts(2008 * MS);
-        assert_eq!((counts.carried_bytes, counts.capacity_bytes), (4500, 6000.0));
+        assert_eq!((counts.carried_bytes, counts.capacity_bytes()), (4500, 6000.0));
     }
 
     #[test]

@@ -143,7 +143,9 @@ impl Counts {
 
     /// The bytes that all bottlenecks together could have carried; 0 if the direction has none.
     pub(super) fn capacity_bytes(&self) -> f64 {
-        self.bottlenecks.values().fold(0.0, |sum, one| sum + one.capacity_bytes)
+        self.bottlenecks
+            .values()
+            .fold(0.0, |sum, one| sum + one.capacity_bytes)
     }
 
     /// The share of their capacity that the bottlenecks have used, without the [idle](IDLE_FACTOR) ones. A viewer's

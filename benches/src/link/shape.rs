@@ -42,7 +42,13 @@ enum Field {
     Stepped(fn(&mut Shape) -> &mut Steps),
 }
 
-const fn numeric(name: &'static str, unit: &'static str, min: f64, max: f64, field: Field) -> NumericParameter {
+const fn numeric(
+    name: &'static str,
+    unit: &'static str,
+    min: f64,
+    max: f64,
+    field: Field,
+) -> NumericParameter {
     NumericParameter {
         name,
         unit,
@@ -413,7 +419,10 @@ impl Shape {
     fn check(&self) -> Result<(), &'static str> {
         let has_states = self.burst_packets > 0.0;
         let possible_percent = self.good_percent..self.bad_percent;
-        let is_loss_possible = self.loss_percent.values().all(|loss| possible_percent.contains(&loss));
+        let is_loss_possible = self
+            .loss_percent
+            .values()
+            .all(|loss| possible_percent.contains(&loss));
         let (enter_probability, _) = self.transitions(self.loss_percent.highest());
 
         if self.rate_kbit.highest() > 0.0 && self.rate_kbit.lowest() < 1.0 {

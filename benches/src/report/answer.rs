@@ -583,8 +583,13 @@ mod tests {
         );
 
         let alone = said(&[("ws", 1.0, 50.0)]);
-        let (result, why) = alone.split_once(" This result is invalid, because ").expect(&alone);
-        assert!(result.contains("a p99 of 1.0") && why.contains("fell behind"), "{alone}");
+        let (result, why) = alone
+            .split_once(" This result is invalid, because ")
+            .expect(&alone);
+        assert!(
+            result.contains("a p99 of 1.0") && why.contains("fell behind"),
+            "{alone}"
+        );
     }
 
     #[test]

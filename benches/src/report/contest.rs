@@ -277,7 +277,10 @@ mod tests {
             (figure::FROZEN_PERCENT, frozen_percent),
         ];
 
-        let sample = [("at_s".into(), 1.0), (figure::FROZEN_S.key.into(), frozen_percent / 100.0)];
+        let sample = [
+            ("at_s".into(), 1.0),
+            (figure::FROZEN_S.key.into(), frozen_percent / 100.0),
+        ];
         RowDocument {
             picture_series: vec![vec![sample.into()]],
             ..RowDocument::new(&row)

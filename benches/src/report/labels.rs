@@ -252,7 +252,11 @@ mod tests {
 
     #[test]
     fn words_and_mixed_units_are_no_sweep() {
-        for settings in [["cc=bbr", "cc=cubic"], ["wait=500ms", "wait=2s"], ["loss=0+5@2", "loss=1"]] {
+        for settings in [
+            ["cc=bbr", "cc=cubic"],
+            ["wait=500ms", "wait=2s"],
+            ["loss=0+5@2", "loss=1"],
+        ] {
             assert!(Sweep::of(&varied(&settings)).is_none(), "{settings:?}");
         }
     }

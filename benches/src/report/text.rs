@@ -517,7 +517,9 @@ mod tests {
     fn a_median_of_zero_or_below_shows_its_spread_too() {
         let cell = |values: [f64; 3]| {
             let mut row = document().rows.remove(0);
-            row.runs = values.map(|value| figure::by_key([(figure::FROZEN_PERCENT, value)])).into();
+            row.runs = values
+                .map(|value| figure::by_key([(figure::FROZEN_PERCENT, value)]))
+                .into();
             row.median = row.runs[1].clone();
             Column::of(&figure::FROZEN_PERCENT).cell(&row)
         };

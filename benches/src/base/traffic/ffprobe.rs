@@ -138,7 +138,9 @@ pub(super) fn read(sheet: &Sheet<'_>) -> Result<Vec<(usize, Entry)>, Error> {
 
 /// Whether a row has only a packet's side data, which may get lines of its own.
 fn is_side_data(fields: &[&str]) -> bool {
-    let is_marked = fields.first().is_none_or(|first| first.is_empty() || first.starts_with("side_data"));
+    let is_marked = fields
+        .first()
+        .is_none_or(|first| first.is_empty() || first.starts_with("side_data"));
     is_marked && !fields.iter().any(|field| is_flags(field))
 }
 
@@ -168,7 +170,9 @@ fn packet(line: usize, fields: &[&str], places: Places) -> Result<Packet, String
     Ok(Packet {
         line,
         times_s,
-        has_fraction: places.times.map(|at| at.is_some_and(|at| field(at).contains(['.', ',']))),
+        has_fraction: places
+            .times
+            .map(|at| at.is_some_and(|at| field(at).contains(['.', ',']))),
         bytes: SIZE.number(field(places.size), has_decimal_commas)? as usize,
         is_key: field(places.flags).starts_with('K'),
     })
@@ -308,7 +312,10 @@ mod tests {
             (",900,K_\n0.04,30,K_\n0.08,30,__\n", "line 1: the time"),
             ("#N/A,900,K_\n0.04,30,K_\n0.08,30,__\n", "line 1: the time"),
             ("pocket,0.00,900,K_\npacket,0.04,30,__\n", "line 1: the time"),
-            ("O.OO0 900 K_\n0.04 30 K_\n0.08 30 __\n", "line 1: \"O.OO0 900 K_\" is"),
+            (
+                "O.OO0 900 K_\n0.04 30 K_\n0.08 30 __\n",
+                "line 1: \"O.OO0 900 K_\" is",
+            ),
             ("0.00,900,K_\n0.04,9999999,__\n", "line 2: the size is above"),
             (
                 "0.00,900,K_\n1.0e300,9,__\n",

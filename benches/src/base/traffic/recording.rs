@@ -178,7 +178,9 @@ impl Replay {
 
         let key_s = self.entry(key).at_s;
         let lead_s = self.phase * KEY_INTERVAL_S.min(key_s - self.entry(previous_key).at_s);
-        let lead = (previous_key..key).rev().take_while(|step| key_s - self.entry(*step).at_s < lead_s);
+        let lead = (previous_key..key)
+            .rev()
+            .take_while(|step| key_s - self.entry(*step).at_s < lead_s);
         let step = key - lead.count();
 
         self.from_s += self.entry(step).at_s - self.next_due_s();

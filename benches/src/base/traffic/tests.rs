@@ -108,7 +108,11 @@ fn a_recording_repeats_in_the_unit_of_its_header() {
 /// pictures a second for four minutes, and a key frame after every `interval` pictures.
 fn measured_key_frames(interval: usize, phase: f64, seed: u64) -> Vec<usize> {
     let line = |number: usize| {
-        let flags = if number.is_multiple_of(interval) { "K_" } else { "__" };
+        let flags = if number.is_multiple_of(interval) {
+            "K_"
+        } else {
+            "__"
+        };
         format!("{:.1},900,{flags}\n", number as f64 / 10.0)
     };
     let clip = recorded(String::from_iter((0..2400).map(line))).expect("a clip");
@@ -116,7 +120,10 @@ fn measured_key_frames(interval: usize, phase: f64, seed: u64) -> Vec<usize> {
     source.measure_from(0.5);
 
     let sent = Vec::from_iter((0..35).map(|_| source.take()));
-    assert!(sent.windows(2).all(|pair| (pair[1].at_s - pair[0].at_s - 0.1).abs() < 1e-6));
+    assert!(
+        sent.windows(2)
+            .all(|pair| (pair[1].at_s - pair[0].at_s - 0.1).abs() < 1e-6)
+    );
     (0..30).filter(|tenth| sent[5 + tenth].is_key).collect()
 }
 

@@ -70,7 +70,8 @@ impl Handover {
         }
         if next.up.is_per_client || next.only.is_some() || next.last_step_ns().is_some() {
             return Err(Error::Usage(
-                "a link with a handover takes no each, no only and no rate, delay or loss that changes".into(),
+                "a link with a handover takes no each, no only and no rate, delay or loss that changes"
+                    .into(),
             ));
         }
         Ok(Some(Self {

@@ -185,12 +185,19 @@ fn one_bar_one_point_and_a_level_line_get_no_plot() {
     document.rows.truncate(1);
     let row = &mut document.rows[0];
     row.latency_curve_ms.clear();
-    let link = [("up_kbit_per_s".to_owned(), 900.0), ("up_queue_p50_ms".to_owned(), 10.0)];
+    let link = [
+        ("up_kbit_per_s".to_owned(), 900.0),
+        ("up_queue_p50_ms".to_owned(), 10.0),
+    ];
     for figures in row.runs.iter_mut().chain([&mut row.median]) {
         figures.extend(link.clone());
     }
     let sample = |at_s: f64| {
-        let values = [("at_s", at_s), ("up_dropped_percent", 0.0), ("up_rtt_ms", 40.0 * at_s)];
+        let values = [
+            ("at_s", at_s),
+            ("up_dropped_percent", 0.0),
+            ("up_rtt_ms", 40.0 * at_s),
+        ];
         values.map(|(key, value)| (key.to_owned(), value)).into()
     };
     row.link_series = vec![vec![sample(1.0), sample(2.0)]];

@@ -128,7 +128,9 @@ fn controller(name: &str) -> Option<&'static str> {
 /// Says which congestion controllers the two servers have.
 fn controllers(args: &Options) -> String {
     match quic_settings(args).get(CONGESTION).map(String::as_str) {
-        Some("bbr") => "Their congestion controllers differ: Drover has BBRv1, and moq-relay 0.17 has BBRv3".to_owned(),
+        Some("bbr") => {
+            "Their congestion controllers differ: Drover has BBRv1, and moq-relay 0.17 has BBRv3".to_owned()
+        }
         Some(name) => format!("Both have the congestion controller {name}"),
         None => "Each has its own default congestion controller, which is BBRv3 in moq-relay 0.17".to_owned(),
     }
