@@ -426,6 +426,12 @@ pub(crate) fn has_carried(time: Instant) -> bool {
     current().is_none_or(|link| link.carrier.has_carried(time))
 }
 
+/// Whether a queue of the emulated link needs several more seconds to empty, so that a connection may time out although
+/// the relay works. A [`dead_stretch`] does not count, since a run that fails in one is reported as such.
+pub(crate) fn is_clogged() -> bool {
+    current().is_some_and(|link| link.carrier.is_clogged()) && dead_stretch().is_none()
+}
+
 /// Drops the packets that are still on the emulated link. A slow link's queue can hold minutes of them, behind which
 /// the next measurement could not even connect.
 pub(crate) fn discard_packets() {

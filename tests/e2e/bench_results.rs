@@ -36,7 +36,7 @@ fn what_a_very_slow_link_has_not_delivered_after_a_minute_is_lost() {
     let load = "--senders 1 --size 1400,0 --transports ws --seconds 1 --runs 1";
     let report = report(&format!("{CALL} {load} --link down.rate=1000+1@0.5"));
     let lost = Vec::from_iter(rows(&report, "media").into_iter().map(|row| figure(row, "lost")));
-    assert!(lost[0] > 0.0 && lost[1] == 0.0, "{lost:?}");
+    assert!(lost.len() == 2 && lost[0] > 0.0, "{lost:?}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::ops::Range;
 /// time of one opportunity on each line.
 const OPPORTUNITY_BYTES: u64 = 1500;
 /// A trace counts as dead once a packet has waited this long for an opportunity. That is the bench's shortest timeout.
-const DEAD_NS: u64 = 5_000 * MS;
+pub(super) const DEAD_NS: u64 = 5_000 * MS;
 
 /// A packet in the bottleneck.
 struct Queued {

@@ -152,6 +152,12 @@ impl Carrier {
         }
     }
 
+    /// Whether either direction [is clogged](Model::is_clogged).
+    pub(super) fn is_clogged(&self) -> bool {
+        let now_ns = self.shared.now_ns();
+        self.shared.models().iter().any(|model| model.is_clogged(now_ns))
+    }
+
     /// Drops the packets that are in transit, and empties the queues.
     pub(super) fn discard_packets(&self) {
         self.shared.models().iter_mut().for_each(Model::discard_packets);

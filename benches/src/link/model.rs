@@ -4,7 +4,7 @@
 //! for all, a burst would be spread over many connections, and each would see independent losses. The outages and
 //! pauses are shared, and so is the bottleneck, unless a connection's [`Access`] says otherwise.
 
-use super::bottleneck::Bottleneck;
+use super::bottleneck::{Bottleneck, DEAD_NS};
 use super::conditions::{Conditions, Phase};
 use super::packet::{Access, Counts, Packet, Passage};
 use super::shape::Shape;
@@ -78,6 +78,13 @@ impl Model {
         };
         self.conditions.phase = phase;
         self.conditions.origin_ns = now_ns;
+    }
+
+    /// Whether a packet that enters some bottleneck now has to wait for longer than the bench's shortest timeout.
+    pub(super) fn is_clogged(&self, now_ns: u64) -> bool {
+        self.bottlenecks
+            .values()
+            .any(|bottleneck| !bottleneck.is_idle(now_ns + DEAD_NS))
     }
 
     /// Forgets the packets that are under way, so that later ones do not wait for them.
@@ -426,6 +433,7 @@ mod tests {
     fn no_packet_waits_for_those_that_were_discarded() {
         let mut model = model("rate=1", 1);
         assert_eq!(model.arrival(0, 0, 1500), Some(12_000 * MS));
+        assert!(model.is_clogged(6000 * MS) && !model.is_clogged(8000 * MS));
         model.discard_packets();
         assert_eq!(model.arrival(0, 0, 125), Some(1000 * MS));
     }

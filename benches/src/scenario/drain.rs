@@ -7,6 +7,7 @@
 
 use super::TICK;
 use crate::base::error::Error;
+use crate::base::interruption;
 use crate::link;
 use std::time::{Duration, Instant};
 
@@ -39,9 +40,22 @@ pub(super) trait Ending {
 /// Runs the event loop until no frame is missing, until the missing ones can no longer arrive, or for [`WAIT_MAX`].
 ///
 /// # Errors
-/// [`Error::Unexpected`] if the relay has been silent for most of that time, and the link is not the cause.
+/// Fails if a connection ends, or if the relay has been silent for most of that time, unless the emulated link is so slow
+/// that it explains either.
 pub(super) fn drain(load: &mut dyn Ending) -> Result<(), Error> {
-    Wait::new(load, WAIT_MAX).run()
+    let mut wait = Wait::new(load, WAIT_MAX);
+    match wait.run() {
+        Ok(()) if !wait.is_over() => return Ok(()),
+        Ok(()) => (),
+        Err(error) if link::is_clogged() && interruption::check().is_ok() => {
+            tell!(
+                "the frames in the link's queue count as lost, since the wait for them has failed: {error}"
+            );
+        }
+        Err(error) => return Err(error),
+    }
+    link::discard_packets();
+    Ok(())
 }
 
 /// One wait for a load's frames.
@@ -60,7 +74,7 @@ impl<'a> Wait<'a> {
         }
     }
 
-    fn run(mut self) -> Result<(), Error> {
+    fn run(&mut self) -> Result<(), Error> {
         self.await_silence(QUIET + link::round_trip())?;
 
         // The first round is for the way to the server, and the second for the way to the listeners.
@@ -75,7 +89,7 @@ impl<'a> Wait<'a> {
             link::end_loss();
             let began = Instant::now();
             if self.load.probe()? {
-                self.await_answers(began)?;
+                self.await_answers()?;
                 round_trip = began.elapsed();
             } else {
                 // No probe shows that this server's frames have left the emulated link's queues, but the link itself does.
@@ -84,12 +98,7 @@ impl<'a> Wait<'a> {
                 }
             }
         }
-        self.await_silence(QUIET + round_trip)?;
-
-        if self.is_over() {
-            link::discard_packets();
-        }
-        Ok(())
+        self.await_silence(QUIET + round_trip)
     }
 
     fn is_over(&self) -> bool {
@@ -131,8 +140,8 @@ impl<'a> Wait<'a> {
         Ok(())
     }
 
-    /// Runs the loop until every probe that was sent at the time `probed` is answered.
-    fn await_answers(&mut self, probed: Instant) -> Result<(), Error> {
+    /// Runs the loop until every probe is answered.
+    fn await_answers(&mut self) -> Result<(), Error> {
         let mut heard = self.waited;
         while self.load.has_unanswered_probes() && !self.is_over() {
             let messages = self.load.messages();
@@ -142,9 +151,9 @@ impl<'a> Wait<'a> {
             }
         }
 
-        // A slow path lets something through now and then, and the emulated link knows whether it is the cause.
+        // A slow path lets something through now and then, and a relay that hangs does not.
         let silence = self.waited - heard;
-        if self.is_over() && silence > self.limit / 2 && link::has_carried(probed) {
+        if self.is_over() && silence > self.limit / 2 {
             return Err(Error::Unexpected(format!(
                 "no answer from the relay within {} s",
                 silence.as_secs()
