@@ -138,7 +138,10 @@ fn body(xml: &mut Xml, document: &Document) {
     }
 
     shown.pictures_over_time(xml, other_of_pictures);
-    shown.calls_over_time(xml, other_over_time);
+    // Without a voice, a video's frames are the pieces of its pictures, which have just been plotted.
+    if !has_video || rows().any(|row| row.setting("voice").is_some()) {
+        shown.calls_over_time(xml, other_over_time);
+    }
     for way in Direction::busy(&document.rows) {
         shown.link(xml, way);
     }

@@ -3,6 +3,7 @@
 use super::chart::{self, Axis, LINES_MAX, Series, section};
 use super::document::RowDocument;
 use super::html::{Shown, axis};
+use super::page;
 use super::text::Column;
 use super::tones::Tone;
 use super::xml::Xml;
@@ -80,10 +81,16 @@ impl Shown<'_> {
         }
 
         self.throughput_over_time(xml, way);
-        for figure in way.plotted_over_time() {
+        let over_time = |xml: &mut Xml, figure: &Figure| {
             let title = format!("{} over time: {}", way.title, figure.title());
             plot_over_time(xml, &title, &self.lines_over_time(figure));
-        }
+        };
+        let [queue, others @ ..] = way.plotted_over_time();
+        over_time(xml, queue);
+        let summary = format!("More plots of the {}", way.title.to_lowercase());
+        page::folded_plots(xml, &summary, |xml| {
+            others.into_iter().for_each(|figure| over_time(xml, figure));
+        });
     }
 
     /// Plots a point for each row, with the range of its runs on both axes.

@@ -16,6 +16,7 @@ td { white-space: nowrap; font-variant-numeric: tabular-nums; }
 tbody th { text-align: left; font-weight: normal; min-width: 9em; }
 .bad { color: #d43d2a; font-weight: bold; }
 tbody .bad { display: block; font-size: 0.85em; }
+summary { margin-top: 1em; cursor: pointer; }
 .note { font-size: 0.9em; opacity: 0.8; }
 svg { display: block; width: 100%; font: 12px system-ui, sans-serif; }
 svg text { fill: currentColor; }
@@ -65,6 +66,21 @@ pub(crate) fn frame(answer: &str, body: impl FnOnce(&mut Xml)) -> String {
         },
     );
     xml.finish()
+}
+
+/// Puts the plots that `draw` writes behind a line that the reader can unfold. Writes nothing if there are none.
+pub(super) fn folded_plots(xml: &mut Xml, summary: &str, draw: impl FnOnce(&mut Xml)) {
+    let mut folded = Xml::default();
+    draw(&mut folded);
+    if folded.plots.is_empty() {
+        return;
+    }
+
+    xml.element("details", &[], |xml| {
+        xml.words("summary", &[], summary);
+        xml.append(&folded);
+    });
+    xml.plots.extend(folded.plots);
 }
 
 /// A table with a column for the labels and one for each title.
