@@ -61,7 +61,7 @@ fn names_bytes(title: &str) -> bool {
 /// The unit of time that a title names, in seconds. tshark's `frame.time_relative` and `frame.time_epoch` mean seconds,
 /// as do ffprobe's `pts_time` and `dts_time`.
 pub(crate) fn unit_s(title: &str) -> Option<f64> {
-    if ["pts_time", "dts_time"].contains(&title) {
+    if matches!(Vec::from_iter(words(title))[..], ["pts" | "dts", "time"]) {
         return Some(1.0);
     }
     words(title).rev().find_map(|word| match word {

@@ -223,6 +223,7 @@ mod tests {
             "Clip of 3 May\n\n0.00\t900\tK_\n0.12\t30\t__\n0.04\t10\t__\n0.08\t20\t__\n",
             "\"0.00\",\"900\",\"K_\"\n\"0.12\",\"30\",\"__\"\n0.04, 10, __\n0.08,20.0,__\n",
             "packet 0.00 900 K_\npacket 0.12 30 __\npacket 0.04 10 __\npacket 0.08 20 __\n",
+            "Pts Time,Size,Flags\n0.00,900,K_\n0.12,30,__\n0.04,10,__\n0.08,20,__\n",
             "Flags|Note|Size|time_s\nK_|a|900|0\n__||30|0.12\n__||10|0.04\n__||20|0.08\n",
         ] {
             let recording = read(text);
