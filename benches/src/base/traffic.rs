@@ -10,7 +10,8 @@ mod video;
 use crate::base::error::Error;
 use recording::Recording;
 pub(crate) use source::{
-    BURST_BYTES_MAX, Entry, FRAME_BYTES_MAX, FRAMES_PER_S_MAX, KEY_FRAME, Pace, SPAN_S_MAX, Source, pieces,
+    BURST_BYTES_MAX, Entry, FRAME_BYTES_MAX, FRAMES_PER_S_MAX, KEY_FRAME, PIECE_BYTES, Pace, SPAN_S_MAX,
+    Source, pieces,
 };
 use source::{Content, Defaults, Kind};
 use std::fmt;

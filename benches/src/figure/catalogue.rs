@@ -245,6 +245,8 @@ catalogue! {
         FROZEN_S = Figure::new("frozen_s", "time frozen", "s", 2, Less, Apart);
         PICTURE_MAX_MS = Figure::new("picture_max_ms", "highest latency", "ms", 1, Less, Largest);
         VIDEO_CAPACITY_KBIT_PER_S = Figure::new("video_capacity_kbit_per_s", "capacity for each video", "kbit/s", 0, Neither, Apart);
+        VIDEO_N_TARGET_KBIT_PER_S = Figure::new("video_*_target_kbit_per_s", "target rate", "kbit/s", 0, Neither, Apart);
+        VIDEO_N_DELIVERED_KBIT_PER_S = Figure::new("video_*_delivered_kbit_per_s", "delivered rate", "kbit/s", 0, Neither, Apart);
         PLAYED_PERCENT = Figure::new("played_percent", "frames played", "%", 0, More, Apart);
         LATENCY_MAX_MS = Figure::new("latency_max_ms", "highest latency", "ms", 1, Less, Largest);
     }

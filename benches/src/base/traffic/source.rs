@@ -5,7 +5,7 @@ use std::path::Path;
 /// The most ciphertext in a MEDIA frame.
 pub(crate) const FRAME_BYTES_MAX: usize = 1500;
 /// Payloads above [`FRAME_BYTES_MAX`] are split into frames of this size, which fit a QUIC datagram on any path.
-const PIECE_BYTES: usize = 1100;
+pub(crate) const PIECE_BYTES: usize = 1100;
 /// The most bytes of one video picture, or of one entry in a recorded traffic file.
 pub(crate) const BURST_BYTES_MAX: usize = 1 << 20;
 /// The highest frame rate that is accepted. No real audio or video has more, so a recording that does must have its
