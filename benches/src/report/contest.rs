@@ -152,9 +152,9 @@ impl<'a> Contest<'a> {
         };
         let traffic = first.setting("traffic").unwrap_or_else(|| "steady audio".into());
         let [bytes, per_s] = ["size_bytes", "frames_per_s"].map(|setting| self.values(setting));
-        let adapt = first
-            .setting("adapt")
-            .map_or_else(String::new, |name| format!(", or less as {name} says"));
+        let adapt = first.setting("adapt").map_or_else(String::new, |_| {
+            format!(", rate control {}", self.values("adapt"))
+        });
         let voice = first
             .setting("voice")
             .map_or_else(String::new, |name| format!(", beside {name}"));
