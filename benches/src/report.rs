@@ -19,6 +19,7 @@
 //! | [`calls`] | remarks on whose a call's loss is, and on video without a score |
 //! | [`threads`] | each kind of thread's share of the CPU time |
 //! | [`html`] | the page of a measurement |
+//! | [`rates`] | its plots of videos that adapt |
 //! | [`page`] | the frame and tables of any page |
 //! | [`chart`] | plots |
 //! | [`tones`] | the colour of a row |
@@ -47,6 +48,7 @@ pub(crate) mod machine;
 pub(crate) mod merge;
 mod origin;
 pub(crate) mod page;
+mod rates;
 mod repeats;
 pub(crate) mod text;
 mod threads;

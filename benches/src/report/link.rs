@@ -13,7 +13,7 @@ use crate::figure::Figures;
 use crate::figure::link::Direction;
 use crate::link::shape::COMPETITORS_MAX;
 
-const TIME_TITLE: &str = "time in the first run, s (the measurement begins at 0)";
+pub(super) const TIME_TITLE: &str = "time in the first run, s (the measurement begins at 0)";
 
 impl Shown<'_> {
     /// Plots what became of the frames of calls, by the time at which they were spoken.
@@ -33,31 +33,6 @@ impl Shown<'_> {
 
         let title = format!("Pictures over time: {}", figure.title());
         plot_with_handovers(xml, &title, &lines, &self.handovers_s());
-    }
-
-    /// Plots the target rate, the delivered rate and the capacity of one video, for each row whose senders adapt.
-    pub(super) fn rates_over_time(&self, xml: &mut Xml) {
-        for (row, label) in self.rows() {
-            let line = |figure: Figure, tone, runs| {
-                Series::new(figure.words.to_owned(), tone, first_run(runs, figure.key))
-            };
-            let mut lines = vec![
-                line(figure::TARGET_KBIT_PER_S, Tone::Result(0), &row.picture_series),
-                line(figure::VIDEO_KBIT_PER_S, Tone::Result(1), &row.picture_series),
-                line(
-                    figure::VIDEO_CAPACITY_KBIT_PER_S,
-                    Tone::Baseline,
-                    &row.link_series,
-                ),
-            ];
-            lines.retain(|line| line.points.len() > 1);
-
-            let title = match self.document.rows.len() {
-                1 => "Rates over time, kbit/s".to_owned(),
-                _ => format!("Rates over time with {label}, kbit/s"),
-            };
-            section(xml, &title, [TIME_TITLE, &title], [Axis::Linear; 2], &lines);
-        }
     }
 
     /// The times of the rows' handovers.
@@ -179,7 +154,7 @@ fn over_time(row: &RowDocument, figure: &str) -> Vec<(f64, f64)> {
 }
 
 /// A figure's samples in the first of these runs.
-fn first_run(runs: &[Vec<Figures>], figure: &str) -> Vec<(f64, f64)> {
+pub(super) fn first_run(runs: &[Vec<Figures>], figure: &str) -> Vec<(f64, f64)> {
     let samples = runs.first().into_iter().flatten();
     let points = samples.filter_map(|sample| Some((*sample.get("at_s")?, *sample.get(figure)?)));
     points.collect()
