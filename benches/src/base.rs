@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`options`] | the options of all scenarios |
 //! | [`traffic`] | what participants of calls send: voice, video, recordings |
-//! | [`adapt`] | the algorithms by which a video's sender chooses its rate |
+//! | [`adapt`] | the controllers by which a video's sender chooses its rate |
 //! | [`columns`] | numbers from text files, as editors and spreadsheets save them |
 //! | [`error`] | errors, each with advice for the user |
 //! | [`interruption`] | ending a measurement early |
@@ -13,7 +13,7 @@
 //! | [`threads`] | work on several threads |
 //! | [`wait`] | polling with a timeout |
 
-pub(crate) mod adapt;
+pub mod adapt;
 pub(crate) mod children;
 pub(crate) mod columns;
 pub(crate) mod error;

@@ -1,7 +1,8 @@
 //! `drover bench`: a load generator for any Weald relay, and the raw baselines that its figures are compared
 //! with.
 //!
-//! **Nothing in this crate is promised:** any of its items may change with any release.
+//! **Only the module [`adapt`] is promised**, with which a program adds a rate controller for video. All other items may change
+//! with any release.
 //!
 //! The generator runs one epoll loop, or one per thread for calls. Expensive work, such as hashing envelopes, signing
 //! and founding a workspace, is done before the measurement starts. During the measurement, sending a SEND only copies
@@ -42,6 +43,7 @@ mod report;
 mod scenario;
 mod server;
 
+pub use base::adapt;
 pub use base::error::Error;
 pub use base::interruption::abandon;
 pub use base::options::quic_client::{HandleEvent, NewQuicClient, QuicClient, QuicPacer, QuicRepeater};

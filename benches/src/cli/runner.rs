@@ -8,6 +8,7 @@ mod dead_runs;
 
 use crate::base::error::Error;
 use crate::base::interruption;
+use crate::base::options::calls::CallOptions;
 use crate::base::options::network::has_link;
 use crate::server::table::Role;
 
@@ -421,12 +422,14 @@ fn variants(args: &Options, scenario: Scenario, report: &mut Report) -> Result<V
 
 /// The measurements of the scenario's other servers, beside these variants of the relay.
 fn peer_variants(args: &Options, scenario: Scenario, variants: &[Variant]) -> Vec<(Measure, Variant)> {
-    // Builds, drivers and transports concern only the relay. So does `--vary`, unless it can change the link or the
-    // settings that the other server shares.
+    // Builds, drivers and transports concern only the relay. So does `--vary`, unless it can change the link, the
+    // calls, or the settings that the other server shares.
+    let varies_calls = args.vary.iter().any(|vary| CallOptions::is_varied_by(vary));
     let mut conditions: Vec<Variant> = Vec::new();
     for variant in variants {
         let mut shared = Variant::new(args);
-        if scenario.is_matched || has_link(&variant.args) {
+        if scenario.is_matched || varies_calls || has_link(&variant.args) {
+            shared.args.call.clone_from(&variant.args.call);
             shared.args.env.clone_from(&variant.args.env);
             shared.args.network.clone_from(&variant.args.network);
             shared.settings.clone_from(&variant.settings);

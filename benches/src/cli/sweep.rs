@@ -2,6 +2,7 @@
 
 use crate::base::error::{Doing, Error};
 use crate::base::options::Options;
+use crate::base::options::calls::CallOptions;
 use crate::base::options::env::varied_settings;
 use crate::base::options::network::{CONGESTION, has_link};
 use crate::link::access::check_only;
@@ -31,6 +32,10 @@ pub(crate) fn combinations(args: &Options) -> Result<Vec<Vec<String>>, Error> {
         if !names.insert(if name == "congestion" { CONGESTION } else { name }) {
             return Err(refuse("an earlier --vary has this setting"));
         }
+        for value in &values {
+            let applied = CallOptions::default().vary(&format!("{name}={value}"));
+            applied.map_err(|why| refuse(&why))?;
+        }
         if combinations.len() * values.len() > COMBINATIONS_MAX {
             return Err(refuse(&format!("more than {COMBINATIONS_MAX} combinations")));
         }
@@ -44,10 +49,19 @@ pub(crate) fn combinations(args: &Options) -> Result<Vec<Vec<String>>, Error> {
     Ok(combinations)
 }
 
-/// Applies one combination of `--vary` to `args`. A name that begins in lower case is a parameter of the emulated link,
-/// and any other is a setting of the relay. `congestion` sets the controller of both TCP and QUIC.
+/// Applies one combination of `--vary` to `args`. `adapt` and `key-frame` are options of calls, and `congestion` sets the
+/// controller of both TCP and QUIC. Any other name in lower case is a parameter of the emulated link, and the rest are settings of
+/// the relay.
 pub(crate) fn apply(combination: &[String], args: &mut Options) {
     for pair in combination {
+        if args
+            .call
+            .vary(pair)
+            .expect("`combinations` has checked the value")
+        {
+            continue;
+        }
+
         if let Some(name) = pair.strip_prefix("congestion=") {
             args.network.congestion = Some(name.to_owned());
             args.env.push(format!("{CONGESTION}={name}"));
@@ -82,6 +96,9 @@ pub(crate) fn size_windows(args: &mut Options) -> Result<(), Error> {
 /// For a link, this may start the process again: see [`namespace::gain_privileges`].
 pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let variants = variants(args)?;
+    for variant in variants.iter().filter(|variant| variant.call != args.call) {
+        variant.check()?;
+    }
     // All combinations set the same parameters, so either every variant has a link or none has.
     let is_linked = has_link(&variants[0]);
 
@@ -215,6 +232,29 @@ mod tests {
             ["DROVER_QUIC_CONGESTION=bbr", "DROVER_SHARDS=2"]
         );
         assert!(forecast(&args, 12, 1).ends_with("36 runs, and will take about 4 min"));
+    }
+
+    #[test]
+    fn the_controller_and_the_key_frame_are_varied_without_a_link() {
+        let mut args = parse("media --spawn --traffic video --vary adapt=fixed,nada --vary key-frame=1,4")
+            .expect("arguments");
+        let all = combinations(&args).expect("combinations");
+        apply(&all[2], &mut args);
+        assert_eq!(
+            (args.call.adapt.map(|it| it.name), args.call.key_frame),
+            (Some("nada"), Some(1))
+        );
+        assert!(!crate::base::options::network::sweeps_link(&args));
+
+        for (wrong, reason) in [
+            ("media --traffic video --vary adapt=nada,gcc", "fixed or nada"),
+            ("media --traffic video --vary key-frame=4,0", "from 1 to 60"),
+            ("media --vary key-frame=1,4", "for --traffic video"),
+            ("ingest --vary adapt=nada", "media"),
+        ] {
+            let said = prepare(&parse(&format!("{wrong} --spawn")).expect(wrong)).expect_err(wrong);
+            assert!(said.to_string().contains(reason), "{wrong}: {said}");
+        }
     }
 
     fn sized(options: &str) -> String {

@@ -23,8 +23,9 @@ use std::path::Path;
 /// The name of the JSON format. It changes when a field is removed or changes its meaning, but not when one is added.
 pub(crate) const SCHEMA: &str = "drover-bench/1";
 
-/// Counts the releases that have corrected how a figure is measured. A report of 0.11.0 or earlier has 0.
-pub(crate) const REVISION: u32 = 1;
+/// Counts the releases that have corrected how a figure is measured. A report of 0.11.0 or earlier has 0, and one of
+/// 0.12.0 has 1.
+pub(crate) const REVISION: u32 = 2;
 
 /// The order in which a row's settings are shown. Settings that are not listed here come last.
 const SHOWN: [&str; 16] = [
@@ -448,7 +449,16 @@ impl RowDocument {
             .keys()
             .map(String::as_str)
             .filter(|name| !SHOWN.contains(name));
+        // An option of calls that `--vary` has set is shown only as part of that combination.
+        let varied = self.setting("setting").unwrap_or_default().replace('-', "_");
+        let is_varied = move |name: &str| {
+            varied
+                .split(' ')
+                .any(|pair| pair.starts_with(&format!("{name}=")))
+        };
+
         let names = SHOWN.into_iter().chain(rest);
+        let names = names.filter(move |name| !(["adapt", "key_frame"].contains(name) && is_varied(name)));
         names.filter_map(|name| {
             let (name, setting) = self.settings.get_key_value(name)?;
             Some((name.as_str(), setting))
@@ -474,6 +484,7 @@ pub(crate) fn phrase(name: &str, setting: &Setting) -> Option<String> {
         "frames_per_s" => format!("{setting}/s"),
         "size_bytes" => format!("{setting} B"),
         "key_frame" => format!("key frames of {setting}"),
+        "start_s" => format!("starting at {setting} s"),
         "voice" => format!("beside {setting}"),
         "playout_ms" => format!("buffer {setting} ms"),
         "until_p99_ms" => format!("p99 <= {setting} ms"),

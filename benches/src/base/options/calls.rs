@@ -9,6 +9,16 @@ use std::path::PathBuf;
 /// The playout buffer without `--playout-ms`: three frames of voice.
 pub(crate) const PLAYOUT_MS: u64 = 60;
 
+/// The largest `--key-frame`.
+const KEY_FRAME_MAX: usize = 60;
+
+fn parse_key_frame(text: &str) -> Result<usize, String> {
+    match text.parse() {
+        Ok(pictures @ 1..=KEY_FRAME_MAX) => Ok(pictures),
+        _ => Err(format!("a whole number from 1 to {KEY_FRAME_MAX} is expected")),
+    }
+}
+
 /// Options of scenarios with calls.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
 #[command(next_help_heading = super::heading::CALLS)]
@@ -20,12 +30,17 @@ pub(crate) struct CallOptions {
     pub(crate) traffic: Vec<Traffic>,
 
     /// The size of a key frame of --traffic video, in pictures [default: 10]
-    #[arg(long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..=60))]
+    #[arg(long, value_name = "N", value_parser = parse_key_frame)]
     pub(crate) key_frame: Option<usize>,
 
-    /// Let the pictures of --traffic video follow the slowest viewer's reports, up to --size: nada is RFC 8698
-    #[arg(long, value_name = "ALGORITHM", value_parser = Algorithm::parse)]
-    pub(crate) adapt: Option<&'static Algorithm>,
+    /// The rate controller of --traffic video, which follows the slowest viewer's reports, up to --size: nada (RFC 8698),
+    /// fixed (always --size), or one that the program has registered
+    #[arg(long, value_name = "CONTROLLER", value_parser = Algorithm::parse)]
+    pub(crate) adapt: Option<Algorithm>,
+
+    /// With --adapt, the second of the measurement at which each video starts; a list, call by call [default: all at 0]
+    #[arg(long, value_name = "SECONDS", value_delimiter = ',')]
+    pub(crate) start: Vec<f64>,
 
     /// Do not let a video's sender repeat its QUIC packets on a lossy link, so that only the relay does
     #[arg(long)]
@@ -56,6 +71,21 @@ pub(crate) struct CallOptions {
 }
 
 impl CallOptions {
+    /// Whether a `NAME=...` of `--vary` is about one of these options.
+    pub(crate) fn is_varied_by(vary: &str) -> bool {
+        vary.starts_with("adapt=") || vary.starts_with("key-frame=")
+    }
+
+    /// Applies a `NAME=VALUE` of `--vary`. Returns `false` if it is about something else.
+    pub(crate) fn vary(&mut self, pair: &str) -> Result<bool, String> {
+        match pair.split_once('=') {
+            Some(("adapt", name)) => self.adapt = Some(Algorithm::parse(name)?),
+            Some(("key-frame", pictures)) => self.key_frame = Some(parse_key_frame(pictures)?),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
     /// The traffic that `--size` and `--frames` describe. Of two, it is the video.
     pub(crate) fn main_traffic(&self) -> Traffic {
         let video = self.traffic.iter().find(|traffic| traffic.has_key_frames());

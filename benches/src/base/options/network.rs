@@ -1,8 +1,8 @@
 //! The options for the emulated link and for traces.
 
 use crate::base::error::Error;
-use crate::base::options::Options;
 use crate::base::options::heading::{LINK, TRANSPORTS};
+use crate::base::options::{CallOptions, Options};
 use clap::Args;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -98,9 +98,12 @@ pub(crate) fn has_link(args: &Options) -> bool {
         || args.scenario.traits.measures_link
 }
 
-/// As [`has_link`], for a whole command, whose `--vary` may bring the link in. A name in lower case is one of the link's.
+/// As [`has_link`], for a whole command, whose `--vary` may bring the link in. A name in lower case is one of the link's,
+/// unless it is an option of calls.
 pub(crate) fn sweeps_link(args: &Options) -> bool {
-    let is_of_link = |vary: &String| vary.starts_with(|first: char| first.is_ascii_lowercase());
+    let is_of_link = |vary: &String| {
+        vary.starts_with(|first: char| first.is_ascii_lowercase()) && !CallOptions::is_varied_by(vary)
+    };
     has_link(args) || args.vary.iter().any(is_of_link)
 }
 

@@ -1,8 +1,7 @@
 //! A piece as a MEDIA frame. Frames are written from a template and read at fixed offsets, without the codec, because the
 //! generator must stay cheaper than the relay.
 
-use super::message::{Kind, Label, Picture, Piece, REPORT_BYTES};
-use crate::base::adapt::Feedback;
+use super::message::{Kind, Label, Picture, Piece};
 use crate::base::traffic::FRAME_BYTES_MAX;
 use drover_wire::weald::video::Mark;
 
@@ -16,19 +15,18 @@ const SEQ_AT: usize = 27;
 pub(super) const LABELLED_BYTES: usize = 35;
 /// A bit that is set in every unmarked sequence number, so that it encodes as eight bytes, as a marked one does.
 const SEQ_BASE: u64 = 1 << 62;
-/// Where the content of a report begins.
-const FEEDBACK_AT: usize = LABELLED_BYTES + 1;
-/// The longest head, which is the whole of a report.
-const HEAD_BYTES_MAX: usize = FEEDBACK_AT + REPORT_BYTES;
+/// The longest head, in which the length of the ciphertext takes three bytes.
+const HEAD_BYTES_MAX: usize = LABELLED_BYTES + 3;
 /// The byte that ciphertexts are made of.
 pub(super) const FILLER: u8 = 0x11;
 const _: () = assert!(FRAME_BYTES_MAX <= u16::MAX as usize);
 
-/// A MEDIA frame, which consists of its head and filler.
+/// A MEDIA frame, which consists of its head, and of either filler or the content of a report.
 pub(super) struct MediaFrame {
     head: [u8; HEAD_BYTES_MAX],
     head_bytes: usize,
     pub(super) filler_bytes: usize,
+    pub(super) content: Vec<u8>,
 }
 
 impl MediaFrame {
@@ -38,7 +36,8 @@ impl MediaFrame {
             .zip(picture.pieces())
             .map(|(sent, piece)| {
                 let stream = (sent % picture.streams) as u8;
-                Self::new(picture, piece, stream, SEQ_BASE | piece.label.counter())
+                let seq = SEQ_BASE | piece.label.counter();
+                Self::new(picture, piece, stream, seq)
             })
     }
 
@@ -50,7 +49,8 @@ impl MediaFrame {
             } else {
                 Mark::Other
             };
-            Self::new(picture, piece, 0, mark.seq(piece.label.counter()))
+            let seq = mark.seq(piece.label.counter());
+            Self::new(picture, piece, 0, seq)
         })
     }
 
@@ -72,18 +72,11 @@ impl MediaFrame {
         let head_bytes = LABELLED_BYTES + length.len();
         head[LABELLED_BYTES..head_bytes].copy_from_slice(length);
 
-        if piece.label.kind == Kind::Report {
-            head[FEEDBACK_AT..].copy_from_slice(&piece.feedback.to_be_bytes());
-            return Self {
-                head,
-                head_bytes: HEAD_BYTES_MAX,
-                filler_bytes: 0,
-            };
-        }
         Self {
             head,
             head_bytes,
-            filler_bytes: piece.bytes,
+            filler_bytes: piece.bytes - piece.content.len(),
+            content: piece.content,
         }
     }
 
@@ -92,13 +85,14 @@ impl MediaFrame {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.head_bytes + self.filler_bytes
+        self.head_bytes + self.content.len() + self.filler_bytes
     }
 
     /// Appends the whole frame.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         static FILLING: [u8; FRAME_BYTES_MAX] = [FILLER; _];
         out.extend_from_slice(self.head());
+        out.extend_from_slice(&self.content);
         out.extend_from_slice(&FILLING[..self.filler_bytes]);
     }
 }
@@ -117,7 +111,7 @@ pub(crate) fn frame_bytes(piece_bytes: usize) -> usize {
 pub(super) fn read(frame: &[u8]) -> Option<Piece> {
     let mut piece = read_head(frame.first_chunk()?, frame.len())?;
     if piece.label.kind == Kind::Report {
-        piece.feedback = Feedback::from_be_bytes(*frame.get(FEEDBACK_AT..)?.first_chunk()?);
+        piece.content = frame[frame.len() - piece.bytes..].to_vec();
     }
     Some(piece)
 }
@@ -140,17 +134,17 @@ pub(super) fn read_head(head: &[u8; LABELLED_BYTES], frame_bytes: usize) -> Opti
     Some(Piece {
         label,
         bytes,
-        feedback: 0,
+        content: Vec::new(),
     })
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
     use drover_wire::id::CallId;
     use drover_wire::weald::frame::Frame;
 
-    pub(in crate::client::call) fn picture(bytes: usize) -> Picture {
+    pub(crate) fn picture(bytes: usize) -> Picture {
         let label = Label {
             kind: Kind::Probe,
             place: 300,
@@ -161,7 +155,7 @@ pub(super) mod tests {
             call_id: CallId([7; 16]),
             label,
             bytes,
-            feedback: 0,
+            content: Vec::new(),
             is_video: false,
             is_key: false,
             sent_before: 4,
@@ -169,25 +163,21 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::client::call) fn report() -> Picture {
-        let mut report = picture(REPORT_BYTES);
+    pub(in crate::client::call) fn report(bytes: usize) -> Picture {
+        let mut report = picture(bytes);
         report.label.kind = Kind::Report;
-        report.feedback = 0x0102_0304_0506_0708;
+        report.content = (0..bytes).map(|at| at as u8).collect();
         report
     }
 
     #[test]
-    fn a_report_carries_its_feedback_as_its_ciphertext() {
-        let mut out = Vec::new();
-        MediaFrame::all(&report()).for_each(|frame| frame.put(&mut out));
-        assert!(matches!(
-            Frame::decode(&out),
-            Ok(Frame::Media {
-                ct: [1, 2, 3, 4, 5, 6, 7, 8],
-                ..
-            })
-        ));
-        assert_eq!(read(&out).map(|piece| piece.feedback), Some(report().feedback));
+    fn a_report_carries_its_content_as_its_ciphertext() {
+        for report in [0, 23, 24, 256, 1100].map(report) {
+            let mut out = Vec::new();
+            MediaFrame::all(&report).for_each(|frame| frame.put(&mut out));
+            assert!(matches!(Frame::decode(&out), Ok(Frame::Media { ct, .. }) if ct == report.content));
+            assert_eq!(read(&out).map(|piece| piece.content), Some(report.content));
+        }
     }
 
     #[test]
@@ -204,7 +194,7 @@ pub(super) mod tests {
         let other = picture(2000);
         let key = Picture {
             is_key: true,
-            ..other
+            ..other.clone()
         };
 
         assert_eq!(

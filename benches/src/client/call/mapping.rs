@@ -2,7 +2,7 @@
 
 use super::drops::Drops;
 use super::message::{Message, Picture};
-use crate::base::adapt::Gaps;
+use crate::base::adapt::Connection;
 use crate::base::error::Error;
 use crate::client::connection::Target;
 use crate::link::Port;
@@ -11,6 +11,15 @@ use std::time::Instant;
 
 /// Takes each message that has arrived.
 pub(crate) type Each<'a> = &'a mut dyn FnMut(Message<'_>);
+
+/// What it means if pieces of a video are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gaps {
+    /// The video travels on streams, so the sender or the server has skipped to a newer key frame.
+    AreSkips,
+    /// The video travels in datagrams.
+    AreLoss,
+}
 
 /// The connection of one participant who has joined its call. Nothing blocks once it is registered.
 pub(crate) trait Mapping: Send {
@@ -23,6 +32,11 @@ pub(crate) trait Mapping: Send {
     /// What it means if pieces of a video do not arrive.
     fn gaps(&self) -> Gaps {
         Gaps::AreSkips
+    }
+
+    /// The state of the transport's congestion control, if it has any.
+    fn connection(&self) -> Option<Connection> {
+        None
     }
 
     /// Queues a picture for the others in the call.

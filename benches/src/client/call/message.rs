@@ -1,6 +1,5 @@
 //! What the participants of a call exchange, whichever protocol carries it.
 
-use crate::base::adapt::Feedback;
 use crate::base::traffic::pieces;
 use drover_wire::id::CallId;
 
@@ -8,9 +7,6 @@ use drover_wire::id::CallId;
 /// them hold [`Label::number`].
 const DUE_BITS: u32 = 41;
 const NUMBER_MASK: u64 = (1 << 20) - 1;
-
-/// The size of a [report](Kind::Report).
-pub(crate) const REPORT_BYTES: usize = size_of::<Feedback>();
 
 /// What a frame is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +20,7 @@ pub(crate) enum Kind {
     Answer,
     /// Audio that is sent beside a video.
     Voice,
-    /// A viewer's [`Feedback`]. Its label has the place of the video's sender as its number.
+    /// What a viewer has received of the videos of its call. It is always a single piece.
     Report,
 }
 
@@ -95,14 +91,14 @@ impl Label {
 
 /// What a participant sends at one time: a picture, a frame of audio, or a report. Except in a report, its bytes are
 /// filler, which the mappings make.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Picture {
     pub(crate) call_id: CallId,
     /// The label of its first piece. The others have the following numbers.
     pub(crate) label: Label,
     pub(crate) bytes: usize,
-    /// The content of a [report](Kind::Report), and otherwise 0.
-    pub(crate) feedback: Feedback,
+    /// The bytes of a [report](Kind::Report). It is empty for anything else.
+    pub(crate) content: Vec<u8>,
     /// Whether it belongs to a video whose key frames are known.
     pub(crate) is_video: bool,
     /// Whether it can be shown without the earlier ones.
@@ -116,23 +112,22 @@ pub(crate) struct Picture {
 impl Picture {
     pub(crate) fn pieces(&self) -> impl Iterator<Item = Piece> {
         let first = self.label;
-        let feedback = self.feedback;
         let numbered = (first.number..).zip(pieces(self.bytes));
         numbered.map(move |(number, bytes)| Piece {
             label: Label { number, ..first },
             bytes,
-            feedback,
+            content: self.content.clone(),
         })
     }
 }
 
 /// A part of a picture that fits one MEDIA frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
     pub(crate) label: Label,
     pub(crate) bytes: usize,
     /// As in its [`Picture`].
-    pub(crate) feedback: Feedback,
+    pub(crate) content: Vec<u8>,
 }
 
 /// What a participant receives.

@@ -5,7 +5,7 @@
 //! its call, and subscribes to those of the others. A track is a series of *groups*, each on a stream of its own, and a
 //! group is a series of frames.
 //!
-//! Each picture is one frame of moq-lite.
+//! Each picture is one frame of moq-lite. Behind a pacer, each piece is.
 
 mod codec;
 mod playback;
@@ -14,6 +14,7 @@ mod track;
 use super::drops::Drops;
 use super::mapping::{Each, Mapping};
 use super::message::{Message, Picture, Track};
+use crate::base::adapt;
 use crate::base::error::{Doing as _, Error};
 use crate::client::connection::inbound::read_stream;
 use crate::client::connection::quic::{self, IncomingStreams, Protocol, Quic};
@@ -126,6 +127,10 @@ impl Mapping for Participant {
 
     fn port(&self) -> io::Result<Port> {
         self.quic.port()
+    }
+
+    fn connection(&self) -> Option<adapt::Connection> {
+        Some(self.quic.congestion())
     }
 
     fn send(&mut self, picture: &Picture) -> Result<(), Error> {

@@ -3,6 +3,8 @@
 use super::frame::{self, MediaFrame};
 use super::mapping::{Each, Mapping};
 use super::message::{Message, Picture};
+use super::tcp;
+use crate::base::adapt::Connection;
 use crate::base::error::{Doing as _, Error};
 use crate::client::connection::nats::Client;
 use crate::link::Port;
@@ -18,6 +20,10 @@ impl Mapping for Participant {
 
     fn port(&self) -> io::Result<Port> {
         self.0.stream.port()
+    }
+
+    fn connection(&self) -> Option<Connection> {
+        tcp::connection(&self.0.stream)
     }
 
     fn send(&mut self, picture: &Picture) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use super::drops::Drops;
 use super::mapping::Mapping;
 use super::message::{Message, Picture, Piece};
+use crate::base::adapt::Connection;
 use crate::base::error::Error;
 use crate::client::buffered::BUFFER_BYTES;
 use crate::client::connection::Target;
@@ -27,6 +28,11 @@ pub(crate) trait Participants {
 
     /// Whether somebody has something to send by now, for which a long turn should end early.
     fn is_due(&self, now_ns: u64) -> bool;
+
+    /// Whether [`Outbox::connection`] is needed, which costs a system call over TCP.
+    fn needs_connection(&self, _connection: usize) -> bool {
+        false
+    }
 }
 
 /// What a participant wants to send.
@@ -34,6 +40,8 @@ pub(crate) trait Participants {
 pub(crate) struct Outbox {
     /// The bytes that are waiting on its connection already.
     pub(crate) backlog_bytes: usize,
+    /// The state of its connection, if [that is needed](Participants::needs_connection).
+    pub(crate) connection: Option<Connection>,
     pub(crate) pictures: Vec<Picture>,
     /// Other frames of the Weald protocol.
     pub(crate) frames: Vec<Vec<u8>>,
@@ -170,6 +178,9 @@ impl Switchboard {
     pub(crate) fn nudge(&mut self, number: usize, load: &mut impl Participants) -> Result<(), Error> {
         let mapping = &mut self.mappings[number];
         self.outbox.backlog_bytes = mapping.backlog_bytes();
+        if load.needs_connection(number) {
+            self.outbox.connection = mapping.connection();
+        }
         load.settle(number, self.poller.now_ns(), &mut self.outbox);
 
         for picture in self.outbox.pictures.drain(..) {

@@ -6,9 +6,8 @@
 
 use super::drops::Drops;
 use super::frame::{self, MediaFrame};
-use super::mapping::{Each, Mapping};
+use super::mapping::{Each, Gaps, Mapping};
 use super::message::{Message, Picture};
-use crate::base::adapt::Gaps;
 use crate::base::error::{Doing as _, Error};
 use crate::base::keys::random;
 use crate::client::connection::udp::SOCKET_BUFFER_BYTES;

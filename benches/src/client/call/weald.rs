@@ -1,6 +1,5 @@
 //! Calls in the Weald protocol: on Drover, and on the raw forwarders, which pass its frames on without reading them.
 
-mod backlog;
 mod quic;
 mod websocket;
 

@@ -6,6 +6,7 @@
 use super::shared::{NumberedIds, SocketShare};
 use super::udp::{Sending, Udp};
 use super::{SETUP_TIMEOUT, Target};
+use crate::base::adapt;
 use crate::base::error::Error;
 use crate::base::options::quic_client::{HandleEvent, QuicClient};
 use crate::client::poller;
@@ -221,6 +222,14 @@ impl Quic {
         client.carry_video(&self.connection);
         if self.sending.repeater.is_none() {
             self.sending.repeater = client.repeater(&self.connection);
+        }
+    }
+
+    /// The round trip and the congestion window.
+    pub(crate) fn congestion(&self) -> adapt::Connection {
+        adapt::Connection {
+            round_trip: self.connection.rtt(),
+            window_bytes: self.connection.congestion_state().window(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! A participant's place is its index within its call. To measure round trips, the first participant sends probes and
 //! the last one echoes them as answers. With `--replay-mb`, one participant, the replayer, also fetches a stored log.
 
-use super::adapting::Adapting;
+use super::adapting::{Adapting, even_pieces};
 use super::listener::{Heard, Stream};
 use super::pictures::log::Log;
 use super::pictures::{self, Audience, Seen};
@@ -11,14 +11,11 @@ use super::plan::{Path, Plan};
 use super::replay::Replay;
 use super::roaming::{PHONE, Roaming};
 use super::timeline::Timeline;
-use crate::base::adapt::Gaps;
 use crate::base::error::Error;
 use crate::base::options::{Latency, Side};
 use crate::base::traffic::{Entry, Source, pieces};
 use crate::client::blocking;
-use crate::client::call::{
-    Kind, Label, Outbox, Participants, Picture, Piece, REPORT_BYTES, Switchboard, Track,
-};
+use crate::client::call::{Gaps, Kind, Label, Outbox, Participants, Picture, Piece, Switchboard, Track};
 use crate::figure::inflight::{Latencies, latencies, record};
 use crate::link;
 use drover_wire::id::CallId;
@@ -77,7 +74,7 @@ pub(super) struct Counts {
     pub(super) carried: u64,
     /// The ciphertext in the frames of `carried`.
     pub(super) carried_bytes: u64,
-    /// Frames that were dropped because of [`BACKLOG_BYTES_MAX`].
+    /// Frames that were dropped because of [`BACKLOG_BYTES_MAX`], or that never left a pacer.
     pub(super) dropped: u64,
     /// The number of deliveries that should happen within this process: frames that it has sent, counted once for each
     /// recipient that it runs itself.
@@ -137,6 +134,7 @@ pub(super) struct Calls {
     pub(super) picture_log: Option<Log>,
     /// What missing pieces mean on these connections.
     pub(super) gaps: Gaps,
+    /// With `--adapt`, it exists from the beginning of the measured window on.
     adapting: Option<Adapting>,
 }
 
@@ -198,7 +196,6 @@ impl Calls {
     /// Starts a run in the calls whose number is below `calls`. Nothing is measured yet.
     pub(super) fn begin(&mut self, calls: usize, now_ns: u64) {
         self.plan.calls = calls;
-        self.began_ns = now_ns;
         self.opens_ns = u64::MAX;
         self.ends_ns = u64::MAX;
 
@@ -219,12 +216,17 @@ impl Calls {
                 .resize(self.participants.len() * self.plan.senders, Stream::default());
         }
 
-        let connections = self.participants.len();
-        let adapting = |algorithm| Adapting::new(self.plan, algorithm, connections, self.gaps);
-        self.adapting = self.plan.adapt.map(adapting);
-
+        // A sender that adapts has no warm-up, since its start is part of what is measured.
+        self.adapting = None;
         self.queue.clear();
-        for connection in 0..connections {
+        if self.plan.adapt.is_none() {
+            self.start_schedules(now_ns);
+        }
+    }
+
+    fn start_schedules(&mut self, now_ns: u64) {
+        self.began_ns = now_ns;
+        for connection in 0..self.participants.len() {
             for track in Track::ALL {
                 let Participant {
                     call, place, tracks, ..
@@ -249,7 +251,12 @@ impl Calls {
         }
         if self.plan.traffic.has_key_frames() && self.plan.is_one_way() {
             let firsts = self.participants.iter().step_by(self.plan.participants);
-            let calls = firsts.map(|participant| participant.call).collect();
+            let calls = Vec::from_iter(firsts.map(|participant| participant.call));
+            if let Some(algorithm) = self.plan.adapt {
+                let window_ns = self.opens_ns..self.ends_ns;
+                self.adapting = Some(Adapting::new(self.plan, algorithm, &calls, window_ns, self.gaps));
+                self.start_schedules(self.opens_ns);
+            }
             let log = self.picture_log.take();
             self.audience = Some(Audience::new(self.plan, calls, self.opens_ns, length_ns, log));
         }
@@ -311,7 +318,12 @@ impl Calls {
 
     /// Whether every frame of the window was sent.
     pub(super) fn has_sent_all(&self) -> bool {
-        self.next_due().is_none()
+        self.next_due().is_none() && !self.adapting.as_ref().is_some_and(Adapting::has_queued)
+    }
+
+    /// Gives up the pieces that still wait in a pacer, so that no controller can prolong the run.
+    pub(super) fn stop_pacing(&mut self) {
+        self.counts.dropped += self.adapting.as_mut().map_or(0, Adapting::stop);
     }
 
     /// Counts the measured frames and echoes that have not arrived yet.
@@ -330,9 +342,9 @@ impl Calls {
         while let Some(due) = self.next_due() {
             self.queue.pop();
             // A large picture is split over several MEDIA frames. Frames of the ramp-up are not counted.
-            let frames = pieces(self.take_due(due).bytes).len() as u64;
-            if due.at_ns >= self.opens_ns && due.track != Track::Reports {
-                self.counts.unsent += frames;
+            let bytes = self.take_due(due, now_ns).bytes;
+            if due.at_ns >= self.opens_ns {
+                self.counts.unsent += self.frames(due.track, bytes) as u64;
             }
         }
 
@@ -345,13 +357,19 @@ impl Calls {
     pub(super) fn take_seen(&mut self) -> Option<Seen> {
         let has_any_arrived = self.fastest_ns < u64::MAX;
         let path_ns = if has_any_arrived { self.fastest_ns } else { 0 };
-        Some(self.audience.take()?.close(self.ends_ns, path_ns))
+        let mut seen = self.audience.take()?.close(self.ends_ns, path_ns);
+        seen.flows = self.adapting.as_ref().map_or_else(Vec::new, Adapting::flows);
+        Some(seen)
     }
 
     /// Adds the next entry of a track to `queue`.
     fn queue_next(&mut self, connection: usize, track: Track) {
-        if let Some(source) = &self.participants[connection].tracks[track as usize].source {
-            let at_ns = (self.began_ns + (source.next_due_s() * 1e9) as u64).next_multiple_of(TICK_NS);
+        let Participant {
+            call, place, tracks, ..
+        } = &self.participants[connection];
+        if let Some(source) = &tracks[track as usize].source {
+            let start_ns = self.began_ns + self.plan.start(*call, *place).as_nanos() as u64;
+            let at_ns = (start_ns + (source.next_due_s() * 1e9) as u64).next_multiple_of(TICK_NS);
             self.queue.push(Reverse(Due {
                 at_ns,
                 connection,
@@ -368,6 +386,7 @@ impl Calls {
             connection,
             track,
         }: Due,
+        now_ns: u64,
     ) -> Entry {
         let source = self.participants[connection].tracks[track as usize]
             .source
@@ -375,14 +394,29 @@ impl Calls {
         let mut entry = source.expect("only schedules are queued").take();
         self.queue_next(connection, track);
 
-        if let (Track::Main, Some(adapting)) = (track, &self.adapting) {
-            let bits_per_s = adapting.bits_per_s(connection);
-            entry.bytes = adapting.scaled(entry.bytes, bits_per_s);
-            if let Some(audience) = self.audience.as_mut().filter(|_| at_ns >= self.opens_ns) {
-                audience.note_target(at_ns, bits_per_s);
-            }
+        if let (Track::Main, Some(adapting)) = (track, &mut self.adapting) {
+            entry.bytes = adapting.encode(connection, entry.bytes, at_ns, now_ns);
         }
         entry
+    }
+
+    /// The number of MEDIA frames that carry an entry of this size.
+    fn frames(&self, track: Track, bytes: usize) -> usize {
+        if track == Track::Main && self.adapting.is_some() {
+            even_pieces(bytes).len()
+        } else {
+            pieces(bytes).len()
+        }
+    }
+
+    /// When the next entry of a schedule is due, or else something of the rate control.
+    fn next_wake_ns(&self) -> Option<u64> {
+        let of_adapting = self.adapting.as_ref().and_then(Adapting::next_wake);
+        let times = [
+            self.next_due().map(|due| due.at_ns),
+            of_adapting.map(|(at_ns, _)| at_ns),
+        ];
+        times.into_iter().flatten().min()
     }
 
     /// The next entry of any schedule, unless it is past the end of the window.
@@ -408,7 +442,13 @@ impl Calls {
             board.nudge(due.connection, self)?;
         }
 
-        let wake_ns = self.next_due().map_or(until_ns, |due| due.at_ns.min(until_ns));
+        while let Some((at_ns, connection)) = self.adapting.as_ref().and_then(Adapting::next_wake)
+            && at_ns <= now_ns
+        {
+            board.nudge(connection, self)?;
+        }
+
+        let wake_ns = self.next_wake_ns().map_or(until_ns, |at_ns| at_ns.min(until_ns));
         // Setting the timer costs as much as receiving a frame, so it is not set again if it is already running for the
         // right time.
         let previous_wake_ns = std::mem::replace(&mut self.timer_ns, wake_ns);
@@ -441,7 +481,7 @@ impl Calls {
             call_id: participant.call_id,
             label,
             bytes,
-            feedback: 0,
+            content: Vec::new(),
             is_video: false,
             is_key: false,
             sent_before: participant.tracks[track as usize].sent,
@@ -456,16 +496,21 @@ impl Calls {
 
     /// Sends a participant's picture, and counts its frames.
     fn put(&mut self, connection: usize, picture: Picture, outbox: &mut Outbox) {
+        let label = picture.label;
+        let track = label.kind.track();
+        let frames = self.frames(track, picture.bytes) as u64;
+
         let is_backlogged = outbox.backlog_bytes >= BACKLOG_BYTES_MAX;
         if !is_backlogged && !self.is_cut_off(connection) {
-            outbox.pictures.push(picture);
+            match &mut self.adapting {
+                Some(adapting) if picture.is_video => adapting.push(connection, &picture),
+                _ => outbox.pictures.push(picture),
+            }
         }
 
-        let frames = pieces(picture.bytes).len() as u64;
-        let track = picture.label.kind.track();
         let sending = &mut self.participants[connection].tracks[track as usize];
         sending.sent += frames;
-        if picture.label.due_ns < self.opens_ns {
+        if label.due_ns < self.opens_ns {
             return;
         }
 
@@ -481,9 +526,9 @@ impl Calls {
             .as_mut()
             .filter(|_| track == self.plan.heard_track())
         {
-            timeline.speak(picture.label.due_ns, deliveries_here);
+            timeline.speak(label.due_ns, deliveries_here);
         }
-        if picture.label.kind == Kind::Probe {
+        if label.kind == Kind::Probe {
             self.counts.unanswered += frames;
         }
     }
@@ -495,15 +540,12 @@ impl Calls {
             connection,
             track,
         } = due;
-        let entry = self.take_due(due);
-        if track == Track::Reports {
-            return self.send_reports(connection, now_ns, outbox);
-        }
+        let entry = self.take_due(due, now_ns);
 
         let is_video = track == Track::Main && self.plan.traffic.has_key_frames();
         let first_piece = self.participants[connection].tracks[track as usize].measured_frames;
         if due_ns >= self.opens_ns {
-            let frames = pieces(entry.bytes).len();
+            let frames = self.frames(track, entry.bytes);
             record(&mut self.late, now_ns.saturating_sub(due_ns), frames);
             self.counts.sent += frames as u64;
             if let Some(audience) = self.audience.as_mut().filter(|_| is_video) {
@@ -526,56 +568,25 @@ impl Calls {
         self.put(connection, picture, outbox);
     }
 
-    /// Sends a viewer's reports. They are no part of the load, so nothing counts them.
-    fn send_reports(&mut self, connection: usize, now_ns: u64, outbox: &mut Outbox) {
-        let Some(adapting) = self
-            .adapting
-            .as_mut()
-            .filter(|_| outbox.backlog_bytes < BACKLOG_BYTES_MAX)
-        else {
+    /// Sends the pieces that leave a participant's pacer, and its report if one is due. Reports are no part of the load, so
+    /// nothing counts them.
+    fn pace_and_report(&mut self, connection: usize, now_ns: u64, outbox: &mut Outbox) {
+        let Some(adapting) = &mut self.adapting else {
             return;
         };
-        for report in adapting.reports(connection, now_ns) {
-            outbox.pictures.push(Picture {
-                feedback: report.feedback,
-                ..self.picture(
-                    connection,
-                    Track::Reports,
-                    report.echo_ns,
-                    report.to as u64,
-                    REPORT_BYTES,
-                )
-            });
+        let report = adapting.advance(connection, now_ns, &mut outbox.pictures);
+        if outbox.backlog_bytes >= BACKLOG_BYTES_MAX {
+            return;
         }
-    }
 
-    /// Passes a piece that has arrived on `connection` to the rate control, unless an earlier run has sent it.
-    fn adapt_to(&mut self, connection: usize, piece: Piece, now_ns: u64) {
-        let Some(adapting) = self
-            .adapting
-            .as_mut()
-            .filter(|_| piece.label.due_ns >= self.began_ns)
-        else {
-            return;
-        };
-        match piece.label.kind.track() {
-            Track::Main => {
-                adapting.watch(connection, piece, now_ns);
-                if let Some(audience) = self
-                    .audience
-                    .as_mut()
-                    .filter(|_| (self.opens_ns..self.ends_ns).contains(&now_ns))
-                {
-                    audience.note_delivery(now_ns, piece.bytes);
-                }
-            }
-            Track::Reports => adapting.take_report(connection, piece, now_ns),
-            Track::Voice => (),
+        for content in report {
+            let part = self.picture(connection, Track::Reports, now_ns, 0, content.len());
+            outbox.pictures.push(Picture { content, ..part });
         }
     }
 
     /// Counts a frame that has arrived on `connection`, and records its latency.
-    fn arrive(&mut self, connection: usize, Piece { label, bytes, .. }: Piece, now_ns: u64) {
+    fn arrive(&mut self, connection: usize, label: Label, bytes: usize, now_ns: u64) {
         // The echoing process (`--side far`) only counts frames. Their times come from the other process's clock, so it
         // cannot tell which run they belong to.
         if self.plan.side == Side::Far {
@@ -693,24 +704,32 @@ impl Participants for Calls {
     }
 
     fn is_due(&self, now_ns: u64) -> bool {
-        self.next_due().is_some_and(|due| due.at_ns <= now_ns)
+        self.next_wake_ns().is_some_and(|at_ns| at_ns <= now_ns)
+    }
+
+    fn needs_connection(&self, connection: usize) -> bool {
+        self.adapting
+            .as_ref()
+            .is_some_and(|adapting| adapting.is_sender(connection))
     }
 
     /// Counts and echoes the frames that have just arrived, and writes the frames that `turn` has marked as due.
     fn settle(&mut self, connection: usize, now_ns: u64, outbox: &mut Outbox) {
         let answers = self.plan.kind(self.participants[connection].place) == Kind::Answer;
+        if let Some(adapting) = &mut self.adapting {
+            adapting.receive(connection, &self.arrived, outbox.connection, now_ns);
+        }
         for at in 0..self.arrived.len() {
-            let piece = self.arrived[at];
-            self.adapt_to(connection, piece, now_ns);
-            if piece.label.kind != Kind::Report {
-                self.arrive(connection, piece, now_ns);
+            let Piece { label, bytes, .. } = self.arrived[at];
+            if label.kind != Kind::Report {
+                self.arrive(connection, label, bytes, now_ns);
             }
-            if answers && piece.label.kind == Kind::Probe {
+            if answers && label.kind == Kind::Probe {
                 let echo = self.picture(
                     connection,
                     Track::Main,
-                    piece.label.due_ns,
-                    piece.label.number,
+                    label.due_ns,
+                    label.number,
                     self.piece_bytes(),
                 );
                 self.put(connection, echo, outbox);
@@ -721,6 +740,7 @@ impl Participants for Calls {
         if let Some(due) = self.due.take_if(|due| due.connection == connection) {
             self.send(due, now_ns, outbox);
         }
+        self.pace_and_report(connection, now_ns, outbox);
 
         if std::mem::take(&mut self.is_refreshing) {
             // A frame that was due at the start of the clock lies before every measured window.

@@ -469,6 +469,7 @@ impl Worker {
             while goes_on() && !load.has_sent_all() && board.now_ns() < given_up_ns {
                 load.turn(board, board.now_ns() + TICK_NS)?;
             }
+            load.stop_pacing();
             if goes_on()
                 && let Some(roaming) = &load.roaming
             {

@@ -4,6 +4,7 @@
 //! asks for a new key frame. The scoring knows only the number of each piece and the time of its arrival, so it is the
 //! same for every server and transport.
 
+mod flows;
 mod freezes;
 pub(super) mod log;
 mod seen;
@@ -11,6 +12,7 @@ mod seen;
 mod tests;
 
 use super::plan::Plan;
+pub(super) use flows::Flow;
 use freezes::{Screen, Stay};
 use log::{Line, Log};
 pub(super) use seen::Seen;
@@ -303,16 +305,6 @@ impl Audience {
                 view.awaited = number + 1;
             }
         });
-    }
-
-    /// Notes the rate at which a sender that adapts has made the picture that was due then.
-    pub(super) fn note_target(&mut self, due_ns: u64, bits_per_s: f64) {
-        self.seen.aim(due_ns - self.opens_ns, bits_per_s);
-    }
-
-    /// Notes a piece of such a sender that has arrived within the window.
-    pub(super) fn note_delivery(&mut self, now_ns: u64, bytes: usize) {
-        self.seen.deliver(now_ns - self.opens_ns, bytes);
     }
 
     /// Returns the totals, given that the window has ended at `ends_ns` and no more pieces can arrive.

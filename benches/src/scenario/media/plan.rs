@@ -1,6 +1,6 @@
 //! One combination of call options.
 
-use crate::base::adapt::{Algorithm, REPORTS_PER_S};
+use crate::base::adapt::{Algorithm, Video};
 use crate::base::error::Error;
 use crate::base::options::calls::PLAYOUT_MS;
 use crate::base::options::{Latency, Options, Side};
@@ -8,11 +8,12 @@ use crate::base::traffic::{
     BURST_BYTES_MAX, FRAME_BYTES_MAX, FRAMES_PER_S_MAX, KEY_FRAME, Pace, SPAN_S_MAX, Source, Traffic,
 };
 use crate::client::blocking::OPENED_AT_ONCE;
-use crate::client::call::{Kind, REPORT_BYTES, Track};
+use crate::client::call::{Kind, Track};
 use crate::figure::settings::Settings;
 use crate::link::shape::Shapes;
 use crate::server::operator::limits::{Held, Needs};
 use std::ops::Range;
+use std::time::Duration;
 
 /// The protocol's caps: participants per call, bytes per connection and minute, and streams per connection.
 pub(super) const PARTICIPANTS_CAP: usize = 5;
@@ -43,7 +44,9 @@ pub(crate) struct Plan {
     pub(super) voice: Option<Traffic>,
     /// The size of a key frame, in pictures.
     pub(super) key_frame: usize,
-    pub(super) adapt: Option<&'static Algorithm>,
+    pub(super) adapt: Option<Algorithm>,
+    /// The second of the measurement at which each sender starts, call by call. It is empty without `--start`.
+    pub(super) starts_s: &'static [f64],
     /// If it is set, only so many participants at the end of each call are on a bad link.
     pub(super) only: Option<usize>,
     /// The size of a frame in bytes. For video this is the size of a whole picture, and for recorded traffic the mean
@@ -95,6 +98,19 @@ impl Plan {
         // A relay with `DROVER_LAB=on` allows calls beyond the cap. Their load grows with the square of their size.
         let is_large = args.participants.iter().any(|count| *count > PARTICIPANTS_CAP);
         let only = Shapes::parse(&args.network.link)?.only;
+        if args
+            .call
+            .start
+            .iter()
+            .any(|at_s| !(0.0..args.seconds).contains(at_s))
+        {
+            return Err(Error::Usage(
+                "each --start has to be at least 0, and less than --seconds".into(),
+            ));
+        }
+        // A command has few plans, and needs them until it ends.
+        let starts_s = &*args.call.start.clone().leak();
+
         let mut plans = Vec::new();
         for &calls in &list(&args.calls, if is_large { 1 } else { defaults.calls }) {
             for &participants in &list(&args.participants, PARTICIPANTS_CAP) {
@@ -108,6 +124,7 @@ impl Plan {
                             voice: args.call.voice(),
                             key_frame: args.call.key_frame.unwrap_or(KEY_FRAME),
                             adapt: args.call.adapt,
+                            starts_s,
                             only,
                             size_bytes,
                             frames_per_s,
@@ -174,12 +191,18 @@ impl Plan {
                 self.participants
             ));
         }
-        self.adapt
-            .map_or(Ok(()), |algorithm| self.check_adapting(algorithm))
+        match self.adapt {
+            Some(algorithm) => self.check_adapting(algorithm),
+            None if self.starts_s.is_empty() => Ok(()),
+            None => Err("--start needs --adapt, which can be fixed".into()),
+        }
     }
 
-    fn check_adapting(&self, algorithm: &Algorithm) -> Result<(), String> {
-        let Some(greatest_bits_per_s) = self.greatest_bits_per_s() else {
+    fn check_adapting(&self, algorithm: Algorithm) -> Result<(), String> {
+        let Some(Video {
+            greatest_bits_per_s, ..
+        }) = self.video()
+        else {
             return Err(
                 "--adapt needs --traffic video, since the sizes of audio and of a recording are fixed".into(),
             );
@@ -198,6 +221,12 @@ impl Plan {
                  and the slowest of a large audience would decide for all"
             ));
         }
+        let videos = self.calls * self.senders;
+        if ![0, videos].contains(&self.starts_s.len()) {
+            return Err(format!(
+                "--start needs one time for each video, of which the calls have {videos}"
+            ));
+        }
         Ok(())
     }
 
@@ -206,9 +235,28 @@ impl Plan {
         Pace::new(self.frames_per_s, self.size_bytes, phase, seed).with_key_frame(self.key_frame)
     }
 
-    /// The rate of a video at its full size, if it is one that can adapt.
-    pub(super) fn greatest_bits_per_s(&self) -> Option<f64> {
-        self.traffic.adaptable_bits_per_s(&self.pace(0.0, 0))
+    /// The video as a rate controller sees it, if it is one that can adapt.
+    pub(super) fn video(&self) -> Option<Video> {
+        Some(Video {
+            greatest_bits_per_s: self.traffic.adaptable_bits_per_s(&self.pace(0.0, 0))?,
+            pictures_per_s: self.frames_per_s,
+        })
+    }
+
+    /// By how much `--start` delays the sender at `place` in this call.
+    pub(super) fn start(&self, call: usize, place: usize) -> Duration {
+        let start_s = self.starts_s.get(call * self.senders + place);
+        start_s.map_or(Duration::ZERO, |start_s| Duration::from_secs_f64(*start_s))
+    }
+
+    /// Whether the participant at `place` receives another's main track.
+    pub(super) fn is_viewer(&self, place: usize) -> bool {
+        self.senders > usize::from(place < self.senders)
+    }
+
+    /// A participant's turn, from 0 to 1, among the first `places` of all calls. Consecutive turns belong to different calls.
+    pub(super) fn phase(&self, call: usize, place: usize, places: usize) -> f64 {
+        (place * self.calls + call) as f64 / (places * self.calls) as f64
     }
 
     /// The track that is scored as a listener hears it.
@@ -367,30 +415,22 @@ impl Plan {
     /// The tracks on which the participant with index `place` in its call sends, by a schedule or as an echo.
     pub(super) fn tracks(self, place: usize) -> impl Iterator<Item = Track> {
         let is_sender = place < self.senders;
-        let is_viewer = self.senders > usize::from(is_sender);
         Track::ALL.into_iter().filter(move |track| match track {
             Track::Main => is_sender || self.kind(place) == Kind::Answer,
             Track::Voice => is_sender && self.voice.is_some(),
-            Track::Reports => is_viewer && self.adapt.is_some(),
+            Track::Reports => self.is_viewer(place) && self.adapt.is_some(),
         })
     }
 
     /// Returns the schedule of a track of the participant with index `place` in this call. Returns `None` if the
-    /// participant has no such track or only echoes, or if the call is not part of the run.
+    /// participant has no such track, only echoes or reports on it, or if the call is not part of the run.
     pub(super) fn source(&self, call: usize, place: usize, track: Track) -> Option<Box<dyn Source>> {
         let has_track = self.tracks(place).any(|own| own == track);
         if !has_track || call >= self.calls || self.kind(place) == Kind::Answer {
             return None;
         }
 
-        // Interleave the calls, so that consecutive frames belong to different ones.
-        let places = if track == Track::Reports {
-            self.participants
-        } else {
-            self.senders
-        };
-        let phase = (place * self.calls + call) as f64 / (places * self.calls) as f64;
-
+        let phase = self.phase(call, place, self.senders);
         let seed =
             self.seed.rotate_left(40) ^ (call * self.participants + place) as u64 ^ (track as u64) << 32;
         // Random number generators with neighbouring seeds give related numbers, so scramble the seed by taking a
@@ -404,7 +444,7 @@ impl Plan {
                 let own = voice.defaults();
                 voice.source(Pace::new(own.frames_per_s, own.size_bytes, phase, seed))
             }
-            Track::Reports => Traffic::STEADY.source(Pace::new(REPORTS_PER_S, REPORT_BYTES, phase, seed)),
+            Track::Reports => return None,
         })
     }
 
@@ -429,6 +469,10 @@ impl Plan {
         }
         if let Some(algorithm) = self.adapt {
             settings.insert("adapt".into(), algorithm.name.into());
+        }
+        if !self.starts_s.is_empty() {
+            let starts = Vec::from_iter(self.starts_s.iter().map(f64::to_string));
+            settings.insert("start_s".into(), starts.join("+").as_str().into());
         }
         if self.senders < self.participants {
             settings.insert("senders".into(), self.senders.into());
@@ -478,7 +522,7 @@ impl Plan {
             more += &format!(" with key frames of {}", self.key_frame);
         }
         if let Some(algorithm) = self.adapt {
-            more += &format!(", or less as {} says", algorithm.name);
+            more += &format!(", rate control {}", algorithm.name);
         }
         if let Some(voice) = self.voice {
             more += &format!(", beside {}", voice.name());
@@ -553,6 +597,16 @@ mod tests {
                 "one video with key frames and one voice",
             ),
             ("--traffic video --traffic voice --traffic voice", "twice"),
+            ("--viewers 1 --start 1", "needs --adapt"),
+            (
+                "--adapt fixed --traffic video --calls 2 --senders 2 --start 0,1",
+                "have 4",
+            ),
+            (
+                "--adapt fixed --traffic video --seconds 9 --start 9",
+                "less than --seconds",
+            ),
+            ("--adapt fixed --traffic video --start NaN", "at least 0"),
             ("--key-frame 4", "for --traffic video"),
             ("--pictures p.csv", "needs --traffic video"),
             ("--link only=5", "5 participants"),
@@ -569,7 +623,8 @@ mod tests {
         for options in ["--size 5435", "--size 6250 --key-frame 1"] {
             let plan = plans(&format!("media --spawn --traffic video {options}")).expect(options)[0];
             assert_eq!(
-                plan.greatest_bits_per_s().map(|rate| (rate / 1e3).round()),
+                plan.video()
+                    .map(|video| (video.greatest_bits_per_s / 1e3).round()),
                 Some(1500.0)
             );
         }

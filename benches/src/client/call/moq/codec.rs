@@ -5,7 +5,6 @@
 //!
 //! The payload of a moq-lite frame is the bench's own affair: see [`put_piece`].
 
-use crate::base::adapt::Feedback;
 use crate::client::call::message::{Kind, Label, Piece, Track};
 use drover_wire::quic::{put_frame as put_sized, put_varint, varint};
 use std::io;
@@ -159,24 +158,24 @@ pub(super) fn datagram(subscription: u64, sequence: u64, at_us: u64, payload: &[
     out
 }
 
-/// Appends a piece to the payload of a moq-lite frame: its size, its label, filler, and the content of a report.
+/// Appends a piece to the payload of a moq-lite frame: its size, its label, and either filler or the content of a report.
 ///
 /// The bench needs the size and the label to score the piece, but moq-relay should not pay for them. So they take the
 /// place of filler, and the whole is about as long as the piece.
 pub(super) fn put_piece(piece: Piece, payload: &mut Vec<u8>) {
     put_varint(piece.bytes as u64, payload);
-    let end = payload.len() + bytes_after_size(piece.bytes);
     payload.extend_from_slice(&piece.label.source());
     payload.extend_from_slice(&piece.label.counter().to_be_bytes());
-    payload.resize(end, 0);
     if piece.label.kind == Kind::Report {
-        payload.extend_from_slice(&piece.feedback.to_be_bytes());
+        payload.extend_from_slice(&piece.content);
+    } else {
+        payload.resize(payload.len() + filler_bytes(piece.bytes), 0);
     }
 }
 
-/// The length of a piece's label and filler. Its size usually takes two bytes.
-fn bytes_after_size(piece_bytes: usize) -> usize {
-    piece_bytes.saturating_sub(2).max(LABEL_BYTES)
+/// The length of a piece's filler. Its size usually takes two bytes.
+fn filler_bytes(piece_bytes: usize) -> usize {
+    piece_bytes.saturating_sub(2 + LABEL_BYTES)
 }
 
 /// Passes the pieces of a datagram to `take`.
@@ -379,23 +378,23 @@ impl<'a> Input<'a> {
 
     fn piece(&mut self) -> Result<Piece, Unread> {
         let bytes = self.length()?;
-        let rest = self.bytes(bytes_after_size(bytes))?;
+        let rest = self.bytes(LABEL_BYTES)?;
         let label = || {
             let (source, rest) = rest.split_first_chunk()?;
             Label::read(*source, u64::from_be_bytes(*rest.first_chunk()?))
         };
         let label = label().ok_or(Unread::Malformed)?;
 
-        let mut feedback = 0;
+        let mut content = Vec::new();
         if label.kind == Kind::Report {
-            let (content, rest) = self.0.split_first_chunk().ok_or(Unread::Incomplete)?;
-            feedback = Feedback::from_be_bytes(*content);
-            self.0 = rest;
+            content = self.bytes(bytes)?.to_vec();
+        } else {
+            self.bytes(filler_bytes(bytes))?;
         }
         Ok(Piece {
             label,
             bytes,
-            feedback,
+            content,
         })
     }
 
@@ -442,7 +441,7 @@ mod tests {
                 Piece {
                     label,
                     bytes: *length,
-                    feedback: 0,
+                    content: Vec::new(),
                 },
                 &mut payload,
             );
@@ -511,22 +510,23 @@ mod tests {
                 [Piece {
                     label,
                     bytes,
-                    feedback: 0
+                    content: Vec::new()
                 }]
             );
         }
     }
 
     #[test]
-    fn a_report_arrives_with_its_feedback() {
+    fn a_report_arrives_with_its_content() {
+        let reports = [0, 9, 1100].map(report);
         let mut payload = Vec::new();
-        report().pieces().for_each(|piece| put_piece(piece, &mut payload));
-        let mut feedback = Vec::new();
-        read_datagram(&datagram(1, 2, 3, &payload), |piece| {
-            feedback.push(piece.feedback)
-        })
-        .expect("read");
-        assert_eq!(feedback, [report().feedback]);
+        for piece in reports.iter().flat_map(|report| report.pieces()) {
+            put_piece(piece, &mut payload);
+        }
+
+        let mut contents = Vec::new();
+        read_datagram(&datagram(1, 2, 3, &payload), |piece| contents.push(piece.content)).expect("read");
+        assert_eq!(contents, reports.map(|report| report.content));
     }
 
     #[test]

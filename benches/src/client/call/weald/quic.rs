@@ -1,12 +1,12 @@
 //! A participant over QUIC or WebTransport.
 
-use super::backlog::Backlog;
 use super::{Server, message, probe};
-use crate::base::adapt::Gaps;
+use crate::base::adapt::Connection;
 use crate::base::error::{Doing as _, Error};
+use crate::client::call::backlog::Backlog;
 use crate::client::call::drops::Drops;
 use crate::client::call::frame::MediaFrame;
-use crate::client::call::mapping::{Each, Mapping};
+use crate::client::call::mapping::{Each, Gaps, Mapping};
 use crate::client::call::message::Picture;
 use crate::client::connection::Target;
 use crate::client::connection::weald_quic::WealdQuic;
@@ -71,6 +71,10 @@ impl Mapping for OverQuic {
         }
     }
 
+    fn connection(&self) -> Option<Connection> {
+        Some(self.stream.quic.congestion())
+    }
+
     fn send(&mut self, picture: &Picture) -> Result<(), Error> {
         if picture.is_video {
             self.stream.quic.carry_video();
@@ -80,7 +84,7 @@ impl Mapping for OverQuic {
             // QUIC takes what is under way and as much again. More would wait there, where it cannot be given up.
             let connection = &mut self.stream.quic.connection;
             connection.set_send_window(2 * connection.congestion_state().window());
-            self.video.push(*picture);
+            self.video.push(picture.clone());
         } else {
             for frame in MediaFrame::all(picture) {
                 self.stream.send(frame.len(), |out| frame.put(out));

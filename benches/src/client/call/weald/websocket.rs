@@ -1,13 +1,15 @@
 //! A participant over WebSocket.
 
-use super::backlog::Backlog;
 use super::{Server, message, probe};
+use crate::base::adapt::Connection;
 use crate::base::error::{Doing as _, Error};
 use crate::base::traffic::FRAME_BYTES_MAX;
 use crate::client::buffered::Buffered;
+use crate::client::call::backlog::Backlog;
 use crate::client::call::frame::{self, FILLER, MediaFrame};
 use crate::client::call::mapping::{Each, Mapping};
 use crate::client::call::message::{Message, Picture};
+use crate::client::call::tcp;
 use crate::client::connection::ByteStream;
 use crate::client::wsframe::{self, MASK};
 use crate::link::Port;
@@ -57,6 +59,7 @@ fn put(frame: &MediaFrame, out: &mut Vec<u8>) {
     wsframe::put_message_head(frame.len(), out);
     let start = out.len();
     out.extend_from_slice(frame.head());
+    out.extend_from_slice(&frame.content);
     wsframe::mask(&mut out[start..], 0);
 
     let offset = frame.head().len() % MASK.len();
@@ -84,6 +87,10 @@ impl Mapping for OverWebSocket {
         self.socket.stream.port()
     }
 
+    fn connection(&self) -> Option<Connection> {
+        tcp::connection(&self.socket.stream)
+    }
+
     fn send(&mut self, picture: &Picture) -> Result<(), Error> {
         if !picture.is_video {
             MediaFrame::all(picture).for_each(|frame| put(&frame, &mut self.socket.out));
@@ -97,7 +104,7 @@ impl Mapping for OverWebSocket {
                 .doing("limit a socket's unsent bytes")?;
             self.is_limited = true;
         }
-        self.video.push(*picture);
+        self.video.push(picture.clone());
         Ok(())
     }
 
@@ -137,17 +144,18 @@ impl Mapping for OverWebSocket {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::call::frame::tests::picture;
+    use crate::client::call::frame::tests::{picture, report};
 
     #[test]
     fn the_template_gives_what_masking_the_whole_frame_gives() {
-        for bytes in [0, 23, 24, 255, 256, 1500] {
-            let frame = MediaFrame::all(&picture(bytes)).next().expect("a frame");
+        let pictures = [0, 23, 24, 255, 256, 1500].map(picture);
+        for picture in pictures.into_iter().chain([report(30)]) {
+            let frame = MediaFrame::all(&picture).next().expect("a frame");
             let [mut plain, mut masked, mut templated] = [Vec::new(), Vec::new(), Vec::new()];
             frame.put(&mut plain);
             wsframe::put_message(&plain, &mut masked);
             put(&frame, &mut templated);
-            assert_eq!(templated, masked, "{bytes}");
+            assert_eq!(templated, masked, "{picture:?}");
         }
     }
 }

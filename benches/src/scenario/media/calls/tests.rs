@@ -1,5 +1,7 @@
 //! Tests of a thread's participants, on a scripted clock.
 
+mod adapting;
+
 use super::*;
 use crate::base::options::tests::parse;
 use crate::figure;
@@ -7,6 +9,8 @@ use crate::figure;
 use crate::client::wsframe::encoded;
 use crate::scenario::media::listener;
 use drover_wire::weald::frame::Frame;
+
+const MS: u64 = 1_000_000;
 
 fn calls(line: &str) -> Calls {
     Calls::new(Plan::all(&parse(line).expect("arguments")).expect("a plan")[0])
@@ -44,11 +48,11 @@ fn the_frame_that_keeps_a_call_is_counted_by_no_run() {
     let mut load = calls("media --spawn --calls 1 --participants 2");
     (0..2).for_each(|place| load.add(0, CallId([1; 16]), place));
     load.is_refreshing = true;
-    let piece = settled(&mut load, 1, 5)[0];
+    let piece = settled(&mut load, 1, 5).remove(0);
 
     // It may arrive before the first run, or in the middle of one.
     for now_ns in [6, 30] {
-        load.piece(piece);
+        load.piece(piece.clone());
         settled(&mut load, 0, now_ns);
         assert_eq!((load.counts.delivered, load.counts.expected), (0, 0));
         load.begin(1, 10);
@@ -88,7 +92,7 @@ fn latency_counts_from_the_time_a_frame_was_due() {
         let is_stopped = (200_000_000..700_000_000).contains(&due_ns);
         let now_ns = if is_stopped { 700_000_000 } else { due_ns };
         load.due = load.queue.pop().map(|Reverse(due)| due);
-        let piece = settled(&mut load, sender, now_ns)[0];
+        let piece = settled(&mut load, sender, now_ns).remove(0);
         load.piece(piece);
         settled(&mut load, 1, now_ns + 1_000_000);
     }
@@ -171,36 +175,46 @@ fn what_exceeds_the_backlog_is_counted_as_the_generators_drop() {
     assert_eq!(load.counts.dropped, load.counts.sent);
 }
 
-/// Plays a call of three for 10 s. `delay_ms` gets a picture and the place of a recipient, and says how long it travels
-/// there, or that it is lost.
-fn play_meeting(options: &str, delay_ms: impl Fn(&Picture, usize) -> Option<u64>) -> Calls {
-    let mut load = calls(&format!(
-        "media --spawn --calls 1 --participants 3 --senders 1 {options}"
-    ));
-    (0..3).for_each(|place| load.add(0, CallId([1; 16]), place));
-    load.begin(1, 0);
-    load.open_window(0, 10_000_000_000);
+/// Plays the calls of these options, and lets the pacers go on for up to half a second, as a worker does. `delay_ns` gets a
+/// picture, the place of a recipient and the time, and says how long it travels there, or that it is lost.
+fn play(options: &str, gaps: Gaps, mut delay_ns: impl FnMut(&Picture, usize, u64) -> Option<u64>) -> Calls {
+    let line = format!("media --spawn {options}");
+    let mut load = Calls { gaps, ..calls(&line) };
+    let plan = load.plan;
+    for (call, place) in (0..plan.connections()).map(|connection| plan.participant(connection)) {
+        load.add(call, CallId([1; 16]), place);
+    }
+    load.begin(plan.calls, 0);
+    load.open_window(0, (parse(&line).expect("arguments").seconds * 1e9) as u64);
 
     let mut under_way = std::collections::BTreeMap::<(u64, usize), Vec<Piece>>::new();
+    let mut is_sending = true;
     loop {
-        let next_due = load.next_due();
-        if let Some(arrival) = under_way.first_entry()
-            && next_due.is_none_or(|due| arrival.key().0 <= due.at_ns)
-        {
-            let ((at_ns, to), pieces) = arrival.remove_entry();
-            pieces.into_iter().for_each(|piece| load.piece(piece));
-            settled(&mut load, to, at_ns);
-            continue;
+        let next_due = load.next_due().map(|due| (due.at_ns, due.connection));
+        let next_wake = load.adapting.as_ref().and_then(Adapting::next_wake);
+        let events = [under_way.keys().next().copied(), next_due, next_wake];
+        let Some(event @ (now_ns, connection)) = events.into_iter().flatten().min() else {
+            return load;
+        };
+        if is_sending && now_ns >= load.ends_ns && (load.has_sent_all() || now_ns > load.ends_ns + 500 * MS) {
+            load.stop_pacing();
+            is_sending = false;
         }
 
-        let Some(due) = next_due else { return load };
+        load.arrived = under_way.remove(&event).unwrap_or_default();
+        if next_due == Some(event) {
+            load.due = load.queue.pop().map(|Reverse(due)| due);
+        }
         let mut outbox = Outbox::default();
-        load.due = load.queue.pop().map(|Reverse(due)| due);
-        load.settle(due.connection, due.at_ns, &mut outbox);
+        load.settle(connection, now_ns, &mut outbox);
+
+        let (_, from) = plan.participant(connection);
         for picture in outbox.pictures {
-            for to in (0..3).filter(|to| *to != due.connection) {
-                if let Some(ms) = delay_ms(&picture, to) {
-                    let pieces = under_way.entry((due.at_ns + ms * 1_000_000, to)).or_default();
+            for to in plan.places().filter(|to| *to != from) {
+                if let Some(ns) = delay_ns(&picture, to, now_ns) {
+                    let pieces = under_way
+                        .entry((now_ns + ns, connection - from + to))
+                        .or_default();
                     pieces.extend(picture.pieces());
                 }
             }
@@ -208,30 +222,12 @@ fn play_meeting(options: &str, delay_ms: impl Fn(&Picture, usize) -> Option<u64>
     }
 }
 
-#[test]
-fn a_sender_follows_the_slowest_viewer_whose_reports_reach_it() {
-    let final_kbit_per_s = |delay_ms: &dyn Fn(&Picture, usize) -> Option<u64>| {
-        let load = play_meeting("--traffic video --adapt nada", delay_ms);
-        assert_eq!(
-            load.counts.delivered, load.counts.expected,
-            "reports are no part of the load"
-        );
-        (load.adapting.expect("a rate").bits_per_s(0) / 1e3).round()
-    };
-    assert_eq!(final_kbit_per_s(&|_, _| Some(20)), 911.0);
-
-    let is_report_of_last =
-        |picture: &Picture| picture.label.kind == Kind::Report && picture.label.place == 2;
-    assert_eq!(
-        final_kbit_per_s(&|picture, _| (!is_report_of_last(picture)).then_some(20)),
-        150.0
-    );
-
-    // From the fifth second on, a queue grows on the way to the last viewer.
-    let queue_ms = |picture: &Picture| picture.label.due_ns.saturating_sub(5_000_000_000) / 10_000_000;
-    let behind_a_queue =
-        final_kbit_per_s(&|picture, to| Some(20 + if to == 2 { queue_ms(picture) } else { 0 }));
-    assert!(behind_a_queue < 200.0, "{behind_a_queue}");
+/// Plays a call of three for 10 s. `delay_ms` is as in [`play`], without the time.
+fn play_meeting(options: &str, delay_ms: impl Fn(&Picture, usize) -> Option<u64>) -> Calls {
+    let options = format!("--calls 1 --participants 3 --senders 1 --seconds 10 {options}");
+    play(&options, Gaps::AreSkips, |picture, to, _| {
+        Some(delay_ms(picture, to)? * MS)
+    })
 }
 
 #[test]

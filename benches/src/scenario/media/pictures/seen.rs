@@ -1,5 +1,6 @@
 //! The totals and the time series of what viewers have seen. All times count from the beginning of the measured window.
 
+use super::flows::{self, Flow};
 use super::freezes::Stay;
 use crate::figure;
 use crate::figure::Figure;
@@ -8,11 +9,10 @@ use crate::figure::inflight::{Latencies, as_buckets, latencies, record};
 use crate::scenario::media::plan::Path;
 use crate::server::measure::Pictures;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
-/// The most samples in a run's time series.
-const SLOTS_MAX: u64 = 100;
-/// The shortest time that a sample covers, which is a few pictures.
-const SLOT_NS_MIN: u64 = 100_000_000;
+/// The most videos that get a time series each.
+const FLOWS_MAX: usize = 12;
 
 /// The pictures that were due in one stretch of time, counted once for each viewer.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -22,42 +22,6 @@ struct Slot {
     latency_max_ns: u64,
     /// The time within this stretch for which screens were frozen.
     frozen_ns: u64,
-    rates: Rates,
-}
-
-/// The rates of senders that adapt, in one stretch of time.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Rates {
-    /// The pictures that were made, and the sum of their target rates.
-    pictures: u64,
-    target_sum: f64,
-    /// The bytes of video that arrived in this stretch, whenever they were due.
-    delivered_bytes: u64,
-}
-
-impl Rates {
-    fn with(self, other: Self) -> Self {
-        Self {
-            pictures: self.pictures + other.pictures,
-            target_sum: self.target_sum + other.target_sum,
-            delivered_bytes: self.delivered_bytes + other.delivered_bytes,
-        }
-    }
-
-    /// The mean rates of one video, if any has adapted.
-    fn figures(self, length_ns: u64, screens: u64) -> Vec<(Figure, f64)> {
-        if self.pictures == 0 || screens == 0 {
-            return Vec::new();
-        }
-        let delivered = 8e6 * self.delivered_bytes as f64 / (length_ns as f64 * screens as f64);
-        vec![
-            (
-                figure::TARGET_KBIT_PER_S,
-                self.target_sum / self.pictures as f64 / 1e3,
-            ),
-            (figure::VIDEO_KBIT_PER_S, delivered),
-        ]
-    }
 }
 
 /// The sums over some pairs of a viewer and a sender.
@@ -110,11 +74,14 @@ pub(in crate::scenario::media) struct Seen {
     /// The index is a [`Path`].
     by_path: [Totals; 2],
     worst_frozen_percent: f64,
+    /// The videos whose senders adapt.
+    #[serde(default)]
+    pub(in crate::scenario::media) flows: Vec<Flow>,
 }
 
 impl Seen {
     pub(super) fn new(length_ns: u64) -> Self {
-        let slot_ns = length_ns.div_ceil(SLOTS_MAX).max(SLOT_NS_MIN);
+        let slot_ns = flows::slot_ns(length_ns);
         Self {
             length_ns,
             slot_ns,
@@ -122,6 +89,7 @@ impl Seen {
             screens: 0,
             by_path: [Totals::new(), Totals::new()],
             worst_frozen_percent: 0.0,
+            flows: Vec::new(),
         }
     }
 
@@ -168,18 +136,6 @@ impl Seen {
         self.worst_frozen_percent = self.worst_frozen_percent.max(percent);
     }
 
-    /// Notes the target rate of a picture.
-    pub(super) fn aim(&mut self, due_ns: u64, bits_per_s: f64) {
-        let rates = &mut self.slot(due_ns).rates;
-        rates.pictures += 1;
-        rates.target_sum += bits_per_s;
-    }
-
-    /// Notes a piece that has arrived from a sender with a target rate.
-    pub(super) fn deliver(&mut self, at_ns: u64, bytes: usize) {
-        self.slot(at_ns).rates.delivered_bytes += bytes as u64;
-    }
-
     /// Adds what another thread's viewers have seen in the same run.
     pub(in crate::scenario::media) fn with(mut self, other: Self) -> Self {
         for (slot, other) in self.slots.iter_mut().zip(other.slots) {
@@ -187,12 +143,12 @@ impl Seen {
             slot.shown += other.shown;
             slot.frozen_ns += other.frozen_ns;
             slot.latency_max_ns = slot.latency_max_ns.max(other.latency_max_ns);
-            slot.rates = slot.rates.with(other.rates);
         }
         for (totals, other) in self.by_path.iter_mut().zip(&other.by_path) {
             totals.add(other);
         }
         self.screens += other.screens;
+        self.flows.extend(other.flows);
         self.worst_frozen_percent = self.worst_frozen_percent.max(other.worst_frozen_percent);
         self
     }
@@ -222,13 +178,32 @@ impl Seen {
         ]);
         figures.extend(picture_quantiles(&all.latencies));
 
-        let rates = self
-            .slots
-            .iter()
-            .fold(Rates::default(), |sum, slot| sum.with(slot.rates));
-        figures.extend(rates.figures(self.length_ns, self.screens));
+        figures.extend(self.rates(0..self.length_ns));
         if self.by_path[Path::Bad as usize].expected > 0 {
             figures.extend(self.figures_by_path());
+        }
+        figures
+    }
+
+    /// The mean rates of the videos that adapt over whole slots, and those of each video if there are several.
+    fn rates(&self, span_ns: Range<u64>) -> Vec<(Figure, f64)> {
+        let mut figures = Vec::new();
+        if let Some([target, delivered]) = flows::mean_rates(&self.flows, span_ns.clone()) {
+            figures.extend([
+                (figure::TARGET_KBIT_PER_S, target),
+                (figure::VIDEO_KBIT_PER_S, delivered),
+            ]);
+        }
+        if !(2..=FLOWS_MAX).contains(&self.flows.len()) {
+            return figures;
+        }
+
+        for flow in &self.flows {
+            if let Some([target, delivered]) = flows::mean_rates(std::slice::from_ref(flow), span_ns.clone())
+            {
+                figures.push((figure::VIDEO_N_TARGET_KBIT_PER_S.of(flow.number), target));
+                figures.push((figure::VIDEO_N_DELIVERED_KBIT_PER_S.of(flow.number), delivered));
+            }
         }
         figures
     }
@@ -262,7 +237,9 @@ impl Seen {
     pub(in crate::scenario::media) fn into_pictures(self) -> Pictures {
         let mut samples = Vec::new();
         for (number, slot) in (1..).zip(&self.slots) {
-            if slot.expected == 0 && slot.frozen_ns == 0 && slot.rates.pictures == 0 {
+            // The window may end within its last slot.
+            let rates = self.rates((number - 1) * self.slot_ns..self.length_ns.min(number * self.slot_ns));
+            if slot.expected == 0 && slot.frozen_ns == 0 && rates.is_empty() {
                 continue;
             }
 
@@ -280,9 +257,7 @@ impl Seen {
             if slot.shown > 0 {
                 figures.push((figure::PICTURE_MAX_MS, slot.latency_max_ns as f64 / 1e6));
             }
-            // The window may end within its last slot.
-            let length_ns = self.slot_ns.min(self.length_ns - (number - 1) * self.slot_ns);
-            figures.extend(slot.rates.figures(length_ns, self.screens));
+            figures.extend(rates);
 
             let mut sample = figure::by_key(figures);
             sample.insert("at_s".into(), (number * self.slot_ns) as f64 / 1e9);

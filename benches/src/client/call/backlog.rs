@@ -1,14 +1,14 @@
-//! The pictures of a video that wait for its sender's connection.
+//! The pictures of a video that wait for its sender's connection, or in its pacer.
 //!
 //! What a stream has taken cannot be given up. So pictures wait here instead, and a sender on a slow path skips to its newest
 //! key frame, as a sender of Media over QUIC does.
 
-use crate::client::call::message::Picture;
-use crate::client::call::moq::AGE_MS_MAX;
+use super::message::Picture;
+use super::moq::AGE_MS_MAX;
 use std::collections::VecDeque;
 
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     /// From the oldest to the newest.
     pictures: VecDeque<Picture>,
     bytes: usize,
@@ -16,11 +16,12 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// Adds a picture. If the oldest one has waited too long by now, all before the newest key frame are given up.
-    pub(super) fn push(&mut self, picture: Picture) {
+    pub(crate) fn push(&mut self, picture: Picture) {
+        let due_ns = picture.label.due_ns;
         self.bytes += picture.bytes;
         self.pictures.push_back(picture);
 
-        let waited_ns = picture.label.due_ns.saturating_sub(self.pictures[0].label.due_ns);
+        let waited_ns = due_ns.saturating_sub(self.pictures[0].label.due_ns);
         if waited_ns < AGE_MS_MAX * 1_000_000 {
             return;
         }
@@ -35,14 +36,18 @@ impl Backlog {
     }
 
     /// Takes the oldest picture.
-    pub(super) fn pop(&mut self) -> Option<Picture> {
+    pub(crate) fn pop(&mut self) -> Option<Picture> {
         let picture = self.pictures.pop_front()?;
         self.bytes -= picture.bytes;
         Some(picture)
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pictures.is_empty()
     }
 }
 
