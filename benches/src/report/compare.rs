@@ -175,9 +175,9 @@ impl Comparison {
                     .push(format!("{}: FAILED after: {failure}", row.label()));
                 this.failed += 1;
             } else if let Some(other) = other {
-                let is_across_revisions = before.revision != after.revision;
+                let revisions = [before.revision, after.revision];
                 this.pairs
-                    .push(Pair::new(row, other, short_label, tolerance, is_across_revisions));
+                    .push(Pair::new(row, other, short_label, tolerance, revisions));
                 paired.push(other);
             } else {
                 this.unmatched.push(format!("{}: only before", row.label()));
@@ -346,7 +346,7 @@ impl Pair {
         after: &RowDocument,
         short_label: String,
         tolerance: f64,
-        is_across_revisions: bool,
+        revisions: [u32; 2],
     ) -> Self {
         let mut sides = [("before", before), ("after", after)].into_iter();
         let invalid = sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?)));
@@ -360,9 +360,7 @@ impl Pair {
                 let new = after.median(figure)?;
                 let spreads = [before, after].map(|row| row.spread(figure).unwrap_or_default());
                 let verdict = match verdict(figure.better, [old, new], spreads, tolerance) {
-                    _ if is_across_revisions && corrections::concern(figure, [before, after]) => {
-                        Verdict::Redefined
-                    }
+                    _ if corrections::concern(figure, [before, after], revisions) => Verdict::Redefined,
                     // A baseline measures the machine, so it is shown but not judged.
                     _ if before.is_baseline() => Verdict::Same,
                     // An invalid row has had less load than it names, so it is no evidence of a gain.

@@ -40,7 +40,14 @@ fn check_pairs(reports: &[(String, Document)]) -> Result<(), String> {
         if let Some((earlier, _)) = reports[..number].iter().find(|(_, other)| other == report) {
             return Err(format!("{file}: is the same report as {earlier}"));
         }
-        if let Some((newer, _)) = reports.iter().find(|(_, other)| other.revision > report.revision) {
+        // Revision 2 differs from 1 only for senders that adapt.
+        let adapts = report.rows.iter().any(|row| row.setting("adapt").is_some());
+        let alike_up_to = if report.revision == 1 && !adapts {
+            2
+        } else {
+            report.revision
+        };
+        if let Some((newer, _)) = reports.iter().find(|(_, other)| other.revision > alike_up_to) {
             return Err(format!(
                 "{file}: an earlier release wrote it than {newer}, and defined some figures differently"
             ));
@@ -309,6 +316,20 @@ mod tests {
             let error = merge(&reports).map(drop).expect_err("two revisions");
             assert!(error.starts_with("old.json: an earlier release"), "{error}");
             assert!(error.contains("new.json"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_report_without_the_pacer_is_refused_only_if_its_senders_adapt() {
+        for adapts in [false, true] {
+            let reports = [1, 2].map(|revision| {
+                let (file, mut report) = report("ws", 1, 1);
+                if adapts {
+                    report.rows[0].settings.insert("adapt".into(), "nada".into());
+                }
+                (file, Document { revision, ..report })
+            });
+            assert_eq!(check_pairs(&reports).is_err(), adapts);
         }
     }
 

@@ -228,3 +228,21 @@ fn a_corrected_figure_is_not_judged_against_an_older_report_which_still_has_its_
     let (result, text) = compared(&old, &new);
     assert!(result.is_ok() && text.contains("1 are not judged"), "{text}");
 }
+
+#[test]
+fn only_a_sender_that_adapts_is_not_judged_against_a_report_without_the_pacer() {
+    for (adapts, revision, is_judged) in [(true, 1, false), (true, 2, true), (false, 1, true)] {
+        let mut reports = [2.0, 50.0].map(|percent| with_figure("media", figure::FROZEN_PERCENT, percent));
+        reports[0].revision = revision;
+        for report in reports.iter_mut().filter(|_| adapts) {
+            report.rows[0].settings.insert("adapt".into(), "nada".into());
+        }
+
+        let (result, text) = compared(&reports[0], &reports[1]);
+        assert_eq!(
+            (result.is_err(), !text.contains("not judged")),
+            (is_judged, is_judged),
+            "{text}"
+        );
+    }
+}
