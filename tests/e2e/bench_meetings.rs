@@ -142,6 +142,21 @@ fn a_clip_with_one_key_frame_in_minutes_and_a_voice_from_a_file_are_both_scored(
 }
 
 #[test]
+fn videos_start_at_their_own_times_and_each_has_a_line_in_the_plot() {
+    let files = Files::new();
+    let options = "--calls 2 --threads 2 --adapt fixed --start 0,1.5 --seconds 3 --transports ws";
+    let report = report(&files, &format!("media {MEETING} {options}"));
+
+    let samples = rows(&report, "media")[0]["picture_series"][0].as_array().unwrap();
+    let first_s = |key: &str| samples.iter().find(|it| it.get(key).is_some()).unwrap()["at_s"].as_f64();
+    assert_eq!(first_s("video_1_target_kbit_per_s"), Some(0.1));
+    assert_eq!(first_s("video_2_target_kbit_per_s"), Some(1.6));
+
+    let plot = fs::read_to_string(files.path("plots/delivered-rates-over-time-kbit-s.svg")).unwrap();
+    assert!(plot.contains("video 1") && plot.contains("video 2"));
+}
+
+#[test]
 fn a_refused_command_leaves_an_earlier_file_of_pictures() {
     let files = Files::new();
     fs::write(files.path("pictures.csv"), "earlier").unwrap();

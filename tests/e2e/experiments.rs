@@ -256,6 +256,23 @@ fn a_stalled_group_delays_a_call_on_its_websocket() {
 }
 
 #[test]
+fn the_example_registers_a_rate_controller_that_can_be_varied() {
+    let line = "media --spawn --runs 1 --seconds 2.1 --viewers 1 --size 4000 --frames 10 --transports quic-mixed \
+                --vary adapt=gradient,fixed --vary key-frame=1";
+    let (report, _) = report_of(&example("gradient"), line);
+    let calls = rows(&report, "media");
+
+    assert_eq!(calls[0]["settings"]["adapt"], "gradient");
+    // It begins at 150 kbit/s, and grows by 8 % a second at most.
+    assert!(
+        (150.0..180.0).contains(&figure(calls[0], "target_kbit_per_s").round()),
+        "{report:#}"
+    );
+    assert_eq!(figure(calls[1], "target_kbit_per_s").round(), 320.0);
+    bench(line, 64);
+}
+
+#[test]
 fn the_example_registers_its_controller_at_both_ends() {
     assert!(include_str!("../../examples/congestion.rs").lines().count() < 100);
     let example = example("congestion");

@@ -10,8 +10,9 @@ use std::path::Path;
 /// The crate whose public items are all promised.
 const CLIENT: &str = "drover-client";
 /// The crates of which only the items that users are shown are promised.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 7] = [
     "drover",
+    "drover-benches",
     "drover-engine",
     "drover-import",
     "drover-storage",
@@ -51,7 +52,8 @@ impl Shown {
     }
 
     /// Whether a line of a listing is about a shown item, or about a member of one that is shown too. A type of the wire
-    /// is shown with all its members, because the client library hands its values to the user.
+    /// is shown with all its members, because the client library hands its values to the user. The manual describes the whole
+    /// interface of a rate controller.
     fn has(&self, line: &str) -> bool {
         let line = line.replace("<'a>::", "::").replace("<'_>::", "::");
         let Some(subject) = paths(&line)
@@ -60,6 +62,10 @@ impl Shown {
         else {
             return false;
         };
+
+        if subject.starts_with(&["drover_benches".into(), "adapt".into()]) {
+            return true;
+        }
 
         let is_wire = subject[0] == "drover_wire";
         (2..=subject.len()).any(|length| {
