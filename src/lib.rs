@@ -46,3 +46,8 @@ mod server;
 
 pub use cli::main;
 pub use config::{Environment, check_settings};
+
+/// The manual's rate controller is compiled as a test of the documentation.
+#[cfg(all(doctest, feature = "bench"))]
+#[doc = include_str!("../docs/lab/quic-experiments.md")]
+struct Experiments;
