@@ -97,7 +97,7 @@ pub(crate) fn size_windows(args: &mut Options) -> Result<(), Error> {
 pub(crate) fn prepare(args: &Options) -> Result<bool, Error> {
     let variants = variants(args)?;
     for variant in variants.iter().filter(|variant| variant.call != args.call) {
-        variant.check()?;
+        crate::scenario::table::check(variant)?;
     }
     // All combinations set the same parameters, so either every variant has a link or none has.
     let is_linked = has_link(&variants[0]);

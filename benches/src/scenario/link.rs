@@ -4,8 +4,8 @@
 //! `added_p99_ms` is the p99 latency over the link, minus its highest stated delay and minus the p99 over loopback. Without
 //! a bottleneck or reordering, that is the error of the emulation.
 
-use super::{Scenario, flag, joined, row};
 use super::drain::WAIT_MAX;
+use super::{Scenario, flag, joined, row};
 use crate::base::error::{Doing, Error};
 use crate::base::options::usage::Traits;
 use crate::base::options::{Options, heading};
