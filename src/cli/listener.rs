@@ -13,13 +13,17 @@ use drover_client::internal::operator::{self, Answer, Connection, Request, Respo
 use hyper::http::{HeaderValue, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use std::time::Duration;
+use std::cell::Cell;
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
 
 /// The timeout of a request for the list of workspaces. It is long because the first such request after a start reads
 /// them all from the store.
 const LISTING: Duration = Duration::from_secs(300);
 /// The pause before the second attempt to connect to `--url`, so that a proxy that is restarting can come back.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+/// How long an idle connection to `--url` is used again. A relay closes it after 10 s, and a NAT may forget it unnoticed.
+const IDLE_MAX: Duration = Duration::from_secs(8);
 
 /// The option that names a relay on another machine.
 #[derive(Debug, clap::Args)]
@@ -98,6 +102,9 @@ struct Remote {
     token_setting: Key,
     /// The outgoing proxy in `HTTPS_PROXY`.
     outgoing_proxy: Option<Proxy>,
+    /// The connection of the last request, and when that ended. A new one costs several round trips, and `top` sends
+    /// three requests for each frame.
+    idle: Cell<Option<(Connection, Instant)>>,
 }
 
 impl Remote {
@@ -126,6 +133,7 @@ impl Remote {
             token_setting: key,
             // An unusable proxy is ignored, as it is by the relay.
             outgoing_proxy: config.proxy().unwrap_or_default(),
+            idle: Cell::new(None),
         })
     }
 
@@ -135,19 +143,30 @@ impl Remote {
         let url = format!("{base}{}", for_a_proxy(path)).parse::<Uri>();
         let url = url.map_err(|error| Failure::usage(format!("the request cannot be made: {error}")))?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let request = self.authorise(Request::new(method, target, body).waiting(timeout));
+        let request = || self.authorise(Request::new(method, target, body).waiting(timeout));
 
-        let response = self.connect(&url, timeout)?.send(request);
-        let response =
+        // The other side may have closed an idle connection, so it is used only for a request that is safe to repeat.
+        let idle = self.idle.take();
+        let idle = idle.filter(|(_, since)| method == "GET" && since.elapsed() < IDLE_MAX);
+        let response = match idle.map(|(connection, _)| connection.send(request())) {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(error)) if error.kind() == ErrorKind::TimedOut => Err(error),
+            Some(Err(_)) | None => self.connect(&url, timeout)?.send(request()),
+        };
+        let mut response =
             response.map_err(|_| Failure::unavailable(format!("no answer from {base}: no response")))?;
         self.check_head(&response)?;
 
-        response.into_answer(ANSWER_BYTES_MAX).map_err(|_| {
+        let answer = response.read_answer(ANSWER_BYTES_MAX).map_err(|_| {
             Failure::unavailable(format!(
                 "the answer from {base} broke off, or exceeds {} MiB",
                 ANSWER_BYTES_MAX >> 20
             ))
-        })
+        })?;
+        if let Some(connection) = response.into_connection() {
+            self.idle.set(Some((connection, Instant::now())));
+        }
+        Ok(answer)
     }
 
     fn authorise(&self, request: Request) -> Request {
@@ -162,10 +181,10 @@ impl Remote {
 
     /// Connects to the host of `url`, in at most two attempts.
     fn connect(&self, url: &Uri, timeout: Duration) -> Result<Connection, Failure> {
-        let attempt = || Connection::to_url(url, self.outgoing_proxy.as_ref(), timeout);
-        let connected = attempt().or_else(|_| {
+        let attempt = |failed| Connection::to_url(url, self.outgoing_proxy.as_ref(), timeout, failed);
+        let connected = attempt(0).or_else(|_| {
             std::thread::sleep(RECONNECT_PAUSE);
-            attempt()
+            attempt(1)
         });
         connected.map_err(|error| {
             Failure::unavailable(format!("no answer from {}: cannot connect: {error}", self.base))

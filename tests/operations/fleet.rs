@@ -5,9 +5,11 @@ use crate::operator::{READ_TOKEN, TOKEN, TOKENS, ask, envelope, eventually, sess
 use crate::{Process, assert_ends, output, require, until};
 use drover_client::Connection;
 use drover_client::wire::id::GroupId;
+use drover_test_support::proxy;
 use drover_test_support::relay::{Banner, Relay, free_address, program};
 use serde_json::{Value, json};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use tempfile::TempDir;
 
 fn create(relay: &Relay, name: &str, limits: Value) -> Value {
@@ -214,6 +216,40 @@ impl Proxy {
     fn url(&self, login: &str) -> String {
         format!("http://{login}{}/drover/", self.address)
     }
+}
+
+/// A command that reaches the relay's private listener through `path`.
+fn command_through(path: &proxy::Proxy, line: &str) -> Command {
+    let mut command = Command::new(program());
+    command.env_clear().envs(TOKENS).args(line.split(' '));
+    command.args(["--url", &format!("http://{}", path.address)]);
+    command
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn top_keeps_its_connection_to_a_url_and_replaces_one_that_is_closed() {
+    let relay = Relay::start(&TOKENS);
+    let path = proxy::Proxy::start(relay.private_address());
+    // The second request for the nodes is the last of the five, and `top` fails without its answer.
+    let asked = AtomicUsize::new(0);
+    path.filter_requests(move |piece| !piece.starts_with(b"GET /nodes") || asked.fetch_add(1, SeqCst) != 1);
+
+    assert!(output(&mut command_through(&path, "top")).starts_with("relay.example: "));
+    assert_eq!(path.connections(), 2);
+}
+
+/// Some load balancers refuse a POST without a length.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_to_a_url_states_its_length_even_without_a_body() {
+    let relay = Relay::start(&TOKENS);
+    create(&relay, "a", Value::Null);
+    let path = proxy::Proxy::start(relay.private_address());
+    path.filter_requests(|piece| {
+        !piece.starts_with(b"POST ") || String::from_utf8_lossy(piece).contains("\r\ncontent-length: 0\r\n")
+    });
+
+    let printed = output(&mut command_through(&path, "workspace invite a --json"));
+    assert!(printed.parse::<Value>().unwrap()["code"].is_string());
 }
 
 #[test]

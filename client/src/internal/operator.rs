@@ -1,7 +1,7 @@
 //! The HTTP client of a relay's private listener, for the commands of `drover` and for the bench.
 //!
-//! Each request has a connection of its own. The functions block, and run hyper on the calling thread, so that a health
-//! check needs no further thread. They must therefore not be called from an async task.
+//! The functions block, and run hyper on the calling thread, so that a health check needs no further thread. They must
+//! therefore not be called from an async task.
 //!
 //! An error's kind says what went wrong. It is `TimedOut` if the other side was silent, `UnexpectedEof` if it closed the
 //! connection before the end of its response, and `InvalidData` if it does not speak HTTP as a relay does.
@@ -34,6 +34,8 @@ use tower_service::Service;
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time to open a TCP connection to the host of a URL, divided among its addresses.
 const URL_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval of TCP keep-alive probes to the host of a URL, so that a NAT keeps a connection whose answer takes minutes.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// A request to the private listener.
 pub struct Request {
@@ -54,11 +56,14 @@ impl Request {
     }
 
     fn with_body(method: &str, target: &str, content_type: &str, body: Bytes) -> Self {
-        let head = request::Builder::new()
+        let mut head = request::Builder::new()
             .method(method)
             .uri(target)
-            .header("connection", "close")
             .header("content-type", content_type);
+        // hyper states no length for an empty body, and some load balancers answer such a POST with 411.
+        if method == "POST" {
+            head = head.header("content-length", body.len());
+        }
         Self {
             head,
             body,
@@ -121,17 +126,18 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
 /// Sends a request straight to a relay, which `stream` is [connected](connect) to, and reads the whole answer.
 ///
 /// # Errors
-/// As [`Connection::send`] and [`Response::into_answer`].
+/// As [`Connection::send`] and [`Response::read_answer`].
 pub fn ask(stream: TcpStream, host: &str, request: Request, bytes_max: u64) -> io::Result<Answer> {
-    let response = Connection::over(stream, host)?.send(request)?;
+    let request = request.header("connection", "close");
+    let mut response = Connection::over(stream, host)?.send(request)?;
     // A relay answers in the version of the request.
     if response.head.version != Version::HTTP_11 {
         return Err(not_a_relay());
     }
-    response.into_answer(bytes_max)
+    response.read_answer(bytes_max)
 }
 
-/// The connection for one request.
+/// A connection that can take a request.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// The value of the `Host` header.
@@ -158,17 +164,24 @@ impl Connection {
     }
 
     /// Connects to the host of an `http` or `https` URL. The latter trusts the system's roots, and goes through `proxy`.
+    /// Each of the caller's `failed_attempts` makes this begin with the host's next address, since the failure may have come
+    /// only in the TLS handshake.
     ///
     /// # Errors
     /// If connecting or the TLS handshake fails, or takes longer than `timeout`.
-    pub fn to_url(url: &Uri, proxy: Option<&Proxy>, timeout: Duration) -> io::Result<Self> {
+    pub fn to_url(
+        url: &Uri,
+        proxy: Option<&Proxy>,
+        timeout: Duration,
+        failed_attempts: usize,
+    ) -> io::Result<Self> {
         let authority = url.authority().ok_or(ErrorKind::InvalidInput)?;
         let host = authority.host().trim_matches(['[', ']']);
 
         let runtime = new_runtime()?;
         let sender = wait(&runtime, timeout, async {
             if url.scheme_str() != Some("https") {
-                return start_http(connect_directly(url).await?).await;
+                return start_http(connect_directly(url, failed_attempts).await?).await;
             }
 
             let tunnel = match proxy {
@@ -177,7 +190,7 @@ impl Connection {
             };
             let stream = match tunnel {
                 Some(tunnel) => tunnel?,
-                None => connect_directly(url).await?,
+                None => connect_directly(url, failed_attempts).await?,
             };
 
             let tls = TlsConnector::from(Tls::system().map_err(io::Error::other)?.config());
@@ -210,7 +223,7 @@ impl Connection {
             body,
             unread: Bytes::new(),
             timeout,
-            runtime: self.runtime,
+            connection: self,
         })
     }
 }
@@ -224,7 +237,7 @@ pub struct Response {
     unread: Bytes,
     /// How long to wait for each piece.
     timeout: Duration,
-    runtime: Runtime,
+    connection: Connection,
 }
 
 impl Response {
@@ -242,7 +255,7 @@ impl Response {
     ///
     /// # Errors
     /// See [the module](self). The kind is `FileTooLarge` if the body is longer than `bytes_max`.
-    pub fn into_answer(self, bytes_max: u64) -> io::Result<Answer> {
+    pub fn read_answer(&mut self, bytes_max: u64) -> io::Result<Answer> {
         let status = self.status().as_u16();
         let mut body = Vec::new();
         self.take(bytes_max + 1).read_to_end(&mut body)?;
@@ -259,13 +272,21 @@ impl Response {
             body: String::from_utf8_lossy(&body).into_owned(),
         })
     }
+
+    /// The connection, for a further request. Call it once the body has been read. `None` if the other side has closed it.
+    pub fn into_connection(self) -> Option<Connection> {
+        let mut connection = self.connection;
+        let ready = async { connection.sender.ready().await.map_err(to_io_error) };
+        wait(&connection.runtime, self.timeout, ready).ok()?;
+        Some(connection)
+    }
 }
 
 impl Read for Response {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
             let next = async { self.body.frame().await.transpose().map_err(to_io_error) };
-            let Some(frame) = wait(&self.runtime, self.timeout, next)? else {
+            let Some(frame) = wait(&self.connection.runtime, self.timeout, next)? else {
                 return Ok(0);
             };
             // A frame without data holds trailers, which a relay does not send.
@@ -301,10 +322,11 @@ where
 }
 
 /// Opens a TCP connection to the host of `url`. Unlike [`connect`], it tries IPv4 while IPv6 has yet to answer.
-async fn connect_directly(url: &Uri) -> io::Result<tokio::net::TcpStream> {
-    let mut connector = HttpConnector::new_with_resolver(BlockingResolver);
+async fn connect_directly(url: &Uri, rotation: usize) -> io::Result<tokio::net::TcpStream> {
+    let mut connector = HttpConnector::new_with_resolver(BlockingResolver { rotation });
     connector.enforce_http(false);
     connector.set_nodelay(true);
+    connector.set_keepalive(Some(KEEP_ALIVE));
     connector.set_connect_timeout(Some(URL_CONNECT_TIMEOUT));
 
     match connector.call(url.clone()).await {
@@ -316,7 +338,10 @@ async fn connect_directly(url: &Uri) -> io::Result<tokio::net::TcpStream> {
 
 /// Resolves names on the calling thread. hyper's resolver starts a thread, and panics if the system refuses that.
 #[derive(Clone)]
-struct BlockingResolver;
+struct BlockingResolver {
+    /// How many of a name's addresses are moved from the front to the end.
+    rotation: usize,
+}
 
 impl Service<Name> for BlockingResolver {
     type Response = vec::IntoIter<SocketAddr>;
@@ -328,8 +353,14 @@ impl Service<Name> for BlockingResolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
+        let rotate = |found| {
+            let mut addresses = Vec::from_iter(found);
+            let first = self.rotation % addresses.len().max(1);
+            addresses.rotate_left(first);
+            addresses.into_iter()
+        };
         // The connector fills in the port.
-        future::ready((name.as_str(), 0).to_socket_addrs())
+        future::ready((name.as_str(), 0).to_socket_addrs().map(rotate))
     }
 }
 
