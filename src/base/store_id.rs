@@ -31,7 +31,8 @@ pub(crate) struct StoreId {
 }
 
 impl StoreId {
-    /// The id of the store of `config`. `None` for an embedded store that no process holds.
+    /// The id of the store of `config`. `None` for an embedded store that no process holds. Every other store needs an
+    /// id, or a relay on another store in the same data folder would answer for it.
     pub(crate) fn find(config: &Config) -> Option<Self> {
         match config.database() {
             Database::Embedded(folder) => Self::of_folder(&folder),

@@ -57,7 +57,7 @@ pub(crate) fn keyspace_path(config: &Config, keyspace: &str) -> PathBuf {
 }
 
 /// Whether a process on this machine holds the store. While one does, a command waits for it to listen.
-fn is_held(config: &Config) -> bool {
+pub(crate) fn is_held(config: &Config) -> bool {
     match config.database() {
         Database::Embedded(folder) => Embedded::is_held(&folder),
         Database::Scylla(_hosts, keyspace) => File::open(keyspace_path(config, &keyspace))

@@ -4,12 +4,23 @@
 //! without a wildcard. So the compiler finds every place that a new kind has to handle.
 
 use super::{Config, Database, Key, Value};
+use drover_storage::embedded::Embedded;
 use std::path::PathBuf;
 
 /// Whether the setting of this name says which store to open, or how to reach it. An export takes these settings from the
 /// relay's last start, and an import never takes them from an archive.
 pub(crate) fn is_store_setting(name: &str) -> bool {
     name == Key::DatabaseUrl.name || name.starts_with("DROVER_SCYLLA_")
+}
+
+impl Database {
+    /// Whether the store has been created, as its files on this machine show. `false` for one that has no files here.
+    pub(crate) fn is_on_disk(&self) -> bool {
+        match self {
+            Self::Embedded(folder) => Embedded::is_in(folder),
+            Self::Scylla(..) => false,
+        }
+    }
 }
 
 impl Config {
@@ -32,7 +43,8 @@ impl Config {
     }
 
     /// The folder on this machine that holds the store's files, whatever their format. The relay watches its disk and
-    /// checks its owner. `None` for a store that is reached over the network, and so may be away for a time.
+    /// checks its owner, and commands refuse a wrong folder. `None` for a store that is reached over the network, and so may
+    /// be away for a time.
     pub(crate) fn store_dir(&self) -> Option<PathBuf> {
         match self.database() {
             Database::Embedded(folder) => Some(folder),

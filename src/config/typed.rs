@@ -3,7 +3,7 @@
 //! otherwise the value is refused.
 
 use super::Source;
-use super::kind::{self, Database, Kind, Storage, Value};
+use super::kind::{self, Kind, Storage, Value};
 use super::size;
 use super::table::{GIGABYTE, Key};
 use drover_storage::embedded::Embedded;
@@ -98,10 +98,7 @@ fn holds_data(key: Key, value: &Value) -> bool {
                 || entries.any(|entry| entry.path().join("journal").exists())
         }
         Value::Text(path) => matches!(key.kind, Kind::Path) && Path::new(path).exists(),
-        Value::Database(database) => match database {
-            Database::Embedded(folder) => Embedded::is_in(folder),
-            Database::Scylla(..) => false,
-        },
+        Value::Database(database) => database.is_on_disk(),
         Value::Storage(Storage::Folder(folder)) => folder.is_dir(),
         _ => false,
     }

@@ -66,13 +66,14 @@ pub(crate) fn open(config: &Config, intent: Intent) -> Result<Opened, Failure> {
 
 /// Finds the store of `config`, and runs the checks of `intent` that come before opening it. Nothing is created.
 pub(crate) fn locate(config: &Config, intent: Intent) -> Result<Located<'_>, Failure> {
-    let place = match config.database() {
-        Database::Embedded(path) => {
-            for check in intent.rules().of_folder {
-                check(config, &path)?;
-            }
-            Place::Folder(Folder::new(config, path))
+    if let Some(folder) = config.store_dir() {
+        for check in intent.rules().of_folder {
+            check(config, &folder)?;
         }
+    }
+
+    let place = match config.database() {
+        Database::Embedded(path) => Place::Folder(Folder::new(config, path)),
         Database::Scylla(hosts, name) => Place::Keyspace(Keyspace::new(config, hosts, name)),
     };
     Ok(Located {
@@ -93,6 +94,9 @@ impl Located<'_> {
     }
 
     /// Opens the store, and runs the rest of the intent's checks.
+    ///
+    /// No check has looked for a store that has no [folder](Config::store_dir). With [`Access::Read`], such a store must
+    /// fail if it is missing, or an export under a misspelt name would take an empty one and succeed.
     pub(crate) fn open(&self) -> Result<Opened, Failure> {
         let opened = match &self.place {
             Place::Folder(folder) => match folder.open()? {

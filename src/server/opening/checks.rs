@@ -4,6 +4,7 @@
 //! the operator did not mean. Whether the store itself is usable is checked by opening it, for every command alike.
 
 use crate::base::logging::complain;
+use crate::base::store_lock;
 use crate::config::{Config, Key};
 use crate::failure::Failure;
 use crate::server::operator_key;
@@ -50,7 +51,7 @@ pub(super) enum Access {
     Write,
 }
 
-/// A check of the embedded store in this folder.
+/// A check of the store in this folder.
 type FolderCheck = fn(&Config, &Path) -> Result<(), Failure>;
 /// A check for any kind of store.
 type Check = fn(&Config) -> Result<(), Failure>;
@@ -58,7 +59,7 @@ type Check = fn(&Config) -> Result<(), Failure>;
 /// A row of the table in [`Intent::rules`].
 pub(super) struct Rules {
     pub(super) access: Access,
-    /// The checks before an embedded store is opened. Only that can be chosen by default, and so by mistake.
+    /// The checks before a store is opened, for every kind that has a [folder](Config::store_dir).
     pub(super) of_folder: &'static [FolderCheck],
     /// The checks once the command has had the store for itself.
     pub(super) once_held: &'static [Check],
@@ -101,8 +102,8 @@ fn has_folder(config: &Config, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Fails unless the folder holds a store, or a relay is creating one there.
-fn has_store(config: &Config, folder: &Path) -> Result<(), Failure> {
-    if !Embedded::is_held(folder) && !Embedded::is_in(folder) {
+fn has_store(config: &Config, _folder: &Path) -> Result<(), Failure> {
+    if !store_lock::is_held(config) && !config.database().is_on_disk() {
         return Err(no_store(config));
     }
     Ok(())
@@ -137,8 +138,8 @@ fn no_relay_if_default(config: &Config) -> Result<(), Failure> {
 }
 
 /// Refuses a *stray* store: one that nobody holds, although a relay answers.
-fn not_stray(config: &Config, folder: &Path) -> Result<(), Failure> {
-    if a_relay_answers(config) && !Embedded::is_held(folder) {
+fn not_stray(config: &Config, _folder: &Path) -> Result<(), Failure> {
+    if a_relay_answers(config) && !store_lock::is_held(config) {
         // Another user's store seems not to be held if its lock cannot be read.
         check_owners(config)?;
         return Err(runs_on_another_store(config));
