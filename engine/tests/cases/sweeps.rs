@@ -15,10 +15,11 @@ use std::sync::Arc;
 /// Long enough for the first sweep to begin, and too short for a second.
 const RUN_MS: u64 = 100_000;
 
-/// Runs the shards through their first sweep.
+/// Runs the shards through their first sweep, after which the next must be scheduled.
 fn sweep(store: &Memory, shards: Vec<Shard>) -> StoreUse {
     let mut host = Host::new(drover_test_host::Store::over(store.clone()), shards);
     host.advance(RUN_MS - 1);
+    assert!(host.next_wake_ms().is_some(), "the next sweep is scheduled");
     host.store_use()[0]
 }
 

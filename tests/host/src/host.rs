@@ -88,13 +88,18 @@ impl Host {
         self.shards.iter().all(Shard::drained)
     }
 
+    /// The earliest deadline of any shard's timers, on the monotonic clock.
+    pub fn next_wake_ms(&self) -> Option<u64> {
+        self.shards.iter().filter_map(Shard::next_wake_ms).min()
+    }
+
     /// Advances both clocks and fires each timer at its deadline.
     pub fn advance(&mut self, ms: u64) {
         let end_ms = self.now.mono_ms + ms;
         self.pump();
         while self.now.mono_ms < end_ms {
-            let wakes_ms = self.shards.iter().filter_map(Shard::next_wake_ms);
-            self.jump(wakes_ms.fold(end_ms, u64::min) - self.now.mono_ms);
+            let next_ms = self.next_wake_ms().unwrap_or(end_ms).min(end_ms);
+            self.jump(next_ms - self.now.mono_ms);
         }
     }
 
