@@ -108,13 +108,20 @@ fn is_data(line: &str, separator: Option<char>) -> bool {
 }
 
 /// Whether the line above the first `values` is a damaged one of their kind, and so must not pass for a header. It then
-/// has no more fields than they have, and one of those has a digit but no word.
+/// has no more fields than they have, and one of those has a digit but no word, and is no numbered title.
 fn is_damaged_data(header: &[&str], values: &[&str]) -> bool {
     let is_damaged_number = |field: &&str| {
         let mut words = field.split(|c: char| !c.is_alphabetic());
         field.contains(|c: char| c.is_ascii_digit()) && words.all(|word| word.chars().count() < 2)
     };
-    header.len() <= values.len() && header.iter().any(is_damaged_number)
+    let mut others = header.iter().filter(|field| !is_numbered_title(field));
+    header.len() <= values.len() && others.any(is_damaged_number)
+}
+
+/// Whether a field is a title that a program makes up for a column, such as R's `V1` or Spark's `_c0`.
+fn is_numbered_title(field: &str) -> bool {
+    let signs = Vec::from_iter(field.chars().filter(|sign| *sign != '_'));
+    matches!(signs[..], [letter, digit] if letter.is_alphabetic() && digit.is_ascii_digit())
 }
 
 /// Whether one of a line's fields labels it as a total or an average.
