@@ -7,7 +7,7 @@
 //! Raw baselines measure the machine, so they are shown but not judged. A row that is missing because its variant has
 //! failed is a regression too.
 
-mod corrections;
+pub(super) mod corrections;
 mod failures;
 
 use crate::base::error::{Doing as _, Error};

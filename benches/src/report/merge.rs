@@ -9,6 +9,7 @@ use crate::figure::combine::{Histograms, Parts, combine};
 
 use crate::figure::inflight::{buckets, latencies};
 use crate::figure::settings::Setting;
+use crate::report::compare::corrections::has_other_load_in_revision_2;
 use crate::report::document::{Document, RowDocument, curve};
 use crate::report::kind::RowKind;
 use crate::report::{origin, publish};
@@ -40,9 +41,9 @@ fn check_pairs(reports: &[(String, Document)]) -> Result<(), String> {
         if let Some((earlier, _)) = reports[..number].iter().find(|(_, other)| other == report) {
             return Err(format!("{file}: is the same report as {earlier}"));
         }
-        // Revision 2 differs from 1 only for senders that adapt.
-        let adapts = report.rows.iter().any(|row| row.setting("adapt").is_some());
-        let alike_up_to = if report.revision == 1 && !adapts {
+        // For most rows, revision 2 does not differ from 1.
+        let mut rows = reports.iter().flat_map(|(_, report)| &report.rows);
+        let alike_up_to = if report.revision == 1 && !rows.any(has_other_load_in_revision_2) {
             2
         } else {
             report.revision

@@ -4,6 +4,7 @@
 use crate::figure;
 use crate::figure::Figure;
 use crate::report::document::RowDocument;
+use crate::report::layout::is_video;
 use crate::server::table::MOQ_RELAY;
 
 const CORRECTED: [Figure; 5] = [
@@ -18,8 +19,7 @@ const CORRECTED: [Figure; 5] = [
 pub(super) fn concern(figure: Figure, rows: [&RowDocument; 2], [one, other]: [u32; 2]) -> bool {
     let lies_between = |revision| (one < revision) != (other < revision);
 
-    // A sender that adapts had no pacer and began in the warm-up, which has changed its load and so every figure.
-    if lies_between(2) && rows.iter().any(|row| row.setting("adapt").is_some()) {
+    if lies_between(2) && rows.into_iter().any(has_other_load_in_revision_2) {
         return true;
     }
     if !lies_between(1) {
@@ -33,4 +33,11 @@ pub(super) fn concern(figure: Figure, rows: [&RowDocument; 2], [one, other]: [u3
         let was_set_otherwise = row.server.name == MOQ_RELAY.name;
         CORRECTED.contains(&figure) || is_rate_of_call || row.is_pooled || was_set_otherwise
     })
+}
+
+/// Whether revision 2 has changed this row's load, and so every figure. A sender that adapts had no pacer and began in the
+/// warm-up, and a recorded clip did not begin at a key frame.
+pub(in crate::report) fn has_other_load_in_revision_2(row: &RowDocument) -> bool {
+    let is_clip = is_video(row) && row.setting("traffic").is_some_and(|name| name != "video");
+    is_clip || row.setting("adapt").is_some()
 }

@@ -246,3 +246,26 @@ fn only_a_sender_that_adapts_is_not_judged_against_a_report_without_the_pacer() 
         );
     }
 }
+
+#[test]
+fn only_a_clip_is_not_judged_against_a_report_in_which_it_began_anywhere() {
+    for (traffic, has_pictures, is_judged) in [
+        ("clip.csv", true, false),
+        ("call.csv", false, true),
+        ("video", true, true),
+    ] {
+        let mut reports = [2.0, 50.0].map(|ms| with_figure("media", figure::P99_MS, ms));
+        for report in &mut reports {
+            report.rows[0].settings.insert("traffic".into(), traffic.into());
+        }
+        // The older report has no score for the pictures, since its run met no key frame.
+        reports[0].revision = 1;
+        if has_pictures {
+            let shown = figure::PICTURES_SHOWN_PERCENT.key;
+            reports[1].rows[0].median.insert(shown.into(), 100.0);
+        }
+
+        let (result, text) = compared(&reports[0], &reports[1]);
+        assert_eq!(result.is_err(), is_judged, "{traffic}: {text}");
+    }
+}
