@@ -286,13 +286,14 @@ pub(super) fn vary(values: impl Iterator<Item = f64>) -> bool {
     most - least > 0.01 * least.abs()
 }
 
-/// Writes a heading and plots `series` below it, with at most [`LINES_MAX`] lines in each plot. Writes nothing unless
+/// Writes a heading and plots `series` below it, with at most [`LINES_MAX`] lines in each plot. A page gets nothing unless
 /// their values [`vary`].
 pub(super) fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
     let heights = series.iter().flat_map(|one| &one.points).map(|(_, y)| *y);
     // Series of single points, as in a scatter plot, also differ by where they stand.
     let dots = series.iter().filter(|one| one.points.len() == 1);
-    if !vary(heights) && !vary(dots.map(|one| one.points[0].0)) {
+    let is_dull = !vary(heights) && !vary(dots.map(|one| one.points[0].0));
+    if series.is_empty() || (is_dull && !xml.keeps_dull_plots) {
         return;
     }
 

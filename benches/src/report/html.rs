@@ -34,9 +34,10 @@ pub(super) fn page(document: &Document) -> String {
     page::frame(&heading, |xml| body(xml, document))
 }
 
-/// The page's plots as SVG files, each with a name made of its title.
+/// The page's plots and those that it leaves out, as SVG files, each with a name made of its title.
 pub(super) fn plots(document: &Document) -> Vec<(String, String)> {
     let mut xml = Xml::default();
+    xml.keeps_dull_plots = true;
     body(&mut xml, document);
 
     let mut counts = std::collections::HashMap::new();
@@ -90,7 +91,9 @@ fn body(xml: &mut Xml, document: &Document) {
         std::mem::swap(&mut first_of_pictures, &mut other_of_pictures);
     }
     shown.pictures_over_time(xml, first_of_pictures);
-    if let Some(figure) = lead {
+    if let Some(figure) = lead
+        && (xml.keeps_dull_plots || shown.differs(figure))
+    {
         shown.plot(xml, figure, &figure.title());
     }
 
@@ -133,13 +136,14 @@ fn body(xml: &mut Xml, document: &Document) {
     for figure in of_video
         .chain(&PLOTTED)
         .filter(|figure| lead.is_none_or(|lead| lead.key != figure.key))
+        .filter(|figure| shown.differs(figure))
     {
         shown.plot(xml, figure, &figure.title());
     }
 
     shown.pictures_over_time(xml, other_of_pictures);
     // Without a voice, a video's frames are the pieces of its pictures, which have just been plotted.
-    if !has_video || rows().any(|row| row.setting("voice").is_some()) {
+    if xml.keeps_dull_plots || !has_video || rows().any(|row| row.setting("voice").is_some()) {
         shown.calls_over_time(xml, other_over_time);
     }
     for way in Direction::busy(&document.rows) {
@@ -183,13 +187,14 @@ impl Shown<'_> {
         }
     }
 
-    /// Plots one figure: as lines if the rows form a sweep over a numeric setting, and otherwise as one bar for each
-    /// row. There is no plot unless the rows' medians [vary](chart::vary).
-    pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
-        if !chart::vary(self.document.rows.iter().filter_map(|row| row.median(figure))) {
-            return;
-        }
+    /// Whether the rows' medians of `figure` [vary](chart::vary).
+    pub(super) fn differs(&self, figure: &Figure) -> bool {
+        chart::vary(self.document.rows.iter().filter_map(|row| row.median(figure)))
+    }
 
+    /// Plots one figure: as lines if the rows form a sweep over a numeric setting, and otherwise as one bar for each
+    /// row.
+    pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
         let swept = self
             .sweep
             .iter()
@@ -250,7 +255,8 @@ impl Shown<'_> {
             Vec::from_iter(bars)
         };
         let [good, bad] = [figure::GOOD_FROZEN_PERCENT, figure::BAD_FROZEN_PERCENT].map(bars);
-        if bad.is_empty() || !chart::vary(good.iter().chain(&bad).map(|bar| bar.value)) {
+        let is_dull = !chart::vary(good.iter().chain(&bad).map(|bar| bar.value));
+        if bad.is_empty() || (is_dull && !xml.keeps_dull_plots) {
             return;
         }
 
@@ -412,7 +418,8 @@ impl Shown<'_> {
             });
         }
 
-        if series.iter().any(|one| one.points.len() + one.failed.len() > 1) {
+        let is_drawn = |one: &Series| xml.keeps_dull_plots || one.points.len() + one.failed.len() > 1;
+        if series.iter().any(is_drawn) {
             chart::lines(
                 xml,
                 [unit, "p99 latency, ms"],

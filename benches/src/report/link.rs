@@ -51,7 +51,7 @@ impl Shown<'_> {
         self.tables(xml, way.title, columns.collect());
 
         self.throughput_against_delay(xml, way);
-        for figure in way.plotted() {
+        for figure in way.plotted().into_iter().filter(|figure| self.differs(figure)) {
             self.plot(xml, figure, &format!("{} {}", way.title, figure.title()));
         }
 
@@ -170,7 +170,7 @@ fn plot_with_handovers(xml: &mut Xml, title: &str, lines: &[Series], handovers_s
     // fraction of a microsecond, so the values are rounded first to keep it from widening the range.
     let points = lines.iter().flat_map(|line| &line.points);
     let values = points.map(|point| (point.1 * 100.0).round() / 100.0);
-    if !chart::vary(values.clone()) {
+    if lines.is_empty() || !(xml.keeps_dull_plots || chart::vary(values.clone())) {
         return;
     }
     let axes = [Axis::Linear, axis(values.clone())];

@@ -71,6 +71,7 @@ pub(crate) fn frame(answer: &str, body: impl FnOnce(&mut Xml)) -> String {
 /// Puts the plots that `draw` writes behind a line that the reader can unfold. Writes nothing if there are none.
 pub(super) fn folded_plots(xml: &mut Xml, summary: &str, draw: impl FnOnce(&mut Xml)) {
     let mut folded = Xml::default();
+    folded.keeps_dull_plots = xml.keeps_dull_plots;
     draw(&mut folded);
     if folded.plots.is_empty() {
         return;

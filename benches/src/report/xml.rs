@@ -13,6 +13,9 @@ pub(crate) struct Xml {
     out: String,
     /// The plots that were drawn into this document, each as its title and the text of a stand-alone SVG file.
     pub(super) plots: Vec<(String, String)>,
+    /// Whether plots that show nothing are drawn too. A page leaves them out, but a script that reads the files of `--svg`
+    /// needs its file whatever the values are.
+    pub(super) keeps_dull_plots: bool,
 }
 
 impl Xml {
@@ -20,7 +23,7 @@ impl Xml {
     pub(super) fn html() -> Self {
         Self {
             out: "<!DOCTYPE html>\n".to_owned(),
-            plots: Vec::new(),
+            ..Self::default()
         }
     }
 

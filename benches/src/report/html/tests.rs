@@ -180,7 +180,7 @@ fn a_handover_begins_with_the_frames_played_over_time_and_marks_its_moment() {
 }
 
 #[test]
-fn one_bar_one_point_and_a_level_line_get_no_plot() {
+fn one_bar_one_point_and_a_level_line_are_left_off_the_page_but_get_their_files() {
     let mut document = document();
     document.rows.truncate(1);
     let row = &mut document.rows[0];
@@ -202,8 +202,19 @@ fn one_bar_one_point_and_a_level_line_get_no_plot() {
     };
     row.link_series = vec![vec![sample(1.0), sample(2.0)]];
 
+    let mut page = Xml::default();
+    body(&mut page, &document);
+    let titles = Vec::from_iter(page.plots.into_iter().map(|(title, _)| title));
+    assert_eq!(titles, ["Uplink over time: round trip, ms"]);
+
     let names = Vec::from_iter(plots(&document).into_iter().map(|(name, _)| name));
-    assert_eq!(names, ["uplink-over-time-round-trip-ms.svg"]);
+    for name in [
+        "operations-per-second.svg",
+        "uplink-throughput-against-queueing-delay-kbit-s.svg",
+        "uplink-over-time-queue-drops.svg",
+    ] {
+        assert!(names.iter().any(|it| it == name), "{name}: {names:?}");
+    }
 }
 
 #[test]
