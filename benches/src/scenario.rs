@@ -67,6 +67,9 @@ const RAMP: Duration = Duration::from_millis(300);
 const WARM_UP: Duration = Duration::from_secs(1);
 /// How long the relay may be silent while answers are outstanding.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest wait for a run's last messages while they keep arriving. A message cannot count as lost, as a frame of a call
+/// can, so the run then fails. The limit therefore allows for the windows of hundreds of clients on a slow link.
+const LAST_MESSAGES_TIMEOUT: Duration = Duration::from_secs(300);
 /// The number of connections that fill a log before it is read.
 const LOADERS: usize = 8;
 /// The number of SENDs that each connection keeps in flight while it fills a log.
@@ -332,7 +335,58 @@ fn turn_until<L: Load>(
     Ok(())
 }
 
+/// Waits for the messages that are under way when a run ends, for at most `limit`. A long wait is announced.
+fn await_last<L: Load>(
+    net: &mut Net,
+    load: &mut L,
+    limit: Duration,
+    waiting_for: &str,
+    done: impl Fn(&L) -> bool,
+) -> Result<(), Error> {
+    let began = Instant::now();
+    let mut is_announced = false;
+    turn_until(net, load, DRAIN_TIMEOUT, waiting_for, |load| {
+        if !is_announced && began.elapsed() > drain::UNANNOUNCED {
+            is_announced = true;
+            tell!("still waiting for the last {waiting_for}, for at most {limit:?}");
+        }
+        done(load) || began.elapsed() > limit
+    })?;
+
+    if !done(load) {
+        return Err(Error::Unexpected(format!(
+            "the last {waiting_for} took more than {limit:?}"
+        )));
+    }
+    Ok(())
+}
+
 /// Shorthand for [`Row::new`].
 fn row(name: &'static str, what: String, runs: Vec<MeasuredRun>) -> Row {
     Row::new(name, what, runs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Idle;
+
+    impl Load for Idle {
+        fn message(&mut self, _: usize, _: &[u8]) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn settle(&mut self, _: usize, _: u64, _: &mut Vec<u8>) -> Result<(), Error> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn the_wait_for_the_last_messages_fails_at_its_limit() {
+        let mut net = Net::new().expect("a loop");
+        let mut wait = |is_done| await_last(&mut net, &mut Idle, Duration::ZERO, "PUSH", |_| is_done);
+        assert!(wait(true).is_ok());
+        assert!(wait(false).is_err_and(|error| error.to_string().contains("the last PUSH took more")));
+    }
 }

@@ -285,3 +285,13 @@ fn the_example_registers_its_controller_at_both_ends() {
     );
     bench(&line, 64);
 }
+
+#[test]
+#[ignore = "needs the emulated link"]
+fn a_long_wait_for_the_last_messages_is_announced() {
+    // The window takes 8 s to cross the link.
+    let line =
+        "fanout --spawn --connections 1 --window 50 --size 1000 --seconds 1 --runs 1 --link down.rate=50";
+    let said = String::from_utf8(bench(line, 0).stderr).unwrap();
+    assert_eq!(said.matches("still waiting for").count(), 1, "{said}");
+}

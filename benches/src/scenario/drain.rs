@@ -18,7 +18,7 @@ const QUIET: Duration = Duration::from_millis(250);
 /// retransmission timeout, but not for the minutes in which a very slow link empties its queue.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// A longer wait than this is announced, so that the bench does not seem to hang.
-const UNANNOUNCED: Duration = Duration::from_secs(5);
+pub(super) const UNANNOUNCED: Duration = Duration::from_secs(5);
 
 /// A load on its event loop, after its last frame was sent.
 pub(super) trait Ending {

@@ -7,7 +7,7 @@
 use super::ingest::read_uint;
 use super::spread::{self, Spread};
 use super::writer::send_ack;
-use super::{Bench, DRAIN_TIMEOUT, Scenario, TAG_PUSH, TICK, flag, keeping, ramp, row, turn_until};
+use super::{Bench, LAST_MESSAGES_TIMEOUT, Scenario, TAG_PUSH, TICK, await_last, flag, keeping, ramp, row};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::base::options::usage::Flag;
@@ -261,10 +261,10 @@ fn measure(args: &Options, bench: &Bench, net: &mut Net, load: &mut Fanout) -> R
     // This stops the writers: outside a closed loop they send only when `turn` tells them to.
     load.closed_loop = false;
     if run.cut_short.is_none() {
-        turn_until(
+        await_last(
             net,
             load,
-            DRAIN_TIMEOUT,
+            LAST_MESSAGES_TIMEOUT,
             "PUSH at some subscriber",
             Fanout::all_arrived,
         )

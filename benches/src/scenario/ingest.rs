@@ -3,7 +3,7 @@
 
 use super::spread::{self, Spread};
 use super::writer::Writer;
-use super::{Bench, DRAIN_TIMEOUT, Scenario, TICK, WARM_UP, flag, keeping, ramp, row, turn_until};
+use super::{Bench, LAST_MESSAGES_TIMEOUT, Scenario, TICK, WARM_UP, await_last, flag, keeping, ramp, row};
 use crate::base::error::Error;
 use crate::base::options::Options;
 use crate::client::blocking::{OPENED_AT_ONCE, open_all};
@@ -262,7 +262,7 @@ impl Ingest {
     /// Stops sending, and waits for the outstanding answers.
     pub(super) fn stop(&mut self, net: &mut Net) -> Result<(), Error> {
         self.open = false;
-        turn_until(net, self, DRAIN_TIMEOUT, "SEND_ACK", |load| {
+        await_last(net, self, LAST_MESSAGES_TIMEOUT, "SEND_ACK", |load| {
             load.writers.iter().all(|writer| writer.under_way() == 0)
         })
     }

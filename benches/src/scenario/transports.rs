@@ -9,7 +9,7 @@
 //!
 //! The lowest latency of a run is the link's own delay, so `p99_above_min_ms` is what loss and queueing add.
 
-use super::{Bench, DRAIN_TIMEOUT, Scenario, flag, media, row, stamped, turn_until};
+use super::{Bench, LAST_MESSAGES_TIMEOUT, Scenario, await_last, flag, media, row, stamped};
 use crate::base::error::Error;
 use crate::base::options::{Options, Transport};
 use crate::client::blocking::{self, BlockingClient, open_all};
@@ -263,7 +263,7 @@ fn chat(args: &Options, bench: &Bench, subscribers: usize, other: Other) -> Resu
 
     // The window closes before the wait for the last PUSHes, and the latencies are filled in after it.
     let mut run = window.close(expected, latencies())?;
-    turn_until(&mut net, &mut load, DRAIN_TIMEOUT, "PUSH", |load| {
+    await_last(&mut net, &mut load, LAST_MESSAGES_TIMEOUT, "PUSH", |load| {
         load.latencies.len() >= expected
     })?;
     run.latencies = load.latencies;
