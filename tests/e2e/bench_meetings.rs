@@ -2,9 +2,14 @@
 //! pictures. Of times, only bounds are asserted that a busy machine cannot break.
 
 use crate::bench::{Files, command, figure, read, rows};
+use clap::{Args as _, FromArgMatches as _};
+use drover_benches::BenchCommand;
+use drover_benches::adapt::{self, Connection, Controller, Limits, Report, Sender};
+use drover_test_support::relay::program;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::Mutex;
 
 /// A video of at most 0.3 Mbit/s to two viewers, which is light enough for a debug build.
 const MEETING: &str = "--spawn --runs 1 --viewers 2 --size 2400 --frames 10";
@@ -116,6 +121,49 @@ fn a_sender_adapts_to_reports_that_cross_the_relay_and_its_voice_is_scored_too()
 
     let plot = fs::read_to_string(files.path("plots/rates-over-time-with-ws-kbit-s.svg")).unwrap();
     assert!(plot.contains("target rate") && plot.contains("delivered rate"));
+}
+
+#[test]
+fn a_controller_reads_the_round_trip_and_the_window_of_its_connection() {
+    static SEEN: Mutex<Vec<Option<Connection>>> = Mutex::new(Vec::new());
+    struct Watcher;
+    impl Controller for Watcher {
+        fn on_report(&mut self, _report: &Report, sender: &Sender) {
+            SEEN.lock().unwrap().push(sender.connection);
+        }
+
+        fn limits(&self, _sender: &Sender) -> Limits {
+            Limits {
+                encoder_bits_per_s: 100e3,
+                ..Limits::default()
+            }
+        }
+    }
+    adapt::register("watcher", |_| Box::new(Watcher));
+
+    for transport in ["ws", "quic-mixed"] {
+        // Only this process knows the controller, so the bench runs here.
+        let line = format!(
+            "bench media {MEETING} --adapt watcher --seconds 2 --no-baselines --transports {transport}"
+        );
+        let relay = format!("--spawn-command={}", program());
+        let matches = BenchCommand::augment_args(clap::Command::new("bench"))
+            .get_matches_from(line.split(' ').chain([&*relay]));
+        drover_benches::run(
+            &BenchCommand::from_arg_matches(&matches).unwrap(),
+            &mut Vec::new(),
+        )
+        .unwrap();
+
+        let seen = std::mem::take(&mut *SEEN.lock().unwrap());
+        let is_known = |state: &Option<Connection>| {
+            state.is_some_and(|it| !it.round_trip.is_zero() && it.window_bytes > 1000)
+        };
+        assert!(
+            !seen.is_empty() && seen.iter().all(is_known),
+            "{transport}: {seen:?}"
+        );
+    }
 }
 
 #[test]
