@@ -6,8 +6,7 @@
 
 mod tracks;
 
-use super::recording::{SIZE, TIME};
-use super::source::Entry;
+use super::source::{Entry, SIZE, TIME};
 use crate::base::columns::{self, Sheet, titles};
 use crate::base::error::Error;
 use tracks::Listed;

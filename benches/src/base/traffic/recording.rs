@@ -2,16 +2,13 @@
 
 use super::ffprobe;
 use super::source::{
-    BURST_BYTES_MAX, Content, Defaults, Entry, FRAMES_PER_S_MAX, Kind, Pace, SPAN_S_MAX, Source,
+    BURST_BYTES_MAX, Content, Defaults, Entry, FRAMES_PER_S_MAX, Kind, Pace, SIZE, SPAN_S_MAX, Source, TIME,
 };
 use super::video::KEY_INTERVAL_S;
-use crate::base::columns::{self, Column, Notation, Sheet, Table, titles};
+use crate::base::columns::{self, Notation, Sheet, Table, titles};
 use crate::base::error::Error;
 use std::path::{Path, PathBuf};
 
-/// The columns of a list. Each is recognised by any of these substrings in its title.
-pub(super) const TIME: Column = Column::time("time", &["time", "ms", "sec"]);
-pub(super) const SIZE: Column = Column::whole("size", &["size", "len", "bytes"]);
 /// The shortest usual time between two frames of speech, in milliseconds.
 const SPEECH_INTERVAL_MS_MIN: f64 = 10.0;
 /// The titles that Wireshark and tshark give to the seconds since the previous packet.

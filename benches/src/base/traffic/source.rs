@@ -1,5 +1,6 @@
 //! What a kind of traffic provides, and the limits that all kinds keep.
 
+use crate::base::columns::Column;
 use std::path::Path;
 
 /// The most ciphertext in a MEDIA frame.
@@ -13,6 +14,10 @@ pub(crate) const BURST_BYTES_MAX: usize = 1 << 20;
 pub(crate) const FRAMES_PER_S_MAX: f64 = 10_000.0;
 /// The longest recording, and the longest time between two frames: a day.
 pub(crate) const SPAN_S_MAX: f64 = 86_400.0;
+
+/// The columns of a file of entries. Each is recognised by any of these substrings in its title.
+pub(super) const TIME: Column = Column::time("time", &["time", "ms", "sec"]);
+pub(super) const SIZE: Column = Column::whole("size", &["size", "len", "bytes"]);
 
 /// The size of a key frame without `--key-frame`, as a multiple of the mean size of the other pictures.
 pub(crate) const KEY_FRAME: usize = 10;
