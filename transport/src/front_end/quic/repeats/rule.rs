@@ -150,6 +150,13 @@ impl Rule {
         let explained = sent as f64 * self.baseline.explained_share();
         self.excess_packets = (self.excess_packets + lost as f64 - explained).max(0.0);
 
+        // A video that begins during the ramp ends it, since its first key frame would look like the copies' queue.
+        if let Some(attempt) = &mut self.attempt
+            && call == Call::Video
+        {
+            attempt.ramp_ends_at = attempt.ramp_ends_at.min(now);
+        }
+
         let queue = rtt.saturating_sub(min_rtt);
         let has_ecn_mark = has_event && lost == 0;
         let has_ramp_queued = self
@@ -341,6 +348,22 @@ mod tests {
                 path.share.unwrap()
             });
             assert_eq!(shares, expected);
+        }
+    }
+
+    #[test]
+    fn a_small_queue_ends_the_ramp_unless_a_video_has_begun() {
+        for (call, share) in [(Call::Voice, None), (Call::Video, Some(1.0))] {
+            let mut path = Path {
+                call: Call::Voice,
+                ..Path::new()
+            };
+            path.seconds_until_copy();
+
+            path.call = call;
+            path.queue_ms = 9;
+            path.send(0, 0);
+            assert_eq!(path.share, share);
         }
     }
 
