@@ -114,14 +114,20 @@ fn is_damaged_data(header: &[&str], values: &[&str]) -> bool {
         let mut words = field.split(|c: char| !c.is_alphabetic());
         field.contains(|c: char| c.is_ascii_digit()) && words.all(|word| word.chars().count() < 2)
     };
-    let mut others = header.iter().filter(|field| !is_numbered_title(field));
-    header.len() <= values.len() && others.any(is_damaged_number)
+    let is_damaged = |(index, field)| is_damaged_number(field) && !is_numbered_title(field, index);
+    header.len() <= values.len() && header.iter().enumerate().any(is_damaged)
 }
 
-/// Whether a field is a title that a program makes up for a column, such as R's `V1` or Spark's `_c0`.
-fn is_numbered_title(field: &str) -> bool {
+/// Whether a field is a title that a program makes up for the column with this index, such as R's `V1` or Spark's `_c0`.
+fn is_numbered_title(field: &str, index: usize) -> bool {
     let signs = Vec::from_iter(field.chars().filter(|sign| *sign != '_'));
-    matches!(signs[..], [letter, digit] if letter.is_alphabetic() && digit.is_ascii_digit())
+    let [letter, digit] = signs[..] else {
+        return false;
+    };
+
+    // Some programs count from 0, and others from 1.
+    let is_its_number = |number: u32| (index..=index + 1).contains(&(number as usize));
+    letter.is_alphabetic() && digit.to_digit(10).is_some_and(is_its_number)
 }
 
 /// Whether one of a line's fields labels it as a total or an average.
