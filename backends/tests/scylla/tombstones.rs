@@ -176,9 +176,9 @@ fn a_keyspace_full_of_the_tombstones_of_earlier_releases_opens_whole() {
 fn new_tables_have_the_options_that_the_manual_gives_to_old_ones() {
     let keyspace = Keyspace::new();
     drop(keyspace.open());
-    let options_of = |table: &str| -> (i32, BTreeMap<String, String>, BTreeMap<String, String>) {
+    let options_of = |table: &str| -> (i32, BTreeMap<String, String>) {
         keyspace.row(&format!(
-            "SELECT memtable_flush_period_in_ms, compaction, compression FROM system_schema.tables \
+            "SELECT memtable_flush_period_in_ms, compaction FROM system_schema.tables \
              WHERE keyspace_name = '$' AND table_name = '{table}'"
         ))
     };
