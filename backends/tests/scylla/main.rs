@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod compression;
 mod extensions;
 mod faults;
 mod index;
