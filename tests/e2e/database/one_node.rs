@@ -313,12 +313,14 @@ async fn a_role_that_may_not_check_the_commit_log_is_told_its_grant() {
     }
     assert!(shows_one_node(&private, "unchecked"));
 
-    // A running relay asks again every minute, and goes on serving.
+    // A running relay asks again every minute. It warns of what it finds, and goes on serving.
     node.execute(&[GRANT]).await;
     Wait::USUAL
         .at_most_s(180)
         .until(|| shows_one_node(&private, "periodic"));
     assert!(!shows_one_node(&private, "unchecked"));
+    let log = node.folder.path().join("relay.log");
+    Wait::USUAL.until(|| std::fs::read_to_string(&log).unwrap().contains(IS_PERIODIC));
     drop(relay);
 
     let log = node.refusal_of_start(node.drover("relay", "drover", "serve"));

@@ -1,6 +1,6 @@
 //! Checks whether the database syncs writes before it acknowledges them. If most nodes do not, a relay refuses to start, and
 //! no store is created. Any other doubt is a warning. So is everything for a command on an existing store, because the repair
-//! after a crash needs the commands. A running relay repeats the check, but only for its metric.
+//! after a crash needs the commands. A running relay repeats the check, but only for its metric and the warning.
 //!
 //! The relay cannot be relied on to notice such a loss afterwards: ScyllaDB always syncs conditional writes, so the beats survive a
 //! crash that takes acknowledged messages.
@@ -86,6 +86,17 @@ impl Survey {
         2 * self.count(Answer::Periodic) > answered
     }
 
+    /// Warns if more nodes have a periodic commit log than had one in the `earlier` survey.
+    pub(super) fn warn_of_periodic_since(&self, earlier: &Self) {
+        let nodes = self.count(Answer::Periodic);
+        if nodes > earlier.count(Answer::Periodic) {
+            tracing::warn!(
+                nodes,
+                "the database's {IS_PERIODIC} (see docs/operating/scylladb.md)"
+            );
+        }
+    }
+
     /// Adds the metric that shows the answers.
     pub(crate) fn metrics(&self, page: &mut Page) {
         let nodes = [
@@ -121,13 +132,7 @@ pub(super) async fn check(
         )));
     }
 
-    let nodes = survey.count(Answer::Periodic);
-    if nodes > 0 {
-        tracing::warn!(
-            nodes,
-            "the database's {IS_PERIODIC} (see docs/operating/scylladb.md)"
-        );
-    }
+    survey.warn_of_periodic_since(&Survey::default());
 
     let nodes = survey.unchecked();
     if nodes > 0 {

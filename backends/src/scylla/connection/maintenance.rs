@@ -88,11 +88,13 @@ async fn watch_dictionaries(cql: &Cql) {
     std::future::pending().await
 }
 
-/// Keeps the metric of the commit logs current, so that its alerts end once the database is mended. Never ends.
+/// Keeps the metric of the commit logs current, so that its alerts end once the database is mended, and warns of a node
+/// that has become periodic. Never ends.
 async fn watch_commit_logs(cql: &Cql) {
     loop {
         sleep(COMMIT_LOGS_EVERY).await;
         if let Ok(survey) = Survey::take(&cql.connection().session, &cql.options).await {
+            survey.warn_of_periodic_since(&cql.commit_logs.load());
             cql.commit_logs.store(Arc::new(survey));
         }
     }
