@@ -35,6 +35,15 @@ struct Gradient {
 }
 
 impl Gradient {
+    fn new(video: Video) -> Self {
+        Self {
+            video,
+            bits_per_s: LEAST_BITS_PER_S,
+            samples: Vec::new(),
+            last_report: Duration::ZERO,
+        }
+    }
+
     /// The slope of the line that fits the delays best. It is not a number unless two samples differ in time.
     fn slope(&self) -> f64 {
         let count = self.samples.len() as f64;
@@ -86,14 +95,7 @@ impl Controller for Gradient {
 }
 
 fn main() -> ExitCode {
-    adapt::register("gradient", |video| {
-        Box::new(Gradient {
-            video,
-            bits_per_s: LEAST_BITS_PER_S,
-            samples: Vec::new(),
-            last_report: Duration::ZERO,
-        })
-    });
+    adapt::register("gradient", |video| Box::new(Gradient::new(video)));
 
     let mut args: Vec<OsString> = std::env::args_os().collect();
     if args.len() == 1 {
