@@ -255,14 +255,15 @@ fn voice_gets_the_cap_for_a_slow_path_back_after_the_camera() {
     let mut world = after_a_camera(STREAMS);
     world.run_until(33_000);
 
+    // From about 240 kbit/s on, a path counts as slow only at times, because its lost packets add to its rate.
     world.setup = Setup {
         queue_ms: 60,
-        ..call(STREAMS, 240, 5)
+        ..call(STREAMS, 200, 5)
     };
     world.run_until(38_000);
     let dropped_before = world.link.dropped;
     world.run_until(43_000);
-    let dropped_percent = (world.link.dropped - dropped_before) * 100 / (5 * 30_000);
-    // Without the cap, the queue drops as many bytes as the path carries.
-    assert!(dropped_percent < 60, "{dropped_percent}");
+    let dropped_percent = (world.link.dropped - dropped_before) * 100 / (5 * 25_000);
+    // Without the cap, the queue drops two thirds as many bytes as the path carries.
+    assert!(dropped_percent < 35, "{dropped_percent}");
 }
