@@ -1,6 +1,6 @@
 //! Controls the fault-injection library in `tests/faults/` from a test.
 
-use crate::relay::Relay;
+use crate::relay::{Relay, build_folder};
 use crate::wait::eventually;
 use std::fs;
 use std::path::PathBuf;
@@ -9,6 +9,16 @@ use tempfile::TempDir;
 pub use crate::wait::TIMEOUT;
 
 const LIBRARY: &str = "libdrover_faults.so";
+
+/// The library's file. Cargo keeps one for each way in which it has built it, and the newest is of the present source.
+fn library() -> PathBuf {
+    let builds = std::fs::read_dir(build_folder().join("build/drover-faults")).expect("the library is built");
+    let files = builds.map(|build| build.unwrap().path().join("out").join(LIBRARY));
+    let newest = files
+        .filter(|file| file.exists())
+        .max_by_key(|file| file.metadata().unwrap().modified().unwrap());
+    newest.expect("the library is built")
+}
 
 /// [`eventually`], for a condition with a name.
 pub async fn until(what: &str, mut is_there: impl FnMut() -> bool) {
@@ -37,16 +47,13 @@ impl Faults {
         self.folder.path().join("control")
     }
 
-    /// The environment variables that preload the library into a program. Cargo builds the library next to this test.
+    /// The environment variables that preload the library into a program.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let test = std::env::current_exe().unwrap();
-        let library = test.with_file_name(LIBRARY);
-        assert!(library.exists(), "{}: not built", library.display());
         let text = |path: PathBuf| path.to_str().unwrap().to_owned();
         vec![
             // The loader splits this variable at spaces, so the folder is named separately.
             ("LD_PRELOAD".into(), LIBRARY.into()),
-            ("LD_LIBRARY_PATH".into(), text(library.with_file_name(""))),
+            ("LD_LIBRARY_PATH".into(), text(library().with_file_name(""))),
             ("FAULTS_CONTROL".into(), text(self.control())),
         ]
     }

@@ -26,10 +26,10 @@ pub fn program() -> &'static str {
     &PATH
 }
 
-/// The folder in which Cargo builds the programs, which is one above that of the tests.
-fn build_folder() -> PathBuf {
+/// The folder in which Cargo builds the programs. A test is in its subfolder `build/PACKAGE/HASH/out`.
+pub(crate) fn build_folder() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    test.ancestors().nth(2).unwrap().to_owned()
+    test.ancestors().nth(5).unwrap().to_owned()
 }
 
 /// The program of an example. `cargo test` builds the examples, unless it is asked for certain tests only. In that case
