@@ -116,14 +116,14 @@ install_tool() {
   fi
 }
 
-# The web client's packages need Node 20.19, which is newer than Debian 12's.
+# The web client needs Node 26, which is newer than Debian 12's.
 install_web_packages() {
-  is_new_enough() { has npm && printf '%s\n' v20.19.0 "$(node --version)" | sort -CV; }
+  is_new_enough() { has npm && printf '%s\n' v26.0.0 "$(node --version)" | sort -CV; }
   if ! is_new_enough && has micromamba; then
-    micromamba create -qy -p "$tools/node" -c conda-forge nodejs=22
+    micromamba create -qy -p "$tools/node" -c conda-forge nodejs=26
     hash -r
   fi
-  is_new_enough || { echo 'the web client needs Node 20.19 or later with npm; install it, or micromamba' >&2; exit 1; }
+  is_new_enough || { echo 'the web client needs Node 26 or later with npm; install it, or micromamba' >&2; exit 1; }
 
   # npm writes this file at the end of an installation.
   if [ ! client/web/node_modules/.package-lock.json -nt client/web/package-lock.json ]; then

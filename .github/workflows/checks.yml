@@ -54,7 +54,7 @@ jobs:
       # Debian's Node is too old for the web client.
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       # The scripts build helm, actionlint and an S3 server with Go, and skip their checks without it.
       - uses: actions/setup-go@v5
         with:

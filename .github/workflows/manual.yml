@@ -20,7 +20,7 @@ jobs:
         run: docs/build-site --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_SHA"
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - name: Put the web app beside it
         run: deploy/build-app target/site/app
       - uses: actions/upload-pages-artifact@v3

@@ -95,17 +95,10 @@ export async function askKept(url: string, length: number, { signal }: Watch, ma
   return kept < length ? kept : 0;
 }
 
-/**
- * Whether this is Node itself. Other runtimes imitate its `process`, but name themselves in `navigator`, which Node 20
- * lacks.
- */
+/** Whether this is Node itself. Other runtimes imitate its `process`, but name themselves in `navigator`. */
 export function isNode(): boolean {
-  const { navigator, process } = globalThis as {
-    navigator?: { userAgent?: string };
-    process?: { versions?: { node?: string } };
-  };
-  if (process?.versions?.node === undefined) return false;
-  return navigator === undefined || navigator.userAgent?.startsWith("Node.js") === true;
+  const { navigator } = globalThis as { navigator?: { userAgent?: string } };
+  return navigator?.userAgent?.startsWith("Node.js") === true;
 }
 
 /**

@@ -126,7 +126,7 @@ export class Group {
   }
 
   /** Derives a cipher for one purpose from the MLS exporter. Only the members of this epoch can derive it. */
-  async exportCipher(purpose: string, context: Bytes = EMPTY): Promise<Cipher> {
+  async exportCipher(purpose: string, context = EMPTY): Promise<Cipher> {
     const label = `drover room v1 ${purpose}`;
     return Cipher.fromKey(
       await mls.mlsExporter(this.state.keySchedule.exporterSecret, label, context, 32, await suite()),

@@ -76,10 +76,7 @@ export function unreachable(relay: string, cause?: unknown): RoomError {
 }
 
 async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver): Promise<Channel> {
-  // Node has a WebSocket of its own only from version 22 on.
-  const Socket =
-    typeof WebSocket === "undefined" ? ((await import("ws")).default as unknown as typeof WebSocket) : WebSocket;
-  const socket = new Socket(url);
+  const socket = new WebSocket(url);
   socket.binaryType = "arraybuffer";
 
   const opened = new Promise((resolve, reject) => {
