@@ -1,5 +1,6 @@
 //! The `drover` executable: sets up the allocator, and runs the library's `main`.
 
+use libmimalloc_sys::{mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default};
 use mimalloc::MiMalloc;
 
 #[global_allocator]
@@ -21,17 +22,11 @@ const RECLAIMED_PAGES_MAX: std::ffi::c_long = 16;
 
 /// Sets the options that keep mimalloc from doing long work on a shard. Its environment variables override them.
 fn tune_allocator() {
-    // `libmimalloc_sys` has no constants for these options, so their numbers are written out. The assertion fails the
-    // build if the number of options changes, since they may then have moved.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    const PAGE_MAX_RECLAIM: libmimalloc_sys::mi_option_t = 41;
-    const _: () = assert!(libmimalloc_sys::_mi_option_last == 47);
-
     #[allow(unsafe_code)]
     // SAFETY: the options exist, and no other thread runs yet.
     unsafe {
-        libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
-        libmimalloc_sys::mi_option_set_default(PAGE_MAX_RECLAIM, RECLAIMED_PAGES_MAX);
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);
+        mi_option_set_default(mi_option_page_max_reclaim, RECLAIMED_PAGES_MAX);
     }
 }
 

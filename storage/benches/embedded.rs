@@ -267,7 +267,7 @@ fn fill_until_killed(folder: &Path) {
     let store = Embedded::open(folder).expect("opens");
     let values: Vec<Bytes> = (0..4096).map(|_| random.bytes(1024)).collect();
     let mut bytes = 0;
-    for n in 0_u64.. {
+    for n in 0..u64::MAX {
         let appends = (n * 1000..(n + 1) * 1000).map(|n| Append {
             stream: stream(n % FULL_GROUPS),
             seq: n / FULL_GROUPS + 1,

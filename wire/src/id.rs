@@ -78,46 +78,56 @@ macro_rules! bytes_id {
 bytes_id!(
     /// Identifies a group: a set of devices that can read the same messages, which they encrypt with MLS (Messaging
     /// Layer Security). The id is opaque to the relay.
-    GroupId, 32
+    GroupId,
+    32
 );
 bytes_id!(
     /// A BLAKE3-256 value: content address, set digest, fingerprint.
-    Hash, 32
+    Hash,
+    32
 );
 bytes_id!(
     /// An Ed25519 public key: a device, a recovery key, an authorizer, a quorum member.
-    PublicKey, 32
+    PublicKey,
+    32
 );
 bytes_id!(
     /// The form in which a workspace's access set lists a member's key: the BLAKE3 hash of the public key followed by
     /// the workspace's [`Salt`].
-    EntryHash, 32
+    EntryHash,
+    32
 );
 bytes_id!(
     /// An Ed25519 signature.
-    Signature, 64
+    Signature,
+    64
 );
 bytes_id!(
     /// The 16 bytes that identify an invite. They are part of the invite's link.
-    Token, 16
+    Token,
+    16
 );
 bytes_id!(
     /// A value that a device chooses when it redeems an invite. It identifies the device's reservation, so that a
     /// repeated request does not use the invite twice.
-    Nonce, 16
+    Nonce,
+    16
 );
 bytes_id!(
     /// The key under which the relay stores a *wrap*, which is a group's secret encrypted for recovery. Clients compute
     /// this key in a blinded form, and the relay treats it as opaque bytes.
-    WrapTag, 32
+    WrapTag,
+    32
 );
 bytes_id!(
     /// A call's identifier.
-    CallId, 16
+    CallId,
+    16
 );
 bytes_id!(
     /// A workspace's 32 random bytes, used to compute each [`EntryHash`].
-    Salt, 32
+    Salt,
+    32
 );
 
 impl EntryHash {

@@ -280,7 +280,7 @@ fn unknown_outcomes_of_beats_fences_and_map_changes_have_no_double_effect() {
         let b = cluster.start(2, 8);
         until(|| a.slots() == 512);
         a.await_beats(2);
-        let b = Some(b).filter(|_| !target_leaves);
+        let b = (!target_leaves).then_some(b);
         a.proxy.heal();
         until(|| a.slots() + b.as_ref().map_or(0, Running::slots) == SLOTS);
         assert_eq!(a.proxy.deliver_late() > 0, fault == Fault::Delay);

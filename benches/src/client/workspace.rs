@@ -274,7 +274,7 @@ fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     if digits.len() != 2 * N {
         return None;
     }
-    for (byte, pair) in out.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in out.iter_mut().zip(digits.as_chunks::<2>().0) {
         let value = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
         *byte = value(pair[0])? << 4 | value(pair[1])?;
     }

@@ -34,7 +34,7 @@ fn cost(messages: usize, bytes: usize) -> u64 {
 
 /// Adds `cost` to `sum`, unless that would exceed `max`.
 fn add_within(sum: &AtomicU64, cost: u64, max: u64) -> bool {
-    sum.fetch_update(Relaxed, Relaxed, |sum| (sum + cost <= max).then_some(sum + cost))
+    sum.try_update(Relaxed, Relaxed, |sum| (sum + cost <= max).then_some(sum + cost))
         .is_ok()
 }
 
@@ -77,7 +77,7 @@ impl DiskBudget {
     /// Reduces the overdraft by messages that have been delivered.
     pub(crate) fn repay(&self, messages: usize, bytes: usize) {
         let reduce = |owed: u64| (owed > 0).then(|| owed.saturating_sub(cost(messages, bytes)));
-        let _ = self.overdraft.fetch_update(Relaxed, Relaxed, reduce);
+        let _ = self.overdraft.try_update(Relaxed, Relaxed, reduce);
     }
 
     /// Sets by how many undelivered bytes the messages to connected recipients may exceed the budget.

@@ -293,7 +293,7 @@ impl Realm {
             let stored: records::Probation = records::get(value)?;
             let device = PublicKey::from_slice(device).ok_or(StoreError::Damaged)?;
             // The field is written as whole 32-byte hashes, so there is no remainder to check.
-            let pinned = stored.pinned.chunks_exact(32).filter_map(EntryHash::from_slice);
+            let pinned = stored.pinned.as_chunks().0.iter().copied().map(EntryHash);
             let probation = chain::Probation {
                 introduced_version: stored.introduced_version,
                 pinned: pinned.collect(),

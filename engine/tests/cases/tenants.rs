@@ -442,7 +442,7 @@ struct Crashing(Memory, AtomicUsize);
 
 impl Scheduler for Crashing {
     fn schedule(&self, job: Job) {
-        let take = || self.1.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        let take = || self.1.try_update(Relaxed, Relaxed, |left| left.checked_sub(1));
         if job.is_write && take().is_err() {
             job.run(None, None)()
         } else {

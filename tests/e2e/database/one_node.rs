@@ -62,6 +62,7 @@ impl OwnNode {
         command
     }
 
+    #[expect(clippy::result_large_err, reason = "the error is the driver's own")]
     async fn log_in(&self) -> Result<Session, NewSessionError> {
         let builder = SessionBuilder::new().known_node(&self.address);
         builder.user("cassandra", "cassandra").build().await

@@ -33,6 +33,9 @@ pub mod trace;
 pub mod trueseal;
 pub mod weald;
 
+// The program has this dependency only for its features.
+use drover_test_features as _;
+
 pub use harness::report;
 pub use plan::{Plan, Seed};
 pub use weald::{client, codes, model, sabotage};

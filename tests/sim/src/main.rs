@@ -166,7 +166,7 @@ fn many(seeds: Range<u64>, threads: usize, restrictions: &Seed, run: Runner<'_>)
 
     println!("looking for a smaller world that breaks the same rule");
     let smallest = report::shrink(&failed, violation.rule, run);
-    one(&smallest, run, PrintTrace::Always);
+    let _ = one(&smallest, run, PrintTrace::Always);
     println!("first:    {failed}\nsmallest: {smallest}");
     ExitCode::FAILURE
 }

@@ -23,4 +23,7 @@ pub mod memory;
 pub mod mount;
 pub mod relay;
 
+// The manifest names this crate only for its features.
+use drover_transport as _;
+
 pub use drover_test_features::{folders, http, proxy, runs, wait};

@@ -181,7 +181,7 @@ impl ConnectionLimit {
         let take = |taken| (taken < ceiling).then_some(taken + 1);
         if self
             .taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .is_err()
         {
             self.refused.fetch_add(1, Ordering::Relaxed);
@@ -203,7 +203,7 @@ impl ConnectionLimit {
         !may_take_more(taken, left)
             && self
                 .next_probe_ms
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, advance)
                 .is_ok()
     }
 

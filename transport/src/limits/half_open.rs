@@ -123,10 +123,7 @@ impl HalfOpenLimit {
         let most = self.permits.min(free);
         let take = |taken| (taken < most).then_some(taken + 1);
 
-        match self
-            .taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
-        {
+        match self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             Ok(_) => {
                 permit.counted = true;
                 Ok(permit)

@@ -125,8 +125,13 @@ pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {
     let root = tree(bytes, 0);
     let out = Node { counter: 0, ..root };
     let mut hash = [0; 32];
-    for (bytes, word) in hash.chunks_exact_mut(4).zip(out.compress(out.flags | ROOT)) {
-        bytes.copy_from_slice(&word.to_le_bytes());
+    for (bytes, word) in hash
+        .as_chunks_mut()
+        .0
+        .iter_mut()
+        .zip(out.compress(out.flags | ROOT))
+    {
+        *bytes = word.to_le_bytes();
     }
     hash
 }

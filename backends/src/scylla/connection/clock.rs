@@ -54,7 +54,7 @@ impl Timestamps {
         let ceiling = self.ceiling.load(SeqCst);
         let after = |last: i64| (last + 1).max(wall_us.min(ceiling - RESERVE_US));
         let advance = |last| (after(last) <= ceiling).then_some(after(last));
-        let next = after(self.last.fetch_update(SeqCst, SeqCst, advance).ok()?);
+        let next = after(self.last.try_update(SeqCst, SeqCst, advance).ok()?);
 
         // `close` lowers the ceiling before it reads `last`. So either it has seen this timestamp, or this check fails.
         (next <= self.ceiling.load(SeqCst)).then_some(next)

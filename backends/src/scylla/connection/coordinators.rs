@@ -198,6 +198,7 @@ impl Coordinators {
 
 /// Repeats an attempt that the node has refused because it does not know the statement, and so has not carried out. The driver
 /// prepares it again once, but Cassandra can evict a statement right after preparing it.
+#[expect(clippy::result_large_err, reason = "the error is the driver's own")]
 async fn while_unprepared<T, F>(
     attempt: impl Fn(Arc<Route>) -> F,
     route: Arc<Route>,

@@ -63,11 +63,12 @@ async fn bucket_entries(cql: &Cql, name: Name, read: BucketRead) -> Result<Vec<I
         };
         extend_from_rows(cql, name, bucket, before, max, &mut entries).await?;
 
-        let packed = pack.chunks_exact(ENTRY_BYTES).zip(start..);
+        let packed = pack.as_chunks::<ENTRY_BYTES>().0.iter().zip(start..);
         let packed = packed
             .filter(|(_, position)| *position >= next)
             .take(max - entries.len());
-        entries.extend(packed.map(|(mut entry, position)| {
+        entries.extend(packed.map(|(entry, position)| {
+            let mut entry = entry.as_slice();
             let mut id = Hash([0; Hash::LEN]);
             entry.copy_to_slice(&mut id.0);
             IndexEntry {

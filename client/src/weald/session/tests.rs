@@ -171,7 +171,7 @@ fn what_was_not_acknowledged_is_sent_again_verbatim() {
         relay.frame(1, &message);
     }
     rig.disconnect(&mut relay);
-    let first: Vec<_> = relay.received.drain(..).collect();
+    let first: Vec<_> = std::mem::take(&mut relay.received);
     rig.connect(&mut relay);
     settle(&mut relay, &mut [&mut rig]);
     assert_eq!(relay.received[..5], first[..]);

@@ -59,8 +59,10 @@ impl Operation for Refresh {
         let found = realm.live_invite(&token, wall_ms).and_then(|invite| {
             let group_position = invite
                 .scopes
-                .chunks_exact(GroupId::LEN)
-                .position(|s| s == group.0)?;
+                .as_chunks()
+                .0
+                .iter()
+                .position(|scope| *scope == group.0)?;
             Some((invite, group_position))
         });
         let Some((invite, group_position)) = found else {

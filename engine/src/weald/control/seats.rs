@@ -225,8 +225,11 @@ impl Operation for CommitScope {
         let is_repeated = realm.commits.contains(&(request.token, request.nonce, *group));
         let joined_scopes = invite
             .scopes
-            .chunks_exact(GroupId::LEN)
-            .filter_map(GroupId::from_slice)
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(GroupId)
             .filter(|scope| scope == group || realm.commits.contains(&(request.token, request.nonce, *scope)))
             .count();
         let consumes_seat = !seat.consumed && joined_scopes == invite.scope_count();

@@ -223,7 +223,7 @@ pub(crate) struct Refreshed {
 impl Invite {
     /// Whether the group is in the invite's scope.
     pub(crate) fn has_scope(&self, group: &[u8]) -> bool {
-        self.scopes.chunks_exact(32).any(|scope| scope == group)
+        self.scopes.as_chunks::<32>().0.iter().any(|scope| scope == group)
     }
 
     /// The number of groups in the invite's scope.

@@ -1,6 +1,6 @@
 //! Checks the database before fjall opens it, because fjall recovers by truncating.
 //!
-//! Left to itself, fjall 3.1.13 behaves as follows:
+//! Left to itself, fjall 3.1.14 behaves as follows:
 //!
 //! - it **silently truncates a journal after the last batch that parses**, whether the cause is a torn tail or one flipped
 //!   bit with thousands of good batches after it;

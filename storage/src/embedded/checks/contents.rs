@@ -1,6 +1,6 @@
 //! Checks the length fields in fjall's files.
 //!
-//! fjall 3.1.13 allocates for as many entries as a count declares before it reads them or verifies a checksum. One
+//! fjall 3.1.14 allocates for as many entries as a count declares before it reads them or verifies a checksum. One
 //! flipped bit can request gigabytes, and the failed allocation aborts the process. So the counts that it reads while
 //! opening are checked first:
 //!

@@ -88,7 +88,7 @@ impl Bypass {
     pub(crate) fn was_read(&self, bytes: usize) {
         let drained =
             |level: u64| (level > 0).then(|| level.saturating_sub(bytes as u64 * CACHED_PER_BYTE_READ));
-        let _ = self.level.fetch_update(Relaxed, Relaxed, drained);
+        let _ = self.level.try_update(Relaxed, Relaxed, drained);
     }
 
     /// Adds a write to the leaky bucket. Returns whether writes have exceeded the allowed rate by so much that this one
@@ -101,8 +101,8 @@ impl Bypass {
         let filled = |level: u64| level.saturating_sub(leaked) + bytes as u64;
 
         // The bucket's level is capped, so that writes return to the cache soon after even a long flood has ended.
-        let capped = |level| Some(filled(level).min(2 * self.limits.burst_bytes));
-        let (Ok(level) | Err(level)) = self.level.fetch_update(Relaxed, Relaxed, capped);
+        let capped = |level| filled(level).min(2 * self.limits.burst_bytes);
+        let level = self.level.update(Relaxed, Relaxed, capped);
         filled(level) > self.limits.burst_bytes && rate != u64::MAX
     }
 

@@ -461,8 +461,8 @@ fn encode_head_and_trailer(
         contents.usage.len() as u32,
         back,
     ];
-    for (place, number) in commit.chunks_exact_mut(4).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (place, number) in commit.as_chunks_mut().0.iter_mut().zip(numbers) {
+        *place = number.to_le_bytes();
     }
     commit[32..40].copy_from_slice(&contents.lsn.to_le_bytes());
     commit[40..48].copy_from_slice(&salt.to_le_bytes());
@@ -537,7 +537,7 @@ impl Commit {
             let heads = meta.take(count.checked_mul(RECORD_HEAD)?)?;
 
             let mut intact = 0;
-            for head in heads.chunks_exact(RECORD_HEAD) {
+            for head in heads.as_chunks::<RECORD_HEAD>().0 {
                 let mut head = FieldReader(head);
                 let delta = head.u32()?;
                 let length = head.u32()?;

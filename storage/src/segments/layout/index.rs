@@ -415,7 +415,7 @@ impl Summary {
         let mut deletions = Vec::new();
         let mut left = self.rows as usize;
         for page in pages.chunks(PAGE) {
-            for bytes in checked(page)?.chunks_exact(ROW_BYTES).take(left) {
+            for bytes in checked(page)?.as_chunks::<ROW_BYTES>().0.iter().take(left) {
                 left -= 1;
                 let row = StoredRow::decode(bytes).ok_or(StoreError::Damaged)?;
                 if row.is_deletion {
@@ -513,7 +513,7 @@ impl Row {
 
         let mut entries = Vec::with_capacity(count);
         for block in bytes.chunks(FULL) {
-            for entry in checked(block)?.chunks_exact(ENTRY_BYTES) {
+            for entry in checked(block)?.as_chunks::<ENTRY_BYTES>().0 {
                 entries.push(self.entry(entry).ok_or(StoreError::Damaged)?);
             }
         }
@@ -539,7 +539,7 @@ impl Row {
 fn decode_ranges(blocks: &[u8]) -> Result<Ranges, StoreError> {
     let mut ranges = Ranges::default();
     for block in blocks.chunks(BLOCK_RANGES * RANGE_BYTES + CRC_BYTES) {
-        for range in checked(block)?.chunks_exact(RANGE_BYTES) {
+        for range in checked(block)?.as_chunks::<RANGE_BYTES>().0 {
             let mut rest = FieldReader(range);
             if let (Some(from), Some(to)) = (rest.u64(), rest.u64()) {
                 ranges.add(from, to);

@@ -91,10 +91,10 @@ impl Synced {
         synced.file.read_at(&mut bytes, 0).map_err(io)?;
 
         let mut numbers = Vec::with_capacity(WRITERS_MAX);
-        for (writer, entry) in bytes.chunks_exact(ENTRY_BYTES).enumerate() {
+        for (writer, entry) in bytes.as_chunks::<ENTRY_BYTES>().0.iter().enumerate() {
             let lsn = u64::from_le_bytes(entry[..8].try_into().unwrap_or_default());
             // Encoding the number again verifies the entry's checksum.
-            if entry != encode(lsn, writer, store) {
+            if *entry != encode(lsn, writer, store) {
                 return Err(unusable("this file is damaged"));
             }
             numbers.push(lsn);

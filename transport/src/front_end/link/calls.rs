@@ -118,7 +118,7 @@ impl Calls {
         // Each protocol has its own limit, so that a flood in one cannot stop the calls of another.
         let bytes = &state.call_bytes[usize::from(ticket.protocol().0)];
         let add = |bytes| Some(bytes + request.len() + CALL_COST).filter(|sum| *sum <= BYTES_MAX);
-        if request.len() > CALL_BYTES_MAX || bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if request.len() > CALL_BYTES_MAX || bytes.try_update(Relaxed, Relaxed, add).is_err() {
             self.outcomes.push(Outcome {
                 shard,
                 ticket,

@@ -25,7 +25,7 @@ impl Path {
     fn loses_once(&self, length: usize) -> bool {
         let is_meant = |bytes: usize| (bytes > 0 && (bytes..bytes + 200).contains(&length)).then_some(0);
         self.next_lost_bytes
-            .fetch_update(Relaxed, Relaxed, is_meant)
+            .try_update(Relaxed, Relaxed, is_meant)
             .is_ok()
     }
 }

@@ -201,7 +201,8 @@ impl Removal<'_> {
     /// Makes the placeholder realm the owner of the group ids concatenated in `ids`, so that no workspace can reuse
     /// them. An id that has an owner is left alone.
     fn claim_for_placeholder(&self, ids: &[u8]) -> Result<(), StoreError> {
-        let keys = ids.chunks_exact(size_of::<GroupId>()).map(|id| DirectoryKey {
+        let (ids, _) = ids.as_chunks::<{ GroupId::LEN }>();
+        let keys = ids.iter().map(|id| DirectoryKey {
             kind: DirectoryKind::Group,
             name: id.to_vec(),
         });
