@@ -11,6 +11,7 @@ use bytes::Bytes;
 use drover_common::prometheus::Page;
 use drover_wire::id::Hash;
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a store runs [`Store::erase`] by itself, unless it is told otherwise. A pass can rewrite the whole store.
@@ -18,6 +19,9 @@ pub const ERASE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The longest time that a store waits to run [`Store::erase`] by itself when a run may be overdue. That is the case
 /// after the store is opened and, in the embedded store, after a run has failed for a reason other than damage.
 pub const ERASE_RETRY: Duration = Duration::from_secs(600);
+
+/// Says by a partition's [name](Partition::name) whether a listing needs it.
+pub type IsWanted = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// A set of ordered control records, and the unit of an atomic commit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -174,6 +178,19 @@ pub trait Store: Send + Sync {
 
     /// Lists the partitions that hold a record and whose name starts with `prefix`.
     fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>);
+
+    /// As [`Store::partitions`], except that the store may leave out those that the caller does not want. That helps
+    /// where each listed partition costs a request.
+    fn wanted_partitions(
+        &self,
+        prefix: String,
+        _is_wanted: IsWanted,
+        after: Option<Partition>,
+        max: usize,
+        done: Done<Vec<Partition>>,
+    ) {
+        self.partitions(prefix, after, max, done);
+    }
 
     /// Durably makes `owner` the owner of each directory name in `keys` that has none yet. Answers with the
     /// [`Partition::name`] of each name's resulting owner, in order.

@@ -30,7 +30,7 @@ use drover_storage::formats::Version;
 use drover_storage::log::{IndexEntry, Record};
 use drover_storage::stream::{Kind, Listed, Part, Stream};
 use drover_storage::{
-    Appended, Done, Generation, Health, Partition, RealmId, Records, Store, StoreError, wait,
+    Appended, Done, Generation, Health, IsWanted, Partition, RealmId, Records, Store, StoreError, wait,
 };
 use drover_wire::id::Hash;
 use futures_util::future::{join, select, try_join_all};
@@ -406,8 +406,20 @@ impl Store for Scylla {
     }
 
     fn partitions(&self, prefix: String, after: Option<Partition>, max: usize, done: Done<Vec<Partition>>) {
+        self.wanted_partitions(prefix, Arc::new(|_| true), after, max, done);
+    }
+
+    fn wanted_partitions(
+        &self,
+        prefix: String,
+        is_wanted: IsWanted,
+        after: Option<Partition>,
+        max: usize,
+        done: Done<Vec<Partition>>,
+    ) {
         self.query(done, |db| async move {
-            db.control.list_partitions(&prefix, after, max).await
+            let is_wanted = |name: &str| name.starts_with(&prefix) && is_wanted(name);
+            db.control.list_partitions(&is_wanted, after, max).await
         });
     }
 

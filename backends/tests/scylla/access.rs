@@ -7,6 +7,7 @@ use drover_storage::archive::{Source, dump};
 use drover_storage::contract::{Subject, realm, wait};
 use drover_storage::control::{ControlBatch, Outcome, Write};
 use drover_storage::{Generation, Partition, Store, StoreError};
+use std::sync::Arc;
 
 fn put(store: &Scylla, name: &str) -> Result<Outcome, StoreError> {
     let batch = ControlBatch {
@@ -72,6 +73,25 @@ fn an_export_of_ten_times_the_realms_takes_ten_times_the_requests() {
         proxy.executed() - before
     });
     assert!(few > 20 && many <= 10 * few, "{few}, then {many}");
+}
+
+#[test]
+#[ignore = "needs DROVER_TEST_CQL"]
+fn a_listing_makes_no_request_for_a_partition_that_is_not_wanted() {
+    let keyspace = Keyspace::new();
+    let (writer, proxy) = (keyspace.open(), Proxy::start(&keyspace.0.hosts[0]));
+    for n in 0..100 {
+        put(&writer, &format!("realm {n}")).unwrap();
+    }
+
+    let reader = Scylla::open_read_only(through(&proxy, &keyspace)).unwrap();
+    let before = proxy.executed();
+    let is_wanted = Arc::new(|name: &str| *name == *realm("realm 7").0);
+    let listed = wait(|done| reader.wanted_partitions(String::new(), is_wanted, None, 1000, done));
+    let requests = proxy.executed() - before;
+
+    assert_eq!(listed, Ok(vec![Partition::main(realm("realm 7"))]));
+    assert!(requests < 50, "{requests}");
 }
 
 #[test]

@@ -7,12 +7,11 @@ use drover_engine::Directory;
 use drover_engine::weald::inspect::{self, RealmReport, TransparencyLog};
 use drover_engine::weald::tenant::rows::{Row, Unlisted};
 use drover_engine::weald::tenant::{Limit, Tenant};
-use drover_engine::weald::{transfer, workspace_name};
+use drover_engine::weald::{transfer, workspace_id, workspace_name};
 use drover_storage::{RealmId, Store, StoreError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::HashSet;
 use std::fmt::Write as _;
 
 /// The private listener's response for an unknown workspace.
@@ -157,8 +156,8 @@ impl Summary {
     /// # Errors
     /// Those of the store.
     pub(crate) fn with_importing(mut all: Vec<Self>, store: &dyn Store) -> Result<Vec<Self>, StoreError> {
-        let whole: HashSet<&str> = all.iter().map(|it| &*it.name).collect();
-        let importing = transfer::unfinished(store, |realm| whole.contains(name(realm)))?;
+        let whole = all.iter().map(|it| workspace_id(&it.name)).collect();
+        let importing = transfer::unfinished(store, whole)?;
 
         all.extend(importing.iter().map(|realm| Self {
             entries: 0,

@@ -365,17 +365,17 @@ impl Control {
         }
     }
 
-    /// Carries out [`drover_storage::Store::partitions`]. A partition without records is left out.
+    /// Carries out [`drover_storage::Store::wanted_partitions`]. A partition without records is left out, which
+    /// takes a request for each wanted one.
     pub(crate) async fn list_partitions(
         &self,
-        prefix: &str,
+        is_wanted: &(impl Fn(&str) -> bool + Sync),
         after: Option<Partition>,
         max: usize,
     ) -> Result<Vec<Partition>> {
         let item = |name: String| async move {
             let name = RealmId(name.into());
-            let is_listed =
-                name.0.starts_with(prefix) && !self.records(&name, None, &[], 0).await?.is_empty();
+            let is_listed = is_wanted(&name.0) && !self.records(&name, None, &[], 0).await?.is_empty();
             Ok(is_listed.then(|| Partition::from_name(name)))
         };
 

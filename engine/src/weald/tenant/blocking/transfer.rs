@@ -13,8 +13,9 @@ use crate::weald::tenant::deletion;
 use drover_storage::archive::{Item, Selection};
 use drover_storage::control::{ControlBatch, DirectoryEntry, DirectoryKey, DirectoryKind, Names};
 use drover_storage::stream::{Kind, Stream};
-use drover_storage::{Partition, RealmId, Store, StoreError, wait, wait_all};
+use drover_storage::{IsWanted, Partition, RealmId, Store, StoreError, wait, wait_all};
 use drover_wire::id::{GroupId, Token};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The key of a workspace's salt in its main partition. The value is random and never changes.
@@ -54,21 +55,27 @@ pub fn is_unfinished(store: &dyn Store, realm: &RealmId) -> Result<bool, StoreEr
 }
 
 /// The workspaces whose import has not finished. The directory does not list them, so this goes through the store's
-/// partitions. Workspaces for which `is_whole` returns `true` are not read.
+/// partitions. The workspaces in `whole` are not read.
 ///
 /// # Errors
 /// Those of the store.
-pub fn unfinished(
-    store: &dyn Store,
-    is_whole: impl Fn(&RealmId) -> bool,
-) -> Result<Vec<RealmId>, StoreError> {
+pub fn unfinished(store: &dyn Store, whole: HashSet<RealmId>) -> Result<Vec<RealmId>, StoreError> {
+    let is_unknown: IsWanted = Arc::new(move |name| {
+        partition_named(name).is_some_and(|it| it.part.is_empty() && !whole.contains(&it.realm))
+    });
+
     let prefix = workspace_id("").0.to_string();
     let mut found = Vec::new();
     let mut after = None;
     loop {
-        let page = wait(|done| store.partitions(prefix.clone(), after, LISTED_PARTITIONS, done))?;
-        let partitions = page.iter().filter_map(|it| partition_named(&it.name().0));
-        let unknown = Vec::from_iter(partitions.filter(|it| it.part.is_empty() && !is_whole(&it.realm)));
+        let page = wait(|done| {
+            store.wanted_partitions(prefix.clone(), is_unknown.clone(), after, LISTED_PARTITIONS, done)
+        })?;
+        let names = page
+            .iter()
+            .map(Partition::name)
+            .filter(|name| is_unknown(&name.0));
+        let unknown = Vec::from_iter(names.map(Partition::main));
 
         let marks = wait_all(&unknown, |main, done| {
             store.get(main.clone(), UNFINISHED.into(), done)
