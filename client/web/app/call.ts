@@ -194,7 +194,10 @@ export function showCall(room: Room): () => void {
     ringer.stop();
     render();
   };
-  mute.onclick = () => active?.audio.toggleMute();
+  mute.onclick = () => {
+    active?.audio.toggleMute();
+    render();
+  };
   transport.onchange = () => room.useTransport(transport.value === "" ? undefined : (transport.value as Transport));
   return render;
 }

@@ -36,6 +36,8 @@ export function replaceKeepingFocus(id: string, children: Node[]): void {
 /**
  * Makes a double click on any button or picture count as one click. By its second half, the button may do the opposite,
  * as Mute does, or something else may have come under the pointer, which would be pressed or take the focus.
+ *
+ * A click that mutes always counts, so that no double click leaves the microphone open.
  */
 export function ignoreSecondClicks(): void {
   let beganOnButton = false;
@@ -43,6 +45,7 @@ export function ignoreSecondClicks(): void {
     const { detail: clickCount, target } = event;
     if (clickCount === 1) beganOnButton = target instanceof Element && target.closest("button, summary, img") !== null;
     if (clickCount < 2 || !beganOnButton) return;
+    if (target instanceof Element && target.closest("#mute[aria-pressed=false]")) return;
     event.preventDefault();
     event.stopPropagation();
   };
