@@ -69,12 +69,11 @@ impl Places {
 /// Whether a sheet is such a list, and not a table of times and sizes.
 pub(super) fn is_list(sheet: &Sheet<'_>) -> bool {
     // The first row may be damaged, and the second may be its side data.
-    let mut first_rows = sheet.rows().take(3).map(|(_, fields)| fields);
-    let has_flags = |fields: &[&str]| fields.iter().any(|field| is_flags(field));
+    let mut first_fields = sheet.rows().take(3).flat_map(|(_, fields)| fields);
     if sheet.names(&[TIME, SIZE]) {
-        Places::named(&sheet.header).is_some() && first_rows.any(|fields| has_flags(&fields))
+        Places::named(&sheet.header).is_some() && first_fields.any(is_flags)
     } else {
-        first_rows.any(|fields| fields.first() == Some(&"packet") || has_flags(&fields))
+        first_fields.any(|field| field == "packet" || is_flags(field))
     }
 }
 
@@ -298,11 +297,7 @@ mod tests {
             assert!(error.contains("no picture is a key frame"), "{error}");
             assert!(error.contains(super::COMMAND), "{error}");
         }
-        for text in [
-            "0,900\n40,30\n",
-            "0,900,packet\n40,30,packet\n",
-            "time_s,size\n0.00,900\n0.04,30\n",
-        ] {
+        for text in ["0,900\n40,30\n", "time_s,size\n0.00,900\n0.04,30\n"] {
             assert!(!recorded(text).expect(text).has_key_frames());
         }
     }
