@@ -58,8 +58,7 @@ export async function get(url: string, received: Received, watch: Watch, onChunk
     watch.noteProgress();
     onChunk();
   };
-  // The pipe needs the signal too, because Node 20's `fetch` forgets it when its request is garbage collected.
-  await response.body?.pipeTo(new WritableStream({ write }), { signal });
+  await response.body?.pipeTo(new WritableStream({ write }));
 
   // A body without a length seems complete even if it was cut. Any other that is short fails the check of its hash.
   const isShort = received.length < received.bytes.length;
