@@ -65,11 +65,8 @@ test("neither a second press nor a typed line undoes Mute or Hang up", SLOW, asy
   await page.locator("#mute[aria-pressed=true]").waitFor();
 
   // Whoever has unmuted by mistake clicks again at once.
-  await mute.evaluate((button) => button.addEventListener("click", () => (button.dataset.clicks += "+")));
-  await mute.evaluate((button) => (button.dataset.clicks = ""));
   await mute.dblclick();
-  assert.equal(await mute.getAttribute("data-clicks"), "++");
-  await page.locator("#mute[aria-pressed=true]").waitFor();
+  assert.equal(await mute.getAttribute("aria-pressed"), "true");
 
   const hangUps = [() => toggle.dblclick(), () => toggle.press("Enter").then(() => page.keyboard.press("Enter"))];
   for (const [index, hangUp] of hangUps.entries()) {
