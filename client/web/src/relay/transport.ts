@@ -3,6 +3,7 @@
 import { concat, EMPTY, unhex, unshared, type Bytes } from "../bytes.js";
 import { malformed, RoomError } from "../error.js";
 import { FRAME_BYTES_MAX } from "./frames.js";
+import { socketBeneath } from "./node-socket.js";
 
 export type Transport = "websocket" | "webtransport";
 
@@ -83,7 +84,10 @@ async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver)
     socket.onopen = resolve;
     socket.onerror = reject;
   });
-  await within(timeoutMs, opened, () => socket.close());
+  const tcp = await socketBeneath(
+    socket,
+    within(timeoutMs, opened, () => socket.close()),
+  );
 
   // The protocol has no text messages. One is passed on as an empty frame, which fails to decode.
   socket.onmessage = ({ data }) => receiver.receive(data instanceof ArrayBuffer ? new Uint8Array(data) : EMPTY);
@@ -91,7 +95,8 @@ async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver)
   const send = (frame: Bytes) => socket.send(unshared(frame));
   const close = () => {
     socket.close();
-    // The package `ws` would otherwise keep the process alive for 30 s while it waits for a silent relay.
+    // A silent relay would otherwise keep the process alive. The first line is for Node, and the second for Bun.
+    tcp?.unref();
     (socket as { terminate?: () => void }).terminate?.();
   };
   return { transport: "websocket", send, sendMedia: send, close };
