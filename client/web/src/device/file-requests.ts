@@ -2,9 +2,8 @@
 
 import { unshared, type Bytes } from "../bytes.js";
 import { RoomError } from "../error.js";
+import { overHttp1 } from "../http1.js";
 import type { Watch } from "./transfers.js";
-
-const UNTRUSTED: RequestInit = { credentials: "omit", redirect: "error" };
 
 /** The size of the pieces in which Node sends a body. */
 const PIECE_BYTES = 64 * 1024;
@@ -42,7 +41,7 @@ export interface Remainder {
 export async function get(url: string, received: Received, watch: Watch, onChunk: () => void): Promise<void> {
   const { signal } = watch;
   const headers = received.length > 0 ? { range: `bytes=${received.length}-` } : {};
-  const response = await fetch(url, { ...UNTRUSTED, headers, signal });
+  const response = await fetchUntrusted(url, { headers, signal });
   if (!response.ok) {
     await discardBody(response);
     throw badStatusOf(response);
@@ -82,7 +81,7 @@ export function isResumable(url: string, length: number): boolean {
 export async function askKept(url: string, length: number, { signal }: Watch, mayFollow: boolean): Promise<number> {
   const headers = { "content-range": `bytes */${length}` };
   const redirect = mayFollow ? "follow" : "manual";
-  const response = await fetch(url, { ...UNTRUSTED, method: "PUT", headers, redirect, signal });
+  const response = await fetchUntrusted(url, { method: "PUT", headers, redirect, signal });
   await discardBody(response);
   if (response.redirected) throw redirected();
   if (response.status === 200) return length;
@@ -125,7 +124,7 @@ export async function put(url: string, rest: Remainder, watch: Watch, onSent: (o
       }
     : { headers, body: bytes };
 
-  const sending = fetch(url, { ...UNTRUSTED, method: "PUT", ...content, signal: watch.signal });
+  const sending = fetchUntrusted(url, { method: "PUT", ...content, signal: watch.signal });
   const response = await sending.finally(() => (isSending = false));
   await discardBody(response);
   if (!response.ok) throw badStatusOf(response);
@@ -165,6 +164,11 @@ export function transferFailed(cause: unknown): RoomError {
 
 export function lost(): RoomError {
   return new RoomError("refused", "This file is lost: the relay no longer has it. Ask its sender for it again.");
+}
+
+/** Asks a server that is not trusted, so it gets no credentials, and by default cannot redirect. */
+function fetchUntrusted(url: string, options: RequestInit): Promise<Response> {
+  return fetch(url, { credentials: "omit", redirect: "error", ...overHttp1(), ...options });
 }
 
 function headersOf({ bytes: { length }, from }: Remainder): Record<string, string> {

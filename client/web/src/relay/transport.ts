@@ -2,8 +2,8 @@
 
 import { concat, EMPTY, unhex, unshared, type Bytes } from "../bytes.js";
 import { malformed, RoomError } from "../error.js";
+import { overHttp1, type TcpSocket } from "../http1.js";
 import { FRAME_BYTES_MAX } from "./frames.js";
-import { socketBeneath } from "./node-socket.js";
 
 export type Transport = "websocket" | "webtransport";
 
@@ -77,17 +77,17 @@ export function unreachable(relay: string, cause?: unknown): RoomError {
 }
 
 async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver): Promise<Channel> {
-  const socket = new WebSocket(url);
+  // Node takes options where a browser takes a list of protocols.
+  let tcp: TcpSocket | undefined;
+  const options = overHttp1((upgraded) => (tcp = upgraded));
+  const socket = new WebSocket(url, options as string[] | undefined);
   socket.binaryType = "arraybuffer";
 
   const opened = new Promise((resolve, reject) => {
     socket.onopen = resolve;
     socket.onerror = reject;
   });
-  const tcp = await socketBeneath(
-    socket,
-    within(timeoutMs, opened, () => socket.close()),
-  );
+  await within(timeoutMs, opened, () => socket.close());
 
   // The protocol has no text messages. One is passed on as an empty frame, which fails to decode.
   socket.onmessage = ({ data }) => receiver.receive(data instanceof ArrayBuffer ? new Uint8Array(data) : EMPTY);
