@@ -15,7 +15,8 @@ interface Handler {
 }
 type Dispatch = (options: object, handler: Handler) => boolean;
 interface Dispatcher {
-  compose(interceptor: (dispatch: Dispatch) => Dispatch): unknown;
+  /** A program's own dispatcher may lack this. It is then used as it is. */
+  compose?(interceptor: (dispatch: Dispatch) => Dispatch): unknown;
 }
 
 /** Where undici keeps the program's dispatcher, which knows its proxy and its certificates. */
@@ -29,7 +30,7 @@ export function overHttp1(onUpgrade?: (socket: TcpSocket) => void): object | und
   // Node loads undici when one of its classes is first used.
   new Headers();
   const usual = (globalThis as { [GLOBAL_DISPATCHER]?: Dispatcher })[GLOBAL_DISPATCHER];
-  if (!usual) return undefined;
+  if (!usual?.compose) return undefined;
 
   const watched = (handler: Handler): Handler => ({
     ...handler,
