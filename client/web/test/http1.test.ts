@@ -1,13 +1,17 @@
 // In Node, the library does not take a proxy's offer of HTTP/2, whose one connection would outlive a silent outage.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
+import { createServer as createHttpServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
-import { test } from "node:test";
+import { test, type TestContext } from "node:test";
 import { createServer, setDefaultCACertificates } from "node:tls";
+import { promisify } from "node:util";
 import { askKept, get, put } from "../src/device/file-requests.js";
+import { overHttp1 } from "../src/http1.js";
 import { dial } from "../src/relay/transport.js";
 import { SLOW, World } from "./support.js";
 
@@ -41,4 +45,93 @@ test("the WebSocket and the transfers choose HTTP/1.1 where HTTP/2 is offered", 
     await assert.rejects(attempt);
     assert.deepEqual(new Set(chosen), new Set(["http/1.1"]), name);
   }
+});
+
+interface Dispatcher {
+  dispatch(options: object, handler: object): boolean;
+}
+
+const GLOBAL_DISPATCHER = Symbol.for("undici.globalDispatcher.2");
+
+/** Replaces the program's dispatcher until the test ends. */
+function replaceDispatcher(t: TestContext, replace: (usual: Dispatcher) => object): void {
+  // Node makes its dispatcher when one of undici's classes is first used.
+  new Headers();
+  const usual = Reflect.get(globalThis, GLOBAL_DISPATCHER) as Dispatcher;
+  Reflect.set(globalThis, GLOBAL_DISPATCHER, replace(usual));
+  t.after(() => Reflect.set(globalThis, GLOBAL_DISPATCHER, usual));
+}
+
+/** Starts a server that answers each request with the byte 7, and returns its origin. */
+async function serve(t: TestContext): Promise<string> {
+  const server = createHttpServer((_, response) => response.end(Uint8Array.of(7)));
+  t.after(() => server.close().closeAllConnections());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+test("a dispatcher without compose is used as it is", async (t) => {
+  let requests = 0;
+  replaceDispatcher(t, (usual): Dispatcher => ({
+    dispatch: (options, handler) => (requests++, usual.dispatch(options, handler)),
+  }));
+
+  const ignore = () => undefined;
+  const received = { bytes: new Uint8Array(1), length: 0 };
+  await get(await serve(t), received, { signal: t.signal, noteProgress: ignore }, ignore);
+  assert.deepEqual([requests, ...received.bytes], [1, 7]);
+});
+
+test("a request gets its answer if its handler is of the kind that undici 6 and 7 make", async (t) => {
+  const origin = await serve(t);
+  const { dispatcher } = overHttp1() as { dispatcher: Dispatcher };
+
+  const status = await new Promise((onHeaders, onError) => {
+    const goOn = () => true;
+    const handler = { onConnect: goOn, onHeaders, onData: goOn, onComplete: goOn, onError };
+    dispatcher.dispatch({ origin, path: "/", method: "GET" }, handler);
+  });
+  assert.equal(status, 200);
+});
+
+test("a request gets its answer if its handler is an instance of a class, as under undici 7", async (t) => {
+  const origin = await serve(t);
+  const { dispatcher } = overHttp1() as { dispatcher: Dispatcher };
+
+  class Handler {
+    readonly #settle: (outcome: unknown) => void;
+    constructor(settle: (outcome: unknown) => void) {
+      this.#settle = settle;
+    }
+    onRequestStart() {
+      return true;
+    }
+    onResponseStart(_: unknown, status: number) {
+      this.#settle(status);
+    }
+    onResponseData() {
+      return true;
+    }
+    onResponseEnd() {
+      return true;
+    }
+    onResponseError(_: unknown, error: Error) {
+      this.#settle(error);
+    }
+  }
+  const request = { origin, path: "/", method: "GET" };
+  assert.equal(await new Promise((settle) => dispatcher.dispatch(request, new Handler(settle))), 200);
+});
+
+test("a program that has undici 6's WebSocket keeps its dispatcher, and with that its proxy", SLOW, async () => {
+  // This needs a process in which Node has not loaded its own undici yet.
+  const program = `
+    import { overHttp1 } from ${JSON.stringify(import.meta.resolve("../src/http1.ts"))};
+    const key = Symbol.for("undici.globalDispatcher.1");
+    const own = (globalThis[key] = {});
+    globalThis.WebSocket = class {};
+    overHttp1();
+    console.log(globalThis[key] === own);`;
+  const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "--eval", program]);
+  assert.equal(stdout, "true\n");
 });
