@@ -235,10 +235,14 @@ test("a relay that withholds the end of a quiet conversation causes a gap, and k
   // What Bob has read to its end loses its keys two weeks later.
   await bob.refreshKeys();
   await flush(alice, bob);
+  const { room, state } = deviceOf(bob);
+  // Generations of the current epoch stay. Bob may make one at any time, for his attestation.
+  const hasOldGenerations = () => state.conversations[0]?.generations.some(({ epoch }) => epoch < room.epoch);
+  assert.ok(hasOldGenerations());
+
   clock.advance(PAST_EPOCH_LIFE_MS);
-  const { state } = deviceOf(bob);
   await until("Bob's old keys are gone", () => state.membership.packages.kept.length === 1);
-  await until("so are the generations", () => state.conversations[0]?.generations.length === 0);
+  await until("so are the old generations", () => hasOldGenerations() === false);
 });
 
 test("a message in a new conversation is found once it is acknowledged, even if its author goes", SLOW, async (t) => {
