@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer as createHttpServer } from "node:http";
@@ -82,16 +83,54 @@ test("a dispatcher without compose is used as it is", async (t) => {
   assert.deepEqual([requests, ...received.bytes], [1, 7]);
 });
 
-test("a request gets its answer if its handler is of the kind that undici 6 and 7 make", async (t) => {
-  const origin = await serve(t);
-  const { dispatcher } = overHttp1() as { dispatcher: Dispatcher };
+/** Replaces a global until the test ends. */
+function replaceGlobal(t: TestContext, name: "fetch" | "WebSocket", replacement: unknown): void {
+  const usual = globalThis[name];
+  Reflect.set(globalThis, name, replacement);
+  t.after(() => Reflect.set(globalThis, name, usual));
+}
 
-  const status = await new Promise((onHeaders, onError) => {
-    const goOn = () => true;
-    const handler = { onConnect: goOn, onHeaders, onData: goOn, onComplete: goOn, onError };
-    dispatcher.dispatch({ origin, path: "/", method: "GET" }, handler);
+test("a program's own fetch gets no dispatcher, which would override its proxy", async (t) => {
+  const usual = fetch;
+  const hasDispatcher: boolean[] = [];
+  replaceGlobal(t, "fetch", (url: string, init: RequestInit) => {
+    hasDispatcher.push("dispatcher" in init);
+    return usual(url, init);
   });
-  assert.equal(status, 200);
+
+  const ignore = () => undefined;
+  const received = { bytes: new Uint8Array(1), length: 0 };
+  await get(await serve(t), received, { signal: t.signal, noteProgress: ignore }, ignore);
+  assert.deepEqual(hasDispatcher, [false]);
+});
+
+test("a program's own WebSocket gets only the address", SLOW, async (t) => {
+  const { relay } = await World.start(t);
+  const calls: unknown[][] = [];
+  class Own extends WebSocket {
+    constructor(...given: [string]) {
+      super(...given);
+      calls.push(given);
+    }
+  }
+  replaceGlobal(t, "WebSocket", Own);
+
+  const ignore = () => undefined;
+  const channel = await dial(relay.publicUrl, {}, { receive: ignore, ended: ignore });
+  channel.close();
+  assert.deepEqual(calls, [[`${relay.publicUrl.replace("http", "ws")}/relay`]]);
+});
+
+test("a WebSocket closes if what carries it has no unref, as a stream of HTTP/2 has not", SLOW, async (t) => {
+  const { relay } = await World.start(t);
+  const removeUnref = (message: unknown) => Reflect.set((message as { socket: object }).socket, "unref", undefined);
+  subscribe("undici:client:sendHeaders", removeUnref);
+  t.after(() => unsubscribe("undici:client:sendHeaders", removeUnref));
+
+  const { promise: hasEnded, resolve: ended } = Promise.withResolvers<undefined>();
+  const channel = await dial(relay.publicUrl, {}, { receive: () => undefined, ended: () => ended(undefined) });
+  assert.doesNotThrow(() => channel.close());
+  await hasEnded;
 });
 
 test("a request gets its answer if its handler is an instance of a class, as under undici 7", async (t) => {

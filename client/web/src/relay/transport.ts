@@ -2,7 +2,7 @@
 
 import { concat, EMPTY, unhex, unshared, type Bytes } from "../bytes.js";
 import { malformed, RoomError } from "../error.js";
-import { overHttp1, type TcpSocket } from "../http1.js";
+import { overHttp1, type Carrier } from "../http1.js";
 import { FRAME_BYTES_MAX } from "./frames.js";
 
 export type Transport = "websocket" | "webtransport";
@@ -78,9 +78,9 @@ export function unreachable(relay: string, cause?: unknown): RoomError {
 
 async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver): Promise<Channel> {
   // Node takes options where a browser takes a list of protocols.
-  let tcp: TcpSocket | undefined;
-  const options = overHttp1((upgraded) => (tcp = upgraded));
-  const socket = new WebSocket(url, options as string[] | undefined);
+  let carrier: Carrier | undefined;
+  const options = overHttp1((upgraded) => (carrier = upgraded));
+  const socket = options ? new WebSocket(url, options as string[]) : new WebSocket(url);
   socket.binaryType = "arraybuffer";
 
   const opened = new Promise((resolve, reject) => {
@@ -96,7 +96,7 @@ async function openWebSocket(url: string, timeoutMs: number, receiver: Receiver)
   const close = () => {
     socket.close();
     // A silent relay would otherwise keep the process alive. The first line is for Node, and the second for Bun.
-    tcp?.unref();
+    carrier?.unref?.();
     (socket as { terminate?: () => void }).terminate?.();
   };
   return { transport: "websocket", send, sendMedia: send, close };
