@@ -311,3 +311,34 @@ async fn a_proxys_passing_page_is_retried_and_never_taken_for_the_stores_answer(
         assert_eq!(site.member.transfer.server_text().as_deref(), Some(text));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_passes_a_firewall_that_refuses_content_range() {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    let firewall = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let public_url = format!("http://{}", firewall.local_addr().unwrap());
+    let mut site = Site::new(&[("DROVER_PUBLIC_URL", &public_url)]).await;
+    let relay = site.relay.address();
+    tokio::spawn(async move {
+        loop {
+            let mut client = BufReader::new(firewall.accept().await.unwrap().0);
+            let mut head = String::new();
+            while client.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+
+            if head.contains("content-range") {
+                let refusal = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n";
+                client.write_all(refusal).await.unwrap();
+            } else {
+                let mut relay = tokio::net::TcpStream::connect(&relay).await.unwrap();
+                relay.write_all(head.as_bytes()).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut relay).await;
+            }
+        }
+    });
+
+    // The library asks about the kept bytes only for a large object.
+    let content = vec![7; 1 << 20];
+    site.member.transfer = site.member.transfer.retries(0);
+    let hash = site.member.upload(&content).await.unwrap();
+    assert_eq!(site.member.download(hash).await, Some(content));
+}

@@ -121,9 +121,11 @@ test("a status that a stale address or offset can cause gets three attempts", SL
 
 test("an upload whose question a proxy refuses is sent whole", SLOW, async (t) => {
   const { alice, path, script } = await start(t);
-  script({ cutAfter: 100_000 }, { status: 400 });
-  await alice.sendFile(FILE);
-  assert.deepEqual(path.requests, ["PUT", QUESTION, "PUT"]);
+  for (const status of [400, 403, 405, 406, 411, 416]) {
+    script({ cutAfter: 100_000 }, { status });
+    await alice.sendFile(FILE);
+    assert.deepEqual(path.requests, ["PUT", QUESTION, "PUT"], `${status}`);
+  }
 });
 
 test("any other refusal ends a transfer at once, with an error that names the cause", SLOW, async (t) => {

@@ -76,6 +76,10 @@ impl Target {
         match reply.status() {
             200 => Ok(if reply.has_tag() { length } else { 0 }),
             308 => Ok(last.filter(|last| *last < length - 1).map_or(0, |last| last + 1)),
+            // Time cures these, and starting again would discard the bytes that the server has kept.
+            408 | 429 | 499 => Err(self.refusal(reply).await),
+            // A firewall may refuse only the header `Content-Range`, so the whole object is worth a try.
+            400..500 => Ok(0),
             _ => Err(self.refusal(reply).await),
         }
     }

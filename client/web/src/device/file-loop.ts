@@ -1,7 +1,7 @@
 // The loop that gets a file through, in either direction, and the function that decides what each failure leads to.
 
 import { RoomError } from "../error.js";
-import { BadStatus, lost, transferFailed } from "./file-requests.js";
+import { BadStatus, isPassing, lost, transferFailed } from "./file-requests.js";
 import type { Patience, Wait, Waiter } from "./patience.js";
 import { Stall } from "./transfers.js";
 
@@ -13,9 +13,6 @@ type FailureKind = "passing" | "stale" | "lasting";
 
 /** After how many failures of a kind a transfer gives up, if it has gained no bytes in between. */
 const FAILURES_MAX = { passing: 5, stale: 3 };
-
-/** The statuses below 500 that time cures. Proxies answer 499 when they have ended a request themselves. */
-const PASSING_STATUSES = [408, 429, 499];
 
 /** The statuses with which the relay and buckets answer an expired address, or an offset that is out of date. */
 const STALE_STATUSES = [400, 401, 403, 404, 409];
@@ -76,7 +73,7 @@ function sortFailure(cause: unknown, { isUpload, length }: Direction): Failure {
   if (!(cause instanceof BadStatus)) return { kind: "passing", error: transferFailed(cause) };
 
   const { status, retryAfterMs } = cause;
-  if (status >= 500 || PASSING_STATUSES.includes(status)) {
+  if (isPassing(status)) {
     return { kind: retryAfterMs > RETRY_AFTER_MS_MAX ? "lasting" : "passing", error: transferFailed(cause) };
   }
   if (STALE_STATUSES.includes(status)) {

@@ -8,6 +8,9 @@ import type { Watch } from "./transfers.js";
 /** The size of the pieces in which Node sends a body. */
 const PIECE_BYTES = 64 * 1024;
 
+/** The statuses below 500 that time cures. Proxies answer 499 when they have ended a request themselves. */
+const PASSING_STATUSES = [408, 429, 499];
+
 /** A download's buffer, which has the length that the file's sender has announced, and how much of it has arrived. */
 export interface Received {
   readonly bytes: Bytes;
@@ -29,6 +32,11 @@ export class BadStatus extends Error {
     const pauseMs = /^\d+$/.test(text) ? 1000 * Number(text) : Date.parse(text) - Date.now();
     this.retryAfterMs = pauseMs > 0 ? pauseMs : 0;
   }
+}
+
+/** Whether a request that has got this status may succeed later, without any change. */
+export function isPassing(status: number): boolean {
+  return status >= 500 || PASSING_STATUSES.includes(status);
 }
 
 /** An upload's bytes, and the offset from which the server lacks them. */
@@ -85,8 +93,9 @@ export async function askKept(url: string, length: number, { signal }: Watch, ma
   await discardBody(response);
   if (response.redirected) throw redirected();
   if (response.status === 200) return length;
-  // HTTP prescribes 400 for a server that does not take a range with PUT. Such a proxy may still take the whole file.
-  if (response.status > 400) throw badStatusOf(response);
+  // A passing failure says nothing about the kept bytes, which starting again would discard. Any other refusal may be of
+  // `Content-Range` alone, as a firewall's 403 is, so the whole file is worth a try.
+  if (isPassing(response.status)) throw badStatusOf(response);
 
   const last = /^bytes=0-(\d+)$/.exec(response.headers.get("range") ?? "")?.[1];
   const kept = response.status === 308 && last ? Number(last) + 1 : 0;
