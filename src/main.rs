@@ -1,6 +1,8 @@
 //! The `drover` executable: sets up the allocator, and runs the library's `main`.
 
-use libmimalloc_sys::{mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default};
+use libmimalloc_sys::{
+    mi_option_allow_thp, mi_option_page_max_reclaim, mi_option_purge_delay, mi_option_set_default,
+};
 use mimalloc::MiMalloc;
 
 #[global_allocator]
@@ -20,13 +22,20 @@ const PURGE_DELAY_MS: std::ffi::c_long = 60_000;
 /// page before it allocates a new one.
 const RECLAIMED_PAGES_MAX: std::ffi::c_long = 16;
 
-/// Sets the options that keep mimalloc from doing long work on a shard. Its environment variables override them.
+/// The value for mimalloc's option `allow_thp`: it may use transparent huge pages, and splits one to return a part of it.
+/// With its default of 2, it returns only whole huge pages, so the few blocks that outlive a peak keep much of the peak's
+/// memory resident.
+const HUGE_PAGES_MAY_BE_SPLIT: std::ffi::c_long = 1;
+
+/// Sets the options that keep mimalloc from doing long work on a shard, and from holding on to free memory. Its
+/// environment variables override them.
 fn tune_allocator() {
     #[allow(unsafe_code)]
     // SAFETY: the options exist, and no other thread runs yet.
     unsafe {
         mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);
         mi_option_set_default(mi_option_page_max_reclaim, RECLAIMED_PAGES_MAX);
+        mi_option_set_default(mi_option_allow_thp, HUGE_PAGES_MAY_BE_SPLIT);
     }
 }
 
