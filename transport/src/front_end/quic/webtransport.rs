@@ -9,7 +9,7 @@ use bytes::Bytes;
 use drover_wire::quic::{put_frame, put_varint, varint};
 use quinn_proto::{Connection, Dir, StreamId, VarInt};
 use web_transport_proto::http::StatusCode;
-use web_transport_proto::{ConnectRequest, ConnectResponse, Settings};
+use web_transport_proto::{ConnectRequest, ConnectResponse, Setting, Settings};
 
 pub(super) const ALPN: &[u8] = b"h3";
 /// How many streams a client must be allowed to open: two bidirectional ones (the CONNECT request and Drover's control
@@ -73,6 +73,28 @@ fn headers_frame(mut bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// The beginning of the relay's HTTP/3 control stream, whose SETTINGS offer one session of draft 2 or 7.
+///
+/// The library's `enable_webtransport` would offer later drafts too. Those need credit for the session's flow control,
+/// which the relay does not grant, so a client that chose one could not open a stream.
+fn settings() -> Vec<u8> {
+    let mut settings = Settings::default();
+    for setting in [
+        Setting::ENABLE_CONNECT_PROTOCOL,
+        Setting::ENABLE_DATAGRAM,
+        Setting::ENABLE_DATAGRAM_DEPRECATED,
+        Setting::WEBTRANSPORT_ENABLE_DEPRECATED,
+        Setting::WEBTRANSPORT_MAX_SESSIONS_DEPRECATED,
+        Setting::WEBTRANSPORT_MAX_SESSIONS,
+    ] {
+        settings.insert(setting, 1_u32.into());
+    }
+
+    let mut bytes = Vec::new();
+    settings.encode(&mut bytes);
+    bytes
+}
+
 /// The HEADERS frame of a response.
 fn response(status: StatusCode) -> Vec<u8> {
     let mut undated = Vec::new();
@@ -95,12 +117,8 @@ impl WebTransport {
     /// Starts HTTP/3 by sending the server's SETTINGS. The write is not retried: a client whose flow control does not
     /// admit these few bytes runs into the handshake deadline.
     pub(super) fn start(quic: &mut Connection, path: &'static str) -> Box<Self> {
-        let mut settings = Settings::default();
-        settings.enable_webtransport(1);
-        let mut bytes = Vec::new();
-        settings.encode(&mut bytes);
         if let Some(id) = quic.streams().open(Dir::Uni) {
-            let _ = quic.send_stream(id).write(&bytes);
+            let _ = quic.send_stream(id).write(&settings());
         }
 
         Box::new(Self {
@@ -257,6 +275,20 @@ pub(super) fn open_datagram(session: StreamId, datagram: &Bytes) -> Option<Bytes
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_settings_offer_drafts_2_and_7_and_no_later_one() {
+        let bytes = settings();
+        let sent = Settings::decode(&mut &bytes[..]).unwrap();
+        let mut sent = Vec::from_iter(
+            sent.iter()
+                .map(|(id, value)| (id.0.into_inner(), value.into_inner())),
+        );
+        sent.sort_unstable();
+
+        let ids = [0x08, 0x33, 0xff_d277, 0x2b60_3742, 0x2b60_3743, 0xc671_706a];
+        assert_eq!(sent, ids.map(|id| (id, 1)));
+    }
 
     #[test]
     fn a_response_is_well_formed_and_ends_with_its_date() {
