@@ -122,7 +122,7 @@ impl Remote {
                 "--url needs a token: set {operator} or {reader}"
             )));
         };
-        if HeaderValue::from_str(token).is_err() {
+        if HeaderValue::from_bytes(token.as_bytes()).is_err() {
             return Err(Failure::config(format!("{} has a control character", key.name())));
         }
 

@@ -238,6 +238,27 @@ async fn top_keeps_its_connection_to_a_url_and_replaces_one_that_is_closed() {
     assert_eq!(path.connections(), 2);
 }
 
+#[test]
+fn a_token_may_have_letters_outside_ascii_but_no_control_character() {
+    const SETTING: &str = "WEALD_RELAY_OPERATOR_TOKEN";
+    const PASSPHRASE: &str = "Kühlschrank-0123456789abcdef";
+    let relay = Relay::start(&[(SETTING, PASSPHRASE)]);
+    relay.command(&["status"]);
+
+    let list = |login: &str, token: &str| {
+        let url = format!("http://{login}{}", relay.private_address());
+        let mut command = Command::new(program());
+        command.env_clear().env(SETTING, token);
+        command.args(["workspace", "list", "--url", &url]);
+        command
+    };
+    // With a proxy's login, the token travels in another header.
+    for login in ["", "ann:secret@"] {
+        output(&mut list(login, PASSPHRASE));
+        assert_ends(&mut list(login, "0123456789\u{1}abcdef"), 78, "control character");
+    }
+}
+
 /// Some load balancers refuse a POST without a length.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_post_to_a_url_states_its_length_even_without_a_body() {

@@ -71,9 +71,10 @@ impl Request {
         }
     }
 
-    /// Adds a header.
+    /// Adds a header. Its value may have letters outside ASCII, as a token may.
     pub fn header(mut self, name: &str, value: &str) -> Self {
-        self.head = self.head.header(name, value);
+        // `http` takes such letters only as bytes.
+        self.head = self.head.header(name, value.as_bytes());
         self
     }
 
@@ -199,7 +200,7 @@ impl Connection {
         })?;
         Ok(Self {
             sender,
-            host: authority.to_string(),
+            host: host_header(url),
             runtime,
         })
     }
@@ -296,6 +297,20 @@ impl Read for Response {
         let length = buffer.len().min(self.unread.len());
         buffer[..length].copy_from_slice(&self.unread.split_to(length));
         Ok(length)
+    }
+}
+
+/// The `Host` header for a URL. It leaves out the scheme's default port, since a proxy may compare it with a bare name.
+fn host_header(url: &Uri) -> String {
+    let host = url.host().unwrap_or_default();
+    let default_port = if url.scheme_str() == Some("https") {
+        443
+    } else {
+        80
+    };
+    match url.port_u16() {
+        Some(port) if port != default_port => format!("{host}:{port}"),
+        _ => host.to_owned(),
     }
 }
 
@@ -465,6 +480,20 @@ mod tests {
 
         response.timeout = Duration::ZERO;
         assert_eq!(response.read(&mut piece).unwrap_err().kind(), ErrorKind::TimedOut);
+    }
+
+    #[test]
+    fn the_host_header_has_a_port_only_if_that_is_not_the_default() {
+        for (url, host) in [
+            ("https://ops.example:443/drover", "ops.example"),
+            ("http://ops.example:80", "ops.example"),
+            ("https://[::1]:443", "[::1]"),
+            ("https://ops.example", "ops.example"),
+            ("https://ops.example:80", "ops.example:80"),
+            ("http://[::1]:443", "[::1]:443"),
+        ] {
+            assert_eq!(host_header(&url.parse().unwrap()), host);
+        }
     }
 
     #[test]

@@ -37,7 +37,8 @@ impl Gateway {
     /// The gateway at `url`, with the token and the proxy of the settings.
     pub(super) fn configured(url: &str, config: &Config) -> anyhow::Result<Self> {
         let bearer = config.text(Key::PushToken).map(|token| {
-            let mut bearer = HeaderValue::try_from(format!("Bearer {token}"))?;
+            // `http` takes letters outside ASCII only as bytes.
+            let mut bearer = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes())?;
             bearer.set_sensitive(true);
             Ok::<_, header::InvalidHeaderValue>(bearer)
         });
@@ -98,4 +99,24 @@ pub(super) fn pause(headers: &HeaderMap) -> Duration {
     push_client::retry_after(headers)
         .unwrap_or(PAUSE_DEFAULT)
         .min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_token_may_have_letters_outside_ascii() -> anyhow::Result<()> {
+        const URL: &str = "http://127.0.0.1:1/v1/wake";
+        let settings = [("PUSH", "on"), ("PUSH_URL", URL), ("PUSH_TOKEN", "Kühlschrank")];
+        let environment = settings.map(|(name, value)| (format!("WEALD_RELAY_{name}").into(), value.into()));
+        let config = Config::without_file(&environment.into_iter().collect())?;
+
+        let bearer = Gateway::configured(URL, &config)?.bearer;
+        assert_eq!(
+            bearer.as_ref().map(HeaderValue::as_bytes),
+            Some("Bearer Kühlschrank".as_bytes())
+        );
+        Ok(())
+    }
 }
