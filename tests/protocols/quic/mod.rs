@@ -2,6 +2,7 @@
 
 mod datagrams;
 mod hostile;
+mod offers;
 mod operation;
 mod panic;
 mod peer;
