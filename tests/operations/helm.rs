@@ -312,3 +312,23 @@ async fn the_relay_serves_under_the_seccomp_profile_with_its_usual_driver() {
     relay.command(&["workspace", "new", "other"]);
     relay.command(&["snapshot", relay.data.path().join("copy").to_str().unwrap()]);
 }
+
+#[test]
+#[ignore = "needs helm"]
+fn the_backups_image_has_a_tag_for_each_form_of_the_clusters_version() {
+    require(&["helm"]);
+    let values = format!("{BASE},mounts.backups.claim=backups,backup.place=/mnt/backups");
+    for (version, tag) in [
+        ("1.34", "v1.34.0"),
+        ("v1.34.2", "v1.34.2"),
+        ("1.34.2-eks-4096722", "v1.34.2"),
+        ("v1.34.2+k3s1", "v1.34.2"),
+    ] {
+        let command = format!("template --show-only templates/backup.yaml --kube-version {version}");
+        let rendered = output(&mut helm(&command, &values));
+        assert!(
+            rendered.contains(&format!("/kubectl:{tag}\"")),
+            "{version}: {rendered}"
+        );
+    }
+}

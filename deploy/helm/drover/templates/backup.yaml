@@ -1,6 +1,8 @@
 {{- if (.Values.backup).place }}
 {{- $name := include "drover.name" . }}
 {{- $backup := .Values.backup }}
+{{- /* kubectl's images have three numbers. A cluster's version may have a suffix, and one from Argo CD may lack the third. */}}
+{{- $version := semver .Capabilities.KubeVersion.Version }}
 {{- $mount := get (.Values.mounts | default dict) (trimPrefix "/mnt/" $backup.place | splitList "/" | first) | default dict }}
 {{- if and (hasPrefix "/mnt/" $backup.place) (not $mount.claim) }}
   {{- fail "a backup.place below /mnt/NAME needs a claim: set mounts.NAME.claim" }}
@@ -41,7 +43,7 @@ spec:
           {{- end }}
           containers:
             - name: kubectl
-              image: {{ $backup.image | default (printf "registry.k8s.io/kubectl:%s" (regexFind "^v[0-9]+\\.[0-9]+\\.[0-9]+" .Capabilities.KubeVersion.Version)) | quote }}
+              image: {{ $backup.image | default (printf "registry.k8s.io/kubectl:v%d.%d.%d" $version.Major $version.Minor $version.Patch) | quote }}
               command: [kubectl, exec, {{ $name }}-0, --container, drover, --]
               args:
                 - /usr/bin/drover
