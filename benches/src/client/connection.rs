@@ -1,5 +1,6 @@
 //! One connection over TCP, TLS or QUIC; blocking during set-up, non-blocking in the loop.
 
+pub(crate) mod copies;
 pub(crate) mod inbound;
 pub(crate) mod nats;
 pub(crate) mod quic;

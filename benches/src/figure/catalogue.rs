@@ -234,6 +234,7 @@ catalogue! {
         OLDER_THAN_500_MS = Figure::new("older_than_500_ms", "frames older than 500 ms", "", 0, Less, Sum);
         HELD = Figure::new("held", "held by the relay", "", 0, Neither, Shared);
         REPEATED_PERCENT = Figure::new("repeated_percent", "packets that the relay sent twice", "%", 1, Neither, Shared);
+        SENDER_REPEATED_PERCENT = Figure::new("sender_repeated_percent", "packets that the senders sent twice", "%", 1, Neither, Mean(&DUE));
         COPIED_BYTES = Figure::new("copied_bytes", "copied by the relay", "B", 0, Neither, Shared);
         FORWARDED_BYTES = Figure::new("forwarded_bytes", "forwarded by the relay", "B", 0, Neither, Shared);
         SERVER_KERNEL_DROPS = Figure::new("server_kernel_drops", "dropped by the relay's kernel", "", 0, Neither, Shared);

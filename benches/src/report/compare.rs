@@ -4,6 +4,7 @@
 //! that differs in its driver, its transport or both. A figure has regressed if its median is worse by more than the
 //! tolerance *and* the gap between the two sets of runs exceeds the spread within either set. Anything less is noise.
 //! The catalogue of figures says which direction is better. One that was corrected between the reports is not judged.
+//! Nor are two rows that differ in who has sent packets twice, since copies change the load.
 //! Raw baselines measure the machine, so they are shown but not judged. A row that is missing because its variant has
 //! failed is a regression too.
 
@@ -21,6 +22,7 @@ use crate::report::kind::RowKind;
 use crate::report::labels;
 use crate::report::layout;
 use crate::report::page::{self, Line};
+use crate::report::repeats::Repeaters;
 use crate::report::text::{fit, number};
 use crate::report::tones::Tone;
 use crate::server::operator::driver;
@@ -50,16 +52,23 @@ enum Verdict {
     Within,
     /// The figure has been [corrected](corrections) between the two reports.
     Redefined,
+    /// The relay or the senders have sent packets twice in only one of the two rows.
+    OtherCopies,
     Better,
     Worse,
 }
 
 impl Verdict {
+    fn is_judged(self) -> bool {
+        !matches!(self, Verdict::Redefined | Verdict::OtherCopies)
+    }
+
     fn text(self) -> &'static str {
         match self {
             Verdict::Same => "",
             Verdict::Within => "within tolerance",
             Verdict::Redefined => "not judged: measured in another way",
+            Verdict::OtherCopies => "not judged: copies in only one",
             Verdict::Better => "better",
             Verdict::Worse => "WORSE",
         }
@@ -175,9 +184,8 @@ impl Comparison {
                     .push(format!("{}: FAILED after: {failure}", row.label()));
                 this.failed += 1;
             } else if let Some(other) = other {
-                let revisions = [before.revision, after.revision];
                 this.pairs
-                    .push(Pair::new(row, other, short_label, tolerance, revisions));
+                    .push(Pair::new(row, other, short_label, tolerance, [before, after]));
                 paired.push(other);
             } else {
                 this.unmatched.push(format!("{}: only before", row.label()));
@@ -240,6 +248,11 @@ impl Comparison {
                 " {redefined} are not judged, because the two releases measure them in different ways."
             );
         }
+        if let with_copies @ 1.. = self.count(Verdict::OtherCopies) {
+            answer += &format!(
+                " {with_copies} are not judged, because the relay or the senders sent packets twice in only one report."
+            );
+        }
 
         match self.pairs.iter().filter(|pair| pair.invalid.is_some()).count() {
             0 => answer,
@@ -284,7 +297,7 @@ impl Comparison {
     fn page(&self) -> String {
         let mut largest: Vec<_> = self
             .changes()
-            .filter(|(_, change)| change.ratio().is_some() && change.verdict != Verdict::Redefined)
+            .filter(|(_, change)| change.ratio().is_some() && change.verdict.is_judged())
             .collect();
         // Regressions come first and noise (`Same`) comes last. Between them are the other real changes: improvements,
         // and figures that are worse but `Within` the tolerance. In each rank, larger changes come first.
@@ -297,7 +310,7 @@ impl Comparison {
                 tone: match change.verdict {
                     Verdict::Worse => Tone::Bad,
                     Verdict::Better => BETTER_TONE,
-                    Verdict::Same | Verdict::Within | Verdict::Redefined => Tone::Baseline,
+                    _ => Tone::Baseline,
                 },
                 value,
                 spread: (value, value),
@@ -346,8 +359,11 @@ impl Pair {
         after: &RowDocument,
         short_label: String,
         tolerance: f64,
-        revisions: [u32; 2],
+        reports: [&Document; 2],
     ) -> Self {
+        let revisions = reports.map(|report| report.revision);
+        let has_other_copies = Repeaters::of(before, reports[0]) != Repeaters::of(after, reports[1]);
+
         let mut sides = [("before", before), ("after", after)].into_iter();
         let invalid = sides.find_map(|(side, row)| Some(format!("{side}: {}", row.invalid_reason.as_ref()?)));
         let is_valid = invalid.is_none();
@@ -361,6 +377,7 @@ impl Pair {
                 let spreads = [before, after].map(|row| row.spread(figure).unwrap_or_default());
                 let verdict = match verdict(figure.better, [old, new], spreads, tolerance) {
                     _ if corrections::concern(figure, [before, after], revisions) => Verdict::Redefined,
+                    _ if has_other_copies => Verdict::OtherCopies,
                     // A baseline measures the machine, so it is shown but not judged.
                     _ if before.is_baseline() => Verdict::Same,
                     // An invalid row has had less load than it names, so it is no evidence of a gain.

@@ -3,7 +3,7 @@
 use crate::base::children;
 use crate::base::error::{Doing, Error};
 use crate::base::keys::{hex, random};
-use crate::base::options::network::{REPEATS, adapts_without_repeats, quic_settings};
+use crate::base::options::network::{REPEATS, quic_settings};
 use crate::base::options::{Options, TOKEN_FILE, Transport};
 use crate::base::wait;
 use crate::link;
@@ -153,7 +153,9 @@ impl Relay {
             command.env(LAB, "on");
             tune_for_video(args, &mut command);
         }
-        if adapts_without_repeats(args) && takes_setting(command.get_program(), &args.env, REPEATS, "off") {
+        // Release 0.13.0 repeats video unasked, which would spoil a comparison with it.
+        let leaves_repeats_off = args.sends_video() && !quic_settings(args).contains_key(REPEATS);
+        if leaves_repeats_off && takes_setting(command.get_program(), &args.env, REPEATS, "off") {
             command.env(REPEATS, "off");
         }
         for pair in &args.env {

@@ -85,8 +85,8 @@ settings! {
     QuicListen "DROVER_QUIC_LISTEN": Kind::HostPort, None, Plain, "The UDP address. Unset: that of the TCP listener.";
     QuicRecovery "DROVER_QUIC_RECOVERY": Kind::Word(&["calls", "rfc9002"]), Some("calls"), Plain,
         "The loss recovery. `rfc9002` is for experiments, and turns off all but one of [the departures from the RFC and from quinn](quic.md#loss-and-congestion). The minimum window and the ACK frequency then default to 0, and the two thresholds to 3 and 1125.";
-    QuicRepeats "DROVER_QUIC_REPEATS": Kind::Word(&["video", "calls", "off"]), Some("video"), Plain,
-        "Which connections [get each packet twice](quic.md#repeated-packets) while their path loses packets at random: those that receive the lab's video, all that receive a call, or none. With a congestion controller that a program has added, the default is `off`.";
+    QuicRepeats "DROVER_QUIC_REPEATS": Kind::Word(&["off", "video", "calls"]), Some("off"), Plain,
+        "An experiment that can overload a shared bottleneck. Which connections [get each packet twice](quic.md#repeated-packets) while their path loses packets at random: none, those that receive the lab's video, or all that receive a call.";
     QuicCongestion "DROVER_QUIC_CONGESTION": CONTROLLER, Some("cubic"), Plain,
         "The congestion controller. A program that embeds Drover can [add its own](../lab/quic-experiments.md#your-own-congestion-controller).";
     QuicInitialWindow "DROVER_QUIC_INITIAL_WINDOW": BYTES, Some("12000"), Plain, "The initial congestion window, in bytes.";
@@ -154,26 +154,6 @@ fn recovery(profile: &Config) -> Recovery {
 pub(crate) fn apply_dependent_defaults(profile: &mut Config) {
     apply_recovery_defaults(profile);
     apply_lab_defaults(profile);
-    apply_repeats_default(profile);
-}
-
-fn congestion(profile: &Config) -> Option<Congestion> {
-    profile.text(Key::QuicCongestion).and_then(Congestion::named)
-}
-
-/// Sets the default of `DROVER_QUIC_REPEATS`. Copies are outside the congestion window, so they would spoil an experiment
-/// with a controller of one's own.
-fn apply_repeats_default(profile: &mut Config) {
-    let key = Key::QuicRepeats;
-    if profile.is_stated(key) {
-        return;
-    }
-    let is_experiment = congestion(profile).is_some_and(Congestion::is_registered);
-    set_default(
-        profile,
-        key,
-        if is_experiment { Some("off") } else { key.default },
-    );
 }
 
 fn set_default(profile: &mut Config, key: Key, default: Option<&str>) {
@@ -248,11 +228,12 @@ pub(crate) fn tuning(profile: &Config) -> Tuning {
     let mut tuning = Tuning::default();
     tuning.set_recovery(recovery(profile));
     tuning.repeating = match profile.word(Key::QuicRepeats) {
-        "off" => Repeating::Off,
+        "video" => Repeating::Video,
         "calls" => Repeating::Calls,
-        _ => Repeating::Video,
+        _ => Repeating::Off,
     };
-    tuning.congestion = congestion(profile).expect("the setting has a default, and was checked");
+    let congestion = profile.text(Key::QuicCongestion).and_then(Congestion::named);
+    tuning.congestion = congestion.expect("the setting has a default, and was checked");
     tuning.initial_window_bytes = number(Key::QuicInitialWindow);
     tuning.min_window_bytes = number(Key::QuicMinWindow);
     tuning.packet_threshold = number(Key::QuicPacketThreshold);
@@ -320,9 +301,8 @@ mod tests {
     }
 
     #[test]
-    fn video_is_repeated_by_default_and_nothing_with_rfc_9002_or_unasked_with_an_added_controller() {
+    fn packets_are_repeated_only_on_request_and_never_with_rfc_9002() {
         use drover_transport::quic::Call;
-        Congestion::register("added", |_, _| unreachable!("no connection is made"));
         let repeated = |settings: &str| {
             let pairs = settings
                 .split_whitespace()
@@ -332,13 +312,10 @@ mod tests {
             [Call::Video, Call::Voice].map(|call| tuning.repeats(call))
         };
 
-        assert_eq!(repeated(""), [true, false]);
+        assert_eq!(repeated(""), [false, false]);
+        assert_eq!(repeated("REPEATS=video"), [true, false]);
         assert_eq!(repeated("REPEATS=calls"), [true, true]);
-        assert_eq!(repeated("REPEATS=off"), [false, false]);
         assert_eq!(repeated("REPEATS=calls RECOVERY=rfc9002"), [false, false]);
-        assert_eq!(repeated("CONGESTION=bbr"), [true, false]);
-        assert_eq!(repeated("CONGESTION=added"), [false, false]);
-        assert_eq!(repeated("CONGESTION=added REPEATS=video"), [true, false]);
     }
 
     /// Otherwise a measurement in the lab would not describe a production relay.

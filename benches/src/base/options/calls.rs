@@ -42,7 +42,7 @@ pub(crate) struct CallOptions {
     #[arg(long, value_name = "SECONDS", value_delimiter = ',')]
     pub(crate) start: Vec<f64>,
 
-    /// Do not let a video's sender repeat its QUIC packets on a lossy link, so that only the relay does
+    /// With DROVER_QUIC_REPEATS, let only the relay repeat its QUIC packets on a lossy link, and not a video's sender
     #[arg(long)]
     pub(crate) no_sender_repeats: bool,
 

@@ -83,10 +83,12 @@ pub(crate) fn quic_settings(args: &Options) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Whether `--adapt` turns off the repeating of packets at both ends, as it does unless the user has set [`REPEATS`].
-/// Copies would hide loss from the rate controller that is being measured, and double its rate.
-pub(crate) fn adapts_without_repeats(args: &Options) -> bool {
-    args.call.adapt.is_some() && !quic_settings(args).contains_key(REPEATS)
+/// Whether the senders of video may repeat their packets. They do so only in a run that asks the relay to.
+pub(crate) fn senders_repeat(args: &Options) -> bool {
+    let is_asked_for = quic_settings(args)
+        .get(REPEATS)
+        .is_some_and(|value| value != "off");
+    is_asked_for && !args.call.no_sender_repeats
 }
 
 /// Whether a variant is measured over the emulated link.

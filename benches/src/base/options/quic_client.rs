@@ -3,7 +3,7 @@
 
 use crate::base::error::Error;
 use crate::base::options::Options;
-use crate::base::options::network::{REPEATS, adapts_without_repeats, quic_settings};
+use crate::base::options::network::{REPEATS, quic_settings};
 use quinn_proto::{Connection, ConnectionEvent, Transmit, TransportConfig};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -68,7 +68,7 @@ pub(crate) static NEW: OnceLock<NewQuicClient> = OnceLock::new();
 /// defaults, if there are neither such settings nor video, or if the calling program has supplied no parser.
 pub(crate) fn client(args: &Options) -> Result<Option<Arc<dyn QuicClient>>, Error> {
     let mut stated = quic_settings(args);
-    if args.call.no_sender_repeats || adapts_without_repeats(args) {
+    if args.call.no_sender_repeats {
         stated.insert(REPEATS.into(), "off".into());
     }
     let pairs: Vec<_> = stated.iter().map(|(name, value)| (&**name, &**value)).collect();

@@ -5,6 +5,7 @@ use super::message::{Message, Picture};
 use crate::base::adapt::Connection;
 use crate::base::error::Error;
 use crate::client::connection::Target;
+use crate::client::connection::copies::Copies;
 use crate::link::Port;
 use std::io;
 use std::time::Instant;
@@ -73,5 +74,10 @@ pub(crate) trait Mapping: Send {
     /// What this machine has dropped of the connection's traffic so far. TCP sends all of that again.
     fn drops(&self) -> Drops {
         Drops::default()
+    }
+
+    /// The packets that the connection has sent twice so far. Only QUIC does that.
+    fn copies(&self) -> Copies {
+        Copies::default()
     }
 }

@@ -16,6 +16,7 @@ use super::mapping::{Each, Mapping};
 use super::message::{Message, Picture, Track};
 use crate::base::adapt;
 use crate::base::error::{Doing as _, Error};
+use crate::client::connection::copies::Copies;
 use crate::client::connection::inbound::read_stream;
 use crate::client::connection::quic::{self, IncomingStreams, Protocol, Quic};
 use crate::client::connection::{Target, unchecked_tls_in_one_packet};
@@ -177,6 +178,10 @@ impl Mapping for Participant {
 
     fn drops(&self) -> Drops {
         Drops::of_quic(&self.quic)
+    }
+
+    fn copies(&self) -> Copies {
+        self.quic.copies()
     }
 }
 

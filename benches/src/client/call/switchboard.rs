@@ -7,6 +7,7 @@ use crate::base::adapt::Connection;
 use crate::base::error::Error;
 use crate::client::buffered::BUFFER_BYTES;
 use crate::client::connection::Target;
+use crate::client::connection::copies::Copies;
 use crate::client::poller::{Poller, Ready};
 use std::time::Duration;
 
@@ -106,6 +107,11 @@ impl Switchboard {
     /// The totals of the present connections.
     pub(crate) fn drops(&self) -> Drops {
         self.mappings.iter().map(|mapping| mapping.drops()).sum()
+    }
+
+    /// The packets that the present connections have sent twice.
+    pub(crate) fn copies(&self) -> Copies {
+        self.mappings.iter().map(|mapping| mapping.copies()).sum()
     }
 
     /// Sends a probe on every connection. Returns `false` if the protocol has none.

@@ -3,6 +3,7 @@
 //! A connection has its own UDP socket, as a real client does, unless it is opened on a socket that is
 //! [shared](super::shared) with other clients.
 
+use super::copies::Copies;
 use super::shared::{NumberedIds, SocketShare};
 use super::udp::{Sending, Udp};
 use super::{SETUP_TIMEOUT, Target};
@@ -137,8 +138,7 @@ impl Quic {
             source: share.as_ref().and_then(|share| share.source(address)),
             uses_ecn: link::marks_ecn(),
             pacer: target.quic_client.as_ref().and_then(|client| client.pacer()),
-            repeater: None,
-            refused: 0,
+            ..Sending::default()
         };
         let udp = match share {
             Some(SocketShare { udp, number }) => {
@@ -268,6 +268,11 @@ impl Quic {
     /// The batches of packets that the kernel has refused to send.
     pub(crate) fn refused_packets(&self) -> u64 {
         self.sending.refused
+    }
+
+    /// The packets that the connection has sent twice.
+    pub(crate) fn copies(&self) -> Copies {
+        self.sending.copies
     }
 
     /// When the next timer of quinn, of the pacer or of the repeater fires.

@@ -1,5 +1,6 @@
 //! A non-blocking UDP socket for quinn-proto, with batched reads and segmentation offload.
 
+use super::copies::Copies;
 use crate::base::options::quic_client::{QuicPacer, QuicRepeater};
 use bytes::BytesMut;
 use quinn_proto::{Connection, EcnCodepoint};
@@ -34,6 +35,8 @@ pub(super) struct Sending {
     pub(super) pacer: Option<Box<dyn QuicPacer>>,
     /// Only a connection that sends video has one.
     pub(super) repeater: Option<Box<dyn QuicRepeater>>,
+    /// What has been sent while there was a repeater.
+    pub(super) copies: Copies,
     /// The batches of packets for which the socket's buffer had no room.
     pub(super) refused: u64,
 }
@@ -55,8 +58,11 @@ impl Sending {
             return transmit;
         };
         let Some(transmit) = transmit else {
-            return repeater.transmit(connection, now, buffer);
+            let copy = repeater.transmit(connection, now, buffer)?;
+            self.copies.copies += packets_in(&copy);
+            return Some(copy);
         };
+        self.copies.originals += packets_in(&transmit);
         repeater.sent(connection, &transmit, buffer, now);
         Some(transmit)
     }
@@ -67,6 +73,12 @@ impl Sending {
         let repeated = self.repeater.as_ref().and_then(|repeater| repeater.timeout());
         paced.into_iter().chain(repeated).min()
     }
+}
+
+fn packets_in(transmit: &quinn_proto::Transmit) -> u64 {
+    transmit
+        .segment_size
+        .map_or(1, |bytes| transmit.size.div_ceil(bytes)) as u64
 }
 
 /// The socket and its offload capabilities.

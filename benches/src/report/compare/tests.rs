@@ -269,3 +269,67 @@ fn only_a_clip_is_not_judged_against_a_report_in_which_it_began_anywhere() {
         assert_eq!(result.is_err(), is_judged, "{traffic}: {text}");
     }
 }
+
+/// A report of video over QUIC with these further figures.
+fn video(frozen_percent: f64, figures: &[(Figure, f64)]) -> Document {
+    let mut row = media("epoll", "quic-streams", 1, &[3.0]);
+    row.runs[0].extra.extend(figures);
+    row.runs[0].extra.extend([
+        (figure::PICTURES_SHOWN_PERCENT, 100.0),
+        (figure::FROZEN_PERCENT, frozen_percent),
+    ]);
+    of(vec![row])
+}
+
+/// Whether a report that is far worse than `before` counts as a regression. Otherwise, the comparison must say why not.
+fn is_judged(before: &Document, after: &Document) -> bool {
+    let (result, text) = compared(before, after);
+    assert_eq!(result.is_ok(), text.contains("copies in only one"), "{text}");
+    result.is_err()
+}
+
+#[test]
+fn rows_are_judged_only_if_the_same_ends_have_sent_copies() {
+    let with_copies = |frozen_percent, [senders, relay]: [f64; 2]| {
+        let copies = [
+            (figure::SENDER_REPEATED_PERCENT, senders),
+            (figure::REPEATED_PERCENT, relay),
+        ];
+        video(frozen_percent, &copies)
+    };
+    for (before, after, expected) in [
+        ([0.0, 0.0], [0.0, 0.0], true),
+        ([80.0, 80.0], [70.0, 75.0], true),
+        ([80.0, 80.0], [0.0, 0.0], false),
+        ([0.0, 0.0], [0.0, 80.0], false),
+        ([80.0, 0.0], [0.0, 0.0], false),
+        ([80.0, 80.0], [0.0, 80.0], false),
+    ] {
+        let is_judged = is_judged(&with_copies(1.0, before), &with_copies(6.0, after));
+        assert_eq!(is_judged, expected, "{before:?}, {after:?}");
+    }
+}
+
+#[test]
+fn the_uncounted_copies_of_an_earlier_reports_senders_follow_from_its_link_and_settings() {
+    let [uplink, _] = &figure::link::DIRECTIONS;
+    let today = video(6.0, &[(figure::SENDER_REPEATED_PERCENT, 0.0)]);
+    for (loss_percent, profile, flag, expected) in [
+        (2.0, "recovery calls, repeats video", "", false),
+        (0.0, "recovery calls, repeats video", "", true),
+        (2.0, "recovery calls, repeats video", " --no-sender-repeats", true),
+        (2.0, "recovery calls, repeats off", "", true),
+        (2.0, "recovery rfc9002, repeats video", "", true),
+        // Release 0.12.0 had no copies.
+        (2.0, "recovery calls, send_window 4194304", "", true),
+    ] {
+        let mut earlier = video(1.0, &[(uplink.lost, loss_percent)]);
+        earlier.command += flag;
+        earlier.conditions.insert("QUIC profile".into(), profile.into());
+        assert_eq!(
+            is_judged(&earlier, &today),
+            expected,
+            "{loss_percent} %, {profile}{flag}"
+        );
+    }
+}

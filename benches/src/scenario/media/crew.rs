@@ -6,6 +6,7 @@
 
 use super::adapting;
 use super::calls::{Calls, Counts, REPLAYER};
+use crate::client::connection::copies::Copies;
 use crate::figure;
 use crate::figure::Figure;
 
@@ -286,6 +287,11 @@ impl Crew {
         }
 
         run.extra.extend(own_drops(plan, outcomes, lost));
+        if outcomes.iter().any(|outcome| outcome.seen.is_some()) {
+            let copies: Copies = outcomes.iter().map(|outcome| outcome.copies).sum();
+            run.extra
+                .push((figure::SENDER_REPEATED_PERCENT, copies.percent()));
+        }
         let seen = outcomes.iter().filter_map(|outcome| outcome.seen.clone());
         if let Some(seen) = seen.reduce(Seen::with) {
             run.extra.extend(seen.figures());
@@ -435,6 +441,7 @@ impl Worker {
         }
 
         let earlier_drops = board.drops();
+        let earlier_copies = board.copies();
         let before = process::this_thread()?;
         let opened_ns = board.now_ns();
         load.open_window(opened_ns, length_ns);
@@ -503,6 +510,7 @@ impl Worker {
             heard,
             seen: load.take_seen(),
             drops: board.drops().since(earlier_drops),
+            copies: board.copies().since(earlier_copies),
             error,
         })
     }

@@ -6,6 +6,7 @@ use super::room::Room;
 use super::saturate::Venue as _;
 use super::tally::{Run, each_second};
 use crate::base::error::{Doing as _, Error};
+use crate::base::options::network::REPEATS;
 use crate::base::options::tools::GeneratorArgs;
 use crate::base::options::{Options, TOKEN};
 use crate::base::traffic::{BUILT_IN, KEY_FRAME};
@@ -169,14 +170,18 @@ fn options(setup: &Setup) -> Result<Options, Error> {
     if setup.key_frame != KEY_FRAME {
         words.push(format!("--key-frame={}", setup.key_frame));
     }
-    if setup.no_sender_repeats {
-        words.push("--no-sender-repeats".into());
-    }
     let parser = Options::augment_args(clap::Command::new("bench")).no_binary_name(true);
-    parser
+    let mut options = parser
         .try_get_matches_from(words)
         .and_then(|matches| Options::from_arg_matches(&matches))
-        .map_err(|error| Error::Usage(error.to_string()))
+        .map_err(|error| Error::Usage(error.to_string()))?;
+
+    // The lead decides this, whatever this machine's environment says.
+    if options.sends_video() {
+        let repeats = if setup.senders_repeat { "video" } else { "off" };
+        options.env.push(format!("{REPEATS}={repeats}"));
+    }
+    Ok(options)
 }
 
 fn out_of_turn() -> Error {

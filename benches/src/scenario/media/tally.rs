@@ -5,6 +5,7 @@ use super::listener::Heard;
 use super::pictures::Seen;
 use crate::base::error::Error;
 use crate::client::call::Drops;
+use crate::client::connection::copies::Copies;
 use crate::figure::generator::Generator;
 use crate::figure::inflight::{Latencies, as_buckets, latencies};
 use serde::{Deserialize, Serialize};
@@ -80,6 +81,7 @@ pub(super) struct Outcome {
     /// What the viewers saw, if the traffic has key frames.
     pub(super) seen: Option<Seen>,
     pub(super) drops: Drops,
+    pub(super) copies: Copies,
     /// The error that ended the worker's run early.
     #[serde(skip)]
     pub(super) error: Option<Error>,
@@ -99,6 +101,7 @@ impl Outcome {
             heard: Vec::new(),
             seen: None,
             drops: Drops::default(),
+            copies: Copies::default(),
             error: Some(error),
         }
     }

@@ -5,6 +5,8 @@
 //! and a lost original is still declared lost. The congestion controller and the [`rule`] thus see the path's true loss.
 //!
 //! Copies are outside the congestion window, against RFC 9002. They stop instead at any sign that the path is full.
+//! A short queue that many connections share gives no such sign, and their copies overload it. So this is an experiment,
+//! which is off by default.
 
 mod rule;
 

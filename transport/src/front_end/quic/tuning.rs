@@ -112,7 +112,7 @@ impl Congestion {
     }
 
     /// Whether [`Self::register`] added this controller.
-    pub fn is_registered(self) -> bool {
+    pub(super) fn is_registered(self) -> bool {
         CUSTOM.contains(&self)
     }
 }
@@ -188,7 +188,7 @@ impl Default for Tuning {
             stream_window_bytes: 2 << 20,
             connection_window_bytes: 8 << 20,
             offload: true,
-            repeating: Repeating::Video,
+            repeating: Repeating::Off,
             recovery: Recovery::Calls,
         }
     }

@@ -9,6 +9,7 @@ use crate::client::call::frame::MediaFrame;
 use crate::client::call::mapping::{Each, Gaps, Mapping};
 use crate::client::call::message::Picture;
 use crate::client::connection::Target;
+use crate::client::connection::copies::Copies;
 use crate::client::connection::weald_quic::WealdQuic;
 use crate::client::wsframe::{self, Inbound};
 use crate::link::Port;
@@ -147,5 +148,9 @@ impl Mapping for OverQuic {
 
     fn drops(&self) -> Drops {
         Drops::of_quic(&self.stream.quic)
+    }
+
+    fn copies(&self) -> Copies {
+        self.stream.quic.copies()
     }
 }

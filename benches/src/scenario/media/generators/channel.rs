@@ -82,8 +82,8 @@ pub(in crate::scenario::media) struct Setup {
     pub(in crate::scenario::media) frames_per_s: f64,
     pub(in crate::scenario::media) size_bytes: usize,
     pub(in crate::scenario::media) key_frame: usize,
-    #[serde(default)]
-    pub(in crate::scenario::media) no_sender_repeats: bool,
+    /// Whether the senders of video may repeat their QUIC packets.
+    pub(in crate::scenario::media) senders_repeat: bool,
     pub(in crate::scenario::media) playout_ms: u64,
     pub(in crate::scenario::media) is_round_trip: bool,
     pub(in crate::scenario::media) share: CallPartition,

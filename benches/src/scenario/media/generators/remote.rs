@@ -3,6 +3,7 @@
 use super::CallPartition;
 use super::channel::{self, Channel, Greeting, Order, RELEASE, Reply, Setup, proof};
 use crate::base::error::{Doing as _, Error};
+use crate::base::options::network::senders_repeat;
 use crate::base::options::{Latency, Options};
 use crate::client::workspace::Workspace;
 use crate::report::machine::Machine;
@@ -79,7 +80,7 @@ impl Remote {
             frames_per_s: plan.frames_per_s,
             size_bytes: plan.size_bytes,
             key_frame: plan.key_frame,
-            no_sender_repeats: args.call.no_sender_repeats,
+            senders_repeat: senders_repeat(args),
             playout_ms: plan.playout_ms,
             is_round_trip: plan.latency == Latency::RoundTrip,
             share,

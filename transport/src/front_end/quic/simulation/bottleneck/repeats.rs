@@ -18,13 +18,15 @@ fn voice(loss_percent: u32, seed: u64) -> Setup {
     setup
 }
 
-/// A video with the default settings, on a path that loses packets.
+/// A video with copies, on a path that loses packets.
 fn lossy_video(kbit_per_s: u64, loss_percent: u32, seed: u64) -> Setup {
-    Setup {
+    let mut setup = Setup {
         loss_percent,
         queue_ms: (65_536 * 8 / kbit_per_s).max(20) as u32,
         ..filmed(STREAMS, kbit_per_s, seed)
-    }
+    };
+    setup.tuning.repeating = Repeating::Video;
+    setup
 }
 
 /// The means of a figure over some seeds, with copies and without.
