@@ -57,7 +57,7 @@ mod typed;
 mod unused;
 
 pub use environment::Environment;
-pub(crate) use kind::{Database, HostPort, Storage, Value};
+pub(crate) use kind::{Database, HostPort, Storage, Value, file_url};
 pub(crate) use report::report;
 pub(crate) use rules::{other_listeners, readable};
 pub(crate) use store::is_store_setting;

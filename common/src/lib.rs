@@ -13,6 +13,7 @@
 //! | [`atomic_file`] | replacing or creating a file, so that it is never half written |
 //! | [`folder`] | syncing a folder, and the space on its disk |
 //! | [`prometheus`] | the text format of metrics |
+//! | [`shell`] | quoting a word of a printed command |
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
@@ -23,5 +24,6 @@ pub mod pace;
 pub mod process;
 pub mod prometheus;
 pub mod shares;
+pub mod shell;
 pub mod small_file;
 pub mod wake_queue;

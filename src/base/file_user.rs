@@ -10,6 +10,7 @@
 use crate::base::logging::complain;
 use crate::config::{Config, Storage};
 use crate::os::owner::user;
+use drover_common::shell::quoted;
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use std::cell::Cell;
@@ -64,8 +65,8 @@ pub(crate) fn adopt(config: &Config) {
         Err(error) => complain(format_args!(
             "warning: the relay's data belongs to {0}, but new files will belong to root: {error}. Run this as {0}, or \
              run chown -R {0} on {1} afterwards",
-            user(owner.uid),
-            data_dir.display()
+            quoted(user(owner.uid)),
+            quoted(data_dir.display())
         )),
     }
 }

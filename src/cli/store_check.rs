@@ -4,9 +4,10 @@
 
 use crate::base::folder::warning_if_temporary;
 use crate::base::output::Output;
-use crate::config::{Config, Key};
+use crate::config::{Config, Key, file_url};
 use crate::failure::Failure;
 use crate::server::opening::store_failure;
+use drover_common::shell::quoted;
 use drover_engine::weald::blob::{RESTORE_MARKER_PASSES, set_restore_marker};
 use drover_storage::embedded::{Damage, Embedded, Findings};
 use serde_json::Value;
@@ -125,8 +126,7 @@ pub(crate) fn warn_if_temporary(config: &Config, copy: &Path) {
 /// A line that explains how to start a relay on the store in this folder.
 fn how_to_start(store: &Path) -> String {
     let key = Key::DatabaseUrl.name();
-    let store = std::path::absolute(store).unwrap_or_else(|_| store.into());
-    format!("start a relay on it with {key}=file://{}\n", store.display())
+    format!("start a relay on it with {key}={}\n", quoted(file_url(store)))
 }
 
 /// Prints the result of `drover snapshot`. `copied` is the JSON summary of the copy that was written to `to`.

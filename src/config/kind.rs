@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The largest number a setting can hold.
@@ -422,6 +422,12 @@ fn parse_storage(text: &str) -> Result<Storage, String> {
         }
         _ => Err("must be file:///absolute/path or s3://bucket[/prefix]".to_owned()),
     }
+}
+
+/// The `file://` URL that names `folder` in a setting. A percent sign is encoded, since [`absolute`] decodes the URL.
+pub(crate) fn file_url(folder: &Path) -> String {
+    let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.into());
+    format!("file://{}", folder.display().to_string().replace('%', "%25"))
 }
 
 /// The path of a `file://` URL, percent-decoded.

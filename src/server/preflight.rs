@@ -12,6 +12,7 @@ use crate::config::sections::{federation, node};
 use crate::config::{Config, HostPort, Key, Role, Storage, other_listeners};
 use crate::failure::Failure;
 use crate::os::owner::{owner_hint, user};
+use drover_common::shell::quoted;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketType};
@@ -227,7 +228,7 @@ pub(crate) fn check_owner(path: &Path, needed: Access, depth: u8) -> Result<(), 
             "DROVER_DATA_DIR: {} is owned by {1}, and the relay runs as {2}: run chown -R {2} on the data folder",
             path.display(),
             user(metadata.uid()),
-            user(us)
+            quoted(user(us))
         )));
     }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod adding;
+mod advice;
 mod chains;
 mod clones;
 mod copies;

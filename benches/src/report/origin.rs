@@ -3,6 +3,7 @@
 use crate::base::columns;
 use crate::base::options::Options;
 use crate::base::options::network::inherited_quic_settings;
+use drover_common::shell::quoted;
 
 /// Options whose values are secret, and so are left out of reports.
 const SECRET_OPTIONS: [&str; 2] = ["--invite", "--code"];
@@ -41,15 +42,6 @@ fn without_secrets(words: impl Iterator<Item = String>) -> String {
         }
     }
     shown.join(" ")
-}
-
-/// The word, in quotes if a shell would change it.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_.,/:=+@%".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

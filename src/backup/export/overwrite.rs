@@ -14,6 +14,7 @@ use crate::backup::reporter::Reporter;
 use crate::backup::repository;
 use crate::config::Config;
 use crate::failure::Failure;
+use drover_common::shell::quoted;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -173,7 +174,7 @@ fn warn_of_losses(
 /// the archive and the export both cover a whole relay, or both cover a workspace of the same name.
 fn refuse_another(subject: &Subject, to: &Location, held: Option<&str>) -> Failure {
     if held == subject.workspace.as_ref().map(name_of) {
-        return subject.refuse_foreign(to, &to.to_string());
+        return subject.refuse_foreign(to, &quoted(to));
     }
 
     let kind = match held {

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::server::identity::Identity;
 use crate::server::opening::{Folder, Located, Place, store_failure};
 use drover_backends::scylla::Scylla;
+use drover_common::shell::quoted;
 use drover_storage::Store;
 use drover_storage::archive::{Contents, Loader, Source, contents, dump};
 use drover_storage::embedded::{Embedded, OpenError};
@@ -167,7 +168,7 @@ fn replace_keyspace(
             saved.disable_cleanup(true);
             format!(
                 "{error}. What it held could not be put back ({again}). To do that, run: drover import --replace {}",
-                saved.path().display()
+                quoted(saved.path().display())
             )
         }
     };

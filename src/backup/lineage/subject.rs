@@ -7,6 +7,7 @@ use crate::backup::destination::location::Location;
 use crate::backup::format::manifest::Label;
 use crate::failure::Failure;
 use crate::server::identity::Identity;
+use drover_common::shell::quoted;
 use drover_engine::weald::workspace_name;
 use drover_storage::RealmId;
 
@@ -78,12 +79,12 @@ impl Subject {
 
     /// The error for an export to `place`, which holds the backups of a different store or workspace. The message
     /// suggests a `drover import` command that restores those backups. `restore` holds the arguments that tell that
-    /// command where they are.
+    /// command where they are, quoted for a shell.
     pub(crate) fn refuse_foreign(&self, place: &Location, restore: &str) -> Failure {
         let (what, how) = match self.workspace.as_ref().map(name_of) {
             Some(name) => (
                 "workspace of this name",
-                format!("run: drover import --replace-workspace {name}"),
+                format!("run: drover import --replace-workspace {}", quoted(name)),
             ),
             None => ("store", "stop the relay and run: drover import --replace".into()),
         };
@@ -105,7 +106,8 @@ impl Subject {
                     .then(|| format!("the chain of {from} has objects, which --database-only leaves out"))
             }
             Some(name) => Some(format!(
-                "{from} holds only one workspace: an increment needs --workspace {name:?}"
+                "{from} holds only one workspace: an increment needs --workspace {}",
+                quoted(name)
             )),
             None => Some(format!(
                 "{from} holds a whole relay: an increment cannot have --workspace"

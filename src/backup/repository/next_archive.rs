@@ -16,6 +16,7 @@ use crate::base::file_user::give_to_folder_owner;
 use crate::failure::Failure;
 use crate::os::private_file::create_private;
 use drover_common::folder::sync_if_supported;
+use drover_common::shell::quoted;
 use std::fs::{File, TryLockError};
 
 /// The archive that an export is to write.
@@ -129,7 +130,7 @@ impl Repository<'_> {
             if takes_over {
                 return leave_others(next, "taking over");
             }
-            return Err(subject.refuse_foreign(self.place, &format!("--chain {}", self.place)));
+            return Err(subject.refuse_foreign(self.place, &format!("--chain {}", quoted(self.place))));
         }
 
         // A clone of the disk has even its original's instance, so only its contents can give it away. The one that is

@@ -3,9 +3,10 @@
 use crate::base::folder::make_private;
 use crate::base::store_id::StoreId;
 use crate::base::store_lock::{self, Wait};
-use crate::config::{Config, Key};
+use crate::config::{Config, Key, file_url};
 use crate::failure::Failure;
 use crate::os::owner::owner_hint;
+use drover_common::shell::quoted;
 use drover_storage::embedded::Embedded;
 use drover_storage::report::OpenError;
 use std::io::ErrorKind;
@@ -64,10 +65,11 @@ impl<'a> Folder<'a> {
         if is_in_data_dir {
             if Embedded::is_in(&data_dir) {
                 return Err(Failure::config(format!(
-                    "{}: {} is itself a store, such as a snapshot or a repair makes: start on it with {}=file://{1}",
+                    "{}: {} is itself a store, such as a snapshot or a repair makes: start on it with {}={}",
                     Key::DataDir.name(),
                     data_dir.display(),
                     Key::DatabaseUrl.name(),
+                    quoted(file_url(&data_dir)),
                 )));
             }
             // A relative data folder that is missing here, but exists beside the settings file, shows a wrong working
