@@ -321,9 +321,11 @@ impl Hub {
             }
         } else if seq > numbering.acked {
             edge.outbox.acknowledge(seq);
-        } else {
-            return;
         }
+
+        // Deliveries will pass the stored bound, so it has to be gone from the store first. Otherwise the next load would
+        // take the edge's cursor for a sign of a rollback. The welcome waits for this write, and deliveries for the welcome.
+        edge.outbox.numbering.sent_max = None;
         self.save_numbering(id);
     }
 

@@ -71,10 +71,7 @@ impl Hub {
         match self.advance(now, step, answer) {
             Ok(Some(next)) => self.request(next, fx),
             Ok(None) => {
-                for id in self.edges.ids() {
-                    let outbox = &mut self.edges[id].outbox;
-                    outbox.last_at_load = outbox.numbering.last;
-                }
+                self.bound_cursors();
                 self.phase = Phase::Serving;
                 self.metrics.ready.set(1);
                 for conn in self.sessions.ids() {
@@ -86,6 +83,23 @@ impl Hub {
                 if let Some(suppressed) = self.warnings.due(now.mono_ms) {
                     tracing::error!(%error, suppressed, "the federation hub could not be loaded; retrying");
                 }
+            }
+        }
+    }
+
+    /// Fixes how much each edge can have received before this load, and stores that bound where the journal lacks it.
+    ///
+    /// The store may have been rolled back, so that new entries reuse numbers that an edge has seen. Without the stored
+    /// bound, the next load would count those entries as sent, and the edge's cursor would acknowledge them.
+    fn bound_cursors(&mut self) {
+        for id in self.edges.ids() {
+            let outbox = &mut self.edges[id].outbox;
+            let numbering = &mut outbox.numbering;
+            outbox.sent_before_load = numbering.sent_max.unwrap_or(numbering.last);
+
+            if numbering.sent_max.is_none() {
+                numbering.sent_max = Some(outbox.sent_before_load);
+                self.save_numbering(id);
             }
         }
     }

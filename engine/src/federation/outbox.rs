@@ -35,9 +35,8 @@ pub(super) struct Outbox {
     pub(super) bytes: u64,
     /// The highest sequence number sent on any connection since the hub was loaded.
     pub(super) ever_sent: u64,
-    /// The outbox's last sequence number when the hub was loaded. An earlier process or another node may have sent the
-    /// entries up to it.
-    pub(super) last_at_load: u64,
+    /// The highest sequence number that an earlier process or another node may have sent before the hub was loaded.
+    pub(super) sent_before_load: u64,
     /// The journal positions of removed entries and of the records with earlier values of `numbering`. A load needs
     /// these records to recover the sequence numbers, so they are kept until `numbering` has been stored again.
     pub(super) released: Vec<u64>,
@@ -77,8 +76,8 @@ impl Outbox {
             epoch: epoch.0,
             base,
             acked: base,
-            last,
             first_seq,
+            ..self.numbering
         };
     }
 
@@ -114,7 +113,7 @@ impl Outbox {
     /// The outbox's present end is no such bound: after the store was rolled back, new entries reuse the lost numbers.
     pub(super) fn cursor_max(&self) -> u64 {
         // A cursor is at `base` when its epoch begins, although the entries up to there may have been dropped unsent.
-        self.last_at_load.max(self.ever_sent).max(self.numbering.base)
+        self.sent_before_load.max(self.ever_sent).max(self.numbering.base)
     }
 
     /// The highest sequence number that may be sent. The journal is durable up to the position `durable`, and entries

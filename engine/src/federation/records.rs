@@ -83,6 +83,13 @@ pub(super) struct Numbering {
     /// connection starts a new epoch. It is 0 before the first epoch, and an import sets `u64::MAX` to force a new one.
     #[n(4)]
     pub(super) first_seq: u64,
+    /// The highest sequence number that the edge may have received. It is stored while the edge is away, so that entries
+    /// which are queued meanwhile do not count as sent after a restart.
+    ///
+    /// It is `None` while the edge is connected, so that a delivery need not wait for a write, and in the records of
+    /// release 0.13.0 and earlier. Any entry may then have been sent.
+    #[n(5)]
+    pub(super) sent_max: Option<u64>,
 }
 
 /// One journal record. It holds the routing log's row for an accepted envelope, a change to an edge's state, or both.
@@ -157,5 +164,31 @@ pub(super) fn append(stream: Stream, seq: u64, bytes: Bytes) -> Append {
         id: Hash([0; 32]),
         bytes,
         budget_bytes: 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The fields that release 0.13.0 has in a [`Numbering`]: the epoch, `base`, `acked`, `last` and `first_seq`.
+    #[derive(Debug, PartialEq, Encode, Decode)]
+    struct Released(
+        #[cbor(n(0), with = "minicbor::bytes")] [u8; 16],
+        #[n(1)] u64,
+        #[n(2)] u64,
+        #[n(3)] u64,
+        #[n(4)] u64,
+    );
+
+    #[test]
+    fn the_last_release_and_this_one_read_each_others_numbering() {
+        let released = Released([7; 16], 1, 2, 4, 9);
+        let mut numbering: Numbering = decode(&encode(&released, 0)).expect("a numbering");
+        assert_eq!((numbering.last, numbering.sent_max), (4, None));
+
+        // The number after it shows that the unknown field is skipped whole.
+        numbering.sent_max = Some(3);
+        assert_eq!(decode(&encode((numbering, 5), 0)), Ok((released, 5)));
     }
 }

@@ -357,7 +357,7 @@ impl Hub {
         fx.close_with(conn, CloseHow::Flush, reason, code, cause);
     }
 
-    /// Marks the connection's edge as offline.
+    /// Marks the connection's edge as offline, and stores how much it can have received.
     pub(super) fn detach(&mut self, conn: ConnId) {
         if let Some(State::Open(id)) = self.sessions.get(conn).map(|session| session.state) {
             let edge = &mut self.edges[id];
@@ -367,6 +367,9 @@ impl Hub {
                 entry.record = None;
             }
             tracing::debug!(edge = %edge.name, "federation edge disconnected");
+
+            edge.outbox.numbering.sent_max = Some(edge.outbox.cursor_max());
+            self.save_numbering(id);
             self.reset_directory_state(id);
         }
     }

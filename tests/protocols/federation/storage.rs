@@ -98,6 +98,81 @@ fn a_rolled_back_hub_delivers_new_entries_whose_numbers_the_cursor_has_passed() 
     }
 }
 
+/// As above, but the hub is loaded again before the edge returns. The edge was connected when the store was copied, or
+/// had left before.
+#[test]
+fn a_rollback_is_noticed_after_further_restarts() {
+    for had_left in [false, true] {
+        let (mut hub, alpha, old) = start(|_| ());
+        hub.fill(alpha, BETA, 2);
+        hub.ack(old, 2);
+        if had_left {
+            hub.send(old, json!({ "type": "bye", "reason": "" }));
+        }
+
+        let mut accepted = Vec::new();
+        for _ in 0..3 {
+            hub.crash();
+            let alpha = hub.join(ALPHA);
+            accepted.extend(hub.fill(alpha, BETA, 2));
+            compacted(&mut hub);
+        }
+        hub.crash();
+        let beta = hub.join_at(BETA, hub.cursor(old, 5));
+        assert_eq!(hub.envelopes(beta), accepted, "had left: {had_left}");
+    }
+}
+
+#[test]
+fn what_is_queued_after_an_edge_has_left_does_not_count_as_sent() {
+    for (cursor, keeps_epoch) in [(2, true), (3, false)] {
+        let (mut hub, alpha, old) = start(|_| ());
+        hub.fill(alpha, BETA, 2);
+        hub.send(old, json!({ "type": "bye", "reason": "" }));
+        hub.fill(alpha, BETA, 2);
+        hub.crash();
+
+        let beta = hub.join_at(BETA, hub.cursor(old, cursor));
+        assert_eq!(hub.cursor(beta, 0) == hub.cursor(old, 0), keeps_epoch);
+        assert_eq!(hub.seqs(beta).len(), if keeps_epoch { 2 } else { 4 });
+    }
+}
+
+#[test]
+fn a_crash_repeats_nothing_that_a_returned_edge_has_received_without_acknowledging() {
+    let (mut hub, alpha, old) = start(|_| ());
+    hub.send(old, json!({ "type": "bye", "reason": "" }));
+    hub.fill(alpha, BETA, 2);
+    let returned = hub.join_at(BETA, hub.cursor(old, 0));
+    hub.fill(alpha, BETA, 1);
+    assert_eq!(hub.seqs(returned), [1, 2, 3]);
+
+    for _ in 0..2 {
+        hub.crash();
+        compacted(&mut hub);
+    }
+    let beta = hub.join_at(BETA, hub.cursor(old, 3));
+    assert_eq!(
+        (hub.seqs(beta), hub.cursor(beta, 0)),
+        (vec![], hub.cursor(old, 0))
+    );
+}
+
+#[test]
+fn a_connection_costs_one_commit_before_its_first_delivery_and_deliveries_cost_none() {
+    let (mut hub, alpha, old) = start(|_| ());
+    hub.send(old, json!({ "type": "bye", "reason": "" }));
+    hub.fill(alpha, BETA, 3);
+    let commits_before = hub.host.store.calls(Kind::Append);
+
+    hub.host.hold(Hold::Node(0));
+    let beta = hub.join_at(BETA, hub.cursor(old, 0));
+    assert!(hub.take(beta, "").is_empty());
+    hub.host.release(Hold::Node(0));
+    assert_eq!(hub.seqs(beta), [1, 2, 3]);
+    assert_eq!(hub.host.store.calls(Kind::Append), commits_before + 1);
+}
+
 #[test]
 fn a_restart_keeps_the_epoch_for_what_was_sent_before_it_or_since() {
     let (mut hub, alpha, old) = start(|_| ());
