@@ -53,7 +53,7 @@ use std::time::Duration;
 #[non_exhaustive]
 pub struct Options {
     /// Agents that get `Visibility::Federated` before the first connection. The hub may already hold envelopes for
-    /// them, which the edge would otherwise reject.
+    /// them. Those wait while the edge has no agent at all, but once it has one, it rejects envelopes for any other.
     pub agents: Vec<String>,
     /// How the hub's certificate is verified. `None` uses the system's roots.
     pub tls: Option<crate::Tls>,

@@ -84,7 +84,8 @@ impl Edge {
     }
 
     /// Sets an agent's visibility. `None` removes the agent. Envelopes for an agent are rejected unless its visibility
-    /// is `Visibility::Federated`. Cancel-safe, but a cancelled request may still take effect.
+    /// is `Visibility::Federated`. While the edge has no agent at all, they stay at the hub.
+    /// Cancel-safe, but a cancelled request may still take effect.
     ///
     /// # Errors
     /// As [`Machine::set_agent`].

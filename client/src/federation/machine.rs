@@ -41,6 +41,9 @@ pub enum Event {
     Ignored(Uuid),
     /// The delivery with this sequence number was rejected.
     Rejected(u64, Code),
+    /// An envelope has arrived while the edge has no agent. It stays at the hub, with all later ones, until the edge
+    /// has an agent.
+    WaitingForAgent,
 }
 
 /// What a [`Machine`] wants done. The changes must be durable, all or none, before anything else is acted on.
@@ -57,6 +60,14 @@ pub struct Output {
     pub close: Option<u16>,
     /// The monotonic time at which to poll again.
     pub wake_ms: Option<u64>,
+}
+
+/// What has become of a delivered envelope that was not rejected.
+enum Delivery {
+    /// The envelope has had its effect, if any, and may be acknowledged.
+    Processed,
+    /// The envelope is for the inbox, but the edge has no agent yet.
+    NeedsAgent,
 }
 
 #[derive(Default)]
@@ -81,7 +92,8 @@ struct Connection {
     deadline_ms: u64,
     /// The monotonic time at which the next ping is due.
     ping_ms: u64,
-    /// Set when a delivery did not fit the inbox. That delivery and all later ones stay unacknowledged at the hub.
+    /// Set when a delivery did not fit the inbox, or found no agent at all. That delivery and all later ones stay
+    /// unacknowledged at the hub.
     stalled: bool,
     /// The position of the last processed delivery, if the hub has not been sent an acknowledgement for it yet. The next
     /// call of `poll` sends one.
@@ -184,7 +196,8 @@ impl Machine {
         self.trust = trust;
     }
 
-    /// Sets an agent's visibility. `None` removes the agent.
+    /// Sets an agent's visibility. `None` removes the agent. If envelopes have waited at the hub for the first agent,
+    /// the connection is closed, and the next one gets them.
     ///
     /// # Errors
     /// [`Code::BadField`] for an invalid name.
@@ -193,6 +206,7 @@ impl Machine {
             return Err(Code::BadField);
         }
         self.change(Change::Agent(name.into(), visibility));
+        self.resume_deliveries("reconnecting for deliveries that have waited for an agent");
         Ok(())
     }
 
@@ -247,11 +261,14 @@ impl Machine {
     /// Removes the inbox entries up to this number.
     pub fn done(&mut self, up_to: u64) {
         self.change(Change::Done(up_to.min(self.state.last_entry)));
-        if self.connection.stalled && self.state.inbox_bytes <= self.options.queue_bytes_max / 2 {
-            self.close(
-                close::NORMAL,
-                "reconnecting for deliveries that did not fit the inbox",
-            );
+        self.resume_deliveries("reconnecting for deliveries that did not fit the inbox");
+    }
+
+    /// Ends a stalled connection once the edge can take deliveries again. The hub repeats them only on a new connection.
+    fn resume_deliveries(&mut self, reason: &str) {
+        let has_room = self.state.inbox_bytes <= self.options.queue_bytes_max / 2;
+        if self.connection.stalled && has_room && !self.state.agents.is_empty() {
+            self.close(close::NORMAL, reason);
         }
     }
 
@@ -427,9 +444,17 @@ impl Machine {
             .cursor()
             .is_none_or(|cursor| cursor.epoch != at.epoch || cursor.seq < at.seq);
         if is_new {
-            if let Err(code) = self.apply(envelope) {
-                self.connection.rejected.push((at.seq, code));
-                self.output.events.push(Event::Rejected(at.seq, code));
+            match self.apply(envelope) {
+                Ok(Delivery::Processed) => {}
+                Ok(Delivery::NeedsAgent) => {
+                    self.connection.stalled = true;
+                    self.output.events.push(Event::WaitingForAgent);
+                    return;
+                }
+                Err(code) => {
+                    self.connection.rejected.push((at.seq, code));
+                    self.output.events.push(Event::Rejected(at.seq, code));
+                }
             }
             self.change(Change::Cursor(self.hub_id().into(), at.clone()));
         }
@@ -438,7 +463,7 @@ impl Machine {
 
     /// Verifies a delivered envelope and acts on it. A rejected envelope is not recorded as seen, so a forgery cannot
     /// make the genuine envelope with the same id look like a duplicate.
-    fn apply(&mut self, text: &str) -> Result<(), Code> {
+    fn apply(&mut self, text: &str) -> Result<Delivery, Code> {
         let envelope = Envelope::parse(text)?;
         envelope.verify(self.trust.origin_key(&envelope.origin_edge, self.wall_ms)?)?;
         if envelope.target_edge != self.identity.edge_id() {
@@ -448,7 +473,7 @@ impl Machine {
         let seen = digest(&envelope.origin_edge, &envelope.event_id.0);
         let since_ms = self.cutoff_ms(self.options.seen_retention);
         if self.state.seen.contains(&seen, since_ms) {
-            return Ok(());
+            return Ok(Delivery::Processed);
         }
 
         // This is `None` if the body is not a JSON object or the event type is unknown, so that the body cannot be
@@ -458,6 +483,8 @@ impl Machine {
             .as_object()
             .and(body::matches(&envelope.event_type, envelope.body()));
         match body_fits_type {
+            // The application may be about to name its first agent, and a rejection would lose the envelope.
+            Some(true) if self.state.agents.is_empty() => return Ok(Delivery::NeedsAgent),
             Some(true) => self.add_to_inbox(&envelope)?,
             Some(false) => return Err(Code::BadBody),
             // The hub's notices to the edge have types without a schema. They are reported and do not enter the inbox.
@@ -467,7 +494,7 @@ impl Machine {
             None => self.output.events.push(Event::Ignored(envelope.event_id)),
         }
         self.change(Change::Seen(seen, self.wall_ms));
-        Ok(())
+        Ok(Delivery::Processed)
     }
 
     /// Adds an envelope to the inbox for its federated recipients, unless its idempotency key is a repeat.

@@ -307,6 +307,11 @@ async fn collect_events(api: &Api) {
             Event::Ignored(id) => {
                 tracing::info!(event_id = %Safe(id), "dropped an event of an unknown type or with an opaque body")
             }
+            Event::WaitingForAgent => {
+                tracing::warn!(
+                    "envelopes wait at the hub until this gateway has an agent; see --agent and the agent command"
+                )
+            }
             Event::Rejected(seq, code) => {
                 if let Some(suppressed) = rejections.due(started.elapsed().as_millis() as u64) {
                     tracing::warn!(seq, code = %Safe(code), suppressed, "rejected a delivery");

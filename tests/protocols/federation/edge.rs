@@ -1,7 +1,7 @@
 //! An edge's rules, against a hub whose frames the test writes.
 
 use crate::federation::*;
-use drover_client::federation::{Machine, Options, State, Visibility};
+use drover_client::federation::{Event, Machine, Options, State, Visibility};
 use drover_wire::federation::{Code, Draft, Frame, Limits, Trust, body};
 
 pub(crate) struct Beta {
@@ -214,6 +214,70 @@ fn a_local_agent_looks_like_an_absent_one() {
         edge.machine.state().inbox(0).next().unwrap().agents,
         ["builder", "builder-1"]
     );
+}
+
+/// An edge whose application has removed all its agents.
+fn without_agents() -> Beta {
+    let mut edge = Beta::start(|_| ());
+    for name in ["builder", "builder-1", "private"] {
+        edge.machine.set_agent(name, None).unwrap();
+    }
+    edge
+}
+
+#[test]
+fn envelopes_stay_at_the_hub_until_the_edge_has_an_agent() {
+    let broadcast = json!({ "recipient_agent": "*", "event_type": "broadcast_sent" });
+    for first in [message(ALPHA, BETA), custom(ALPHA, BETA, broadcast)] {
+        let mut edge = without_agents();
+        let waiting = [first, message(ALPHA, BETA)];
+        for envelope in &waiting {
+            assert_eq!(edge.deliver(envelope), "unacked");
+        }
+        // A cursor beyond a waiting envelope would acknowledge that too.
+        assert_eq!(edge.deliver(event(ALPHA, BETA, "future", json!({}))), "unacked");
+        edge.machine.done(0);
+        assert_eq!(edge.machine.poll().close, None);
+        assert_eq!(edge.machine.cursor().unwrap().seq, 0);
+
+        edge.machine
+            .set_agent("builder", Some(Visibility::Federated))
+            .unwrap();
+        assert_eq!(edge.machine.poll().close, Some(1000));
+        edge.seq = 0;
+        edge.greet(HUB);
+        for envelope in &waiting {
+            assert_eq!(edge.deliver(envelope), "acked");
+        }
+        assert_eq!(edge.applied(), waiting);
+    }
+}
+
+#[test]
+fn an_edge_without_agents_takes_the_hubs_events_and_keeps_its_connection_if_nothing_waits() {
+    let mut edge = without_agents();
+    let health = event(HUB, BETA, "hub_health", json!({ "status": "ok" }));
+    assert_eq!(edge.deliver(health), "acked");
+
+    edge.machine
+        .set_agent("builder", Some(Visibility::Federated))
+        .unwrap();
+    assert_eq!(edge.machine.poll().close, None);
+    assert_eq!(edge.deliver(message(ALPHA, BETA)), "acked");
+}
+
+#[test]
+fn the_application_is_told_once_that_envelopes_wait_for_an_agent() {
+    let mut edge = without_agents();
+    for seq in [1, 2] {
+        let delivery = Frame::Deliver {
+            epoch: edge.epoch.into(),
+            seq,
+            envelope: &message(ALPHA, BETA).to_string(),
+        };
+        edge.machine.receive(delivery.to_string().as_bytes());
+    }
+    assert_eq!(edge.machine.poll().events, [Event::WaitingForAgent]);
 }
 
 #[test]

@@ -363,7 +363,7 @@ impl Api {
                 let fields = [("event_id", id.to_string().into()), ("status", status.into())];
                 ("outcome", fields.into_iter().chain(code).collect())
             }
-            // `Event::Ignored` is only logged, and is not passed on to the application.
+            // `Event::Ignored` and `Event::WaitingForAgent` are only logged, and are not passed on to the application.
             _ => return,
         };
         fields.push(("event", name.into()));
