@@ -136,7 +136,7 @@ fn snapshot(config: &Config, folder: &Path, out: &mut Output) -> Result<(), Fail
 
 fn migrate(config: &Config, out: &mut Output) -> Result<(), Failure> {
     // These are the versions of the store's format or schema, before and after the migration.
-    let (before, after) = match opening::locate(config, Intent::Maintain)?.place {
+    let (before, after) = match opening::locate(config, Intent::Migrate)?.place {
         Place::Folder(folder) => migrate_embedded(&folder)?,
         Place::Keyspace(keyspace) => Scylla::migrate(keyspace.options()?)?,
     };

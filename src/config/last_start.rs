@@ -2,7 +2,7 @@
 //!
 //! Settings come from a process's surroundings: its variables and its working directory. A cron job or a start in another
 //! folder has other surroundings than the relay had. With this record, an export still finds the relay's settings and
-//! keys, a command notices that the relay has moved to other [`stores`], and a start knows what it has [`dropped`].
+//! keys, a command notices that the relay's [`stores`] have changed or are missing, and a start knows what it has [`dropped`].
 //!
 //! The record holds no secret, only where each one came from.
 

@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use checks::Access;
 use drover_backends::scylla::ConnectError;
 use drover_storage::Store;
+use drover_storage::embedded::Embedded;
 use drover_storage::report::OpenError;
 use std::sync::Arc;
 
@@ -87,7 +88,7 @@ impl Located<'_> {
     /// Whether opening is known to create the store, of which a command then warns.
     pub(crate) fn is_missing(&self) -> bool {
         match &self.place {
-            Place::Folder(folder) => !folder.path().exists(),
+            Place::Folder(folder) => Embedded::is_vacant(folder.path()),
             // Only the database could tell, and it has not been asked yet.
             Place::Keyspace(_) => false,
         }

@@ -53,6 +53,12 @@ impl Embedded {
         format::is_store(folder).unwrap_or(false) || format::is_within_store(folder).unwrap_or(false)
     }
 
+    /// Whether `folder` is missing or empty, so that opening it would create a store. It is `false` for a folder that
+    /// cannot be read.
+    pub fn is_vacant(folder: &Path) -> bool {
+        matches!(folder.try_exists(), Ok(false)) || format::refuse_unexpected_entries(folder).is_ok()
+    }
+
     /// Whether `folder` is a store whose creation or copying has finished.
     pub fn is_complete(folder: &Path) -> bool {
         folder.join(format::FORMAT).is_file()

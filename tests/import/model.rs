@@ -286,6 +286,7 @@ impl Model {
         for folder in [self.site.store(), self.site.path("blobs").as_ref()] {
             fs::remove_dir_all(folder).unwrap();
         }
+        fs::remove_file(self.site.relay.data.path().join("last-start.json")).unwrap();
         self.site.relay.restart();
         let (done, before) = (self.timer().output().unwrap(), self.files.clone());
         assert_eq!(done.status.code(), Some(64), "{done:?}");

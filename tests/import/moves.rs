@@ -119,6 +119,127 @@ impl Machine {
     }
 }
 
+/// A stopped relay that last served `mount/store`, of which `old.tar` is a backup. The disk has since been unmounted,
+/// which is to say that the folder was renamed to `disk`. Returns the relay's URL too.
+fn with_unmounted_store() -> (Machine, String) {
+    let machine = Machine::new();
+    let url = machine.url("mount/store");
+    let named = [HOSTNAME, (STORE, &url)];
+    machine.serve(machine.top.path(), "serve", &named);
+    machine.run("workspace new kept", &named, 0);
+    machine.run("export old.tar", &named, 0);
+
+    fs::rename(machine.path("mount"), machine.path("disk")).unwrap();
+    machine.folder("mount", None);
+    (machine, url)
+}
+
+#[test]
+fn nothing_but_an_import_creates_a_store_in_the_place_of_a_missing_one() {
+    let (machine, url) = with_unmounted_store();
+    let named = [HOSTNAME, (STORE, &url)];
+    let commands = [
+        "migrate",
+        "workspace new other",
+        "workspace list",
+        "workspace remove kept --yes",
+        "snapshot copy",
+        "export new.tar",
+        "blob orphans",
+        "federation log",
+        "import --add --check old.tar",
+    ];
+
+    // The store's own folder may be the mount point, and is then empty.
+    for empty in ["mount", "mount/store"] {
+        let empty = machine.folder(empty, None);
+        let mut refusals = Vec::from_iter(commands.map(|command| machine.run(command, &named, 78)));
+        refusals.push(machine.fail_to_serve(&named));
+        refusals.push(machine.fail_to_serve(&[HOSTNAME, (STORE, &format!("{url}/"))]));
+        refusals.push(machine.run("--check-config", &named, 0));
+        for said in refusals {
+            assert!(said.contains("last served is missing"), "{said}");
+        }
+
+        machine.run("verify", &named, 78);
+        machine.run("repair rescued", &named, 78);
+        assert_eq!(fs::read_dir(empty).unwrap().count(), 0);
+    }
+
+    machine.run("import old.tar", &named, 0);
+    machine.serve(machine.top.path(), "serve", &named);
+    assert!(machine.run("workspace list", &named, 0).contains("kept"));
+}
+
+#[test]
+fn a_missing_store_refuses_no_start_at_another_place() {
+    for (place, has_data) in [("disk/store", true), ("new", false)] {
+        let (machine, _) = with_unmounted_store();
+        let named = [HOSTNAME, (STORE, &machine.url(place))];
+        machine.serve(machine.top.path(), "serve", &named);
+        assert_eq!(
+            machine.run("workspace list", &named, 0).contains("kept"),
+            has_data
+        );
+    }
+}
+
+#[test]
+fn the_refusal_of_a_missing_store_says_how_to_begin_anew() {
+    let machine = Machine::new();
+    let variables = [HOSTNAME, ("DROVER_DATA_DIR", "Bob's data")];
+    machine.serve(machine.top.path(), "serve", &variables);
+    fs::remove_dir_all(machine.path("Bob's data/store")).unwrap();
+
+    let said = machine.fail_to_serve(&variables);
+    let (_, advice) = said.trim_end().rsplit_once("run: ").unwrap();
+    assert!(
+        Command::new("sh")
+            .args(["-c", advice])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let log = machine.serve(machine.top.path(), "serve", &variables);
+    assert!(log.contains("no store found"), "{log}");
+}
+
+#[test]
+fn a_missing_folder_of_objects_refuses_no_start() {
+    let machine = Machine::new();
+    machine.serve(machine.top.path(), "serve", &[HOSTNAME]);
+    fs::remove_dir_all(machine.path("data/blobs")).unwrap();
+    machine.serve(machine.top.path(), "serve", &[HOSTNAME]);
+}
+
+#[test]
+fn a_command_that_needs_a_store_creates_none_in_an_empty_folder() {
+    let machine = Machine::new();
+    let other = [("DROVER_DATA_DIR", "other")];
+    machine.run("workspace new team", &other, 0);
+    machine.run("export old.tar", &other, 0);
+
+    let empty = machine.folder("data/store", None);
+    for command in [
+        "workspace list",
+        "workspace show team",
+        "workspace log team",
+        "workspace remove team --yes",
+        "snapshot copy",
+        "federation log",
+        "import --add --check old.tar",
+    ] {
+        let said = machine.run(command, &[], 78);
+        assert!(said.contains("there is no store yet"), "{command}: {said}");
+        assert_eq!(fs::read_dir(&empty).unwrap().count(), 0, "{command}");
+    }
+    assert!(
+        machine
+            .run("import --add old.tar", &[], 0)
+            .contains("no store found")
+    );
+}
+
 #[test]
 fn a_start_with_settings_of_its_own_serves_and_names_what_it_has_dropped() {
     let machine = Machine::new();

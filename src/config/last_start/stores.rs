@@ -1,16 +1,20 @@
-//! Keeps a start or a command that names no store from using the default one, after the relay has moved to another.
+//! Keeps a start or a command from using another store than the relay's: the default one after the relay has moved, or a
+//! new one in the place of a store that is missing.
 //!
-//! An export follows the relay, so that a scheduled backup goes on. A start and every other command are refused: their data
-//! folder may be a copy that was made for a trial, whose record still leads to the original's stores.
+//! After a move, an export that names no store follows the relay, so that a scheduled backup goes on. A start and every other
+//! command are refused: their data folder may be a copy that was made for a trial, whose record still leads to the
+//! original's stores.
 //!
 //! What is there now outranks the record. A path does not say which store lies at it, so a relay that starts on another
 //! store leaves the file `FORMER` in the default one. A store that is put in its place has no such file.
 
-use super::{FOLDER, LastStart, store_name};
+use super::{FILE, FOLDER, LastStart, store_name};
 use crate::config::table::keys;
 use crate::config::{Config, ConfigError, Database, Key, Source, Storage, Value, is_store_setting};
+use drover_common::shell::quoted;
 use drover_storage::embedded::Embedded;
 use std::fs::{self, File};
+use std::path::{self, Path};
 
 /// The empty file that marks the folder of a store which the relay has left.
 const FORMER: &str = "FORMER";
@@ -46,6 +50,14 @@ impl LastStart {
             return true;
         }
         config.has_default_store() && self.is_default_store_new(config) && !may_be_held(config, &self.store)
+    }
+
+    /// Whether the relay, or a second one beside it, has served a store in `folder`. The folder need not exist.
+    fn has_served_in(&self, config: &Config, folder: &Path) -> bool {
+        let names = std::iter::once(&self.store).chain(&self.second_store);
+        let mut served = names.filter_map(|name| name.strip_prefix(FOLDER));
+        let place = path::absolute(folder).ok();
+        served.any(|served| path::absolute(config.data_dir().join(served)).ok() == place)
     }
 
     /// Whether the default place has a store that the relay has not left: it was put there, or served, after this start.
@@ -136,8 +148,10 @@ impl Config {
     ///
     /// # Errors
     /// If it names no store, and the relay last served another than the default one, which still exists. The default
-    /// store would lack the messages that the relay has acknowledged there.
+    /// store would lack the messages that the relay has acknowledged there. Also if its store
+    /// [is missing](Self::refuse_missing_store).
     pub(super) fn check_store_of_start(&self, last: &LastStart) -> Result<Option<String>, ConfigError> {
+        self.refuse_missing_store()?;
         if self.is_stated(Key::DatabaseUrl) {
             return Ok(None);
         }
@@ -162,6 +176,35 @@ impl Config {
                 Key::DatabaseUrl.name
             )
         }))
+    }
+
+    /// Guards a start or a command that would create the store of these settings if there is none.
+    ///
+    /// # Errors
+    /// If the relay last served a store in that folder, and the folder is missing or empty now. Its disk may only be
+    /// unmounted, and whatever a new store has acknowledged would vanish once that disk is back.
+    pub(crate) fn refuse_missing_store(&self) -> Result<(), ConfigError> {
+        let Some(folder) = self.store_dir().filter(|folder| Embedded::is_vacant(folder)) else {
+            return Ok(());
+        };
+        if !LastStart::read(self).is_some_and(|last| last.has_served_in(self, &folder)) {
+            return Ok(());
+        }
+
+        let setting = if self.is_stated(Key::DatabaseUrl) {
+            Key::DatabaseUrl
+        } else {
+            Key::DataDir
+        };
+        let record = self.data_dir().join(FILE);
+        let record = path::absolute(&record).unwrap_or(record);
+        let what = format!(
+            "leads to {}, where the store that the relay last served is missing. Mount its disk, name the place to \
+             which you have moved it, or restore it with drover import. To begin anew with an empty store, run: rm {}",
+            folder.display(),
+            quoted(record.display())
+        );
+        Err(ConfigError::of_key(setting, &what))
     }
 
     /// Guards a command that is about to use the store of these settings.

@@ -1,5 +1,5 @@
 //! Tries every short sequence of starts, stops, moves, snapshots and deletions on one data folder, and checks after each
-//! which store the commands take, and whether a start that names none is refused.
+//! which store the commands take, and which starts are refused.
 //!
 //! The choice looks only at a store's `FORMAT` and its lock, so the folders here have nothing else. `tests/import/moves.rs`
 //! runs each command on whole stores.
@@ -39,6 +39,8 @@ struct Store {
 struct World {
     stores: BTreeMap<Place, Store>,
     record: Vec<u8>,
+    /// The place of the last start.
+    last_started: Option<Place>,
     /// Whether the last start was beside another relay.
     is_shared: bool,
     /// Whether the operator has made or moved a store since a relay last started alone.
@@ -136,6 +138,7 @@ impl Machine {
     }
 
     fn start(&self, world: &mut World, place: Place) {
+        world.last_started = Some(place);
         world.is_shared = world.relays() > 0;
         world.has_rearranged &= world.is_shared;
         for (&other, store) in &mut world.stores {
@@ -202,7 +205,22 @@ impl Machine {
     }
 
     fn check_start(&self, world: &World, steps: &[Step]) {
+        for (&place, config) in &self.configs {
+            let is_vacant = !world.stores.contains_key(place);
+            let is_last_started = world.last_started == Some(place);
+            if is_vacant && is_last_started {
+                let started = config.check_for_dropped_settings();
+                assert!(started.is_err(), "{place} is created anew after {steps:?}");
+            } else if !is_vacant || !world.is_shared {
+                let checked = config.refuse_missing_store();
+                assert!(checked.is_ok(), "{place} counts as missing after {steps:?}");
+            }
+        }
+
         let unnamed = &self.configs[DEFAULT];
+        if unnamed.refuse_missing_store().is_err() {
+            return;
+        }
         let starts = unnamed.check_for_dropped_settings().is_ok();
         if unnamed.refuse_former_store().is_ok() {
             assert!(starts, "only the start is refused after {steps:?}");

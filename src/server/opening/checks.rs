@@ -31,7 +31,10 @@ pub(crate) enum Intent {
     Create,
     /// Change what it holds: `workspace remove`.
     Change,
-    /// Work on it as a whole, which may be a second store beside a running relay's: `import`, `migrate` and `repair`.
+    /// Raise its version, and create it if need be: `migrate`. Scripts run that before each start, so it must not put an
+    /// empty store where the start would miss one.
+    Migrate,
+    /// Work on it as a whole, which may be a second store beside a running relay's: `import` and `repair`.
     Maintain,
     /// Find out whether an archive's tenants could be added to it: `import --add --check`.
     TryAdding,
@@ -73,14 +76,15 @@ impl Intent {
         let row = |access, of_folder: &'static [FolderCheck], once_held: &'static [Check]| Rules { access, of_folder, once_held };
 
         match self {
-            Self::Inspect =>            row(Read,  &[not_former, has_folder],                    &[no_relay]),
-            Self::ReadHubLog =>         row(Read,  &[not_former, has_folder, not_stray],         &[]),
+            Self::Inspect =>            row(Read,  &[not_former, has_store],                     &[no_relay]),
+            Self::ReadHubLog =>         row(Read,  &[not_former, has_store, not_stray],          &[]),
             Self::ReadAll =>            row(Read,  &[not_former, not_stray, has_store],          &[]),
             Self::Verify =>             row(Read,  &[not_former],                                &[no_relay_if_default]),
-            Self::Create =>             row(Write, &[not_former, not_stray_if_missing],          &[no_relay]),
-            Self::Change =>             row(Write, &[not_former, has_folder],                    &[no_relay]),
+            Self::Create =>             row(Write, &[not_former, not_stray_if_new, not_missing], &[no_relay]),
+            Self::Change =>             row(Write, &[not_former, has_store],                     &[no_relay]),
+            Self::Migrate =>            row(Write, &[not_former, default_is_meant, not_missing], &[]),
             Self::Maintain =>           row(Write, &[not_former, default_is_meant],              &[]),
-            Self::TryAdding =>          row(Write, &[not_former, default_is_meant, has_folder],  &[]),
+            Self::TryAdding =>          row(Write, &[not_former, default_is_meant, has_store],   &[]),
             Self::PrepareImport =>      row(Write, &[not_former],                                &[]),
             Self::PrepareReplacement => row(Write, &[not_former, no_store_only_nearby],          &[]),
             Self::Steer | Self::Serve => row(Write, &[],                                         &[]),
@@ -93,12 +97,9 @@ fn not_former(config: &Config, _folder: &Path) -> Result<(), Failure> {
     Ok(config.refuse_former_store()?)
 }
 
-/// Fails if the store's folder is missing.
-fn has_folder(config: &Config, folder: &Path) -> Result<(), Failure> {
-    if !folder.exists() {
-        return Err(no_store(config));
-    }
-    Ok(())
+/// Refuses to create a store in the place of the one that the relay last served.
+fn not_missing(config: &Config, _folder: &Path) -> Result<(), Failure> {
+    Ok(config.refuse_missing_store()?)
 }
 
 /// Fails unless the folder holds a store, or a relay is creating one there.
@@ -113,6 +114,9 @@ fn has_store(config: &Config, _folder: &Path) -> Result<(), Failure> {
 fn no_store(config: &Config) -> Failure {
     if let Err(cause) = check_owners(config).and_then(|()| no_relay(config)) {
         return Failure::config(cause.message);
+    }
+    if let Err(missing) = config.refuse_missing_store() {
+        return missing.into();
     }
     Failure::config(format!(
         "there is no store yet in {}: check {}",
@@ -147,9 +151,9 @@ fn not_stray(config: &Config, _folder: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// As [`not_stray`], but only if opening would create the folder.
-fn not_stray_if_missing(config: &Config, folder: &Path) -> Result<(), Failure> {
-    if folder.exists() {
+/// As [`not_stray`], but only if opening would create the store.
+fn not_stray_if_new(config: &Config, folder: &Path) -> Result<(), Failure> {
+    if !Embedded::is_vacant(folder) {
         return Ok(());
     }
     not_stray(config, folder)
