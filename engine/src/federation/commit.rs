@@ -175,6 +175,11 @@ impl Hub {
             Code::Unavailable
         };
 
+        // On a full disk, a returning edge still gets its outbox, although `sent_max` could not be removed. At worst, a
+        // restart before the next commit starts a new epoch, and the edge drops the repeats. In a cluster, a failed
+        // commit often precedes a takeover, so the edge has to come back later.
+        let serves_reads = !unknown && !self.placement.is_shared();
+
         for conn in self.sessions.ids() {
             let Some(session) = self.sessions.get_mut(conn) else {
                 continue;
@@ -184,8 +189,11 @@ impl Hub {
                 Reply::Ack { id, event_id, .. } => {
                     submit_error(id, Some(&event_id.to_string()), code.into(), retry_after_ms)
                 }
-                Reply::Welcome(_) => {
-                    // The handshake cannot complete without its welcome, whatever the batch's fate.
+                Reply::Welcome {
+                    is_epoch_known: true, ..
+                } if serves_reads => reply.clone(),
+                Reply::Welcome { .. } => {
+                    // The handshake cannot complete without its welcome.
                     fatal = true;
                     Reply::Other(Frame::error(code).to_string())
                 }

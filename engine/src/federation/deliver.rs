@@ -67,7 +67,7 @@ impl Reply {
                 }
                 .write(out);
             }
-            Self::Welcome(text) | Self::Refused(text, _) | Self::Other(text) => out.push_str(text),
+            Self::Welcome { text, .. } | Self::Refused(text, _) | Self::Other(text) => out.push_str(text),
         }
     }
 }
@@ -97,7 +97,7 @@ impl Hub {
         }
         for _ in 0..replies_sent {
             match session.replies.pop() {
-                Some(Reply::Welcome(_)) => session.welcomed = true,
+                Some(Reply::Welcome { .. }) => session.welcomed = true,
                 Some(Reply::Refused(_, Refusal { code, cause })) => {
                     fx.refused(conn, RefusedRequest::with_code(cause, code.as_str()))
                 }

@@ -35,7 +35,11 @@ pub(super) enum Reply {
         duplicate: bool,
     },
     /// The `welcome` frame. Deliveries start once it has been sent.
-    Welcome(String),
+    Welcome {
+        text: String,
+        /// Whether the edge's cursor has named the outbox's epoch, which shows that the epoch is durable.
+        is_epoch_known: bool,
+    },
     /// An error that leaves the connection open. The refusal is reported to the operator when this reply is sent.
     Refused(String, Refusal),
     Other(String),
@@ -209,6 +213,7 @@ impl Hub {
         if let Some(old) = self.edges[id].conn {
             self.close(now, old, close::SUPERSEDED, Cause::ReplacedByNewerLogin);
         }
+        let known_epoch = cursor.as_ref().and_then(|cursor| Uuid::parse(&cursor.epoch));
         self.resume_from(now, id, cursor);
 
         let session_id = self.new_id(now).to_string().into();
@@ -236,7 +241,11 @@ impl Hub {
             acked_seq: numbering.acked - numbering.base,
             next_seq: edge.outbox.last_durable(self.journal.durable) + 1 - numbering.base,
         };
-        self.reply_after(conn, batch, Reply::Welcome(welcome.to_string()));
+        let reply = Reply::Welcome {
+            text: welcome.to_string(),
+            is_epoch_known: known_epoch == Some(edge.outbox.epoch()),
+        };
+        self.reply_after(conn, batch, reply);
 
         // From here on, this edge is owed a new copy of the directory of agents whenever that changes.
         self.reset_directory_state(id);

@@ -174,6 +174,29 @@ fn a_connection_costs_one_commit_before_its_first_delivery_and_deliveries_cost_n
 }
 
 #[test]
+fn on_a_full_disk_a_returning_edge_gets_its_outbox_but_no_edge_gets_a_new_epoch() {
+    let (mut hub, alpha, old) = start(|_| ());
+    hub.send(old, json!({ "type": "bye", "reason": "" }));
+    hub.fill(alpha, BETA, 2);
+    hub.host.store.down(&[Kind::Append], Fault::NotCommitted);
+
+    let beta = hub.join_at(BETA, hub.cursor(old, 0));
+    assert_eq!((hub.seqs(beta), hub.closed(beta)), (vec![1, 2], None));
+    // The second attempt finds the epoch that the first has left in memory.
+    for _ in 0..2 {
+        let gamma = hub.join(GAMMA);
+        hub.pass(1000);
+        assert_eq!(hub.closed(gamma), Some(1011));
+    }
+
+    hub.host.store.up();
+    hub.pass(1000);
+    hub.crash();
+    let beta = hub.join_at(BETA, hub.cursor(old, 2));
+    assert_eq!(hub.cursor(beta, 0), hub.cursor(old, 0));
+}
+
+#[test]
 fn a_restart_keeps_the_epoch_for_what_was_sent_before_it_or_since() {
     let (mut hub, alpha, old) = start(|_| ());
     hub.fill(alpha, BETA, 3);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use drover_client::federation::{Change, Machine, Options, State, Visibility};
 use drover_engine::Rules;
 use drover_engine::core::{Answer, Peer, Request};
-use drover_engine::federation::{Config, Hub, mark_restored};
+use drover_engine::federation::{Config, Hub, Metrics, mark_restored};
 use drover_storage::memory::{Image, Memory};
 use drover_wire::federation::json::Value;
 use drover_wire::federation::{Code, Draft, Frame, Identity, Trust, body};
@@ -58,6 +58,7 @@ struct Edge {
 struct World {
     config: Arc<Config>,
     trust: Arc<Trust>,
+    metrics: Arc<Metrics>,
     edges: Vec<Edge>,
     model: Model,
     backup: Option<Image>,
@@ -110,6 +111,7 @@ impl World {
         Self {
             config: Arc::new(config),
             trust,
+            metrics: Arc::default(),
             edges: edges.into(),
             model: Model::default(),
             backup: None,
@@ -192,7 +194,7 @@ impl Scenario for World {
                 Box::new(Hub::new(
                     self.config.clone(),
                     self.trust.clone(),
-                    Arc::default(),
+                    self.metrics.clone(),
                     shard,
                     host.rng.bytes(),
                 )) as _
@@ -221,7 +223,8 @@ impl Scenario for World {
             edge.line = Some(line);
             let nonce = host.rng.bytes();
             edge.machine.dialed(nonce);
-            self.model.connected(line, client);
+            self.model
+                .connected(line, client, self.metrics.commit_failures.get());
         }
 
         if edge.actions_left > 0 && !host.is_healed() {
@@ -327,6 +330,7 @@ impl Scenario for World {
         self.model.hub_sends(
             line,
             Frame::parse(&message).expect("the hub writes valid frames"),
+            self.metrics.commit_failures.get(),
             host,
         );
         vec![message]

@@ -21,6 +21,11 @@ const VERDICT: &str = "forgeries are refused, and nothing else is";
 #[derive(Default)]
 pub(super) struct Model {
     clients: BTreeMap<Line, usize>,
+    /// For each connection, how many of the hub's commits had failed when it was opened.
+    failures_at_dial: BTreeMap<Line, u64>,
+    /// The edges during whose last handshake a commit failed. The hub may not have stored that they had returned, and
+    /// may then start a new epoch after a crash.
+    returned_unstored: BTreeSet<usize>,
     /// For each envelope, the edge that sent it, and its rank: its position among all envelopes in the order of
     /// sending.
     sent: BTreeMap<Uuid, (usize, usize)>,
@@ -36,8 +41,9 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub(super) fn connected(&mut self, line: Line, client: usize) {
+    pub(super) fn connected(&mut self, line: Line, client: usize, commit_failures: u64) {
         self.clients.insert(line, client);
+        self.failures_at_dial.insert(line, commit_failures);
     }
 
     pub(super) fn stored(&mut self, client: usize, change: &Change, host: &mut Host) {
@@ -63,7 +69,7 @@ impl Model {
         }
     }
 
-    pub(super) fn hub_sends(&mut self, line: Line, frame: Frame, host: &mut Host) {
+    pub(super) fn hub_sends(&mut self, line: Line, frame: Frame, commit_failures: u64, host: &mut Host) {
         let client = self.clients[&line];
         match frame {
             Frame::Welcome { epoch, .. } => {
@@ -72,8 +78,13 @@ impl Model {
                     .epochs
                     .insert(client, epoch.to_string())
                     .is_some_and(|old| old != epoch);
-                if changed || self.void_epochs.contains(&*epoch) {
+                let may_change = self.returned_unstored.remove(&client);
+                if (changed && !may_change) || self.void_epochs.contains(&*epoch) {
                     host.fail(EPOCH, epoch);
+                }
+
+                if commit_failures > self.failures_at_dial[&line] {
+                    self.returned_unstored.insert(client);
                 }
             }
             Frame::SubmitAck { id, event_id, .. } if id == FORGED => host.fail(VERDICT, event_id),
