@@ -10,7 +10,7 @@
 //! | [`records`] | reads the store, directly or through the running relay |
 //! | [`object_transfer`] | copies media objects out of the object store and into it |
 //! | [`missing_objects`] | finds the claimed objects that the object store has lost |
-//! | [`changed_objects`] | finds the objects whose bytes differ from an earlier copy |
+//! | [`changed_objects`] | finds the objects that are damaged, or differ from an earlier copy |
 //! | [`left_out`] | finds the workspaces that an import was writing meanwhile |
 //! | [`keys`] | collects the relay's key files |
 //! | [`setup`] | collects the settings and the files that they name, and restores them with the keys |

@@ -92,7 +92,7 @@ struct Export<'a> {
 struct Findings {
     left_out: LeftOut,
     absent: AbsentObjects,
-    /// Whether the bytes of an object differ from those in an earlier archive.
+    /// Whether the bytes of an object that does not count as damaged differ from those in an earlier archive.
     has_changed_objects: bool,
 }
 
@@ -214,8 +214,8 @@ impl Export<'_> {
         let Access { config, reporter, .. } = *self.access;
         // A doubtful object may never have been uploaded, so its absence does not count against the backup.
         absent.warn_of_doubtful(config, reporter);
-        if !absent.missing.is_empty() {
-            let named = absent.describe_missing(config);
+        if absent.lost_count() > 0 {
+            let named = absent.describe_lost(config);
             if older == OlderArchives::Superseded && !self.allows_missing {
                 return Err(Failure::unavailable(format!(
                     "{named}\nPut the missing objects back from an earlier backup, or accept the loss with --allow-missing"
@@ -295,7 +295,7 @@ impl Export<'_> {
 
     /// What the new archive lacks, if the one at its destination may hold the last copy of that.
     fn lack_beside_existing(&self, findings: &Findings) -> Result<Option<Lack>, Failure> {
-        if !findings.absent.missing.is_empty() && !self.allows_missing && self.exists()? {
+        if findings.absent.lost_count() > 0 && !self.allows_missing && self.exists()? {
             return Ok(Some(Lack::Objects));
         }
         let lacks_workspaces = left_out::is_any_in(&findings.left_out, self.access, &self.to);

@@ -3,9 +3,12 @@
 //! A *claim* is a workspace's record that the relay must keep an object. An absent object counts as *missing* only if
 //! it was once stored: the relay saw it when it was claimed, or an earlier archive holds it. Any other may never have
 //! been uploaded, and a client must not be able to make backups fail by claiming objects without uploading them.
+//!
+//! A [damaged](super::changed_objects) object counts as missing too.
 
+use super::changed_objects::{self, DamagedObject};
 use super::records::Origin;
-use crate::backup::destination::access::{Access, Cause};
+use crate::backup::destination::access::{Access, Cause, OpenArchive};
 use crate::backup::destination::location::Location;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::reporter::Reporter;
@@ -17,19 +20,20 @@ use drover_backends::objects::BlobStore;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 /// How long to wait before the claims are read again. The relay's garbage collector deletes an object first and its
 /// claim afterwards. The pause lets it finish, so that the object is not reported as missing.
 const SETTLE: Duration = Duration::from_secs(1);
-/// The largest number of objects that a warning or an error lists by name.
-const NAMED_MAX: usize = 100;
 
 /// The claims whose objects the object store lacks. A claim is a workspace's record that the relay must keep an object.
 #[derive(Default)]
 pub(crate) struct AbsentObjects {
     /// The claims whose objects were once stored, and have since been lost.
-    pub(crate) missing: Vec<Claim>,
+    missing: Vec<Claim>,
+    /// The claimed objects that are still stored, but no longer with the bytes that were uploaded.
+    pub(crate) damaged: Vec<DamagedObject>,
     /// The claims whose objects may never have been uploaded. Neither the claim nor an earlier archive shows an upload.
     unproven: Vec<Claim>,
 }
@@ -53,7 +57,7 @@ impl AbsentObjects {
         let (missing, unproven) = claims
             .into_iter()
             .partition(|claim| claim.was_stored == Some(true));
-        let mut absent = Self { missing, unproven };
+        let mut absent = Self { missing, damaged: Vec::new(), unproven };
 
         for location in earlier {
             if absent.unproven.is_empty() {
@@ -80,20 +84,30 @@ impl AbsentObjects {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.missing.is_empty() && self.unproven.is_empty()
+        self.lost_count() == 0 && self.unproven.is_empty()
     }
 
-    /// Whether restoring this archive would bring back one of the absent objects.
-    pub(crate) fn any_is_in(&self, archive: &PreviousArchive) -> bool {
+    /// The number of objects that are known to be lost: the missing and the damaged ones.
+    pub(crate) fn lost_count(&self) -> usize {
+        self.missing.len() + self.damaged.len()
+    }
+
+    /// Whether restoring this archive would bring back one of the absent objects, or a damaged one intact.
+    pub(crate) fn any_is_in(&self, mut archive: OpenArchive<'_>) -> io::Result<bool> {
+        if changed_objects::has_good_copy(&mut archive, &self.damaged)? {
+            return Ok(true);
+        }
+
+        let archive = PreviousArchive::read(archive)?;
         let mut claims = self.missing.iter().chain(&self.unproven);
-        claims.any(|claim| holds(archive, claim))
+        Ok(claims.any(|claim| holds(&archive, claim)))
     }
 
     /// Whether any absent object may really have been lost, so that an unreadable archive has to be kept in case it
     /// holds a copy. An unproven claim does not count if it records that its object was absent from the start. If it
     /// did count, a client could stop the deletion of old chains by claiming an object without uploading it.
     pub(crate) fn any_may_be_lost(&self) -> bool {
-        !self.missing.is_empty() || self.doubtful().next().is_some()
+        self.lost_count() > 0 || self.doubtful().next().is_some()
     }
 
     /// The claims in `unproven` that do not record whether their object was in the object store when it was claimed.
@@ -116,14 +130,27 @@ impl AbsentObjects {
         }
     }
 
-    /// Names the missing objects, one in a line.
-    pub(crate) fn describe_missing(&self, config: &Config) -> String {
-        format!(
-            "{} claimed object(s) are missing or have the wrong length in the object store {}, and so in this backup:{}",
-            self.missing.len(),
-            config.storage(),
-            lines(&Vec::from_iter(&self.missing))
-        )
+    /// Names the missing and the damaged objects, one in a line.
+    pub(crate) fn describe_lost(&self, config: &Config) -> String {
+        let mut lists = Vec::new();
+        if !self.missing.is_empty() {
+            lists.push(format!(
+                "{} claimed object(s) are missing or have the wrong length in the object store {}, and so in this backup:{}",
+                self.missing.len(),
+                config.storage(),
+                lines(&Vec::from_iter(&self.missing))
+            ));
+        }
+        if !self.damaged.is_empty() {
+            let named = self.damaged.iter().map(|it| (it.name.as_str(), it.good_copy.as_ref()));
+            lists.push(format!(
+                "{} claimed object(s) are damaged in the object store {}, and so count as missing from this backup:{}",
+                self.damaged.len(),
+                config.storage(),
+                changed_objects::lines(named)
+            ));
+        }
+        lists.join("\n")
     }
 }
 
@@ -131,8 +158,7 @@ impl AbsentObjects {
 fn holds(archive: &PreviousArchive, claim: &Claim) -> bool {
     // If the object was absent when it was claimed, a copy in an archive from before the claim is no sign of a loss. It
     // can only be an earlier upload that the garbage collector had rightly deleted.
-    let time_ms = archive.label.as_ref().and_then(|label| label.time_ms);
-    if claim.was_stored == Some(false) && time_ms.unwrap_or(0) < claim.claimed_ms {
+    if claim.was_stored == Some(false) && archive.time_ms().unwrap_or(0) < claim.claimed_ms {
         return false;
     }
     archive.lists(&claim.name, claim.bytes)
@@ -183,12 +209,7 @@ fn claims_without_objects(
     Ok(absent)
 }
 
-/// The names of the claimed objects, each after a line break. Those beyond [`NAMED_MAX`] are only counted.
+/// Lists the claimed objects, each after a line break.
 fn lines(claims: &[&Claim]) -> String {
-    let named = claims.iter().take(NAMED_MAX);
-    let mut text = String::from_iter(named.map(|claim| format!("\n{}", claim.name)));
-    if claims.len() > NAMED_MAX {
-        text += &format!("\nand {} more", claims.len() - NAMED_MAX);
-    }
-    text
+    changed_objects::lines(claims.iter().map(|claim| (claim.name.as_str(), None)))
 }

@@ -3,7 +3,7 @@
 //! missing and the tenants that are not whole.
 
 use super::{Export, Findings, WriteError};
-use crate::backup::contents::changed_objects::Suspects;
+use crate::backup::contents::changed_objects::{self, Suspects};
 use crate::backup::contents::holdings::{self, SettingsOf};
 use crate::backup::contents::left_out::{self, LeftOut};
 use crate::backup::contents::missing_objects::AbsentObjects;
@@ -26,7 +26,7 @@ use drover_storage::blob::{Object, ObjectName};
 use drover_storage::stream::Kind;
 use std::cell::RefCell;
 use std::collections::HashSet;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read, Write};
 
 /// What an export notes of each object in the object store.
 #[derive(Default)]
@@ -34,10 +34,13 @@ struct Inventory {
     /// The encoded list of the objects. It is appended to the archive's state, the summary against which the next
     /// increment is computed.
     state: Vec<u8>,
-    /// The [version](PreviousArchive::version) of each object.
+    /// The [version](PreviousArchive::version) of each object, and the [mark](PreviousArchive::damage_mark) of each
+    /// damaged one.
     versions: Vec<u8>,
     /// A hash of each object's name and length.
     seen: HashSet<[u8; 8]>,
+    /// The objects that may be damaged.
+    suspects: Suspects,
 }
 
 impl Inventory {
@@ -78,9 +81,8 @@ impl Export<'_> {
         })?;
 
         let mut inventory = Inventory::default();
-        let mut maybe_damaged = Suspects::default();
         if let Some(objects) = &objects {
-            self.add_objects(objects, &mut inventory, &mut maybe_damaged, &mut archive)?;
+            self.add_objects(objects, &mut inventory, &mut archive)?;
         }
 
         self.origin.refuse_if_replaced(self.subject.identity.as_ref())?;
@@ -88,14 +90,19 @@ impl Export<'_> {
         let deleted_workspaces = self
             .origin
             .deleted_since(&recheck, workspace, objects.is_some())?;
-        let findings = Findings {
+        let mut findings = Findings {
             left_out: self.confirm_left_out(left_out, &deleted_workspaces)?,
-            absent: match &objects {
-                Some(objects) => self.find_absent_in(objects, &inventory)?,
-                None => AbsentObjects::default(),
-            },
-            has_changed_objects: maybe_damaged.warn_of_changes(self.access, &self.earlier),
+            ..Findings::default()
         };
+        if let Some(objects) = &objects {
+            findings.absent = self.find_absent_in(objects, &inventory)?;
+            let changes = inventory.suspects.examine(self.access, self.origin, objects, workspace, &self.earlier)?;
+            for damaged in &changes.damaged {
+                inventory.versions.extend(previous.damage_mark(&damaged.name));
+            }
+            findings.absent.damaged = changes.damaged;
+            findings.has_changed_objects = changes.has_others;
+        }
 
         // The archive of one workspace may be handed to that workspace's owner, so it gets none of the relay's keys or
         // settings.
@@ -198,12 +205,22 @@ impl Export<'_> {
         &self,
         objects: &BlobStore,
         inventory: &mut Inventory,
-        suspects: &mut Suspects,
         archive: &mut Writer<impl Write>,
     ) -> io::Result<()> {
         let previous = &self.previous;
         let inventory = RefCell::new(inventory);
+        let mut add = |object: Object, content: &mut dyn Read| {
+            let name = object.name.as_str();
+            let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
+            let mut inventory = inventory.borrow_mut();
+            inventory.note(previous, &object);
+            if self.may_have_earlier_copy(&object) {
+                inventory.suspects.note(&object, digest);
+            }
+            Ok(())
+        };
 
+        let mut were_damaged = Vec::new();
         let prefix = self.subject.workspace.as_ref().map(ObjectName::realm_prefix);
         let wanted = objects
             .list(prefix.as_deref().unwrap_or(""))?
@@ -212,29 +229,45 @@ impl Export<'_> {
                 Ok(object) if object.name.split().is_none() => false,
                 // The chain already has this object as it is stored now.
                 Ok(object) if previous.holds(object) => {
-                    inventory.borrow_mut().note(previous, object);
+                    if previous.has_damaged(object.name.as_str()) {
+                        were_damaged.push(Ok(object.clone()));
+                    } else {
+                        inventory.borrow_mut().note(previous, object);
+                    }
                     false
                 }
                 _ => true,
             });
-        object_transfer::download(objects, wanted, |object, content| {
-            let name = object.name.as_str();
-            let digest = archive.add(&format!("blobs/{name}"), object.bytes, content)?;
-            inventory.borrow_mut().note(previous, &object);
+        object_transfer::download(objects, wanted, &mut add)?;
 
-            // The relay never changes an object, so a difference from an earlier archive's copy suggests damage in the
-            // object store. A new object has no such copy. A full archive cannot tell which are new, so it notes all.
-            let is_increment = previous.label.is_some();
-            let is_new = is_increment && !previous.lists(name, object.bytes);
-            if !is_new && !self.earlier.is_empty() {
-                suspects.note(&object.name, digest);
+        // A repair need not change an object's modification time, so the damaged ones are read again. They are archived
+        // again only once they are intact.
+        let mut repaired = Vec::new();
+        object_transfer::download(objects, were_damaged.into_iter(), |object, content| {
+            let digest = blake3::Hasher::new().update_reader(content)?.finalize();
+            if changed_objects::is_intact(&object.name, digest) {
+                repaired.push(Ok(object));
+            } else {
+                let mut inventory = inventory.borrow_mut();
+                inventory.note(previous, &object);
+                inventory.suspects.note(&object, digest);
             }
             Ok(())
         })?;
+        object_transfer::download(objects, repaired.into_iter(), &mut add)?;
 
         // Check that the object store is still there. If its folder had vanished, the listing would just have ended
         // early, without an error.
         objects.probe()
+    }
+
+    /// Whether an earlier archive may hold a copy of the object. An increment knows that an object is new, unless some
+    /// were missing from the previous archive and may have been put back. A full archive cannot tell.
+    fn may_have_earlier_copy(&self, object: &Object) -> bool {
+        match &self.previous.label {
+            Some(label) => label.missing_objects > 0 || self.previous.lists(object.name.as_str(), object.bytes),
+            None => !self.earlier.is_empty(),
+        }
     }
 
     /// Opens the object store. Fails if it is empty although workspaces claim objects, as happens when its volume is
@@ -265,7 +298,12 @@ impl Export<'_> {
         if self.subject.database_only {
             return Ok(AbsentObjects::default());
         }
-        self.find_absent_in(&blob::open_existing(self.access.config)?, &Inventory::default())
+        let objects = blob::open_existing(self.access.config)?;
+        let workspace = self.subject.workspace.as_ref();
+
+        let mut absent = self.find_absent_in(&objects, &Inventory::default())?;
+        absent.damaged = changed_objects::found_earlier(self.access, self.origin, workspace, &self.earlier)?;
+        Ok(absent)
     }
 
     fn find_absent_in(&self, objects: &BlobStore, inventory: &Inventory) -> Result<AbsentObjects, Failure> {
@@ -295,7 +333,8 @@ impl Export<'_> {
             instance: identity.and_then(|it| it.instance.clone()),
             name: self.to.name().map(Into::into),
             time_ms: Some(time_ms),
-            missing_objects: absent.missing.len() as u64,
+            missing_objects: absent.lost_count() as u64,
+            damaged_objects: Some(absent.damaged.len() as u64),
             objects_left_in: self.subject.database_only.then(|| storage.to_string()),
             ..self.label.clone()
         }

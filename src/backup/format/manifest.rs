@@ -86,6 +86,9 @@ pub(crate) struct Label {
     /// The number of objects that workspaces claimed, but that the object store had lost and the archive therefore
     /// lacks.
     pub(crate) missing_objects: u64,
+    /// How many of the missing objects are there, but [damaged](crate::backup::contents::changed_objects). It is `None`
+    /// if release 0.13.0 or an earlier one wrote the archive, which may then hold damaged objects too.
+    pub(crate) damaged_objects: Option<u64>,
     /// The name of a setting whose value is a key that clients pin, such as the TrueSeal key, if the archive does not
     /// hold that key.
     pub(crate) key_left_in: Option<String>,
@@ -161,8 +164,8 @@ impl ChainLink {
         self.state.take().map(Lines::into_bytes).transpose()
     }
 
-    /// The [version](crate::backup::lineage::previous_archive::PreviousArchive::version) of each object.
-    /// Earlier releases wrote none.
+    /// The [version](crate::backup::lineage::previous_archive::PreviousArchive::version) of each object, and a mark
+    /// for each damaged one. Earlier releases wrote none.
     pub(crate) fn versions(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.versions.take().map(Lines::into_bytes).transpose()
     }

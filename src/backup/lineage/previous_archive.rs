@@ -23,8 +23,9 @@ pub(crate) struct PreviousArchive {
     pub(crate) state: State,
     /// The encoding of `state`.
     pub(crate) encoded: Vec<u8>,
-    /// For each object, a [hash of its name and modification time](Self::version). It is `None` if the previous archive
-    /// is from an earlier release, which did not record these hashes.
+    /// For each object, a [hash of its name and modification time](Self::version), and for a damaged one also
+    /// its [mark](Self::damage_mark). It is `None` if the previous archive is from an earlier release, which did not
+    /// record these hashes.
     versions: Option<HashSet<[u8; 8]>>,
 }
 
@@ -74,6 +75,23 @@ impl PreviousArchive {
     /// A hash that changes when an object is stored again under its name.
     pub(crate) fn version(&self, object: &Object) -> [u8; 8] {
         self.hash(object.name.as_str(), object.modified_ms.unwrap_or(0))
+    }
+
+    /// The hash that an archive lists among its versions if its copy of this object is damaged. What is hashed is
+    /// not an object's name, so the mark is no object's version.
+    pub(crate) fn damage_mark(&self, name: &str) -> [u8; 8] {
+        self.hash(&format!("damaged/{name}"), 0)
+    }
+
+    /// Whether the export of the previous archive has found this object damaged.
+    pub(crate) fn has_damaged(&self, name: &str) -> bool {
+        let has_any = self.label.as_ref().is_some_and(|label| label.damaged_objects > Some(0));
+        has_any && (self.versions.as_ref()).is_some_and(|versions| versions.contains(&self.damage_mark(name)))
+    }
+
+    /// When the export of the previous archive began, in Unix milliseconds, if its label says so.
+    pub(crate) fn time_ms(&self) -> Option<u64> {
+        self.label.as_ref()?.time_ms
     }
 
     /// Whether the store had an object of this name and length when the previous archive was written.

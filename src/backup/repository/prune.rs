@@ -2,7 +2,7 @@
 //!
 //! - It is the exporting store's own.
 //! - Enough newer chains are unbroken according to their labels, and one of those has just been verified in full.
-//! - It holds no claimed object that the object store has lost.
+//! - It holds no claimed object that the object store has lost, and no good copy of one that it has damaged.
 //! - It is not the last to hold a key or a setting that the newest archive has lost.
 //! - It cannot hold a workspace that the verified chain has left out of its newest archive.
 //! - No other export has written to the repository since this one began.
@@ -17,7 +17,6 @@ use crate::backup::contents::left_out::{self, LeftOut};
 use crate::backup::contents::missing_objects::AbsentObjects;
 use crate::backup::destination::access::{Cause, UnreadableArchive};
 use crate::backup::destination::location::Location;
-use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::failure::Failure;
 use drover_storage::blob::ObjectName;
 use std::{fs, io};
@@ -275,9 +274,9 @@ impl Repository<'_> {
             let at = self.location(number);
             let read = self
                 .access
-                .read(&at, Some(self.archives[&number].bytes), PreviousArchive::read);
+                .read(&at, Some(self.archives[&number].bytes), |archive| absent.any_is_in(archive));
             match Verdict::of(read)? {
-                Verdict::Usable(archive) if absent.any_is_in(&archive) => {
+                Verdict::Usable(true) => {
                     return Ok(Some(format!("{at} holds missing objects")));
                 }
                 Verdict::Unusable(_) if absent.any_may_be_lost() => {

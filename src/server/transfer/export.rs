@@ -97,6 +97,8 @@ pub(crate) struct Claim {
     pub(crate) bytes: u64,
     /// When the object was claimed, in Unix milliseconds.
     pub(crate) claimed_ms: u64,
+    /// When the object's latest upload was reserved, in Unix milliseconds. A relay of release 0.13.0 does not say.
+    pub(crate) reserved_ms: Option<u64>,
     /// Whether the object store had the object when its workspace recorded it as in use. `None` if the relay that ran
     /// at that time did not note this.
     pub(crate) was_stored: Option<bool>,
@@ -115,6 +117,7 @@ pub(crate) fn claims(
         name: object.name.as_str().into(),
         bytes: object.bytes,
         claimed_ms: object.claimed_ms,
+        reserved_ms: Some(object.reserved_ms),
         was_stored: object.was_stored,
     });
     Ok(claims.collect())

@@ -4,7 +4,7 @@
 use super::multipart::tagged;
 use super::operator::{MARKER, batch, marker, marker_partition};
 use crate::weald::realm::bootstrap::realm_key;
-use crate::weald::realm::ledger::{OBJECT, Object, Upload};
+use crate::weald::realm::ledger::{LIFETIME_MS, OBJECT, Object, Upload};
 use crate::weald::realm::names::DELETING;
 use crate::weald::realm::retention::{Retention, chains_partition, manifest_key};
 use crate::weald::realm::{GENERATION, records};
@@ -48,6 +48,8 @@ pub struct ClaimedObject {
     pub bytes: u64,
     /// When the object was claimed, in Unix milliseconds.
     pub claimed_ms: u64,
+    /// When the object's latest upload was reserved, or that reservation was last renewed, in Unix milliseconds.
+    pub reserved_ms: u64,
     /// Whether the object store had the object when it was claimed. `None` if the relay that took the claim did not
     /// record that.
     pub was_stored: Option<bool>,
@@ -61,6 +63,7 @@ fn claim(realm: &RealmId, (key, value): &(Vec<u8>, Bytes)) -> Option<ClaimedObje
     let object = records::get::<Object>(value).ok()?;
     Some(ClaimedObject {
         claimed_ms: object.claimed_ms?,
+        reserved_ms: object.expires_ms.saturating_sub(LIFETIME_MS),
         name: ObjectName::new(realm, group, hash)?,
         bytes: object.bytes,
         was_stored: object.was_stored,
