@@ -86,7 +86,8 @@ pub use segments::{beyond as first_seq_of_copy, copied_at_ms};
 use std::fmt;
 use std::sync::Arc;
 pub use store::{
-    Appended, ERASE_INTERVAL, ERASE_RETRY, Health, IsWanted, Partition, Records, Store, UNLISTED_KINDS,
+    Appended, ERASE_INTERVAL, ERASE_RETRY, Health, IsWanted, Partition, Records, Store, Timelines,
+    UNLISTED_KINDS,
 };
 
 /// The name of a realm: a unit of state that one shard owns, such as a workspace. For a workspace it is the internal

@@ -44,6 +44,7 @@ pub use self::layout::manifest::{beyond, copied_at_ms};
 pub(crate) use self::layout::manifest_store::ManifestStore;
 use self::layout::parse::io_error;
 use self::layout::synced::Synced;
+use self::layout::timeline;
 use self::read::reader::Reader;
 use self::read::view::{self, Sealed};
 use self::state::Core;
@@ -134,6 +135,7 @@ impl SegmentLog {
             is_importing: AtomicBool::new(false),
             next_number: AtomicU64::new(recovered.next_number),
             next_lsn: AtomicU64::new(recovered.next_lsn),
+            timeline: timeline::begin(&store).map_err(|e| io_error(folder, e))?,
             first_seq: recovered.first_seq,
             closed: AtomicBool::new(false),
             tasks_closed: AtomicBool::new(false),

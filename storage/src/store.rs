@@ -11,6 +11,7 @@ use bytes::Bytes;
 use drover_common::prometheus::Page;
 use drover_wire::id::Hash;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +90,12 @@ pub type Appended = Box<dyn FnOnce(Vec<Result<(), StoreError>>) + Send>;
 
 /// Control records as (key, value), ascending by key.
 pub type Records = Vec<(Vec<u8>, Bytes)>;
+
+/// The openings of a store in which it has stored a [message](crate::stream::Append::is_message). Each has a random name,
+/// and comes with the number of the last commit that stored one. Commit numbers rise from one opening to the next.
+///
+/// A clone of the store's disk has the entries of that moment, and changes none of them afterwards.
+pub type Timelines = BTreeMap<String, u64>;
 
 /// A relay's durable storage: streams of numbered records, key-value *control records*, and the *directory* of names
 /// that are unique across the relay. A method that takes a `done` callback never blocks, except the default
@@ -285,6 +292,14 @@ pub trait Store: Send + Sync {
     /// [`StoreError::NotCommitted`] if the store cannot do that.
     fn freeze(&self) -> Result<Box<dyn Store>, StoreError> {
         Err(StoreError::NotCommitted)
+    }
+
+    /// The store's [`Timelines`]. Only the embedded store has any, and not its [frozen](Self::freeze) view. Blocks.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    fn timelines(&self) -> Result<Timelines, StoreError> {
+        Ok(Timelines::new())
     }
 
     /// Returns `false` if `realm` is known to own no directory entry of the [`UNLISTED_KINDS`]. Blocks.

@@ -66,6 +66,16 @@ pub struct Append {
     pub budget_bytes: u32,
 }
 
+impl Append {
+    /// The id of a [journal's](Kind::JOURNAL) record that holds a message. Its other records have an id of zeros.
+    pub const JOURNAL_MESSAGE_ID: Hash = Hash([1; 32]);
+
+    /// Whether the record holds what a client has sent. Only a journal also has records that the relay writes by itself.
+    pub fn is_message(&self) -> bool {
+        self.stream.kind != Kind::JOURNAL || self.id == Self::JOURNAL_MESSAGE_ID
+    }
+}
+
 /// Records to delete. Missing records are no error. A deleted number counts as used: deleting above a stream's head
 /// raises the head.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ const PLACE: &str = "s3://media/a/backups";
 const TIMER: [&str; 3] = ["export", "--chain", PLACE];
 
 /// The exit code of a command, and all that it has printed.
-fn run(relay: &Relay, arguments: &[&str]) -> (i32, String) {
+pub(crate) fn run(relay: &Relay, arguments: &[&str]) -> (i32, String) {
     let done = relay.prepare(arguments).output().unwrap();
     let said = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
     (done.status.code().unwrap(), said)
@@ -167,7 +167,7 @@ async fn lost_objects_are_named_and_their_last_copies_stay() {
 }
 
 /// Publishes a manifest that names this object.
-async fn claim(site: &mut Site, hash: Hash) {
+pub(crate) async fn claim(site: &mut Site, hash: Hash) {
     let manifest = site.member.manifest(hash).await;
     retention::publish_manifest(&mut site.member.conn, &manifest)
         .await
@@ -175,7 +175,7 @@ async fn claim(site: &mut Site, hash: Hash) {
 }
 
 /// Where an object of the site's group lies in the blob folder.
-fn path_of(site: &Site, hash: Hash) -> std::path::PathBuf {
+pub(crate) fn path_of(site: &Site, hash: Hash) -> std::path::PathBuf {
     let [group, hash] = [site.member.group.0, hash.0].map(blake3::Hash::from);
     let name = format!("blobs/ws:relay.example/{group}/{hash}");
     site.relay.data.path().join(name)
@@ -222,29 +222,6 @@ async fn an_object_that_arrived_after_its_claim_is_missing_once_a_backup_has_hel
         let (code, said) = run(&site.relay, &timer);
         assert!(code == 69 && said.contains("kept chain 1"), "{said}");
     }
-}
-
-#[tokio::test]
-async fn an_object_whose_bytes_have_changed_is_named_with_its_earlier_archive() {
-    let mut site = Site::new(&[]).await;
-    fs::create_dir(site.relay.data.path().join("backups")).unwrap();
-    let timer = ["export", "--chain", "backups", "--increments", "0", "--keep", "1"];
-    let hash = site.member.upload_and_claim(b"good bytes").await;
-    // This one does not hash to its name, and does not change.
-    put(&site.relay, 0..1, 1);
-    site.relay.command(&timer);
-
-    fs::write(path_of(&site, hash), b"evil bytes").unwrap();
-    let (code, said) = run(&site.relay, &timer);
-    let named = format!(
-        "{} (its earlier bytes are in backups/000001/0000.tar)",
-        blake3::Hash::from(hash.0)
-    );
-    assert!(
-        code == 0 && said.contains("bytes of 1 object(s)") && said.contains(&named),
-        "{said}"
-    );
-    assert!(!said.contains("deleted chain"), "{said}");
 }
 
 #[test]

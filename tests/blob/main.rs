@@ -5,6 +5,7 @@ mod archive;
 mod backups;
 mod calls;
 mod crash;
+mod damage;
 mod double;
 mod drill;
 mod incoming;

@@ -117,7 +117,12 @@ impl Journal {
 
         self.last += 1;
         let batch = &mut self.commits.open;
-        batch.appends.push(append(JOURNAL, self.last, bytes.clone()));
+        let mut appended = append(JOURNAL, self.last, bytes.clone());
+        // Backups tell a clone of the disk by its messages, so only an envelope from one edge to another counts as one.
+        if matches!(record.change, Some(Change::Enqueue { hint: None, .. })) {
+            appended.id = Append::JOURNAL_MESSAGE_ID;
+        }
+        batch.appends.push(appended);
         if let Some(route) = record.route {
             batch.rows.push((self.last, route));
         }

@@ -153,13 +153,19 @@ impl Suspects {
         }
 
         // An export also takes the objects that are uploaded while it runs. A later increment that lists such an object
-        // without a new copy shows that it was still the same upload.
+        // without a new copy shows that it was still the same upload. A bucket's modification times are too coarse for
+        // that, since a client can replace an upload within their second.
+        if objects.as_directory().is_none() {
+            undecided.clear();
+        }
         for (point, claims) in undecided {
             let Some(archive) = read_if_usable(access, &earlier[point], PreviousArchive::read)? else {
                 continue;
             };
             for claim in claims {
-                if archive.lists(&claim.name, claim.bytes) && follows_upload(archive.time_ms(), &claim, objects) {
+                if archive.lists(&claim.name, claim.bytes)
+                    && follows_upload(archive.time_ms(), &claim, objects)
+                {
                     damaged.push(claim.name);
                 }
             }

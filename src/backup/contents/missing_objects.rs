@@ -57,7 +57,11 @@ impl AbsentObjects {
         let (missing, unproven) = claims
             .into_iter()
             .partition(|claim| claim.was_stored == Some(true));
-        let mut absent = Self { missing, damaged: Vec::new(), unproven };
+        let mut absent = Self {
+            missing,
+            damaged: Vec::new(),
+            unproven,
+        };
 
         for location in earlier {
             if absent.unproven.is_empty() {
@@ -142,7 +146,10 @@ impl AbsentObjects {
             ));
         }
         if !self.damaged.is_empty() {
-            let named = self.damaged.iter().map(|it| (it.name.as_str(), it.good_copy.as_ref()));
+            let named = self
+                .damaged
+                .iter()
+                .map(|it| (it.name.as_str(), it.good_copy.as_ref()));
             lists.push(format!(
                 "{} claimed object(s) are damaged in the object store {}, and so count as missing from this backup:{}",
                 self.damaged.len(),

@@ -3,6 +3,7 @@
 //! A database is read live, and a stopped relay's embedded store directly. A running relay locks its embedded store, so
 //! an export has it [send](stream) the records.
 
+use crate::backup::format::manifest::Position;
 use crate::backup::lineage::previous_archive::PreviousArchive;
 use crate::backup::lineage::subject::name_of;
 use crate::backup::reporter::Reporter;
@@ -14,7 +15,7 @@ use crate::server::opening::{self, Intent, Opened};
 use crate::server::remote::{ask_as_operator, download_as_operator, unexpected};
 use crate::server::transfer::describe;
 use crate::server::transfer::export::{
-    CLAIMS_PAGE, Claim, GROUPS_PAGE, PREVIOUS_FILE, check_leaves_free, claims, group_id, groups,
+    CLAIMS_PAGE, Claim, GROUPS_PAGE, PREVIOUS_FILE, check_leaves_free, claims, group_id, groups, is_importing,
 };
 use crate::server::transfer::stream::{self, Header, Incoming};
 use drover_client::internal::operator::Request;
@@ -22,7 +23,7 @@ use drover_engine::weald::tenant::Incarnations;
 use drover_storage::archive::{Source, State};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
-use drover_storage::{RealmId, Store, StoreError};
+use drover_storage::{RealmId, Store, StoreError, Timelines};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fs::{self, File};
@@ -198,15 +199,50 @@ impl<'a> Origin<'a> {
         }
     }
 
-    /// Whether `archived`, the state after an archive of this store, lists an envelope whose number the store has yet to
-    /// assign in that group. The store is then a clone of the archived one, or was rolled back.
+    /// The store's timelines. `None` if a relay of release 0.13.0 or earlier is running on it.
+    fn timelines(&self) -> Result<Option<Timelines>, Failure> {
+        self.try_ask("timelines", None, None, |store| store.timelines())
+    }
+
+    /// Where the store has last stored a message, if it knows that.
+    pub(crate) fn last_message(&self) -> Result<Option<Position>, Failure> {
+        let timelines = self.timelines()?.unwrap_or_default();
+        let latest = timelines.into_iter().max_by_key(|(_, commit)| *commit);
+        Ok(latest.map(|(timeline, commit)| Position { timeline, commit }))
+    }
+
+    /// Whether the store never had a message that was stored before `archive`, one of its own, was written. It is then a
+    /// clone of the archived store, or was rolled back.
     ///
     /// A database is never behind, since a clone of a node's disk reads the same keyspace.
-    pub(crate) fn is_behind(&self, archived: &State, workspace: Option<&RealmId>) -> Result<bool, Failure> {
+    pub(crate) fn is_behind(
+        &self,
+        archive: &PreviousArchive,
+        workspace: Option<&RealmId>,
+    ) -> Result<bool, Failure> {
         if matches!(self.store, Opened::Shared(_)) {
             return Ok(false);
         }
 
+        let archived = archive
+            .label
+            .as_ref()
+            .and_then(|label| label.last_message.as_ref());
+        if let Some(archived) = archived
+            && let Some(timelines) = self.timelines()?
+        {
+            let reached = timelines.get(&archived.timeline);
+            return Ok(reached.is_none_or(|commit| *commit < archived.commit));
+        }
+
+        // Release 0.13.0 kept no timelines. The clones that it refused must stay refused after an upgrade, also before
+        // the original has stored its next message.
+        self.lacks_envelopes(&archive.state, workspace)
+    }
+
+    /// Whether `archived`, the state after an archive of this store, lists a Weald envelope whose number the store has
+    /// yet to assign in that group.
+    fn lacks_envelopes(&self, archived: &State, workspace: Option<&RealmId>) -> Result<bool, Failure> {
         let mut archived_groups_known = 0;
         let mut after = None::<String>;
         loop {
@@ -228,12 +264,19 @@ impl<'a> Origin<'a> {
 
             after = page.get(GROUPS_PAGE - 1).map(|last| last.id.clone());
             if after.is_none() {
-                // A store never forgets a group's id, even of a deleted workspace. So it never had a group that it lacks.
-                return Ok(archived
-                    .group_count()
-                    .is_some_and(|count| archived_groups_known < count));
+                break;
             }
         }
+
+        // A store keeps a group's id even after its workspace is deleted, so it never had a group that it lacks. Only
+        // the restore of a deleted workspace releases the ids for a moment, and it may have been killed just then.
+        if archived
+            .group_count()
+            .is_none_or(|count| archived_groups_known >= count)
+        {
+            return Ok(false);
+        }
+        Ok(self.try_ask("importing", None, None, is_importing)? != Some(true))
     }
 
     /// Reads each workspace's incarnation, a fingerprint that only creating, importing or deleting it changes.

@@ -80,6 +80,14 @@ impl Export<'_> {
             Ok::<_, WriteError>((objects, state))
         })?;
 
+        // Only a chain refuses clones. This follows the records, so that it covers every message among them.
+        let is_in_chain = self.label.first_chain > 0;
+        let last_message = if is_in_chain {
+            self.origin.last_message()?
+        } else {
+            None
+        };
+
         let mut inventory = Inventory::default();
         if let Some(objects) = &objects {
             self.add_objects(objects, &mut inventory, &mut archive)?;
@@ -96,7 +104,10 @@ impl Export<'_> {
         };
         if let Some(objects) = &objects {
             findings.absent = self.find_absent_in(objects, &inventory)?;
-            let changes = inventory.suspects.examine(self.access, self.origin, objects, workspace, &self.earlier)?;
+            let changes =
+                inventory
+                    .suspects
+                    .examine(self.access, self.origin, objects, workspace, &self.earlier)?;
             for damaged in &changes.damaged {
                 inventory.versions.extend(previous.damage_mark(&damaged.name));
             }
@@ -136,6 +147,7 @@ impl Export<'_> {
                 key_left_in: collected.key_left_in,
                 unread: collected.unread,
                 left_out: Some(findings.left_out.clone()),
+                last_message,
                 ..self.label(time_ms, &findings.absent)
             },
             workspace: workspace.map(|realm| name_of(realm).into()),
@@ -265,7 +277,9 @@ impl Export<'_> {
     /// were missing from the previous archive and may have been put back. A full archive cannot tell.
     fn may_have_earlier_copy(&self, object: &Object) -> bool {
         match &self.previous.label {
-            Some(label) => label.missing_objects > 0 || self.previous.lists(object.name.as_str(), object.bytes),
+            Some(label) => {
+                label.missing_objects > 0 || self.previous.lists(object.name.as_str(), object.bytes)
+            }
             None => !self.earlier.is_empty(),
         }
     }

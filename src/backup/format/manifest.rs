@@ -63,6 +63,13 @@ pub(crate) struct Predecessor {
     pub(crate) until_ms: u64,
 }
 
+/// A commit of an embedded store, in one of its [timelines](drover_storage::Timelines).
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) timeline: String,
+    pub(crate) commit: u64,
+}
+
 /// Describes an archive in a few hundred bytes. For an archive of an earlier release, only `id` and `follows` are known.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -81,6 +88,10 @@ pub(crate) struct Label {
     /// The stores that wrote this series of backups until a restored copy of them recently became its writer. Their
     /// identity is this label's `owner`. Each may become the writer again by exporting before its deadline.
     pub(crate) predecessors: Vec<Predecessor>,
+    /// For an archive of `export --chain`, where the store had last stored a message once its records were read. It is
+    /// `None` for a database, and if only release 0.13.0 or an earlier one had stored any, or took part in the export.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_message: Option<Position>,
     /// When the export began, in Unix milliseconds. The archive holds all that was acknowledged before.
     pub(crate) time_ms: Option<u64>,
     /// The number of objects that workspaces claimed, but that the object store had lost and the archive therefore

@@ -85,7 +85,10 @@ impl PreviousArchive {
 
     /// Whether the export of the previous archive has found this object damaged.
     pub(crate) fn has_damaged(&self, name: &str) -> bool {
-        let has_any = self.label.as_ref().is_some_and(|label| label.damaged_objects > Some(0));
+        let has_any = self
+            .label
+            .as_ref()
+            .is_some_and(|label| label.damaged_objects > Some(0));
         has_any && (self.versions.as_ref()).is_some_and(|versions| versions.contains(&self.damage_mark(name)))
     }
 

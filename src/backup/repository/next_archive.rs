@@ -83,7 +83,7 @@ impl Repository<'_> {
     /// the newest chain is full or broken, or if another relay wrote it.
     ///
     /// Fails if the repository holds another kind of backup, such as that of a single workspace. Also fails if it holds
-    /// a different store's backups, or envelopes that this store never had, unless `takes_over` is set.
+    /// a different store's backups, or messages that this store never had, unless `takes_over` is set.
     pub(in crate::backup) fn next(
         &self,
         origin: &Origin<'_>,
@@ -135,9 +135,7 @@ impl Repository<'_> {
 
         // A clone of the disk has even its original's instance, so only its contents can give it away. The one that is
         // behind is refused, whichever timer fires first.
-        if subject.may_be_writer_of(&label)
-            && origin.is_behind(&previous.state, subject.workspace.as_ref())?
-        {
+        if subject.may_be_writer_of(&label) && origin.is_behind(&previous, subject.workspace.as_ref())? {
             if takes_over {
                 return leave_others(next, "taking over");
             }

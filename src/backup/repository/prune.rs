@@ -274,7 +274,9 @@ impl Repository<'_> {
             let at = self.location(number);
             let read = self
                 .access
-                .read(&at, Some(self.archives[&number].bytes), |archive| absent.any_is_in(archive));
+                .read(&at, Some(self.archives[&number].bytes), |archive| {
+                    absent.any_is_in(archive)
+                });
             match Verdict::of(read)? {
                 Verdict::Usable(true) => {
                     return Ok(Some(format!("{at} holds missing objects")));

@@ -77,6 +77,8 @@ impl PendingImports {
 ///   follows the object that `"after"` names.
 /// - `"groups"` returns a page of an embedded store's groups, with the numbers of their next envelopes. That page follows
 ///   the group that `"after"` names.
+/// - `"timelines"` returns an embedded store's [timelines](drover_storage::Timelines).
+/// - `"importing"` returns whether the import of any workspace is unfinished.
 /// - `"incarnations"` returns the [`Incarnations`], which show whether a workspace was deleted or replaced during an
 ///   export.
 pub(super) async fn export(
@@ -92,6 +94,8 @@ pub(super) async fn export(
             "identity",
             "claims",
             "groups",
+            "timelines",
+            "importing",
             "detailed",
             "after",
             "save_totals",
@@ -108,6 +112,8 @@ pub(super) async fn export(
     let wants_identity = is_on("identity")?;
     let wants_claims = is_on("claims")?;
     let wants_groups = is_on("groups")?;
+    let wants_timelines = is_on("timelines")?;
+    let wants_importing = is_on("importing")?;
     let wants_incarnations = is_on("incarnations")?;
     let is_detailed = is_on("detailed")?;
     let after: Option<String> = body.optional("after", "a string")?;
@@ -129,7 +135,13 @@ pub(super) async fn export(
         return Err(too_old());
     }
 
-    if wants_identity || wants_claims || wants_groups || wants_incarnations {
+    if wants_identity
+        || wants_claims
+        || wants_groups
+        || wants_timelines
+        || wants_importing
+        || wants_incarnations
+    {
         let read = tokio::task::spawn_blocking(move || {
             let store = &*running.store;
             let realm = realm.as_ref();
@@ -140,6 +152,10 @@ pub(super) async fn export(
             } else if wants_groups {
                 yield_to_shards();
                 export::groups(&*store.freeze()?, realm, after.as_deref()).map(|it| json!({ "groups": it }))
+            } else if wants_timelines {
+                store.timelines().map(|it| json!({ "timelines": it }))
+            } else if wants_importing {
+                export::is_importing(store).map(|it| json!({ "importing": it }))
             } else {
                 Incarnations::read(store, realm).map(|it| json!({ "incarnations": it }))
             }

@@ -5,7 +5,7 @@ use drover_common::folder::Space;
 use drover_engine::weald::blob::{References, ledger_prefixes};
 use drover_engine::weald::bootstrap::realm_key;
 use drover_engine::weald::tenant::ExportedWorkspaces;
-use drover_engine::weald::transfer::{is_mark, next_seqs, select};
+use drover_engine::weald::transfer::{is_mark, next_seqs, select, unfinished};
 use drover_storage::archive::{Rules, Scope, Source, State, dump_since, frames};
 use drover_storage::blob::ObjectName;
 use drover_storage::embedded::Embedded;
@@ -13,6 +13,7 @@ use drover_storage::{RealmId, Store, StoreError, wait};
 use drover_wire::hex;
 use drover_wire::id::GroupId;
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -152,6 +153,12 @@ pub(crate) fn groups(
         next_seq,
     });
     Ok(groups.collect())
+}
+
+/// Whether the import of any workspace has begun and not finished. Blocks.
+pub(crate) fn is_importing(store: &dyn Store) -> Result<bool, StoreError> {
+    let known_to_be_whole = HashSet::new();
+    Ok(!unfinished(store, known_to_be_whole)?.is_empty())
 }
 
 /// Fails if writing `bytes` in the folder would leave less free disk space than the embedded store keeps in reserve.

@@ -10,7 +10,7 @@ use crate::log::{IndexEntry, Outline, Record, Snapshot};
 use crate::report::OpenError;
 use crate::segments::{ManifestStore, Options};
 use crate::stream::{Delete, Kind, Listed, Part, Stream};
-use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError, wait};
+use crate::{Appended, Done, Generation, Health, Partition, RealmId, Records, StoreError, Timelines, wait};
 use bytes::Bytes;
 use drover_common::prometheus::{Page, counter, gauge, histogram};
 use std::path::Path;
@@ -46,6 +46,19 @@ impl Embedded {
     ) -> Result<Self, OpenError> {
         let inner = Arc::new(Parts::open(folder, locked, options)?);
         Ok(Self { inner })
+    }
+
+    /// A function that reads the log's manifest as [`crate::Store::scan`] does, and blocks.
+    fn manifest_scanner(&self) -> impl Fn(Vec<u8>, usize) -> Result<Records, StoreError> + Send + use<> {
+        let control = self.inner.control.clone();
+        let manifest = RealmId(crate::segments::PARTITION.into());
+        move |from: Vec<u8>, bytes_max| {
+            control.with_tables(|db| {
+                db.ok_or(StoreError::NotCommitted)?
+                    .now()
+                    .scan(&manifest, &from, bytes_max)
+            })
+        }
     }
 
     #[cfg(test)]
@@ -134,16 +147,11 @@ impl crate::Store for Embedded {
     }
 
     fn usages(&self, after: Option<RealmId>, max: usize, done: Done<Vec<(RealmId, u64)>>) {
-        let control = self.inner.control.clone();
-        let manifest = RealmId(crate::segments::PARTITION.into());
-        let scan = move |from: Vec<u8>, bytes_max| {
-            control.with_tables(|db| {
-                db.ok_or(StoreError::NotCommitted)?
-                    .now()
-                    .scan(&manifest, &from, bytes_max)
-            })
-        };
-        self.inner.log.usages(after, max, scan, done);
+        self.inner.log.usages(after, max, self.manifest_scanner(), done);
+    }
+
+    fn timelines(&self) -> Result<Timelines, StoreError> {
+        self.inner.log.timelines(&self.manifest_scanner())
     }
 
     fn scan(&self, partition: Partition, from: Vec<u8>, bytes_max: usize, done: Done<Records>) {

@@ -4,3 +4,4 @@ mod damage;
 mod erasure;
 mod neighbours;
 mod reserve;
+mod timelines;

@@ -14,6 +14,7 @@
 //! | `manifest` | the list of sealed segments, in the control store |
 //! | `manifest_store` | the interface to the database that holds the manifest |
 //! | `renames` | the keys under which reset streams continue |
+//! | `timeline` | the stamps that tell a log from a clone of its disk |
 //! | `trie` | which records share a rewritten segment |
 
 pub(crate) mod alignment;
@@ -28,4 +29,5 @@ pub(crate) mod parse;
 pub(crate) mod ranges;
 pub(crate) mod renames;
 pub(crate) mod synced;
+pub(crate) mod timeline;
 pub(crate) mod trie;

@@ -3,7 +3,7 @@
 use super::backup::frozen::FrozenLog;
 use super::backup::snapshot::LogSnapshot;
 use super::layout::format::Batch;
-use super::layout::manifest;
+use super::layout::{manifest, timeline};
 use super::read::ahead::Ahead;
 use super::read::reader::Reader;
 use super::upkeep::erase::LogEraser;
@@ -12,7 +12,7 @@ use super::write::writers::Request;
 use super::{Job, SegmentLog};
 use crate::log::{IndexEntry, Outline, Record};
 use crate::stream::{Kind, Listed, Part, Stream};
-use crate::{Done, RealmId, StoreError};
+use crate::{Done, RealmId, StoreError, Timelines};
 use drover_common::pace::Pace;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -80,12 +80,12 @@ impl SegmentLog {
             // A usage of 0 is not listed, so it does not count towards `max`. It is still kept, to override an older
             // value in the manifest.
             let mut recent = BTreeMap::new();
-            let mut non_zero = 0;
+            let mut listed = 0;
             for (realm, usage) in view.lock_hot().usages(after.as_ref()) {
-                if usage.bytes > 0 {
-                    non_zero += 1;
+                if manifest::is_listed(&realm, usage.bytes) {
+                    listed += 1;
                 }
-                if non_zero > max {
+                if listed > max {
                     break;
                 }
                 recent.insert(realm, usage.bytes);
@@ -95,6 +95,31 @@ impl SegmentLog {
             manifest::usages(&scan, recent, after.as_ref(), max)
         };
         self.ask(list, done);
+    }
+
+    /// Lists the timelines. `scan` reads the manifest as [`crate::Store::scan`] does.
+    pub(crate) fn timelines(
+        &self,
+        scan: &dyn Fn(Vec<u8>, usize) -> Result<crate::Records, StoreError>,
+    ) -> Result<Timelines, StoreError> {
+        // Sealing moves stamps from memory to the manifest, so they are read in this order.
+        let prefix = timeline::prefix_of(&self.core.store);
+        let mut recent = Vec::new();
+        for (realm, usage) in self.core.view.read().lock_hot().usages(Some(&prefix)) {
+            if !realm.0.starts_with(&*prefix.0) {
+                break;
+            }
+            recent.push((realm, usage.bytes));
+        }
+        let saved = manifest::usages_within(scan, &prefix)?;
+
+        // A stamp in memory overrides the manifest's, and as with any usage, 0 stands for none.
+        let mut timelines = Timelines::new();
+        for (name, lsn) in saved.into_iter().chain(recent) {
+            timelines.insert(name.0.to_string(), lsn);
+        }
+        timelines.retain(|_, lsn| *lsn > 0);
+        Ok(timelines)
     }
 
     pub(crate) fn read(

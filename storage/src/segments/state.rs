@@ -20,6 +20,7 @@ use super::layout::files::Files;
 use super::layout::manifest_store::ManifestStore;
 use super::read::reader::Reader;
 use super::read::view::{Sealed, Shared};
+use crate::RealmId;
 use crate::space::{Gauge, Refusals};
 use drover_common::pace::Pace;
 use drover_wire::id::Hash;
@@ -43,6 +44,8 @@ pub(crate) struct Core {
     pub(crate) is_importing: AtomicBool,
     pub(crate) next_number: AtomicU64,
     pub(crate) next_lsn: AtomicU64,
+    /// The name of the [timeline](super::layout::timeline) that this opening has begun.
+    pub(crate) timeline: RealmId,
     /// The lowest sequence number for a new envelope in any stream.
     pub(crate) first_seq: u64,
     /// Tells the writer threads to end.

@@ -413,6 +413,49 @@ async fn an_operator_reloads_inspects_restarts_and_restores() {
 }
 
 #[tokio::test]
+async fn a_cloned_hub_is_refused_the_backups_only_once_it_lacks_an_envelope() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let on_store = |name| {
+        let url = format!("file://{}", path(name));
+        Hub::start_with(false, &[("WEALD_RELAY_DATABASE_URL", &url)])
+    };
+    let submit = async |hub: &Hub| {
+        let (mut alpha, _) = hub.join("ws", ALPHA).await;
+        let answer = ask(&mut alpha, submit_frame(message(ALPHA, BETA))).await;
+        assert_eq!(answer["status"], "accepted");
+    };
+    let chains = path("chains");
+    fs::create_dir(&chains).unwrap();
+    let timer = ["export", "--chain", &chains];
+
+    let (mut original, mut clone) = (on_store("original"), on_store("clone"));
+    submit(&original).await;
+    original.relay.kill();
+    clone.relay.kill();
+    fs::remove_dir_all(path("clone")).unwrap();
+    let copied = Command::new("cp")
+        .args(["-R", &path("original"), &path("clone")])
+        .status();
+    assert!(copied.unwrap().success());
+    original.relay.restart();
+    clone.relay.restart();
+
+    // An edge's first connection is written to the journal, but is no message.
+    clone.join("ws", GAMMA).await;
+    clone.relay.command(&timer);
+    original.relay.command(&timer);
+
+    submit(&original).await;
+    original.relay.command(&timer);
+    for _ in 0..3 {
+        submit(&clone).await;
+    }
+    let refused = clone.relay.prepare(&timer).output().unwrap();
+    assert_eq!(refused.status.code(), Some(64), "{refused:?}");
+}
+
+#[tokio::test]
 async fn sighup_changes_limits_under_an_open_connection() {
     let hub = Hub::start(false);
     let (mut alpha, _) = hub.join("ws", ALPHA).await;

@@ -3,6 +3,7 @@
 
 use super::format::FieldReader;
 use super::manifest_store::ManifestStore;
+use super::timeline;
 use crate::control::{ControlBatch, Outcome, Write};
 use crate::{RealmId, Records, StoreError, wait};
 use bytes::Bytes;
@@ -334,9 +335,39 @@ pub(crate) fn scanned_usage(
     Ok(bytes)
 }
 
-/// Lists the first `max` realms after `after` whose usage is not 0. `recent` holds the usages that are newer than the
-/// manifest's, and override them. It need only hold those that follow `after`, up to and including the `max`th one
-/// that is above 0.
+/// Lists the usages in the manifest that `scan` reads whose realm's name begins with `prefix`.
+pub(crate) fn usages_within(
+    scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
+    prefix: &RealmId,
+) -> Result<Vec<(RealmId, u64)>, StoreError> {
+    /// The bytes of records that are read at once, which is enough for some hundred usages.
+    const PAGE_BYTES: usize = 16 << 10;
+
+    let prefix = usage_key(prefix);
+    let mut found = Vec::new();
+    let mut from = Some(prefix.clone());
+    while let Some(start) = from.take() {
+        for (key, value) in scan(start, PAGE_BYTES)? {
+            if !key.starts_with(&prefix) {
+                return Ok(found);
+            }
+            let realm = std::str::from_utf8(&key[USAGE.len()..]).map_err(|_| StoreError::Damaged)?;
+            let (_lsn, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
+            found.push((RealmId(realm.into()), bytes));
+            from = Some([&key[..], &[0]].concat());
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a listing of usages has this entry.
+pub(crate) fn is_listed(realm: &RealmId, bytes: u64) -> bool {
+    bytes > 0 && !timeline::is_timeline(realm)
+}
+
+/// Lists the first `max` realms after `after` whose usage [is listed](is_listed). `recent` holds the usages that are
+/// newer than the manifest's, and override them. It need only hold those that follow `after`, up to and including the
+/// `max`th one that is listed.
 pub(crate) fn usages(
     scan: &dyn Fn(Vec<u8>, usize) -> Result<Records, StoreError>,
     recent: BTreeMap<RealmId, u64>,
@@ -360,8 +391,9 @@ pub(crate) fn usages(
             };
             let realm = std::str::from_utf8(realm).map_err(|_| StoreError::Damaged)?;
             let (_lsn, bytes) = decode_pair(&value).ok_or(StoreError::Damaged)?;
-            let newest_bytes = *all.entry(RealmId(realm.into())).or_insert(bytes);
-            if newest_bytes > 0 {
+            let realm = RealmId(realm.into());
+            let newest_bytes = *all.entry(realm.clone()).or_insert(bytes);
+            if is_listed(&realm, newest_bytes) {
                 stored += 1;
             }
             last = Some(key);
@@ -375,7 +407,7 @@ pub(crate) fn usages(
 
     Ok(all
         .into_iter()
-        .filter(|(_, bytes)| *bytes > 0)
+        .filter(|(realm, bytes)| is_listed(realm, *bytes))
         .take(max)
         .collect())
 }

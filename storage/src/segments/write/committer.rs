@@ -16,9 +16,11 @@ use super::writers::{Request, refuse};
 use crate::StoreError;
 use crate::answer::guarded;
 use crate::segments::layout::format::{Batch, COMMIT_OVERHEAD, Encoder, SEGMENT_HEAD};
+use crate::segments::layout::timeline;
 use crate::segments::layout::trie::SMALL_DIVISOR;
 use crate::segments::read::view::{Hot, HotSegment, Usages};
 use crate::space::{Gauge, Purpose};
+use crate::stream::Append;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -215,6 +217,16 @@ impl Committer {
         } else {
             Purpose::Records
         };
+        let has_message = batches
+            .iter()
+            .flat_map(|batch| &batch.appends)
+            .any(Append::is_message);
+        let bytes = if has_message {
+            bytes + timeline::STAMP_BYTES
+        } else {
+            bytes
+        };
+
         // Nothing is written while the log's folder is moved or replaced. On a disk that is full for records, deletions
         // are checked against their own, smaller reserve.
         if !writing.core.files.disk.is_in_place() || !gauge.allows(purpose, 0) {
@@ -233,7 +245,8 @@ impl Committer {
         let at = open.of.length;
         // Commit numbers are never reused, even after a failure.
         let lsn = writing.core.next_lsn();
-        let batches: Vec<&Batch> = batches.iter().collect();
+        let stamp = has_message.then(|| timeline::stamp(&writing.core.timeline, lsn));
+        let batches: Vec<&Batch> = batches.iter().chain(&stamp).collect();
         let previous = Some(self.last_lsn);
         let salt = open.of.salt;
         self.encoder.reserve(bytes);

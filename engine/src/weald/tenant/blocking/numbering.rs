@@ -1,5 +1,6 @@
 //! How far a store has got in numbering each group's envelopes. A store never goes back, so an export compares this with
-//! the newest backup, to notice that the store is a clone or was rolled back.
+//! the newest backup, to notice that the store is a clone or was rolled back. It does so only if that backup names none of
+//! the store's [timelines](drover_storage::Timelines).
 
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::names::{DELETING, placeholder};
