@@ -109,6 +109,8 @@ async fn an_archive_with_a_damaged_object_does_not_replace_one_with_a_good_copy(
 #[tokio::test]
 async fn a_good_copy_from_before_the_claim_counts_also_after_the_object_was_missing() {
     let mut site = with_backups(Site::new(&[]).await);
+    // An export from an empty object store would write nothing.
+    site.member.upload(b"another").await.unwrap();
     let hash = site.member.upload(GOOD).await.unwrap();
     site.relay.command(&FULL);
     claim(&mut site, hash).await;

@@ -102,8 +102,9 @@ impl SegmentLog {
         &self,
         scan: &dyn Fn(Vec<u8>, usize) -> Result<crate::Records, StoreError>,
     ) -> Result<Timelines, StoreError> {
-        // Sealing moves stamps from memory to the manifest, so they are read in this order.
         let prefix = timeline::prefix_of(&self.core.store);
+
+        // Sealing moves stamps from memory to the manifest, so they are read in this order.
         let mut recent = Vec::new();
         for (realm, usage) in self.core.view.read().lock_hot().usages(Some(&prefix)) {
             if !realm.0.starts_with(&*prefix.0) {

@@ -9,6 +9,7 @@ use crate::StoreError;
 use crate::contract::sample;
 use crate::report::OpenError;
 use crate::segments::Options;
+use crate::segments::layout::timeline::STAMP_BYTES;
 use crate::segments::write::maintenance::{Ended, Task, lock};
 use drover_test_features::wait::until;
 use std::sync::Arc;
@@ -250,12 +251,14 @@ fn a_writer_takes_at_most_twice_what_it_has_written_and_zeros_only_for_small_com
     const SEGMENT_BYTES: u64 = 4 << 20;
     let written_percent = |record_bytes: usize, commits: usize| {
         let mut host = Host::new(SEGMENT_BYTES, 0, 1, record_bytes);
+        let mut content_bytes = 0;
         for _ in 0..commits {
             host.write_day(0, 1).expect("writes");
-            assert!(host.used_bytes() <= (5 * host.live_bytes() / 2).max(SEGMENT_BYTES / 60));
+            content_bytes += (record_bytes + STAMP_BYTES) as u64;
+            assert!(host.used_bytes() <= (5 * content_bytes / 2).max(SEGMENT_BYTES / 60));
         }
         let written = host.sim.state().bytes_written;
-        let percent = 100 * written / host.live_bytes();
+        let percent = 100 * written / content_bytes;
         host.crashed(&mut Random(1)).check("after a crash");
         percent
     };
