@@ -29,6 +29,9 @@ export const limits = {
    * of another side of a split, and each of those may report too.
    */
   outsideReports: 64,
-  /** How many open invites are kept for each other host, and how many closed ones in all. */
+  /**
+   * How many open invites are kept for each other host, how many closed ones in all, and for how many guests that are
+   * not members a host remembers the invite.
+   */
   invites: 4096,
 };

@@ -8,7 +8,13 @@ import type * as Library from "../src/index.js";
 import type * as NodeLibrary from "../src/node.js";
 import { SLOW, type World } from "./support.js";
 
-const RELEASES = { "0.3.0": "88130aa7", "0.4.0": "114a0efe", "0.5.0": "df087b25", "0.6.0": "842224eb" } as const;
+const RELEASES = {
+  "0.3.0": "88130aa7",
+  "0.4.0": "114a0efe",
+  "0.5.0": "df087b25",
+  "0.6.0": "842224eb",
+  "0.13.0": "edc0aae9",
+} as const;
 export type Version = keyof typeof RELEASES;
 
 const FOLDER = fileURLToPath(new URL("..", import.meta.url));

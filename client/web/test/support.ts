@@ -11,9 +11,12 @@ import { hex, type Bytes } from "../src/bytes.js";
 import { Identity, random } from "../src/crypto.js";
 import { Device } from "../src/device/device.js";
 import { isRefusal } from "../src/error.js";
+import { headerOf } from "../src/format/handshake.js";
+import { knockerOf } from "../src/format/invite.js";
 import { Room, type Conversation, type JoinOptions, type Store } from "../src/index.js";
 import type { Group } from "../src/mls/group.js";
 import { fileStore } from "../src/node.js";
+import { asBytes } from "../src/relay/cbor.js";
 import { Connection } from "../src/relay/connection.js";
 import { decodeFrame, encodeFrame, NOT_ADMITTED, Tag, type Frame } from "../src/relay/frames.js";
 import { Relay } from "../tools/relay.js";
@@ -342,6 +345,17 @@ export class Proxy {
     this.cut();
     this.server.close();
   }
+}
+
+/** Returns a set that gets the key of each guest whose request to join the relay has stored and sent through `proxy`. */
+export function watchKnocks(proxy: Proxy): Set<string> {
+  const keys = new Set<string>();
+  proxy.toClient = (frame) => {
+    const message = frame.tag === Tag.HANDSHAKE && asBytes(frame.fields[2]);
+    if (message && headerOf(message).is === "knock") keys.add(knockerOf(message) ?? "");
+    return [frame];
+  };
+  return keys;
 }
 
 function forward(from: WebSocket, to: WebSocket, filter: Filter, opened: Promise<unknown>): void {

@@ -22,6 +22,11 @@ export interface Member {
   isHost: boolean;
   isOnline: boolean;
   isInCall: boolean;
+  /**
+   * The id of the invite with which the device has come, which a readmission does not change. Only the hosts that knew
+   * that invite have it. Unlike the name, the member cannot choose it.
+   */
+  invite?: string;
 }
 
 export interface SendFileOptions extends TransferOptions {
@@ -51,12 +56,16 @@ export class Conversation {
     const { device, progress, session } = this.runtime;
     // A device that is not online itself cannot know who is, and shows no other member as online or in the call.
     const isOnline = progress.status === "online";
-    return this.channel.members.map((key) => ({
-      ...this.channel.describe(key),
-      isHost: device.roster.may(key, "host"),
-      isOnline: isOnline && (key === device.self.key || session.presence.isPresent(key)),
-      isInCall: (isOnline || key === device.self.key) && session.calls.includes(key),
-    }));
+    return this.channel.members.map((key) => {
+      const invite = device.membership.invites.guests.inviteOf(key);
+      return {
+        ...this.channel.describe(key),
+        isHost: device.roster.may(key, "host"),
+        isOnline: isOnline && (key === device.self.key || session.presence.isPresent(key)),
+        isInCall: (isOnline || key === device.self.key) && session.calls.includes(key),
+        ...(invite && { invite }),
+      };
+    });
   }
 
   /** The devices that a conversation was started with, and that have left it or the room. For the room, it is empty. */

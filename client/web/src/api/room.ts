@@ -53,6 +53,8 @@ export interface JoinOptions extends OpenOptions {
 }
 
 export interface Invite {
+  /** Names the invite in `Room.invites`, and later in its guest's `Member.invite`. It lets nobody in. */
+  id: string;
   /** The link holds a secret. Pass it on privately, and by another way than the code. */
   link: string;
   code: string;

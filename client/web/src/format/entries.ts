@@ -73,6 +73,8 @@ export interface Notice extends Common {
   readonly by?: { readonly device: string; readonly name: string };
   /** The key that a readmitted member has had until now. */
   readonly formerDevice?: string;
+  /** The id of the invite with which a member has `joined` the room, as in `Member.invite`. */
+  readonly invite?: string;
 }
 
 export type Entry = Message | Data | Gap | Notice;

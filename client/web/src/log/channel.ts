@@ -201,7 +201,12 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
    * Adds a notice to the history. `about` is the key of the member that it concerns, or empty, and `by` is that of the
    * member that has acted. This runs inside a change.
    */
-  appendNotice(type: Notice["type"], about: string, by?: string, details: Pick<Notice, "text" | "formerDevice"> = {}) {
+  appendNotice(
+    type: Notice["type"],
+    about: string,
+    by?: string,
+    details: Pick<Notice, "text" | "formerDevice" | "invite"> = {},
+  ) {
     const actor = by !== undefined && { by: this.describe(by) };
     this.history.append({ type, ...this.describe(about), at: Date.now(), ...actor, ...details });
   }

@@ -168,7 +168,7 @@ export class Epochs {
     room.state.cursor = Math.min(room.state.cursor, rejoining.cursor);
     room.state.leftAt = {};
     this.beginWith(before.advanceTo(offer.group));
-    noteChanges(channels(), recordBefore, undefined);
+    noteChanges(channels(), invites.guests, recordBefore, undefined);
 
     // What the old key had begun is dropped, and its invites end, because a copy of the device may know their secrets.
     // A host then checks the relay's invites and access set, and reports which side it is on.
@@ -220,7 +220,7 @@ export class Epochs {
 
   /** Enters the epoch after a valid commit: updates the roster and the group, and tells the other parts. */
   private async enter(before: Group, next: Group, hosts: readonly string[], committer: string, welcome?: Bytes) {
-    const { room, rejoin, packages, commits, splits, channels } = this.parts;
+    const { room, rejoin, packages, invites, commits, splits, channels } = this.parts;
     const { roster, self } = room.context;
     const recordBefore = roster.record;
     const epoch = await epochOf(room.state.group, next, hosts, recordBefore, before.member(committer));
@@ -241,7 +241,7 @@ export class Epochs {
     // A newcomer's chain is expected from its start, so that a withheld first message shows as a gap.
     for (const key of newcomers) room.state.chains[key] ??= emptyChain(room.state.cursor);
 
-    noteChanges(channels(), recordBefore, committer);
+    noteChanges(channels(), invites.guests, recordBefore, committer);
     this.noteNewName(before.member(committer), next.member(committer));
     this.scheduleRelayUpdate(recordBefore, committer);
     this.parts.access.noteNewLeaf(before.member(committer), next.member(committer));

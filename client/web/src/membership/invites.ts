@@ -17,6 +17,7 @@ import { NOT_ADMITTED, Tag } from "../relay/frames.js";
 import { encodeInvite, formatCode, hashCode, newCode } from "../relay/records.js";
 import { whyOut } from "../roster/may.js";
 import { Chore } from "./chore.js";
+import { Guests, type GuestsState } from "./guests.js";
 import { Knocks, type Knock } from "./knocks.js";
 import type { RoomChannel } from "./room-channel.js";
 
@@ -31,7 +32,7 @@ const UNKNOWN_REQUEST = "reject/malformed_header";
 /** How long other hosts wait for the inviter to add its guest. Competing commits would stay in the log for good. */
 const INVITER_FIRST_MS = 2000;
 
-export interface InvitesState {
+export interface InvitesState extends GuestsState {
   open: OpenInvite[];
   /** The invites that have been used or cancelled, until they expire. A restored relay takes them for open. */
   closed: ClosedInvite[];
@@ -69,6 +70,7 @@ export interface ClosedInvite {
 export class Invites {
   /** Pending while the relay's invites have to be checked by `correctRelay`. */
   readonly chore = new Chore();
+  readonly guests: Guests;
 
   private readonly knocks: Knocks;
   private readonly diagnose: Diagnose;
@@ -81,6 +83,7 @@ export class Invites {
     private readonly state: InvitesState,
     private readonly room: RoomChannel,
   ) {
+    this.guests = new Guests(state, room.context.roster, [...state.closed, ...state.open]);
     this.knocks = new Knocks(state);
     this.diagnose = room.context.diagnostics.of("invites");
   }
@@ -109,7 +112,7 @@ export class Invites {
     });
   }
 
-  /** Creates an invite at the relay, shares its secret with the other hosts, and returns its link and code. */
+  /** Creates an invite at the relay, shares its secret with the other hosts, and returns its id, link and code. */
   async issue(connection: Connection, makesHost: boolean) {
     const { room } = this;
     const { clock, self, turns } = room.context;
@@ -139,7 +142,7 @@ export class Invites {
       this.state.open.push({ token, secret, expiresAt, makesHost, knownTo: [], record });
       await this.share();
     });
-    return { link: formatLink(self.state.relay, token, secret), code: formatCode(code), expiresAt };
+    return { id: hex(token), link: formatLink(self.state.relay, token, secret), code: formatCode(code), expiresAt };
   }
 
   /** Cancels the invite with this link or id. */
@@ -188,14 +191,17 @@ export class Invites {
     }
 
     const secret = asBytes(await hpkeOpen(self.identity.sealSeed, SECRET_INFO, sealed), 32);
-    state.open.push({
+    const invite = {
       token,
       secret,
       expiresAt: Math.min(expiresAt, Date.now() + INVITE_LIFE_MS),
       makesHost,
       knownTo,
       issuer,
-    });
+    };
+    state.open.push(invite);
+    // The guest may have knocked already, and the commit that adds it may be applied before the next `review`.
+    this.findGuest(invite);
   }
 
   /** Closes an invite that another host has cancelled, and removes its guest if that has been let in meanwhile. */
@@ -358,6 +364,7 @@ export class Invites {
     const guest = invite.guest ?? this.knocks.firstGuest(invite, () => this.keysOf(invite.secret));
     if (!guest) return undefined;
     invite.guest = guest;
+    this.guests.note(guest, invite.token);
     if (!this.knockedAt.has(invite)) this.knockedAt.set(invite, performance.now());
     return guest;
   }

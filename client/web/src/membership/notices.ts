@@ -2,12 +2,18 @@
 
 import type { Channel } from "../log/channel.js";
 import type { RosterRecord } from "../roster/record.js";
+import type { Guests } from "./guests.js";
 
 /**
  * Adds a notice for each difference between the roster and its earlier record. `channels` begins with the room's. After
  * a Welcome there is no committer.
  */
-export function noteChanges(channels: Channel[], before: RosterRecord, committer: string | undefined): void {
+export function noteChanges(
+  channels: Channel[],
+  guests: Guests,
+  before: RosterRecord,
+  committer: string | undefined,
+): void {
   const [room] = channels as [Channel];
   const { roster, self } = room.context;
   const { members, hosts } = roster.record;
@@ -15,9 +21,10 @@ export function noteChanges(channels: Channel[], before: RosterRecord, committer
   for (const [key, { earlierKeys, admittedBy }] of Object.entries(members)) {
     if (key in before.members) continue;
     const [formerDevice] = earlierKeys;
+    const invite = guests.inviteOf(key);
     if (formerDevice) room.appendNotice("readmitted", key, committer, { formerDevice });
     // The first admitter is the inviter, if that is known. Without having seen the commit, this device names nobody.
-    else room.appendNotice("joined", key, committer && admittedBy[0]);
+    else room.appendNotice("joined", key, committer && admittedBy[0], invite ? { invite } : {});
   }
 
   // A key that a readmission has replaced is no departure, unless it is this device's: a copy has then taken its place.
