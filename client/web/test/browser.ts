@@ -150,8 +150,12 @@ export class App {
     return this;
   }
 
-  async invite(): Promise<{ link: string; code: string }> {
+  async invite({ host = false } = {}): Promise<{ link: string; code: string }> {
     await this.page.locator("#invite").click();
+    if (host) {
+      await this.page.getByRole("button", { name: "Make an invite for a host" }).click();
+      await this.shows("#invitation-title", "Invite a host");
+    }
     await this.page.locator("#invitation").waitFor();
     const link = await this.page.locator("#invite-link").inputValue();
     const code = await this.page.locator("#invite-code").inputValue();

@@ -6,10 +6,12 @@ import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { after, test, type TestContext } from "node:test";
 import { fileURLToPath } from "node:url";
-import { program } from "../tools/relay.js";
+import { Room, type Invite as RoomInvite } from "../src/index.js";
+import { fileStore } from "../src/node.js";
+import { program, reserveAddress } from "../tools/relay.js";
 import { App, launch } from "./browser.js";
 import { inviteIn, Reader, type Invite } from "./reader.js";
-import { SLOW } from "./support.js";
+import { SLOW, until } from "./support.js";
 
 const SOURCES = fileURLToPath(new URL("..", import.meta.url));
 const rustProgram = program("FIRST_CLIENT_PROGRAM", ["--example", "first_client"], "examples/first_client");
@@ -132,6 +134,43 @@ test("the bot answers, also after it has been moved and after it has been restor
   await app.page.locator("#confirm-readmission").click();
   await app.shows(".notice", "Echo was let back in");
   await echoes("back again");
+});
+
+test("the sign-up service removes an account's devices and invites after a restart, and no others", SLOW, async (t) => {
+  const { reader, app } = await startRoom(t);
+  const reservation = await reserveAddress();
+  t.after(() => reservation.release());
+  const onPort = (command: string) => command.replace(/8080(?=$|\/)/, reservation.address.split(":")[1] ?? "");
+  const request = async (method: string, account: string) => {
+    const command = onPort(reader.command(`-X ${method}`)).replace("/ada", `/${account}`);
+    return JSON.parse(await reader.run(`${command} --silent`, project)) as RoomInvite;
+  };
+
+  const command = onPort(reader.command("signup.ts", await app.invite({ host: true })));
+  const first = reader.start(command, project);
+  await first.prints(/^Listening$/m);
+  const invites = [];
+  for (const account of ["ada", "ada", "eve", "ada"]) invites.push(await request("POST", account));
+  await first.stop();
+
+  // All guests take the same name, and Alice lets them in while the service is away.
+  const stores = await mkdtemp(join(home, "guests-"));
+  const enter = async (invite: RoomInvite) => {
+    const store = fileStore(join(stores, invite.id));
+    const room = await Room.join({ ...invite, name: "Chief Executive", store });
+    t.after(() => room.close());
+    await room.ready();
+    return room;
+  };
+  const [laptop, phone, eve] = (await Promise.all(invites.slice(0, 3).map(enter))) as [Room, Room, Room];
+
+  await reader.start(command, project).prints(/^Listening$/m);
+  assert.deepEqual(await request("DELETE", "ada"), { removed: 2 });
+  await until("both devices are out", () => laptop.status === "removed" && phone.status === "removed");
+  await assert.rejects(enter(invites[3] as RoomInvite), { code: "invite-used" });
+  await eve.send("still here");
+  await app.shows(".message", "still here");
+  assert.deepEqual(await request("DELETE", "ada"), { removed: 0 });
 });
 
 // The test `the_rust_tutorial_shows_the_example` checks that the example is the page's program.
