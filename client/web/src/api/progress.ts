@@ -75,6 +75,24 @@ export class Progress {
     if (session.exclusion && !condition()) throw session.exclusion;
   }
 
+  /**
+   * Like `until`, for a condition that the duties with these names bring about. They try at once, even if they have just
+   * failed. If the room is then too full for one of them, or read-only, this fails. The duties keep trying all the same.
+   */
+  async untilCarriedOut(what: string, condition: () => boolean, duties: string[]): Promise<void> {
+    const { session } = this;
+    let refusal: RoomError | undefined;
+    const hasEnded = () => {
+      if (condition()) return true;
+      refusal = session.writeRefusalOf(duties);
+      return refusal !== undefined;
+    };
+
+    session.retryDuties();
+    await this.until(what, hasEnded);
+    if (refusal) throw refusal;
+  }
+
   /** Waits for `work`. If that takes long, the room's problem says that it is waiting for `what`. */
   async during<T>(what: string, work: Promise<T>, isWorthAChange = () => true): Promise<T> {
     let problem: RoomError | undefined;

@@ -306,7 +306,11 @@ export class Room extends Conversation {
       this.requireHost();
       invites.cancel(linkOrId);
     });
-    await this.progress.until("the relay to revoke an invite", () => this.hasSentNotes && !invites.chore.isPending);
+
+    // A room that is full or read-only takes no note for the other hosts, which then get it later.
+    const isNoteBarred = () => this.session.writeRefusalOf(["sending", "committing"]) !== undefined;
+    const isDone = () => !invites.chore.isPending && (this.hasSentNotes || isNoteBarred());
+    await this.progress.untilCarriedOut("the relay to revoke an invite", isDone, ["admitting", "revoking"]);
   }
 
   /** The members that a host has invited or let in, itself or through others. They stay if it is removed. */
@@ -318,6 +322,9 @@ export class Room extends Conversation {
   /**
    * Removes a member. If that is a host, the open invites end too. Resolves when the room has new keys and the relay
    * has shut the device out.
+   *
+   * In a read-only room it rejects with `refused`, and the message says whether the device is shut out. The removal
+   * stands, and this device completes it when it can. Until then it sends nothing.
    *
    * Before removing a host, show `admittedBy`, because those members stay.
    */
@@ -333,7 +340,11 @@ export class Room extends Conversation {
 
     // All decided removals must be committed, and the relay's access set and invites must reflect them.
     const isDone = () => roster.certainlyUnwanted.length === 0 && membership.isRelayInformed;
-    await this.progress.until("the relay to carry out a removal", isDone);
+    await this.progress.untilCarriedOut("the relay to carry out a removal", isDone, [
+      "committing",
+      "admitting",
+      "revoking",
+    ]);
   }
 
   /**

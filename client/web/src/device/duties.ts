@@ -3,7 +3,7 @@
 
 import { forgetKeysBefore, hasKeysBefore, provideKeys } from "../conversation/generations.js";
 import type { Subgroup } from "../conversation/subgroup.js";
-import { isRefusal } from "../error.js";
+import { isRefusal, RoomError } from "../error.js";
 import type { Channel } from "../log/channel.js";
 import { finishRound } from "../log/heads.js";
 import type { Outbox, Reading } from "../log/outbox.js";
@@ -12,7 +12,7 @@ import { beginChain, isFrozenForGood } from "../log/retention.js";
 import type { Subscription } from "../log/subscription.js";
 import { ACCESS_DELAY_MS } from "../membership/access.js";
 import type { Connection } from "../relay/connection.js";
-import { NOT_ADMITTED } from "../relay/frames.js";
+import { isWriteBarred, NOT_ADMITTED } from "../relay/frames.js";
 import type { Device } from "./device.js";
 import { askToJoin } from "./enrol.js";
 import type { Subscriptions } from "./subscriptions.js";
@@ -73,7 +73,7 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
       isDue: () => outbox.hasWork,
       work: () => outbox.work(connection, readingOf(shift, subscription)),
     },
-    { name: "committing", isDue: () => commits.hasWork, work: () => commits.commit(connection) },
+    { name: "committing", isDue: () => commits.hasWork, work: () => commit(shift) },
     {
       // A Welcome follows the access set, so that the welcomed device has all its rights at once.
       name: "welcoming",
@@ -196,6 +196,29 @@ async function giveUpIfHopeless(subgroup: Subgroup, error: unknown): Promise<voi
 
   subgroup.diagnose("a conversation that the relay refuses for good has been left", error);
   await context.turns.change(() => subgroup.giveUp());
+}
+
+/**
+ * Makes this device's next commit. If the relay refuses that while a member is to be removed, the access set drops the
+ * member first, and the commit is tried again. A full workspace takes a commit only after such a set, and a read-only
+ * one takes nothing but the set. Until the commit has won, `mayWrite` keeps this device from using the old keys.
+ */
+async function commit({ device, connection }: Shift): Promise<void> {
+  const { access, commits } = device.membership;
+  try {
+    return await commits.commit(connection);
+  } catch (error) {
+    const isRefused = error instanceof RoomError && error.code === "refused";
+    if (!isRefused || device.roster.certainlyUnwanted.length === 0 || !access.mayPublish) throw error;
+  }
+
+  await access.publish(connection);
+  await commits.commit(connection).catch((cause: unknown) => {
+    if (!(cause instanceof RoomError && isWriteBarred(cause))) throw cause;
+    const outcome = "The removed device is shut out, but this one sends nothing until it can replace the room's keys.";
+    const { relayCode = "", retryable, retryAfterMs } = cause;
+    throw new RoomError("refused", `${outcome} ${cause.message}`, { cause, relayCode, retryable, retryAfterMs });
+  });
 }
 
 /**

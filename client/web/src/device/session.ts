@@ -12,7 +12,7 @@ import type { Channel } from "../log/channel.js";
 import { Outbox } from "../log/outbox.js";
 import { Connection, STALL_MS } from "../relay/connection.js";
 import { Fallback } from "../relay/fallback.js";
-import { NOT_ADMITTED, Tag, type Frame } from "../relay/frames.js";
+import { isWriteBarred, NOT_ADMITTED, Tag, type Frame } from "../relay/frames.js";
 import { onNetworkChange } from "../relay/network.js";
 import { CONNECT_TIMEOUT_MS, unreachable, type ConnectOptions } from "../relay/transport.js";
 import type { Device } from "./device.js";
@@ -147,6 +147,18 @@ export class Session {
       return failure;
     if (failure?.code !== "refused") return undefined;
     return !failure.retryable || failure.retryAfterMs > RATE_LIMIT_PAUSE_MS_MAX ? failure : undefined;
+  }
+
+  /** Why the relay refuses one of the duties with these names, if that is because the room is full or read-only. */
+  writeRefusalOf(duties: string[]): RoomError | undefined {
+    return duties.map((name) => this.problems.get(name)).find((failure) => failure && isWriteBarred(failure));
+  }
+
+  /** Forgets the failures of the duties, which ends the pauses before their next attempts. */
+  retryDuties(): void {
+    for (const name of [...this.problems.keys()]) {
+      if (name !== "connection") this.report(name, undefined);
+    }
   }
 
   outboxOf(channel: Channel): Outbox {
@@ -339,7 +351,7 @@ export class Session {
         if (hasEnded()) continue;
         this.diagnose(`the duty "${name}" has failed`, error);
         this.report(name, failure);
-        await device.turns.until(hasEnded, pauseAfter(failure, failures++));
+        await device.turns.until(() => hasEnded() || !this.problems.has(name), pauseAfter(failure, failures++));
       }
     }
   }

@@ -169,7 +169,11 @@ export class Access {
     const lists = hash(encode([[recoveryKey, ...admitted], authorizers]));
     const isOwn = published && previous && equal(published.digest, previous.digest);
     if (!isOwn && !isUpToDate) return;
-    if (isOwn && equal(published.lists, lists) && staleSince === undefined) return;
+    if (isOwn && equal(published.lists, lists)) {
+      // The set may have preceded its commit, as for a removal. A workspace that is full could refuse a second one.
+      if (staleSince !== undefined) await turns.change(() => this.notePublished(staleSince));
+      return;
+    }
     // Another set whose version is not above this device's last shows a restore, which may have reopened invites too.
     const hasGoneBack = published && previous && !isOwn && previous.version <= published.version;
 
@@ -185,10 +189,14 @@ export class Access {
 
     await turns.change(() => {
       state.published = { ...stored, lists };
-      // A commit that was made meanwhile needs another set.
-      if (state.staleSince === staleSince) state.staleSince = undefined;
+      this.notePublished(staleSince);
       if (hasGoneBack) this.invites.revokeAgain();
     });
+  }
+
+  /** Records that the relay's set reflects the own commit of this epoch. One that was made since needs another set. */
+  private notePublished(epoch: number | undefined): void {
+    if (this.state.staleSince === epoch) this.state.staleSince = undefined;
   }
 }
 

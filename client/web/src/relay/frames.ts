@@ -41,6 +41,8 @@ export const JOIN_REFUSED = "quota/seats_exhausted";
 /** The refusals for lack of storage. The relay may name a wait with them, but waiting makes no room. */
 const STORAGE_FULL = ["quota/storage_exhausted", "quota/log_budget_exhausted"];
 
+const READ_ONLY = "denied/service_read_only";
+
 /** The longest wait that a relay can ask for. A hostile one could otherwise overflow a timer. */
 const RETRY_AFTER_S_MAX = 300;
 
@@ -110,9 +112,21 @@ export function refusal([errorClass, code, retryAfterS]: Value[]): RoomError {
   const retryAfterMs = 1000 * Math.min(asUint(retryAfterS), RETRY_AFTER_S_MAX);
   // A request may be repeated if the relay names a wait, or if the error is of the class `retry`.
   const retryable = retryAfterMs > 0 || relayCode.startsWith("retry/");
+  return new RoomError("refused", describeRefusal(relayCode, retryable), { relayCode, retryable, retryAfterMs });
+}
+
+/** Whether the relay has refused a write because the room is full or read-only, which lasts until its operator acts. */
+export function isWriteBarred({ relayCode = "" }: RoomError): boolean {
+  return relayCode === READ_ONLY || STORAGE_FULL.includes(relayCode);
+}
+
+/** Tells the user what a refusal means, and what to do about it. */
+function describeRefusal(relayCode: string, retryable: boolean): string {
+  if (STORAGE_FULL.includes(relayCode)) {
+    return `The storage for this room is full (${relayCode}). Ask the relay's operator for more.`;
+  }
+  if (relayCode === READ_ONLY) return `This room is read-only (${relayCode}). Ask the relay's operator about it.`;
+
   const advice = retryable ? "Try again in a moment." : "Ask the relay's operator about it.";
-  const message = STORAGE_FULL.includes(relayCode)
-    ? `The storage for this room is full (${relayCode}). Ask the relay's operator for more.`
-    : `The relay refused the request (${relayCode}). ${advice}`;
-  return new RoomError("refused", message, { relayCode, retryable, retryAfterMs });
+  return `The relay refused the request (${relayCode}). ${advice}`;
 }

@@ -1,0 +1,96 @@
+// What a room does when its operator's limits or states stand in the way, and what the operator sees of a healthy one.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Tag } from "../src/relay/frames.js";
+import { agree, deviceOf, flush, names, SLOW, texts, until, World, type Proxy } from "./support.js";
+
+/** The library pauses for this long after a lasting refusal, so whatever is quicker has not waited for that. */
+const REFUSED_PAUSE_MS = 30_000;
+
+function setWorkspace(world: World, ...options: string[]): Promise<string> {
+  return world.relay.command("workspace", "set", "localhost", ...options);
+}
+
+/** Returns a list that gets the tag of each frame that goes to the relay from now on. */
+function recordTags(proxy: Proxy): number[] {
+  const tags: number[] = [];
+  proxy.toRelay = (frame) => (tags.push(frame.tag), [frame]);
+  return tags;
+}
+
+test("a full room removes a member without a pause, and nothing is written with the old keys", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  const bob = await world.add(alice, "Bob");
+  const eve = await world.add(alice, "Eve");
+  const invite = await alice.invite();
+  let heard = 0;
+  const call = await alice.joinCall(() => undefined);
+  await bob.joinCall(() => heard++);
+  const speaking = setInterval(() => call.send(new Uint8Array(80)), 20);
+  t.after(() => clearInterval(speaking));
+  await until("Bob hears Alice", () => heard > 0);
+
+  // An earlier commit has been refused already, so the device is in its pause when the removal comes.
+  await setWorkspace(world, "--log-bytes", "1000");
+  const startedAt = performance.now();
+  const renewing = alice.refreshKeys();
+  await until("the renewal is refused", () => alice.problem?.relayCode === "quota/log_budget_exhausted");
+  const tags = recordTags(proxy);
+  await Promise.all([alice.remove(eve.device), renewing]);
+
+  const whileRemoving = tags.slice(tags.indexOf(Tag.ACCESS), tags.lastIndexOf(Tag.HANDSHAKE));
+  assert.ok(whileRemoving.length > 0 && !whileRemoving.includes(Tag.MEDIA) && !whileRemoving.includes(Tag.SEND));
+  await agree(alice, bob);
+  heard = 0;
+  await until("Bob hears Alice again", () => heard > 0 && eve.status === "removed");
+  assert.ok(performance.now() - startedAt < REFUSED_PAUSE_MS);
+
+  // The note for the other hosts does not fit, which must not keep the cancellation from ending.
+  await alice.cancelInvite(invite.id);
+  await assert.rejects(world.redeem("Dave", invite), { code: "invite-used" });
+});
+
+test("a removal in a read-only room shuts the device out, says why it stops, and ends later", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  const bob = await world.add(alice, "Bob");
+  const eve = await world.add(alice, "Eve");
+  const invite = await alice.invite();
+  await setWorkspace(world, "--state", "read_only");
+  await alice.cancelInvite(invite.id);
+
+  const refusal = { code: "refused", relayCode: "denied/service_read_only", message: /is shut out.*read-only/ };
+  await assert.rejects(alice.remove(eve.device), refusal);
+  assert.equal(await world.admits(deviceOf(eve).state), false);
+  const tags = recordTags(proxy);
+  const sent = alice.send("not for Eve");
+  await assert.rejects(alice.remove(eve.device), refusal);
+
+  // Repeating the call tries at once, and does not fail for the refusal from before.
+  await setWorkspace(world, "--state", "active");
+  assert.ok(!tags.includes(Tag.SEND));
+  await alice.remove(eve.device);
+  await sent;
+  await flush(alice, bob);
+  assert.deepEqual([names(bob), texts(bob)[0]], [["Alice", "Bob"], "not for Eve"]);
+  await assert.rejects(world.redeem("Dave", invite), { code: "invite-used" });
+});
+
+test("a removal on a read-only relay does not claim to have shut the device out, and is not lost", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const eve = await world.add(alice, "Eve");
+  const restart = async (mode: string) => {
+    await world.relay.kill("SIGTERM");
+    await world.relay.run(undefined, { WEALD_RELAY_WRITE_MODE: mode });
+  };
+
+  await restart("read_only");
+  await assert.rejects(alice.remove(eve.device), { code: "refused", message: /^This room is read-only/ });
+  await restart("full");
+  await until("the removal is complete", () => eve.status === "removed" && alice.members.length === 1);
+});
