@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Tag } from "../src/relay/frames.js";
+import { asBytes } from "../src/relay/cbor.js";
+import { Tag, type Frame } from "../src/relay/frames.js";
 import { agree, deviceOf, flush, names, SLOW, texts, until, World, type Proxy } from "./support.js";
 
 /** The library pauses for this long after a lasting refusal, so whatever is quicker has not waited for that. */
@@ -93,4 +94,53 @@ test("a removal on a read-only relay does not claim to have shut the device out,
   await assert.rejects(alice.remove(eve.device), { code: "refused", message: /^This room is read-only/ });
   await restart("full");
   await until("the removal is complete", () => eve.status === "removed" && alice.members.length === 1);
+});
+
+test("a row of guests costs one ACCESS frame each", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  await world.add(alice, "Bob");
+
+  // Each guest renews its keys before the next comes, so other commits lie between the host's.
+  const tags = recordTags(proxy);
+  for (const name of ["Carol", "Dave", "Erin"]) await world.add(alice, name);
+  assert.equal(tags.filter((tag) => tag === Tag.ACCESS).length, 3);
+});
+
+test("a host that wrongly takes its own access set for the newest undoes no other host's change", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+
+  // Alice does not see that Bob is online.
+  const refusals: Frame[] = [];
+  proxy.toClient = (frame) => {
+    if (frame.tag === Tag.ERROR) refusals.push(frame);
+    return frame.tag === Tag.LIVE ? [] : [frame];
+  };
+  const bob = await world.add(alice, "Bob", { host: true });
+  const eve = await world.add(alice, "Eve");
+  const mallory = await world.add(alice, "Mallory");
+  await bob.remove(eve.device);
+  await alice.remove(mallory.device);
+  assert.ok(refusals.length > 0);
+
+  const [carol, dave] = await Promise.all([world.add(alice, "Carol"), world.add(bob, "Dave")]);
+  await agree(alice, bob, carol, dave);
+  const admitted = [alice, bob, carol, dave, eve, mallory].map((room) => world.admits(deviceOf(room).state));
+  assert.deepEqual(await Promise.all(admitted), [true, true, true, true, false, false]);
+});
+
+test("a host asks for the newest access set while another host is online", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  await world.add(alice, "Bob", { host: true });
+  await until("Alice sees Bob", () => alice.members.every(({ isOnline }) => isOnline));
+
+  const bodies: number[] = [];
+  proxy.toRelay = (frame) => (frame.tag === Tag.ACCESS && bodies.push(asBytes(frame.fields[0]).length), [frame]);
+  await world.add(alice, "Carol");
+  assert.equal(bodies[0], 0);
 });

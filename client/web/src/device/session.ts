@@ -111,6 +111,7 @@ export class Session {
     this.appSignals = new AppSignals(device.room, device.conversations);
     this.calls = new Calls(device.room, () => this.writable);
     device.membership.commits.hasCall = () => this.calls.isRunning;
+    device.membership.access.isOnline = (member) => this.presence.isPresent(member);
   }
 
   /** The connection, if the device is up to date on it. */

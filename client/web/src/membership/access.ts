@@ -29,6 +29,12 @@ const ATTEMPTS_MAX = 3;
 /** How long a host waits for a commit, or for the committer's access set, before it publishes a set itself. */
 export const ACCESS_DELAY_MS = 2000;
 
+/** For how long a host takes its own set to be the relay's newest. The relay's limit on ACCESS counts by the minute. */
+const ASSUMED_NEWEST_MS = 60_000;
+
+/** What a new access set builds on: the workspace's salt, and its newest set if it has one. */
+type Head = Pick<AccessSet, "salt" | "previous">;
+
 export interface AccessState {
   /** The epoch of an own change of the members that the relay's access set does not reflect yet. */
   staleSince?: number | undefined;
@@ -42,6 +48,10 @@ export interface AccessState {
 export class Access {
   /** Pending while the relay's access set has to be checked. */
   readonly chore = new Chore();
+  /** Whether a member is online. */
+  isOnline: (member: string) => boolean = () => false;
+  /** For each connection, the last set that the relay has accepted on it, and when that was. */
+  private readonly lastStored = new WeakMap<Connection, { head: Head; at: number }>();
 
   constructor(
     private readonly state: AccessState,
@@ -110,9 +120,11 @@ export class Access {
    */
   async publish(connection: Connection, isUpToDate = true): Promise<void> {
     const signer = connection.identity as Identity;
-    for (let attempt = 1; ; attempt++) {
+    // An attempt on an assumed head comes before those that count.
+    const assumed = this.assumedHead(connection);
+    for (let attempt = assumed ? 0 : 1; ; attempt++) {
       try {
-        await this.publishUnlessCurrent(connection, signer, isUpToDate);
+        await this.publishUnlessCurrent(connection, signer, isUpToDate, attempt === 0 ? assumed : undefined);
         break;
       } catch (cause) {
         if (!isRefusal(cause, NOT_ADMITTED)) throw cause;
@@ -142,15 +154,30 @@ export class Access {
     return hosts.length > 0 && hosts.every((host) => knowsOwnerlessKey(room.leafOf(host)));
   }
 
-  /** Makes one attempt at `publish`. It sends nothing if the relay's newest set is this device's and still right. */
-  private async publishUnlessCurrent(connection: Connection, signer: Identity, isUpToDate: boolean): Promise<void> {
+  /**
+   * Returns this host's last set, if the set for an own commit can follow that without asking the relay. Asking would
+   * take half of the ACCESS frames that a connection may send, and hold up a row of guests for a minute.
+   *
+   * A wrong assumption is safe, because the relay refuses a set that does not follow its newest. But it costs a frame,
+   * so none is made while another host is online, since that publishes a set of its own after each change.
+   */
+  private assumedHead(connection: Connection): Head | undefined {
+    const { roster, self } = this.room.context;
+    const last = this.lastStored.get(connection);
+    if (!this.isStale || !last || performance.now() - last.at > ASSUMED_NEWEST_MS) return undefined;
+    return roster.record.hosts.some((host) => host !== self.key && this.isOnline(host)) ? undefined : last.head;
+  }
+
+  /** Makes one attempt at `publish`. It stores nothing if the relay's newest set is this device's and still right. */
+  private async publishUnlessCurrent(
+    connection: Connection,
+    signer: Identity,
+    isUpToDate: boolean,
+    assumed?: Head,
+  ): Promise<void> {
     const { state, room } = this;
     const { roster, turns } = room.context;
-    // An empty ACCESS asks for the workspace's salt, and for the version and digest of its newest set, if it has one.
-    const [answer] = await connection.request({ tag: Tag.ACCESS, fields: [EMPTY] });
-    const [salt, head] = asArray(decode(asBytes(answer)), 2);
-    const [version, digest] = head === null ? [] : asArray(head, 2);
-    const previous = head === null ? undefined : { version: asUint(version), digest: asBytes(digest, 32) };
+    const { salt, previous } = assumed ?? (await askForHead(connection));
 
     // If another host has published the newest set, the commits that led to it have arrived before this answer. They
     // are applied first, so that this set cannot undo that host's change.
@@ -168,8 +195,11 @@ export class Access {
     const recoveryKey = this.hasMoved ? ownerlessKey(room.state.group) : room.state.group;
     const lists = hash(encode([[recoveryKey, ...admitted], authorizers]));
     const isOwn = published && previous && equal(published.digest, previous.digest);
+    const isCurrent = isOwn && equal(published.lists, lists);
+    // Only a new set would test the assumption, so without one the relay has to be asked after all.
+    if (assumed && (isCurrent || !isOwn)) return this.publishUnlessCurrent(connection, signer, isUpToDate);
     if (!isOwn && !isUpToDate) return;
-    if (isOwn && equal(published.lists, lists)) {
+    if (isCurrent) {
       // The set may have preceded its commit, as for a removal. A workspace that is full could refuse a second one.
       if (staleSince !== undefined) await turns.change(() => this.notePublished(staleSince));
       return;
@@ -177,15 +207,9 @@ export class Access {
     // Another set whose version is not above this device's last shows a restore, which may have reopened invites too.
     const hasGoneBack = published && previous && !isOwn && previous.version <= published.version;
 
-    const set = {
-      workspace: room.state.group,
-      salt: asBytes(salt, 32),
-      previous,
-      issuedAt: Date.now(),
-      admitted,
-      authorizers,
-    };
+    const set = { workspace: room.state.group, salt, previous, issuedAt: Date.now(), admitted, authorizers };
     const stored = await storeSet(connection, signer, set, recoveryKey);
+    this.lastStored.set(connection, { head: { salt, previous: stored }, at: performance.now() });
 
     await turns.change(() => {
       state.published = { ...stored, lists };
@@ -203,6 +227,16 @@ export class Access {
 /** Whether a member's release can publish access sets whose recovery key is not the room's id. */
 function knowsOwnerlessKey(leaf: Pick<Leaf, "profile"> | undefined): boolean {
   return leaf?.profile?.knowsOwnerlessKey ?? false;
+}
+
+/** Sends an empty ACCESS, which asks for the workspace's salt, and for the version and digest of its newest set. */
+async function askForHead(connection: Connection): Promise<Head> {
+  const [answer] = await connection.request({ tag: Tag.ACCESS, fields: [EMPTY] });
+  const [salt, newest] = asArray(decode(asBytes(answer)), 2);
+  if (newest === null) return { salt: asBytes(salt, 32), previous: undefined };
+
+  const [version, digest] = asArray(newest, 2);
+  return { salt: asBytes(salt, 32), previous: { version: asUint(version), digest: asBytes(digest, 32) } };
 }
 
 /** Has the relay store a set with the recovery key `wanted`, and returns the version and digest of the stored set. */
