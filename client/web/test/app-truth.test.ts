@@ -164,6 +164,19 @@ test("an error ends with its outage, and stays behind in its conversation", SLOW
   assert.deepEqual(ben.errors, []);
 });
 
+test("a suspended room says so, and its button brings it back as soon as it is resumed", SLOW, async (t) => {
+  const { world, ben, page } = await start(t);
+  const button = page.getByRole("button", { name: "Reconnect" });
+  assert.equal(await button.isVisible(), false);
+  await world.relay.command("workspace", "set", "localhost", "--state", "suspended");
+  await ben.shows("#problem", "may be suspended");
+
+  await world.relay.command("workspace", "set", "localhost", "--state", "active");
+  await button.click();
+  await ben.shows("#status", "online");
+  assert.deepEqual([await page.locator("#reconnect").isVisible(), ben.errors], [false, []]);
+});
+
 test("a member who has left is told so, and not that the device was removed", SLOW, async (t) => {
   const { ben, page } = await start(t);
   await ben.openSettings();

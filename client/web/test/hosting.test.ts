@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { utf8 } from "../src/bytes.js";
 import { asBytes } from "../src/relay/cbor.js";
-import { Tag, type Frame } from "../src/relay/frames.js";
+import { refusal, Tag, type Frame } from "../src/relay/frames.js";
 import { agree, deviceOf, flush, names, SLOW, texts, until, World, type Proxy } from "./support.js";
 
 /** The library pauses for this long after a lasting refusal, so whatever is quicker has not waited for that. */
@@ -64,12 +65,12 @@ test("a removal in a read-only room shuts the device out, says why it stops, and
   await setWorkspace(world, "--state", "read_only");
   await alice.cancelInvite(invite.id);
 
-  const refusal = { code: "refused", relayCode: "denied/service_read_only", message: /is shut out.*read-only/ };
-  await assert.rejects(alice.remove(eve.device), refusal);
+  const readOnly = { code: "refused", relayCode: "denied/service_read_only", message: /is shut out.*read-only/ };
+  await assert.rejects(alice.remove(eve.device), readOnly);
   assert.equal(await world.admits(deviceOf(eve).state), false);
   const tags = recordTags(proxy);
   const sent = alice.send("not for Eve");
-  await assert.rejects(alice.remove(eve.device), refusal);
+  await assert.rejects(alice.remove(eve.device), readOnly);
 
   // Repeating the call tries at once, and does not fail for the refusal from before.
   await setWorkspace(world, "--state", "active");
@@ -143,4 +144,50 @@ test("a host asks for the newest access set while another host is online", SLOW,
   proxy.toRelay = (frame) => (frame.tag === Tag.ACCESS && bodies.push(asBytes(frame.fields[0]).length), [frame]);
   await world.add(alice, "Carol");
   assert.equal(bodies[0], 0);
+});
+
+test("a refusal's advice follows the wait that the relay asks for", () => {
+  const adviceAfter = (seconds: number) => refusal([utf8("quota"), utf8("rate_limited"), seconds]).message;
+  assert.match(adviceAfter(0), /Ask the relay's operator about it\.$/);
+  assert.match(adviceAfter(5), /Try again in a moment\.$/);
+  assert.match(adviceAfter(60), /Try again in a minute\.$/);
+  assert.match(adviceAfter(900), /try again in 5 minutes\.$/);
+});
+
+test("a suspended room names its wait, and reconnects on request, but not in a tight loop", SLOW, async (t) => {
+  const world = await World.start(t);
+  const link = await world.link();
+  const alice = await world.found("Alice", { relay: link.url });
+  await setWorkspace(world, "--state", "suspended");
+  await until("Alice is refused", () => alice.status === "connecting" && alice.problem?.code === "refused");
+  assert.match(alice.problem?.message ?? "", /may be suspended.*try again in 5 minutes/);
+
+  const dials = link.dialledAt.length;
+  const startedAt = performance.now();
+  const stop = alice.on("change", () => alice.reconnect());
+  alice.reconnect();
+  await until("Alice has tried three times", () => link.dialledAt.length >= dials + 3);
+  assert.ok(performance.now() - startedAt > 1900);
+  stop();
+
+  await setWorkspace(world, "--state", "active");
+  alice.reconnect();
+  await until("Alice is back", () => alice.status === "online");
+});
+
+test("reconnecting keeps a connection that works, and sends what a full room has refused", SLOW, async (t) => {
+  const world = await World.start(t);
+  const link = await world.link();
+  const alice = await world.found("Alice", { relay: link.url });
+  await setWorkspace(world, "--log-bytes", "1");
+  const startedAt = performance.now();
+  const sent = alice.send("too much");
+  await until("the message is refused", () => alice.problem?.code === "refused");
+
+  const dials = link.dialledAt.length;
+  await setWorkspace(world, "--log-bytes", "unlimited");
+  alice.reconnect();
+  await sent;
+  assert.ok(performance.now() - startedAt < REFUSED_PAUSE_MS);
+  assert.equal(link.dialledAt.length, dials);
 });

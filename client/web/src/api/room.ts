@@ -437,6 +437,14 @@ export class Room extends Conversation {
     return this.progress.during("the relay to open the call", joining);
   }
 
+  /**
+   * Tries at once what the room would otherwise try after a pause, which is five minutes in a suspended workspace. A
+   * connection that works stays open. `status` and `problem` show the outcome.
+   */
+  reconnect(): void {
+    this.session.reconnect();
+  }
+
   /** Reconnects over another transport, or with `undefined` over the best one. A call continues. */
   useTransport(transport: Transport | undefined): void {
     this.session.options = { ...this.session.options, transport };

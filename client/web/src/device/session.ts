@@ -12,7 +12,7 @@ import type { Channel } from "../log/channel.js";
 import { Outbox } from "../log/outbox.js";
 import { Connection, STALL_MS } from "../relay/connection.js";
 import { Fallback } from "../relay/fallback.js";
-import { isWriteBarred, NOT_ADMITTED, Tag, type Frame } from "../relay/frames.js";
+import { isWriteBarred, NOT_ADMITTED, RATE_LIMIT_PAUSE_MS_MAX, Tag, type Frame } from "../relay/frames.js";
 import { onNetworkChange } from "../relay/network.js";
 import { CONNECT_TIMEOUT_MS, unreachable, type ConnectOptions } from "../relay/transport.js";
 import type { Device } from "./device.js";
@@ -32,9 +32,6 @@ const RETRY_REFUSED_MS = 30_000;
  * The longest pause of a device that the relay shuts out. It keeps trying, in case the relay had only been restored.
  */
 const RETRY_EXCLUDED_MS_MAX = 60_000;
-
-/** The longest pause that the relay's limits on requests ask for. They count by the minute. */
-const RATE_LIMIT_PAUSE_MS_MAX = 60_000;
 
 /**
  * How long a transfer waits while the relay does not know the device. After a restore, a host that is online has to
@@ -99,6 +96,8 @@ export class Session {
   /** How many invites were usable at the last tick. */
   private usableInvites = 0;
   private endPause: () => void = () => undefined;
+  /** When `reconnect` has last taken effect, or is going to. */
+  private reconnectAt = -Infinity;
   private signalsInProgress = 0;
   private lastSignal: Promise<unknown> = Promise.resolve();
 
@@ -179,6 +178,22 @@ export class Session {
   disconnect(): void {
     this.current?.connection.close();
     this.endPause();
+  }
+
+  /**
+   * Ends the pauses of the connection and of the duties, and tests a connection that is open. That happens once a second
+   * at most, so that an application which calls this on every failure does not flood the relay.
+   */
+  reconnect(): void {
+    const now = performance.now();
+    if (this.reconnectAt > now) return;
+    this.reconnectAt = now + untilNextAttemptMs(this.reconnectAt);
+
+    setTimeout(() => {
+      this.live?.check();
+      this.endPause();
+      this.retryDuties();
+    }, this.reconnectAt - now);
   }
 
   /** Connects again and again, until the device stops. */

@@ -46,6 +46,19 @@ const READ_ONLY = "denied/service_read_only";
 /** The longest wait that a relay can ask for. A hostile one could otherwise overflow a timer. */
 const RETRY_AFTER_S_MAX = 300;
 
+/** The longest pause that the relay's limits on requests ask for. They count by the minute. */
+export const RATE_LIMIT_PAUSE_MS_MAX = 60_000;
+
+/** The longest wait that a message calls a moment. */
+const MOMENT_MS = 10_000;
+
+/** What an ERROR frame says. */
+interface Refusal {
+  relayCode: string;
+  retryable: boolean;
+  retryAfterMs: number;
+}
+
 export interface Frame {
   tag: number;
   fields: Value[];
@@ -112,7 +125,8 @@ export function refusal([errorClass, code, retryAfterS]: Value[]): RoomError {
   const retryAfterMs = 1000 * Math.min(asUint(retryAfterS), RETRY_AFTER_S_MAX);
   // A request may be repeated if the relay names a wait, or if the error is of the class `retry`.
   const retryable = retryAfterMs > 0 || relayCode.startsWith("retry/");
-  return new RoomError("refused", describeRefusal(relayCode, retryable), { relayCode, retryable, retryAfterMs });
+  const details = { relayCode, retryable, retryAfterMs };
+  return new RoomError("refused", describeRefusal(details), details);
 }
 
 /** Whether the relay has refused a write because the room is full or read-only, which lasts until its operator acts. */
@@ -121,12 +135,20 @@ export function isWriteBarred({ relayCode = "" }: RoomError): boolean {
 }
 
 /** Tells the user what a refusal means, and what to do about it. */
-function describeRefusal(relayCode: string, retryable: boolean): string {
+function describeRefusal({ relayCode, retryable, retryAfterMs }: Refusal): string {
   if (STORAGE_FULL.includes(relayCode)) {
     return `The storage for this room is full (${relayCode}). Ask the relay's operator for more.`;
   }
   if (relayCode === READ_ONLY) return `This room is read-only (${relayCode}). Ask the relay's operator about it.`;
 
-  const advice = retryable ? "Try again in a moment." : "Ask the relay's operator about it.";
+  const advice = retryable ? adviceOnWait(retryAfterMs) : "Ask the relay's operator about it.";
   return `The relay refused the request (${relayCode}). ${advice}`;
+}
+
+/** Says when to try again. A suspension has the same code as a limit on requests, and differs only in its long wait. */
+function adviceOnWait(waitMs: number): string {
+  if (waitMs <= MOMENT_MS) return "Try again in a moment.";
+  if (waitMs <= RATE_LIMIT_PAUSE_MS_MAX) return "Try again in a minute.";
+  const minutes = Math.ceil(waitMs / 60_000);
+  return `The room may be suspended. Ask the relay's operator, or try again in ${minutes} minutes.`;
 }
