@@ -21,6 +21,8 @@ const NONCANONICAL = "reject/noncanonical_cbor";
 export class Subscriptions {
   readonly room: Subscription;
   private readonly conversations = new Map<string, { subgroup: Subgroup; subscription: Subscription }>();
+  /** The conversations whose groups this connection has tried to claim. */
+  private readonly claimed = new Set<Subgroup>();
   private isDrainDue = false;
   /** Cleared if the relay lacks the extension by which a SUB skips the handshake messages that have been read. */
   private mayResume = true;
@@ -170,11 +172,16 @@ export class Subscriptions {
         () => true,
         (error: unknown) => (isRefusal(error, GROUP_UNKNOWN) ? false : Promise.reject(error as Error)),
       );
+
+    // A group that this device has just made is claimed first, because the relay's operator sees a refused SUB as a
+    // failure. If that does not work, the SUB still may, since the partner of a direct message claims the same group.
+    const isNew = this.device.self.isOwn(state.starter) && state.announced.length === 0 && state.readEpoch === 0;
+    if (isNew && !this.claimed.has(subgroup)) {
+      await this.claimAll().catch((error: unknown) => subgroup.diagnose("a new group has not been claimed", error));
+    }
     if (await isKnown()) return;
 
-    // Claiming costs a second connection, so all subscribed groups are claimed at once.
-    const groups = [...this.conversations.values()].map(({ subgroup }) => subgroup.state.group);
-    await claimGroups(this.connection, this.device.state, this.options, groups);
+    await this.claimAll();
     if (await isKnown()) return;
 
     // A group that the relay does not know has nothing to read, and must not hold up the deletion of keys.
@@ -182,5 +189,13 @@ export class Subscriptions {
     if (subscription) subscription.clearedEpoch = subgroup.oldestEpoch;
     const message = "The relay does not accept a conversation yet. If it has been restored, a host must connect.";
     throw new RoomError("refused", message, { retryable: true, relayCode: GROUP_UNKNOWN });
+  }
+
+  /** Claims the groups of all subscribed conversations at once, because claiming costs a second connection. */
+  private async claimAll(): Promise<void> {
+    const subgroups = [...this.conversations.values()].map(({ subgroup }) => subgroup);
+    for (const subgroup of subgroups) this.claimed.add(subgroup);
+    const groups = subgroups.map(({ state }) => state.group);
+    await claimGroups(this.connection, this.device.state, this.options, groups);
   }
 }
