@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { utf8 } from "../src/bytes.js";
 import { asBytes } from "../src/relay/cbor.js";
-import { refusal, Tag, type Frame } from "../src/relay/frames.js";
-import { agree, deviceOf, flush, names, SLOW, texts, until, World, type Proxy } from "./support.js";
+import { refusal, Tag } from "../src/relay/frames.js";
+import { agree, deviceOf, flush, names, reads, SLOW, texts, until, watchKnocks, World, type Proxy } from "./support.js";
 
 /** The library pauses for this long after a lasting refusal, so whatever is quicker has not waited for that. */
 const REFUSED_PAUSE_MS = 30_000;
@@ -19,6 +19,16 @@ function recordTags(proxy: Proxy): number[] {
   const tags: number[] = [];
   proxy.toRelay = (frame) => (tags.push(frame.tag), [frame]);
   return tags;
+}
+
+/** Returns a list that gets the code of each refusal that the relay sends from now on. */
+function recordRefusals(proxy: Proxy): unknown[] {
+  const codes: unknown[] = [];
+  proxy.toClient = (frame) => {
+    if (frame.tag === Tag.ERROR) codes.push(refusal(frame.fields).relayCode);
+    return [frame];
+  };
+  return codes;
 }
 
 test("a full room removes a member without a pause, and nothing is written with the old keys", SLOW, async (t) => {
@@ -115,11 +125,9 @@ test("a host that wrongly takes its own access set for the newest undoes no othe
   const alice = await world.found("Alice", { relay: proxy.url });
 
   // Alice does not see that Bob is online.
-  const refusals: Frame[] = [];
-  proxy.toClient = (frame) => {
-    if (frame.tag === Tag.ERROR) refusals.push(frame);
-    return frame.tag === Tag.LIVE ? [] : [frame];
-  };
+  const refusals = recordRefusals(proxy);
+  const record = proxy.toClient;
+  proxy.toClient = (frame) => (frame.tag === Tag.LIVE ? [] : record(frame));
   const bob = await world.add(alice, "Bob", { host: true });
   const eve = await world.add(alice, "Eve");
   const mallory = await world.add(alice, "Mallory");
@@ -190,4 +198,78 @@ test("reconnecting keeps a connection that works, and sends what a full room has
   await sent;
   assert.ok(performance.now() - startedAt < REFUSED_PAUSE_MS);
   assert.equal(link.dialledAt.length, dials);
+});
+
+test("new conversations cause no refusal, and come back after a restore that has lost them", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  const bob = await world.add(alice, "Bob", { relay: proxy.url });
+  const restore = await world.backUp();
+
+  const refusals = recordRefusals(proxy);
+  const started = await Promise.all([
+    alice.startConversation([bob.device], "Plans"),
+    alice.startConversation([bob.device], "Ideas"),
+    alice.startConversation([bob.device]),
+    bob.startConversation([alice.device]),
+  ]);
+  for (const [at, conversation] of started.entries()) {
+    await conversation.send(`before ${at}`);
+    await Promise.all([alice, bob].map((room) => reads(room, conversation, `before ${at}`)));
+  }
+  assert.deepEqual(refusals, []);
+
+  await restore();
+  await started[0].send("after");
+  await reads(bob, started[0], "after");
+});
+
+test("a host that comes back to a waiting guest causes no refusal", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  const [used, unused] = [await alice.invite(), await alice.invite()];
+  await alice.close();
+  const knocks = watchKnocks(proxy);
+  const bob = await world.redeem("Bob", { ...used, relay: proxy.url });
+  await until("the relay has Bob's knock", () => knocks.has(bob.device));
+
+  // The commit is held up, so that the invite is still open when the host checks those of the relay.
+  const way = await world.proxy();
+  const refusals = recordRefusals(way);
+  way.toRelay = (frame) => (frame.tag === Tag.HANDSHAKE ? [] : [frame]);
+  const host = await world.reopen("Alice", way.url);
+  await host.ready();
+  await until("the host has checked the invites", () => deviceOf(host).membership.isRelayInformed);
+  way.toRelay = (frame) => [frame];
+  way.cut();
+  await bob.ready();
+  await (await world.redeem("Carol", unused)).ready();
+  assert.deepEqual(refusals, []);
+});
+
+test("a waiting guest gets in although a restore has lost its invite, and only its knock is back", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice");
+  const carol = await world.add(alice, "Carol");
+  const restore = await world.backUp();
+  const invite = await alice.invite();
+  await flush(alice, carol);
+  await alice.close();
+
+  const knocks = watchKnocks(proxy);
+  const guest = await world.redeem("Bob", { ...invite, relay: proxy.url });
+  await until("the relay has Bob's knock", () => knocks.has(guest.device));
+  await guest.close();
+  await until("Carol has the knock", () => deviceOf(carol).state.membership.invites.knocks.length > 0);
+
+  // Carol puts back all that the logs have lost, so they do not show the restore to the host.
+  await restore();
+  await carol.send("after the restore");
+  const host = await world.reopen("Alice");
+  const bob = await world.reopen("Bob");
+  await agree(host, bob);
+  assert.equal(host.members.find(({ device }) => device === bob.device)?.invite, invite.id);
 });

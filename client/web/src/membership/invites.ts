@@ -76,6 +76,8 @@ export class Invites {
   private readonly diagnose: Diagnose;
   /** When this program first saw each invite's guest knock. */
   private readonly knockedAt = new WeakMap<OpenInvite, number>();
+  /** The invites whose guests have knocked, and whose key packages this program has asked for in vain. */
+  private readonly withoutKeyPackage = new WeakSet<OpenInvite>();
   /** For each connection, the epoch in which the relay last revoked the invites of former hosts. */
   private readonly orphansRevokedIn = new WeakMap<Connection, number>();
 
@@ -283,6 +285,12 @@ export class Invites {
       else missing.push(invite);
     }
 
+    // A restore may have lost the invite along with the package, and the guest needs the invite to leave another.
+    for (const invite of missing) {
+      if (!this.withoutKeyPackage.has(invite)) this.chore.request();
+      this.withoutKeyPackage.add(invite);
+    }
+
     if (missing.some((invite) => this.state.open.includes(invite))) {
       const message =
         "A guest's keys are not on the relay. They should open the room again, or you cancel their invite.";
@@ -310,12 +318,17 @@ export class Invites {
       await turns.change(() => (invite.mustRevoke = false));
     }
 
-    for (const { token, record } of this.usable) {
+    for (const invite of this.usable) {
+      const { token, record, guest } = invite;
       const isListed = live.delete(hex(token));
       // Only the issuer has the signed record with which an invite can be put back.
       if (isListed || !record) continue;
-      // The relay does not list an invite that a guest has redeemed, and may refuse to create that one again. Such a
-      // final refusal is ignored, unless it says that this device lacks the right to invite.
+      // The relay does not list an invite that a guest has redeemed, and its operator sees the refusal to create that
+      // one again as a failure. A guest that has knocked and left its key package gets in without the invite.
+      if (guest && !this.withoutKeyPackage.has(invite)) continue;
+
+      // The invite may still be a redeemed one, and a full room takes none. Such a final refusal is ignored, unless it
+      // says that this device lacks the right to invite.
       await connection.ask(Tag.INVITE, [Request.CREATE, record]).catch((error: unknown) => {
         const isFinal = error instanceof RoomError && error.code === "refused" && !error.retryable;
         if (!isFinal || isRefusal(error, NOT_ADMITTED)) throw error;
