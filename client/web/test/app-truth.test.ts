@@ -177,6 +177,23 @@ test("a suspended room says so, and its button brings it back as soon as it is r
   assert.deepEqual([await page.locator("#reconnect").isVisible(), ben.errors], [false, []]);
 });
 
+test("a host and a guest are both told that the room has no place for another device", SLOW, async (t) => {
+  const { world, ana, ben, page, bensKey } = await start(t);
+  await ana.makeHost(bensKey);
+  const { link, code } = await ben.invite();
+  await world.relay.command("workspace", "set", "localhost", "--devices", "2");
+
+  await page.locator("#invite").click();
+  await ben.shows("#error", "limit on devices");
+  assert.equal(await page.locator("#invite").innerText(), "Invite");
+  assert.equal(await page.locator("#invites li").count(), 1);
+
+  const guest = await App.open(page.context(), link);
+  await guest.submit("Carl", code);
+  await guest.shows("#join-error", "The room may be full");
+  assert.deepEqual([...ben.errors, ...guest.errors], []);
+});
+
 test("a member who has left is told so, and not that the device was removed", SLOW, async (t) => {
   const { ben, page } = await start(t);
   await ben.openSettings();

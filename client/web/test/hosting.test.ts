@@ -273,3 +273,48 @@ test("a waiting guest gets in although a restore has lost its invite, and only i
   await agree(host, bob);
   assert.equal(host.members.find(({ device }) => device === bob.device)?.invite, invite.id);
 });
+
+test("at the limit on devices, an invite fails with the reason, and all else goes on", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob", { host: true });
+  const eve = await world.add(alice, "Eve");
+  const [early, cancelled] = [await alice.invite(), await alice.invite()];
+  await setWorkspace(world, "--devices", "3");
+
+  const isFull = { code: "refused", relayCode: "quota/seats_exhausted", retryable: false, message: /limit on devices/ };
+  await assert.rejects(alice.invite(), isFull);
+  await assert.rejects(world.redeem("Carol", early), { code: "invite-used", message: /room may be full/ });
+  await alice.cancelInvite(cancelled.id);
+  await flush(alice, bob);
+  for (const host of [alice, bob])
+    assert.deepEqual([host.invites.map(({ id }) => id), host.problem], [[early.id], undefined]);
+
+  // A removal makes room for the invite from before.
+  await alice.remove(eve.device);
+  await (await world.redeem("Carol", early)).ready();
+  await assert.rejects(alice.invite(), isFull);
+});
+
+test(
+  "a host's revocations go on when the limit on devices refuses an invite that a restore has lost",
+  SLOW,
+  async (t) => {
+    const world = await World.start(t);
+    const first = await world.found("Alice");
+    const eve = await world.add(first, "Eve");
+    const cancelled = await first.invite();
+    await setWorkspace(world, "--devices", "2");
+    const restore = await world.backUp();
+    await setWorkspace(world, "--devices", "unlimited");
+    await first.invite();
+    await first.close();
+
+    await restore();
+    const alice = await world.reopen("Alice");
+    await alice.cancelInvite(cancelled.id);
+    await alice.remove(eve.device);
+    assert.equal(alice.problem, undefined);
+    await assert.rejects(world.redeem("Dave", cancelled), { code: "invite-used", message: /has been used/ });
+  },
+);

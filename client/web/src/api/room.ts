@@ -287,6 +287,7 @@ export class Room extends Conversation {
 
   /**
    * Makes an invite for one device, valid for a week. The guest gets in while any host is online. Needs a connection.
+   * Rejects with `refused` and the `relayCode` `quota/seats_exhausted` if the room has reached its limit on devices.
    */
   async invite({ host = false }: { host?: boolean } = {}): Promise<Invite> {
     const { invites } = this.self.membership;

@@ -180,7 +180,8 @@ export async function explainExclusion(device: Device, options: ConnectOptions):
       await commitSeat(device, connection, seat);
       return forgotten();
     }
-    return new RoomError("invite-used", "This invite has been cancelled, or the relay has lost it. Ask for a new one.");
+    const message = "This invite has been cancelled, the relay has lost it, or the room is full. Ask for a new one.";
+    return new RoomError("invite-used", message);
   });
 }
 
@@ -217,7 +218,7 @@ async function explainRefusal(connection: Connection, token: Bytes, code: string
   }
 
   const message =
-    "Another device is using this invite, or it got too many wrong codes. Wait 15 minutes, or ask for a new one.";
+    "The room may be full, another device may be using this invite, or it got too many wrong codes. Ask a host, or try again in 15 minutes.";
   return new RoomError("invite-used", message);
 }
 

@@ -13,7 +13,7 @@ import { limits } from "../limits.js";
 import { ownerOf } from "../mls/leaf.js";
 import { asArray, asBytes, asUint } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
-import { NOT_ADMITTED, Tag } from "../relay/frames.js";
+import { NO_SEAT_LEFT, NOT_ADMITTED, Tag } from "../relay/frames.js";
 import { encodeInvite, formatCode, hashCode, newCode } from "../relay/records.js";
 import { whyOut } from "../roster/may.js";
 import { Chore } from "./chore.js";
@@ -137,7 +137,11 @@ export class Invites {
       bundle: await keys.sealBundle(self.state.retentionSeed),
     };
     const record = await encodeInvite(fields, self.identity);
-    await connection.ask(Tag.INVITE, [Request.CREATE, record]);
+    await connection.ask(Tag.INVITE, [Request.CREATE, record]).catch((cause: unknown) => {
+      if (!isRefusal(cause, NO_SEAT_LEFT)) throw cause;
+      const message = "This room has reached its limit on devices. Remove one, or ask the relay's operator for more.";
+      throw new RoomError("refused", message, { cause, relayCode: NO_SEAT_LEFT });
+    });
 
     // Nobody has the link before this method returns, so an invite that is lost here harms no one.
     await turns.change(async () => {

@@ -36,7 +36,10 @@ export const ENC_MLS = 1;
 
 export const NOT_ADMITTED = "denied/writer_not_in_access_set";
 export const GROUP_UNKNOWN = "denied/group_unknown";
+/** The relay's one answer to a JOIN that it refuses, whatever the cause. */
 export const JOIN_REFUSED = "quota/seats_exhausted";
+/** The same code as an answer to a new invite, where it means that the workspace has all the devices that it may. */
+export const NO_SEAT_LEFT = JOIN_REFUSED;
 
 /** The refusals for lack of storage. The relay may name a wait with them, but waiting makes no room. */
 const STORAGE_FULL = ["quota/storage_exhausted", "quota/log_budget_exhausted"];
