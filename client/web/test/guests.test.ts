@@ -112,16 +112,18 @@ test("a second knock in a guest's name does not move it to another invite", SLOW
   const world = await World.start(t);
   const alice = await world.found("Alice");
   await (await world.add(alice, "Eve")).close();
-  const [eves, bobs] = [await alice.invite(), await alice.invite()];
+  const [older, bobs, newer] = [await alice.invite(), await alice.invite(), await alice.invite()];
   await alice.close();
 
   const proxy = await world.proxy();
   const knocks = watchKnocks(proxy);
   const bob = await world.redeem("Bob", { ...bobs, relay: proxy.url });
   await until("the relay has Bob's knock", () => knocks.has(bob.device));
-  await world.cheat("Eve", (cheat) => {
-    const keys = new InviteKeys(parseLink(eves.link).secret ?? new Uint8Array(), cheat.device.state.group);
-    return cheat.publish(keys.knock(unhex(bob.device)));
+  await world.cheat("Eve", async (cheat) => {
+    for (const { link } of [older, newer]) {
+      const keys = new InviteKeys(parseLink(link).secret ?? new Uint8Array(), cheat.device.state.group);
+      await cheat.publish(keys.knock(unhex(bob.device)));
+    }
   });
 
   const host = await world.reopen("Alice");
