@@ -80,7 +80,11 @@ test("a removal in a read-only room shuts the device out, says why it stops, and
   assert.equal(await world.admits(deviceOf(eve).state), false);
   const tags = recordTags(proxy);
   const sent = alice.send("not for Eve");
-  await assert.rejects(alice.remove(eve.device), readOnly);
+
+  // An app that keeps repeating the call causes one attempt a second.
+  const startedAt = performance.now();
+  for (let call = 0; call < 4; call++) await assert.rejects(alice.remove(eve.device), readOnly);
+  assert.ok(performance.now() - startedAt > 1900);
 
   // Repeating the call tries at once, and does not fail for the refusal from before.
   await setWorkspace(world, "--state", "active");

@@ -81,14 +81,15 @@ export class Progress {
    */
   async untilCarriedOut(what: string, condition: () => boolean, duties: string[]): Promise<void> {
     const { session } = this;
+    const earlier = session.writeRefusalsOf(duties);
     let refusal: RoomError | undefined;
     const hasEnded = () => {
       if (condition()) return true;
-      refusal = session.writeRefusalOf(duties);
+      refusal = session.writeRefusalsOf(duties).find((failure) => !earlier.includes(failure));
       return refusal !== undefined;
     };
 
-    session.retryDuties();
+    session.retrySoon();
     await this.until(what, hasEnded);
     if (refusal) throw refusal;
   }

@@ -309,7 +309,7 @@ export class Room extends Conversation {
     });
 
     // A room that is full or read-only takes no note for the other hosts, which then get it later.
-    const isNoteBarred = () => this.session.writeRefusalOf(["sending", "committing"]) !== undefined;
+    const isNoteBarred = () => this.session.writeRefusalsOf(["sending", "committing"]).length > 0;
     const isDone = () => !invites.chore.isPending && (this.hasSentNotes || isNoteBarred());
     await this.progress.untilCarriedOut("the relay to revoke an invite", isDone, ["admitting", "revoking"]);
   }
@@ -341,11 +341,8 @@ export class Room extends Conversation {
 
     // All decided removals must be committed, and the relay's access set and invites must reflect them.
     const isDone = () => roster.certainlyUnwanted.length === 0 && membership.isRelayInformed;
-    await this.progress.untilCarriedOut("the relay to carry out a removal", isDone, [
-      "committing",
-      "admitting",
-      "revoking",
-    ]);
+    const duties = ["committing", "admitting", "revoking"];
+    await this.progress.untilCarriedOut("the relay to carry out a removal", isDone, duties);
   }
 
   /**
@@ -443,7 +440,7 @@ export class Room extends Conversation {
    * connection that works stays open. `status` and `problem` show the outcome.
    */
   reconnect(): void {
-    this.session.reconnect();
+    this.session.retrySoon();
   }
 
   /** Reconnects over another transport, or with `undefined` over the best one. A call continues. */

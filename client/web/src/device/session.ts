@@ -96,8 +96,8 @@ export class Session {
   /** How many invites were usable at the last tick. */
   private usableInvites = 0;
   private endPause: () => void = () => undefined;
-  /** When `reconnect` has last taken effect, or is going to. */
-  private reconnectAt = -Infinity;
+  /** When `retrySoon` has last taken effect, or is going to. */
+  private retryAt = -Infinity;
   private signalsInProgress = 0;
   private lastSignal: Promise<unknown> = Promise.resolve();
 
@@ -149,16 +149,9 @@ export class Session {
     return !failure.retryable || failure.retryAfterMs > RATE_LIMIT_PAUSE_MS_MAX ? failure : undefined;
   }
 
-  /** Why the relay refuses one of the duties with these names, if that is because the room is full or read-only. */
-  writeRefusalOf(duties: string[]): RoomError | undefined {
-    return duties.map((name) => this.problems.get(name)).find((failure) => failure && isWriteBarred(failure));
-  }
-
-  /** Forgets the failures of the duties, which ends the pauses before their next attempts. */
-  retryDuties(): void {
-    for (const name of [...this.problems.keys()]) {
-      if (name !== "connection") this.report(name, undefined);
-    }
+  /** The latest failures of those of the named duties that the relay refuses because the room is full or read-only. */
+  writeRefusalsOf(duties: string[]): RoomError[] {
+    return duties.flatMap((name) => this.problems.get(name) ?? []).filter(isWriteBarred);
   }
 
   outboxOf(channel: Channel): Outbox {
@@ -184,16 +177,19 @@ export class Session {
    * Ends the pauses of the connection and of the duties, and tests a connection that is open. That happens once a second
    * at most, so that an application which calls this on every failure does not flood the relay.
    */
-  reconnect(): void {
+  retrySoon(): void {
     const now = performance.now();
-    if (this.reconnectAt > now) return;
-    this.reconnectAt = now + untilNextAttemptMs(this.reconnectAt);
+    if (this.retryAt > now) return;
+    this.retryAt = now + untilNextAttemptMs(this.retryAt);
 
     setTimeout(() => {
       this.live?.check();
       this.endPause();
-      this.retryDuties();
-    }, this.reconnectAt - now);
+      // A duty's pause ends when its failure is forgotten.
+      for (const name of [...this.problems.keys()]) {
+        if (name !== "connection") this.report(name, undefined);
+      }
+    }, this.retryAt - now);
   }
 
   /** Connects again and again, until the device stops. */
