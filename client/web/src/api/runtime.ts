@@ -75,11 +75,16 @@ export class Runtime {
     const { device, progress, session } = this;
     // A connection may be dead if it has stalled, or if a jump of the clock suggests that the computer has slept. It is
     // then used only if no better one comes in time.
-    const isReady = () => usable() !== undefined && !session.isStalled && !device.clock.hasJumped;
-    await progress.until("a connection", isReady, { timeoutMs: OFFLINE_WAIT_MS, signal });
-    throwIfAborted(signal);
-    const connection = usable();
-    if (connection) return connection;
+    let wasReady = true;
+    const isReady = () => (wasReady = usable() !== undefined && !session.isStalled && !device.clock.hasJumped);
+
+    // The connection can be gone again when the wait ends, as when a concurrent removal has just barred writing.
+    while (wasReady) {
+      await progress.until("a connection", isReady, { timeoutMs: OFFLINE_WAIT_MS, signal });
+      throwIfAborted(signal);
+      const connection = usable();
+      if (connection) return connection;
+    }
 
     // A guest that still waits for a host is told so. Any other device gets the room's current problem, unless that is
     // only the warning about its clock.
