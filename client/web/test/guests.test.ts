@@ -6,6 +6,7 @@ import { unhex } from "../src/bytes.js";
 import { InviteKeys, parseLink } from "../src/format/invite.js";
 import type { Invite, Room } from "../src/index.js";
 import { limits } from "../src/limits.js";
+import { Guests } from "../src/membership/guests.js";
 import { OLD, Release } from "./release.js";
 import { agree, clockOf, deviceOf, flush, readmit, SLOW, until, watchKnocks, World } from "./support.js";
 
@@ -163,4 +164,27 @@ test("a store of 0.13.0 names its recent guests' invites, and opens in 0.13.0 ag
   await flush(reverted, bob);
   await reverted.close();
   assert.equal(inviteOf(await world.reopen("Alice"), bob.device), id);
+});
+
+test("an invite is cancelled while a member is removed", SLOW, async (t) => {
+  const world = await World.start(t);
+  const alice = await world.found("Alice");
+  const bob = await world.add(alice, "Bob");
+  const { id } = await alice.invite();
+  await flush(alice, bob);
+
+  await Promise.all([alice.cancelInvite(id), alice.remove(bob.device)]);
+  assert.deepEqual([alice.invites, alice.members.length], [[], 1]);
+});
+
+test("a store that an earlier release has used in between names the invites of that time too", SLOW, async (t) => {
+  const world = await World.start(t);
+  const { roster } = deviceOf(await world.found("Alice"));
+
+  const invites = [
+    { token: unhex("bb"), guest: "bob" },
+    { token: unhex("cc"), guest: "carol" },
+  ];
+  const guests = new Guests({ guests: { bob: "aa" } }, roster, invites);
+  assert.deepEqual([guests.inviteOf("bob"), guests.inviteOf("carol")], ["aa", "cc"]);
 });

@@ -12,14 +12,14 @@ export interface GuestsState {
 
 /** The invites of the guests whose knocks this host has checked. They outlast the invites themselves. */
 export class Guests {
-  /** `invites` are the saved invites. They tell a store of an earlier release about its guests of the last week. */
+  /** `invites` are the saved invites. They name the last week's guests that an earlier release has let in. */
   constructor(
     private readonly state: GuestsState,
     private readonly roster: Roster,
     invites: { token: Bytes; guest?: string }[],
   ) {
     const known = invites.flatMap(({ guest, token }) => (guest ? [[guest, hex(token)] as const] : []));
-    if (known.length > 0) state.guests ??= Object.fromEntries(known);
+    if (known.length > 0) state.guests = { ...Object.fromEntries(known), ...state.guests };
     Object.freeze(state.guests);
   }
 
