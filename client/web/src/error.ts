@@ -16,6 +16,7 @@ export type ErrorCode =
   | "no-room"
   | "store-in-use"
   | "store-failed"
+  | "expired"
   | "invalid"
   | "aborted"
   | "closed";

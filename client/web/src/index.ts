@@ -8,6 +8,8 @@ export type { Call, CallFrame, CallStats } from "./live/call.js";
 export type { Conversation, Member, SendFileOptions } from "./api/conversation.js";
 export type { Attachment, Data, Entry, Gap, Message, Notice } from "./format/entries.js";
 export type { TransferOptions, TransferProgress } from "./device/meter.js";
+export type { FileExpiry } from "./device/orders.js";
+export type { FileStorage } from "./api/file-orders.js";
 export type { Status } from "./api/progress.js";
 export {
   Room,

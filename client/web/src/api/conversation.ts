@@ -98,7 +98,9 @@ export class Conversation {
       // Each conversation counts its ids from 0, so the time is compared too, to recognise an entry from another one.
       const [own] = before && Number.isInteger(before.id) ? await history.range(before.id, before.id + 1) : [];
       if (own?.at !== before?.at) throw new RoomError("invalid", "This entry is not from this conversation.");
-      return history.page(own?.id, Math.floor(limit));
+      const entries = await history.page(own?.id, Math.floor(limit));
+      this.runtime.device.orders.dateFiles(entries);
+      return entries;
     });
     return this.runtime.progress.duringRead(reading);
   }
@@ -139,8 +141,10 @@ export class Conversation {
     if (!isFile) throw new RoomError("invalid", "Only a File can be sent. Wrap bytes in one, with a name.");
 
     const attachment = await runtime.transfer("a file to be sent", options, () => runtime.files.upload(file, options));
+    const uploaded = { ...attachment };
+    runtime.device.orders.dateFile(uploaded, Date.now());
     // The listener's own errors must not keep the message from being sent.
-    queueMicrotask(() => options.onUploaded?.({ ...attachment }));
+    queueMicrotask(() => options.onUploaded?.(uploaded));
     return (await this.post({ type: "message", text: "", file: attachment }, options.signal)) as Message;
   }
 

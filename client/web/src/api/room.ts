@@ -4,6 +4,7 @@ import { equal, hex, wellFormed } from "../bytes.js";
 import { Device } from "../device/device.js";
 import { newDevice, takeSeat } from "../device/enrol.js";
 import type { TransferOptions } from "../device/meter.js";
+import type { FileExpiry } from "../device/orders.js";
 import type { Session } from "../device/session.js";
 import { Diagnostics, type Diagnostic } from "../diagnostics.js";
 import { RoomError } from "../error.js";
@@ -20,6 +21,7 @@ import { failedStoresReleased } from "../store/lease.js";
 import type { Store } from "../store/store.js";
 import { closed } from "../store/turns.js";
 import { Conversation, type Member } from "./conversation.js";
+import { FileOrders, type FileStorage } from "./file-orders.js";
 import type { Progress, Status } from "./progress.js";
 import { notLetIn, Runtime } from "./runtime.js";
 import { cancellable, unhandledMessages } from "./unhandled.js";
@@ -91,6 +93,7 @@ export class Room extends Conversation {
   private readonly self: Device;
   private readonly session: Session;
   private readonly progress: Progress;
+  private readonly fileOrders: FileOrders;
   private readonly conversationsByChannel = new Map<Channel, Conversation>();
   private closing: Promise<void> | undefined;
   private isHandling = false;
@@ -100,6 +103,7 @@ export class Room extends Conversation {
     this.self = runtime.device;
     this.session = runtime.session;
     this.progress = runtime.progress;
+    this.fileOrders = new FileOrders(runtime);
     this.conversationsByChannel.set(this.self.room, this);
   }
 
@@ -283,6 +287,36 @@ export class Room extends Conversation {
   download(file: Attachment, options: TransferOptions = {}): Promise<Uint8Array> {
     const { runtime } = this;
     return runtime.transfer("a file to arrive", options, () => runtime.files.download(file, options));
+  }
+
+  /** Asks the relay how much of the room's quota on files is used. That counts as one of a minute's 50 transfers. */
+  storage(): Promise<FileStorage> {
+    return this.fileOrders.storage();
+  }
+
+  /** For how long the relay keeps the files that are sent from now on, in any conversation. */
+  get fileExpiry(): FileExpiry {
+    return this.self.orders.fileExpiry;
+  }
+
+  /**
+   * For a host: has the relay delete each future file after this many days, which are at least 30, or with `undefined`
+   * keep it for ever. The files that have been sent keep the period that they had. Needs a connection.
+   *
+   * Resolves when the relay has the order. If the room has other hosts, `fileExpiry` is pending until one is online.
+   */
+  expireFiles(days: number | undefined): Promise<void> {
+    return this.fileOrders.expireFiles(days);
+  }
+
+  /**
+   * For a host: has the relay delete the file of a message in seven days, which cannot be undone. The message stays. The
+   * file is downloaded first, to check that it is the message's own. One that expires within a week is left to that.
+   *
+   * Resolves when the relay has the order. If the room has other hosts, the seven days begin when one is online.
+   */
+  deleteFile(file: Attachment, options: TransferOptions = {}): Promise<void> {
+    return this.fileOrders.deleteFile(file, options);
   }
 
   /**

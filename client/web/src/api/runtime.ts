@@ -29,6 +29,8 @@ export class Runtime {
   readonly history: ShownHistory;
   private readonly listeners = new Map<Channel, Listeners>();
   private isChangeDue = false;
+  /** The orders by which the files in the room's history were last dated. */
+  private datedBy: unknown;
 
   constructor(
     readonly device: Device,
@@ -37,12 +39,13 @@ export class Runtime {
   ) {
     this.session = new Session(device, options);
     this.progress = new Progress(device, this.session, () => this.emitChange());
-    this.files = new Files(device.state.files, device.room, this.session, {
+    this.files = new Files(device, this.session, {
       relay: device.state.relay,
       listed: fileOrigins,
     });
     this.lease = new Lease(options.store, device.turns);
     this.history = new ShownHistory(device.room.history.all ?? [], device.self);
+    this.dateFiles([]);
     device.turns.onChange = () => this.handleChange();
     device.onEntries = (added) => this.emitEntries(added);
     this.session.appSignals.onSignal = (channel, signal) => this.listeners.get(channel)?.signal.emit(signal);
@@ -100,6 +103,7 @@ export class Runtime {
    * as a framework's watcher or a loop's next `await`, has run before the next message comes.
    */
   private async emitEntries(added: AddedEntry[]): Promise<void> {
+    this.dateFiles(added);
     for (const { channel, entry } of added) {
       const isReported = isPost(entry) && !this.device.self.isOwn(entry.device);
       if (isReported) await nextTask();
@@ -110,6 +114,14 @@ export class Runtime {
       if (entry.type === "message") listeners.message.dispatch(entry);
       else listeners.data.dispatch(entry);
     }
+  }
+
+  /** Gives the files of new entries their dates, and after a new order those of the room's whole history. */
+  private dateFiles(added: AddedEntry[]): void {
+    const { orders, room } = this.device;
+    if (this.datedBy !== orders.all) orders.dateFiles(room.history.all ?? []);
+    this.datedBy = orders.all;
+    orders.dateFiles(added.map(({ entry }) => entry));
   }
 
   /** Frees what a device that has stopped no longer needs, and tells the application of the change. */

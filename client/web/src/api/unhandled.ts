@@ -33,6 +33,7 @@ export async function* unhandledMessages(
     for (const channel of device.channels.filter(hasMore)) {
       const progress = channel.state.history;
       const entries = await turns.read(() => channel.history.range(progress.handled, progress.handled + BATCH_ENTRIES));
+      device.orders.dateFiles(entries);
 
       for (const entry of entries) {
         if (isCancelled()) return;

@@ -1,5 +1,6 @@
 // One device: it loads the state, hands each part of the library its share of it, and saves it after each change.
 
+import { hex } from "../bytes.js";
 import { Conversations } from "../conversation/conversations.js";
 import { Diagnostics } from "../diagnostics.js";
 import type { Entry } from "../format/entries.js";
@@ -14,6 +15,7 @@ import { Storage, storeFailure } from "../store/storage.js";
 import type { Store } from "../store/store.js";
 import { Turns } from "../store/turns.js";
 import { upgrade } from "./migration.js";
+import { Orders } from "./orders.js";
 import { Routing } from "./routing.js";
 import type { State } from "./state.js";
 
@@ -32,6 +34,7 @@ export class Device implements Context {
   readonly membership: Membership;
   readonly room: RoomChannel;
   readonly conversations: Conversations;
+  readonly orders: Orders;
   /** Called with the histories' new entries, once they are saved. It resolves when the listeners have been called. */
   onEntries: (added: AddedEntry[]) => Promise<void> = () => Promise.resolve();
   /** Whether new entries are being saved, and have not all been reported yet. */
@@ -49,6 +52,7 @@ export class Device implements Context {
     this.membership = new Membership(this, state.room, state.membership, () => this.channels);
     this.room = this.membership.room;
     this.conversations = new Conversations(state.conversations, this.room);
+    this.orders = new Orders(state.files, hex(state.group), this.roster, this.clock);
   }
 
   /** Opens the store, and returns the device in it if it has one. */

@@ -13,8 +13,10 @@ import type { Subscription } from "../log/subscription.js";
 import { ACCESS_DELAY_MS } from "../membership/access.js";
 import type { Connection } from "../relay/connection.js";
 import { isWriteBarred, NOT_ADMITTED } from "../relay/frames.js";
+import type { ConnectOptions } from "../relay/transport.js";
 import type { Device } from "./device.js";
 import { askToJoin } from "./enrol.js";
+import { OrderKeeper } from "./order-keeper.js";
 import type { Subscriptions } from "./subscriptions.js";
 
 /** A background task. The session calls `work` whenever `isDue` holds, and retries it if it fails. */
@@ -29,6 +31,7 @@ export interface Shift {
   device: Device;
   connection: Connection;
   subscriptions: Subscriptions;
+  options: ConnectOptions;
 }
 
 /** Returns the room's duties for a new connection. */
@@ -38,6 +41,7 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
   const { access, commits, invites, packages, rejoin, splits } = device.membership;
   const subscription = subscriptions.room;
   const guard = retentionGuardOf(room, connection);
+  const keeper = new OrderKeeper(device, connection, shift.options);
   const issuers = new Map<string, string>();
   let hasAsked = false;
 
@@ -73,7 +77,7 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
       isDue: () => outbox.hasWork,
       work: () => outbox.work(connection, readingOf(shift, subscription)),
     },
-    { name: "committing", isDue: () => commits.hasWork, work: () => commit(shift) },
+    { name: "committing", isDue: () => commits.hasWork && !keeper.mustTakeOverPeriod, work: () => commit(shift) },
     {
       // A Welcome follows the access set, so that the welcomed device has all its rights at once.
       name: "welcoming",
@@ -100,6 +104,9 @@ export function roomDuties(shift: Shift, outbox: Outbox): Duty[] {
       work: () => invites.chore.run(() => invites.correctRelay(connection, issuers)),
     },
     { name: "guarding", isDue: () => !guard.isDone && roster.isHost, work: () => guard.run() },
+    { name: "taking over", isDue: () => keeper.mustTakeOverPeriod, work: () => keeper.takeOverPeriod() },
+    { name: "ordering", isDue: () => keeper.hasWork, work: () => keeper.work() },
+    { name: "unlisting", isDue: () => keeper.mustEmptyOwn, work: () => keeper.emptyOwn() },
     { name: "expiring", isDue: () => room.hasExpiredKeys, work: () => turns.change(() => room.expireKeys()) },
     {
       name: "retiring",

@@ -171,8 +171,11 @@ export function transferFailed(cause: unknown): RoomError {
   return new RoomError("unreachable", message, { cause, retryAfterMs });
 }
 
+/** The error for a file that the relay lacks. */
+export class Lost extends RoomError {}
+
 export function lost(): RoomError {
-  return new RoomError("refused", "This file is lost: the relay no longer has it. Ask its sender for it again.");
+  return new Lost("refused", "This file is lost: the relay no longer has it. Ask its sender for it again.");
 }
 
 /** Asks a server that is not trusted, so it gets no credentials, and by default cannot redirect. */

@@ -6,12 +6,15 @@ import { malformed, RoomError } from "../error.js";
 import type { Attachment } from "../format/entries.js";
 import type { Venue } from "../format/statement.js";
 import type { Channel } from "../log/channel.js";
-import { claim, holdsChain } from "../log/retention.js";
+import { claim, claimUnlisted, holdsChain } from "../log/retention.js";
 import type { Connection } from "../relay/connection.js";
+import type { Device } from "./device.js";
 import { Download, Upload, type Means, type Origins } from "./file-directions.js";
 import { transfer } from "./file-loop.js";
+import { Lost } from "./file-requests.js";
 import { claimGroups } from "./groups.js";
 import { Meter, type TransferOptions } from "./meter.js";
+import { OrderSteps } from "./order-steps.js";
 import { Patience } from "./patience.js";
 import type { Session } from "./session.js";
 import type { FilesState } from "./state.js";
@@ -22,6 +25,9 @@ const FILE_BYTES_MAX = 50 * 1024 * 1024;
 
 /** The nonce for every file. It can be constant, because each key encrypts only one file. */
 const NONCE = new Uint8Array(NONCE_BYTES);
+
+/** A missing file counts as expired from this long before its date, which follows from its sender's clock. */
+const EXPIRY_MARGIN_MS = 3600 * 1000;
 
 /** A file's key, and the hash of the ciphertext that it has made. The relay reserves storage under that hash. */
 interface Sealing {
@@ -38,6 +44,8 @@ interface Claim {
 }
 
 export class Files {
+  private readonly state: FilesState;
+  private readonly room: Channel;
   private readonly transfers = new Transfers();
   private readonly patience: Patience;
   /** For each connection, the search for a venue that is under way on it. */
@@ -49,12 +57,13 @@ export class Files {
   private lastClaim: Promise<unknown> = Promise.resolve();
 
   constructor(
-    private readonly state: FilesState,
-    private readonly room: Channel,
+    private readonly device: Device,
     private readonly session: Session,
     private readonly origins: Origins,
   ) {
-    this.patience = new Patience(session, room.context.turns);
+    this.state = device.state.files;
+    this.room = device.room;
+    this.patience = new Patience(session, device.turns);
   }
 
   /**
@@ -90,7 +99,10 @@ export class Files {
     const digest = unhex(file.hash);
 
     const download = new Download(this.meansWith(meter), { group, digest }, file.size + TAG_BYTES);
-    await transfer(download, this.patience, meter);
+    await transfer(download, this.patience, meter).catch((error: unknown) => {
+      if (!(error instanceof Lost && this.isDue(file))) throw error;
+      throw new RoomError("expired", "This file has expired, or a host has deleted it. Ask its sender for it again.");
+    });
     const { ciphertext } = download;
 
     const damaged = (cause?: unknown) =>
@@ -103,6 +115,13 @@ export class Files {
   /** Ends the transfers that are under way, whose calls then fail with `reason`. */
   abort(reason: RoomError): void {
     this.transfers.abort(reason);
+  }
+
+  /** Whether it is time for the relay to delete a file. The app's copy of `file` may be older than its deletion. */
+  private isDue(file: Attachment): boolean {
+    const { orders } = this.device;
+    const dueAt = Math.min(file.expiresAt ?? Infinity, orders.deletionOf(file)?.stored ?? Infinity);
+    return orders.now >= dueAt - EXPIRY_MARGIN_MS;
   }
 
   private meansWith(meter: Meter): Means {
@@ -141,10 +160,18 @@ export class Files {
   }
 
   /**
-   * Finds a group whose retention key can sign for a file, without which the relay would not keep it. That is the room,
-   * unless a member has taken over its key. The file then goes to a group of this device's own.
+   * Finds a group whose retention key can sign for a file, without which the relay would not keep it. That is the files
+   * group of the room's period, or else the room. If a member has taken over their keys, the file goes to a group of
+   * this device's own.
    */
   private async findVenue(connection: Connection): Promise<Venue> {
+    const period = this.device.orders.period?.subject;
+    if (period?.days !== undefined) {
+      const steps = new OrderSteps(this.device, connection, this.session.options);
+      const venue = steps.venueOf(period.group);
+      if (await steps.takesFiles(venue)) return venue;
+    }
+
     const { venue: shared } = this.room;
     return (await holdsChain(connection, shared)) ? shared : this.ownVenue(connection);
   }
@@ -162,7 +189,9 @@ export class Files {
 
     const begin = () => {
       this.waitingClaims.delete(next);
-      return claim(connection, venue, next.digests);
+      // A host can empty the room's manifest when it deletes a file, but not that of this device's own group.
+      const staysListed = equal(venue.group, this.room.venue.group) || this.device.orders.all.length === 0;
+      return (staysListed ? claim : claimUnlisted)(connection, venue, next.digests);
     };
     const next: Claim = { connection, venue, digests: [digest], done: this.lastClaim.then(begin) };
     this.waitingClaims.add(next);

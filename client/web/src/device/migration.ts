@@ -26,6 +26,8 @@ import { FORMAT, type State } from "./state.js";
 /** Returns what a store holds as a state of today's format. */
 export async function upgrade(saved: unknown, storage: Storage): Promise<State> {
   const state = await inCurrentFormat(saved, storage);
+  if (!state.room.lastHandshake?.hasOrders) state.room.lastHandshake = undefined;
+
   for (const conversation of state.conversations) {
     // Only conversations that releases up to 0.5.0 have saved lack this flag.
     if (conversation.hasAllGenerations) continue;

@@ -9,14 +9,17 @@ import type { Bytes } from "../bytes.js";
 import type { Conversations } from "../conversation/conversations.js";
 import { receiveVouchers, writeVouchers } from "../conversation/vouchers.js";
 import { vouchersIn } from "../format/notes.js";
+import type { SignedOrder } from "../format/order.js";
 import { Kind, type Body } from "../format/payload.js";
 import type { Channel, Listener } from "../log/channel.js";
 import type { Membership } from "../membership/membership.js";
+import type { Orders } from "./orders.js";
 import type { Enrolment } from "./state.js";
 
 interface Parts {
   readonly membership: Membership;
   readonly conversations: Conversations;
+  readonly orders: Orders;
   readonly state: { enrolment: Enrolment };
 }
 
@@ -28,7 +31,10 @@ export class Routing implements Listener {
     // Invites, announcements and vouchers count only in the room.
     if (!channel.isRoom) return;
     const { conversations, membership } = this.device;
-    if (kind === Kind.CONVERSATION) return conversations.receiveAnnouncement(author, body);
+    if (kind === Kind.CONVERSATION) {
+      await conversations.receiveAnnouncement(author, body);
+      return this.refuseFilesGroups();
+    }
 
     // A note with this device's key is from another copy of it, as after a restore of its store. Only the announcements
     // above are taken from those, so that this copy learns of the conversations that the other has started.
@@ -36,6 +42,12 @@ export class Routing implements Listener {
     if (kind === Kind.HEAD_ATTEST) receiveVouchers(conversations.active, author, vouchersIn(body));
     if (kind === Kind.INVITE_SHARED) await membership.invites.receiveShared(author, body);
     if (kind === Kind.INVITE_CANCELLED) membership.invites.receiveCancellation(author, body);
+  }
+
+  /** Adds a host's order on files to those that this device knows. */
+  receiveOrder(order: SignedOrder): void {
+    this.device.orders.take(order);
+    if (order.subject.type === "period") this.refuseFilesGroups();
   }
 
   /**
@@ -99,5 +111,17 @@ export class Routing implements Listener {
    */
   holdsFarewell(channel: Channel): boolean {
     return channel.isRoom && this.device.conversations.followed.some((subgroup) => subgroup.hasUnsent);
+  }
+
+  /**
+   * Gives up any conversation that has the id of a files group, whose policy would let its starter DROP the others'
+   * messages. The announcement and the order may come in either sequence.
+   */
+  private refuseFilesGroups(): void {
+    const { conversations, orders } = this.device;
+    if (orders.all.length === 0) return;
+    for (const subgroup of conversations.all) {
+      if (orders.isFilesGroup(subgroup.id) && !subgroup.hasLeft) subgroup.giveUp();
+    }
   }
 }

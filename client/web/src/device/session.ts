@@ -292,7 +292,7 @@ export class Session {
     await device.turns.settled();
     const connection = this.replacement ?? (await this.dial());
     const subscriptions = new Subscriptions(device, connection, this.options);
-    const shift = { device, connection, subscriptions };
+    const shift = { device, connection, subscriptions, options: this.options };
     this.replacement = undefined;
     this.current = { connection, subscriptions };
     this.fallback.use(connection);

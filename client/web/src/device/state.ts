@@ -8,6 +8,7 @@ import { newMembershipState, type MembershipState } from "../membership/membersh
 import { newRoomState, type RoomState } from "../membership/room-channel.js";
 import { emptyRoster, type RosterRecord } from "../roster/record.js";
 import type { SelfState } from "../roster/self.js";
+import type { Order } from "./orders.js";
 
 /** The version of the saved state. migration.ts converts the earlier ones. */
 export const FORMAT = 3;
@@ -64,4 +65,8 @@ export interface FilesState {
    * device has its retention key.
    */
   own?: Venue;
+  /** The hosts' orders on files, once there are any. */
+  orders?: readonly Order[];
+  /** The group and the number of the manifest by which this host notices a restore (order-keeper.ts). */
+  bookmark?: (Venue & { sequence: number }) | undefined;
 }

@@ -90,4 +90,11 @@ export interface Attachment {
   readonly key: string;
   /** Set if the relay keeps the file elsewhere than with the room's other files. Pass it on to `download`. */
   readonly group?: string;
+  /**
+   * When the relay deletes the file, in Unix milliseconds: at the end of its period, counted from the message's time,
+   * or on the date of its deletion. A deletion changes this later, so read the entry again on `change`.
+   */
+  readonly expiresAt?: number;
+  /** Set while a host's deletion of the file waits for a second host, and so has no date yet. */
+  readonly isDeletionPending?: true;
 }

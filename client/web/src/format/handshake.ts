@@ -5,12 +5,24 @@ import { epochOfCommit } from "../mls/message.js";
 import { asArray, decode } from "../relay/cbor.js";
 
 /** The first field of the handshake messages that are not MLS messages. */
-export const Handshake = { KNOCK: 1, WELCOME: 2, REPORT: 3, READMISSION: 4, GENERATION: 5 } as const;
+export const Handshake = {
+  KNOCK: 1,
+  WELCOME: 2,
+  REPORT: 3,
+  READMISSION: 4,
+  GENERATION: 5,
+  PERIOD: 6,
+  DELETION: 7,
+} as const;
 
 /** The size of the largest knock, which is a guest's request to join. It holds only a key and a proof. */
 const KNOCK_BYTES_MAX = 80;
 
-export type Header = { is: "commit"; epoch: number } | { is: "knock" | "welcome" | "report" | "readmission" | "junk" };
+/** The size of the largest order on files, with room for further fields. */
+const ORDER_BYTES_MAX = 1024;
+
+export type Header =
+  { is: "commit"; epoch: number } | { is: "knock" | "welcome" | "report" | "readmission" | "order" | "junk" };
 
 /** Classifies a handshake message by its unencrypted fields. Any admitted device can forge those. */
 export function headerOf(message: Bytes): Header {
@@ -22,6 +34,8 @@ export function headerOf(message: Bytes): Header {
   if (kind === Handshake.WELCOME) return { is: "welcome" };
   if (kind === Handshake.REPORT) return { is: "report" };
   if (kind === Handshake.READMISSION) return { is: "readmission" };
+  const isOrder = kind === Handshake.PERIOD || kind === Handshake.DELETION;
+  if (isOrder && message.length <= ORDER_BYTES_MAX) return { is: "order" };
   // An oversized knock is junk too, because every member stores the knocks that it sees.
   return { is: "junk" };
 }

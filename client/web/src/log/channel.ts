@@ -4,6 +4,7 @@
 import type { Bytes } from "../bytes.js";
 import type { Diagnose, Diagnostics } from "../diagnostics.js";
 import type { Notice } from "../format/entries.js";
+import type { SignedOrder } from "../format/order.js";
 import type { Body } from "../format/payload.js";
 import type { Venue } from "../format/statement.js";
 import type { Group } from "../mls/group.js";
@@ -42,6 +43,8 @@ export interface Listener {
    * Handles a note, which is a payload for the library and not for the user. The author may be a copy of this device.
    */
   receiveNote(channel: Channel, author: string, note: Body): Promise<void>;
+  /** Handles an order on files whose signer is a host. It may be one that has been handled before. */
+  receiveOrder(order: SignedOrder): void;
   /** Called for each accepted payload, with the epoch in which its author wrote it. */
   noteActivity(channel: Channel, author: string, epoch: number): void;
   /**

@@ -9,7 +9,7 @@ import type { Bytes } from "../bytes.js";
 import { Identity } from "../crypto.js";
 import { isRefusal, RoomError } from "../error.js";
 import type { Venue } from "../format/statement.js";
-import { asArray, asUint, type Value } from "../relay/cbor.js";
+import { asArray, asBytes, asUint, type Value } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
 import { NOT_ADMITTED, Tag } from "../relay/frames.js";
 import { signed } from "../relay/records.js";
@@ -17,7 +17,7 @@ import { signed } from "../relay/records.js";
 const Request = { CONTROL: 6, MANIFEST: 7, RESOLUTION: 11, POSITION: 12 } as const;
 
 /** The answer to a record that does not fit the chain, as when another member's has taken its place. */
-const DOES_NOT_FIT = "reject/malformed_header";
+export const DOES_NOT_FIT = "reject/malformed_header";
 const FROZEN = "denied/group_frozen";
 
 /** The retention epoch of every record. It stays 0, because rooms never change their retention key. */
@@ -59,20 +59,48 @@ export async function holdsChain(connection: Connection, venue: Venue): Promise<
 }
 
 /** Adds files to the group's manifest, without which the relay would delete them after a day. */
-export async function claim(connection: Connection, { group, retentionSeed }: Venue, added: Bytes[]): Promise<void> {
-  const signer = await Identity.fromSeed(retentionSeed);
-  for (let attempt = 1; attempt <= CLAIM_ATTEMPTS_MAX; attempt++) {
-    const [, , sequence, previous = null, files] = (await askBlob(connection, Request.POSITION, [group])).fields;
+export async function claim(connection: Connection, venue: Venue, added: Bytes[]): Promise<void> {
+  // A file that has been claimed once stays, so the oldest can leave a full manifest.
+  await storeManifest(connection, venue, (listed) => [...listed, ...added].slice(-MANIFEST_FILES_MAX));
+}
 
-    // A file that has been claimed once stays, so the oldest can leave a full manifest.
-    const listed = [...asArray(files), ...added].slice(-MANIFEST_FILES_MAX);
-    const manifest = await signed(signer, [group, EPOCH, asUint(sequence), previous, listed]);
-    try {
-      await askBlob(connection, Request.MANIFEST, manifest);
-      return;
-    } catch (error) {
-      if (!isRefusal(error, DOES_NOT_FIT)) throw error;
-    }
+/** Like `claim`, but leaves the manifest empty, because a listed file never expires and cannot be deleted. */
+export async function claimUnlisted(connection: Connection, venue: Venue, added: Bytes[]): Promise<void> {
+  const { sequence, digest } = await storeManifest(connection, venue, () => added);
+  // If this does not fit, another member's manifest has replaced the list already.
+  await offerManifest(connection, venue, [sequence + 1, digest, []]);
+}
+
+/**
+ * Lets the relay delete a group's files when they are due: begins a missing chain, ends a freeze, and empties the
+ * manifest. Returns the files that stay listed, because somebody else has the chain's latest key.
+ */
+export async function unlist(connection: Connection, venue: Venue): Promise<Bytes[]> {
+  const [epoch, control, , , files] = (await askBlob(connection, Request.POSITION, [venue.group])).fields;
+  const listed = asArray(files).map((hash) => asBytes(hash, 32));
+  if (control === null) await beginChain(connection, venue);
+  // Only a chain that has moved on can be frozen.
+  if (epoch === EPOCH && listed.length === 0) return [];
+
+  const hasBegunWithKey = await unfreeze(connection, venue);
+  if (!hasBegunWithKey || epoch !== EPOCH) return listed;
+  await storeManifest(connection, venue, () => []);
+  return [];
+}
+
+/** The number of the group's latest manifest, or 0 if it has none. */
+export async function lastSequence(connection: Connection, { group }: Venue): Promise<number> {
+  const [, , next] = (await askBlob(connection, Request.POSITION, [group])).fields;
+  return asUint(next) - 1;
+}
+
+/** Stores a manifest with the files that `choose` makes of the latest one's, and returns its number and digest. */
+export async function storeManifest(connection: Connection, venue: Venue, choose: (listed: Value[]) => Value[]) {
+  for (let attempt = 1; attempt <= CLAIM_ATTEMPTS_MAX; attempt++) {
+    const [, , next, previous = null, files] = (await askBlob(connection, Request.POSITION, [venue.group])).fields;
+    const sequence = asUint(next);
+    const digest = await offerManifest(connection, venue, [sequence, previous, choose(asArray(files))]);
+    if (digest) return { sequence, digest };
 
     // Another member's manifest has come first, and the next attempt builds on that. The pause is random, so that the
     // members that have lost do not all collide again.
@@ -83,10 +111,25 @@ export async function claim(connection: Connection, { group, retentionSeed }: Ve
   throw new RoomError("refused", message, { relayCode: DOES_NOT_FIT, retryable: true });
 }
 
+/** Sends a manifest, and returns its digest unless it does not fit the chain. */
+async function offerManifest(
+  connection: Connection,
+  { group, retentionSeed }: Venue,
+  fields: [sequence: number, previous: Value, files: Value[]],
+): Promise<Bytes | undefined> {
+  const manifest = await signed(await Identity.fromSeed(retentionSeed), [group, EPOCH, ...fields]);
+  try {
+    return asBytes((await askBlob(connection, Request.MANIFEST, manifest)).fields[0], 32);
+  } catch (error) {
+    if (isRefusal(error, DOES_NOT_FIT)) return undefined;
+    throw error;
+  }
+}
+
 /**
  * Has the relay store an envelope, and returns its number. If the group is frozen, this tries to end the freeze, and
  * throws an error that is retryable if it could. Ending a freeze is safe, because a freeze guards against deletions,
- * which rooms do not make.
+ * which in a room only the hosts can order.
  */
 export async function storeEnvelope(connection: Connection, venue: Venue, envelope: Bytes): Promise<number> {
   try {

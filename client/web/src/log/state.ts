@@ -15,8 +15,11 @@ export interface ChannelState {
 
   /** The first epoch in which this device was a member. It is 0 for a conversation, which is read from its start. */
   firstEpoch: number;
-  /** A handshake message up to which this device has applied all. Without one, it reads their whole log. */
-  lastHandshake?: Place | undefined;
+  /**
+   * A handshake message up to which this device has applied all. Without one, it reads their whole log. In the room,
+   * `hasOrders` is missing if the place was saved by a release up to 0.13.0, which takes orders on files for junk.
+   */
+  lastHandshake?: (Place & { hasOrders?: true }) | undefined;
   /** The relay's number of the last envelope that was read. */
   cursor: number;
   /** This device has read all envelopes that the relay had stored when this epoch began. */

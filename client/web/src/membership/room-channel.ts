@@ -177,10 +177,14 @@ export class RoomChannel extends Channel<RoomState> {
     state.leftAt = Object.fromEntries(read.map((past) => [past, state.leftAt[past] ?? Date.now()]));
   }
 
-  /** Copies the MLS group into the state before a save. Doing that for each message would slow a catch-up down. */
+  /**
+   * Copies the MLS group into the state before a save, since doing that for each message would slow a catch-up down.
+   * Also marks the place in the handshake log as one that this release has read up to.
+   */
   prepareSave(): void {
     if (this.group !== this.savedGroup) this.state.mls = this.group?.toParts();
     this.savedGroup = this.group;
+    if (this.state.lastHandshake) this.state.lastHandshake.hasOrders = true;
   }
 
   /** Deletes the keys of the chosen past epochs, and has the whole state rewritten so that the store keeps no copy. */

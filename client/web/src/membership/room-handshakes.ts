@@ -9,6 +9,7 @@ import type { Group } from "../mls/group.js";
 import { speaksForHost } from "../roster/may.js";
 import type { Offer } from "./epochs.js";
 import type { Membership } from "./membership.js";
+import { OrderReader } from "./order-reader.js";
 
 /**
  * How many offers of readmission are held, whoever has signed them. Any member can make one, so beyond this number only
@@ -36,10 +37,12 @@ export class RoomHandshakes extends HandshakeReader {
   private readonly refused = new Set<string>();
   /** The Welcomes for this device's new key, by their signers. */
   private readonly offers = new Map<string, Offer>();
+  private readonly orders: OrderReader;
   private readonly epochAtStart: number;
 
   constructor(private readonly membership: Membership) {
     super(membership.room);
+    this.orders = new OrderReader(membership.room);
     this.epochAtStart = membership.room.epoch;
     this.missingFrom = membership.room.state.revisitEpoch ?? Infinity;
   }
@@ -69,13 +72,24 @@ export class RoomHandshakes extends HandshakeReader {
    */
   async settle(): Promise<void> {
     if (!this.membership.room.isJoined) return;
+    this.orders.settle();
     await this.takeOffer();
     if (!this.hasJoined) await this.membership.settle();
+  }
+
+  /** Also applies the orders that precede the next commit, so that the files of this epoch arrive with their dates. */
+  override apply(shouldContinue: () => boolean): Promise<void> {
+    const isOrderNext = () => {
+      const next = this.queue.find(({ message }) => ["order", "commit"].includes(headerOf(message).is));
+      return next !== undefined && headerOf(next.message).is === "order";
+    };
+    return super.apply(() => shouldContinue() || (this.orders.hasQueued && isOrderNext()));
   }
 
   /** Forgets all that was held from the last reading, because the whole log is about to arrive again. */
   protected override restart(): void {
     super.restart();
+    this.orders.restart(this.hasJoined);
     this.hasJoined = false;
     this.offers.clear();
     this.early = [];
@@ -101,6 +115,7 @@ export class RoomHandshakes extends HandshakeReader {
 
     if (header.is === "commit" && header.epoch > group.epoch) return this.holdFutureCommit(item, header.epoch);
     if (header.is === "commit") return !isKnown || (header.epoch === group.epoch && !this.refused.has(hash));
+    if (header.is === "order") return this.orders.wants(item);
     return !isKnown || (header.is === "readmission" && rejoin.isOutOfStep);
   }
 
@@ -123,6 +138,7 @@ export class RoomHandshakes extends HandshakeReader {
     if (header.is === "commit") await this.applyCommit(group, item, header.epoch, isNew);
     if (header.is === "readmission") await this.applyReadmission(item);
     if (header.is === "report" && isNew) await this.applyReport(item);
+    if (header.is === "order") await this.orders.apply(item);
     if (header.is === "knock") invites.receiveKnock(hash, message);
     if (header.is === "junk") room.diagnose(`handshake message ${item.seq} is of no known kind`);
   }
