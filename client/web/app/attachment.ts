@@ -3,10 +3,11 @@
 import type { Attachment, Room } from "../src/index.js";
 import { byId, create, setText, whenInSight } from "./dom.js";
 import { download, keep, keptContentsOf, PICTURE_TYPES } from "./downloads.js";
+import { hasExpired } from "./expiry.js";
 import { FETCHING, labelOf, list, statusView } from "./transfer-list.js";
 import type { Transfer } from "./transfer.js";
 
-/** A larger picture is fetched only on request. */
+/** A larger picture is fetched only on request, like one that has expired. */
 const PICTURE_BYTES_MAX = 10 * 1024 * 1024;
 
 /** The downloads whose files are saved when they have arrived. */
@@ -37,7 +38,7 @@ export function fileView(room: Room, file: Attachment): HTMLElement {
     view.classList.remove("awaited");
   };
 
-  if (file.size > PICTURE_BYTES_MAX) {
+  if (file.size > PICTURE_BYTES_MAX || hasExpired(file)) {
     button.onclick = () => void showPicture((transfer) => list(transfer, FETCHING));
     return view;
   }

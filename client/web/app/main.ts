@@ -12,6 +12,7 @@ import { showDevice } from "./device.js";
 import { byId, create, ignoreSecondClicks, setText } from "./dom.js";
 import { retryDownloads } from "./downloads.js";
 import { attempt } from "./errors.js";
+import { showFiles } from "./expiry.js";
 import { showLeaving } from "./leave.js";
 import { showPeople } from "./people.js";
 import { forgetDevice, lastUsedId, loadOpenConversation, noteJoined, noteUsed, savedDevices } from "./saved.js";
@@ -100,6 +101,7 @@ function showRoom(room: Room, id: string): void {
     showStatus(room, id),
     showChat(room, id, wantedId ?? loadOpenConversation(id)),
     showPeople(room),
+    showFiles(room),
     showCall(room),
     showDevice(),
     showLeaving(room, id),

@@ -4,6 +4,7 @@ import type { Conversation, Entry, Gap, Notice, Room } from "../src/index.js";
 import { fileView } from "./attachment.js";
 import { isCallStart } from "./call.js";
 import { avatarOf, create, nameOf, whenInSight } from "./dom.js";
+import { deleteButton, showExpiry } from "./expiry.js";
 import { withLinks } from "./links.js";
 import { asShown, excerptOf, hasId, pagesBefore, replyIn, type Shown } from "./reply.js";
 
@@ -49,7 +50,9 @@ export function createRow(entry: Entry, around: Surroundings): HTMLElement {
   const bubble = create("div", "bubble", body);
   if (message.replyTo !== undefined) bubble.prepend(quotation(entry, message.replyTo, around));
 
-  const row = create("li", "message", avatarOf(message), heading, create("div", "line", bubble, reply));
+  const line = create("div", "line", bubble, reply);
+  if (message.file) line.append(deleteButton(around.room, message.file));
+  const row = create("li", "message", avatarOf(message), heading, line);
   row.classList.toggle("own", message.device === around.room.device);
   return row;
 }
@@ -98,6 +101,7 @@ function timeOf({ at }: Entry): HTMLElement {
 export function updateRow(row: HTMLElement, entry: Entry): void {
   if (entry.type === "message" || entry.type === "data") {
     if (row.classList.contains("message")) setPending(row, entry.pending);
+    if (entry.type === "message" && entry.file) showExpiry(row, entry.file);
     return;
   }
 

@@ -10,7 +10,7 @@ export type State =
   | { name: "ended" };
 
 /** The errors after which another attempt is pointless, because of the file or because the room has stopped. */
-const FINAL_CODES = ["invalid", "removed", "closed", "store-failed"];
+const FINAL_CODES = ["invalid", "expired", "removed", "closed", "store-failed"];
 
 /** What an attempt reports to, and what stops it. */
 interface Controls {
