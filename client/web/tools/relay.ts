@@ -76,6 +76,15 @@ export class Relay {
     return `http://${addressOf(this.tunnel)}`;
   }
 
+  /** The origin of the operator's routes. */
+  get privateUrl(): string {
+    return `http://${this.settings.WEALD_RELAY_OBSERVABILITY_LISTEN ?? ""}`;
+  }
+
+  get pid(): number | undefined {
+    return this.child?.pid;
+  }
+
   get firstInvite(): { link: string; code: string } {
     const [, token = ""] = /invite link +\S+\/join\/(\w+)/.exec(this.log) ?? [];
     const [, code = ""] = /invite code +(\S+)/.exec(this.log) ?? [];
