@@ -64,22 +64,23 @@ export class Calendar {
     await this.operate("POST", "/gc/sweep");
   }
 
-  /** Like `World.backUp`. */
+  /** Like `World.backUp`. The files that the restore writes get the moved time, which the kernel does not know. */
   async backUp(): Promise<() => Promise<void>> {
     const restore = await this.world.backUp();
+    const archived = await this.storedFiles();
     return async () => {
       const { pid } = this.world.relay;
       await restore();
       await removeSharedMemory(pid);
+      for (const path of archived.values()) await touch(path);
     };
   }
 
-  /** Sends a small file. Its copy at the relay gets the moved time, which the kernel does not know. */
+  /** Sends a small file. Its copy at the relay gets the moved time too. */
   async send(conversation: Conversation, bytes = 100): Promise<Attachment> {
     const { file } = await conversation.sendFile(new File([new Uint8Array(random(bytes))], "a file"));
     assert.ok(file);
-    const now = new Date(Date.now());
-    await utimes((await this.storedFiles()).get(file.hash) ?? "", now, now);
+    await touch((await this.storedFiles()).get(file.hash) ?? "");
     return file;
   }
 
@@ -87,7 +88,8 @@ export class Calendar {
   async storedFiles(): Promise<Map<string, string>> {
     const folder = join(this.world.relay.folder, "data", "blobs");
     const paths = await readdir(folder, { recursive: true });
-    return new Map(paths.map((path) => [basename(path), join(folder, path)]));
+    const files = paths.filter((path) => /^[0-9a-f]{64}$/.test(basename(path)));
+    return new Map(files.map((path) => [basename(path), join(folder, path)]));
   }
 
   /** For each of these files, whether the relay has it. */
@@ -147,6 +149,10 @@ export async function atRest(...rooms: Room[]): Promise<void> {
     const states = rooms.map((room) => [room.status, room.problem?.message, deviceOf(room).orders.open]);
     throw new Error(`The devices and their open orders: ${JSON.stringify(states)}`, { cause });
   });
+}
+
+function touch(path: string): Promise<void> {
+  return utimes(path, Date.now() / 1000, Date.now() / 1000);
 }
 
 /** libfaketime removes a process's shared memory only at an orderly exit. */

@@ -33,6 +33,11 @@ interface Sent {
   /** When the file's period ends, and when a host has ordered its deletion. */
   expiresAt: number;
   deletedAt: number;
+  days: number;
+  /** Set once a restore has lost the relay's record of the file. The relay then goes by the time of its copy. */
+  isOrphan?: true;
+  /** When the file's period ends, if a later restore has written that copy anew. */
+  prolongedTo?: number;
 }
 
 class Run {
@@ -46,6 +51,7 @@ class Run {
   /** When all hosts were last online together, unless there has been an order or a restore since. */
   private gatheredAt = Infinity;
   private restoreBackup!: () => Promise<void>;
+  private sentBeforeBackup = 0;
 
   constructor(
     private readonly calendar: Calendar,
@@ -93,7 +99,7 @@ class Run {
 
     const told = file.expiresAt ?? Infinity;
     assert.ok(told === expiresAt || Math.abs(told - expiresAt) < MARGIN_MS, "a file has the room's period");
-    this.sent.push({ file, expiresAt, deletedAt: Infinity });
+    this.sent.push({ file, expiresAt, deletedAt: Infinity, days: this.days ?? Infinity });
   }
 
   async delete(): Promise<void> {
@@ -125,11 +131,16 @@ class Run {
 
   async backUp(): Promise<void> {
     this.restoreBackup = await this.calendar.backUp();
+    this.sentBeforeBackup = this.sent.length;
   }
 
   async restore(): Promise<void> {
     this.gatheredAt = Infinity;
     await this.whileClosed(this.restoreBackup);
+    for (const [at, one] of this.sent.entries()) {
+      if (at >= this.sentBeforeBackup) one.isOrphan = true;
+      else if (one.isOrphan && one.days !== Infinity) one.prolongedTo = Date.now() + one.days * DAY_MS;
+    }
   }
 
   async wait(days = this.random.pick([1, 6.9, 7.2, 12, 23]) as number): Promise<void> {
@@ -137,10 +148,10 @@ class Run {
 
     const now = Date.now();
     const stored = await this.calendar.storedFiles();
-    for (const [at, { file, expiresAt, deletedAt }] of this.sent.entries()) {
+    for (const [at, { file, expiresAt, deletedAt, prolongedTo }] of this.sent.entries()) {
       const dueAt = Math.min(expiresAt, deletedAt + WEEK_MS);
       if (now < dueAt) assert.ok(stored.has(file.hash), `file ${at} has gone before its time`);
-      const isOverdue = now > Math.max(dueAt, this.gatheredAt + WEEK_MS) + MARGIN_MS;
+      const isOverdue = now > Math.max(prolongedTo ?? dueAt, this.gatheredAt + WEEK_MS) + MARGIN_MS;
       if (isOverdue) assert.ok(!stored.has(file.hash), `file ${at} has stayed after its time`);
     }
   }
