@@ -488,6 +488,8 @@ causes! {
             "Use the URL unchanged, with PUT to upload and GET to download, and check `DROVER_PUBLIC_URL`.";
         /// The URL's workspace is suspended, deleted or, for an upload, read-only.
         TransferBarred = "transfer_barred", "Make the workspace active again.";
+        /// An upload's workspace, reservation or multipart upload is gone, or the object was reserved again with another size.
+        UploadNotReserved = "upload_not_reserved", "Begin the upload again with a new Put.";
         /// The relay runs as many uploads and downloads as it can at once.
         TooManyTransfers = "too_many_transfers", "Let the client retry, and raise `ulimit -n` if it is below 8192.";
         /// The system refused the thread for a transfer.

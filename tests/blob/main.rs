@@ -13,6 +13,7 @@ mod names;
 mod orphans;
 mod places;
 mod providers;
+mod records;
 mod s3;
 mod shared;
 mod support;

@@ -79,6 +79,46 @@ fn no_directory_keeps_the_name_of_a_workspace_without_objects() {
 }
 
 #[test]
+fn an_object_that_another_node_receives_is_not_idle_and_ends_with_its_workspace() {
+    let folder = tempfile::tempdir().unwrap();
+    let [owner, other] = two_on(&folder);
+    let realms = ["ws:deleted", "ws:stays"].map(|name| RealmId(name.into()));
+    let names = realms
+        .each_ref()
+        .map(|realm| ObjectName::new(realm, &[1; 32], &[2; 32]).unwrap());
+    let are_idle = || owner.run(Job::DeletePartials(names.to_vec()));
+
+    let mut deleted = begin(&other, &names[0]);
+    assert_eq!(are_idle(), Output::Deleted(vec![false, true]));
+    let mut stays = begin(&other, &names[1]);
+
+    let directory = owner.as_directory().unwrap();
+    directory.delete_unfinished_of(&realms[0]).unwrap();
+    deleted.write(b"data", false).unwrap();
+    stays.write(b"data", false).unwrap();
+    assert_eq!([deleted.finish().is_ok(), stays.finish().is_ok()], [false, true]);
+    assert_eq!(owner.lengths(&names).unwrap(), [None, Some(4)]);
+    assert_eq!(are_idle(), Output::Deleted(vec![true, true]));
+}
+
+#[test]
+fn only_the_upload_that_has_created_an_object_withdraws_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let [owner, other] = two_on(&folder);
+    let [first, second] = [&owner, &other].map(|store| {
+        let mut upload = begin(store, &name(1));
+        upload.write(b"data", false).unwrap();
+        upload.finish().unwrap()
+    });
+
+    other.as_directory().unwrap().withdraw(&name(1), second).unwrap();
+    assert_eq!(owner.lengths(&[name(1)]).unwrap(), [Some(4)]);
+    owner.as_directory().unwrap().withdraw(&name(1), first).unwrap();
+    let workspace = name(1).split().unwrap().0.to_owned();
+    assert!(!folder.path().join(workspace).exists());
+}
+
+#[test]
 fn a_node_moves_only_the_uploads_of_its_own_workspaces() {
     let double = Double::start(Provider::Aws);
     let store = store(&double).shared(|object| *object == name(1));

@@ -102,7 +102,7 @@ impl Site {
     }
 }
 
-fn key() -> SigningKey {
+pub(crate) fn key() -> SigningKey {
     SigningKey::from_bytes(&[9; 32])
 }
 

@@ -1,12 +1,13 @@
 //! Streaming, resumable uploads into the directory store.
 //!
-//! An object is staged in `.incoming/` and renamed when it is synced. The parts of a multipart upload go to their final
+//! An object is staged in [`incoming`] and renamed when it is synced. The parts of a multipart upload go to their final
 //! offsets in one file, `_multipart/UPLOAD/.data`, so completion is a rename and no byte is written twice. A part's own
 //! file is sparse: its length records how many bytes of the part are durable in `.data`.
 //!
 //! Several processes may share the directory. Each writer holds a shared file lock on `.data`, which is renamed only under
 //! the exclusive lock, and copied otherwise.
 
+mod incoming;
 mod prune;
 mod walk;
 
@@ -25,9 +26,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-const INCOMING: &str = ".incoming";
-/// How long an interrupted upload can be resumed.
-const RESUMABLE: Duration = Duration::from_secs(86_400);
 /// Writeback starts after this many bytes, so the disk works while the rest arrives.
 const WRITEBACK_BYTES: u64 = 1 << 20;
 /// The fewest bytes that a paced upload syncs at a time. A paced upload (see [`Upload::write`]) syncs in small pieces,
@@ -176,8 +174,15 @@ impl Directory {
 
         match self.length(name.as_str())? {
             Some(bytes) if bytes == total => Ok(total),
-            _ => Ok(self.length(&suspended_key(name, total))?.unwrap_or(0)),
+            _ => self.resumable_bytes(name, total),
         }
+    }
+
+    /// How many bytes an upload of `total` bytes can take from the partial file of its name.
+    fn resumable_bytes(&self, name: &ObjectName, total: u64) -> io::Result<u64> {
+        // A file that is not shorter than the object was left by an upload of another length.
+        let bytes = self.length(&incoming::partial_key(name))?;
+        Ok(bytes.filter(|bytes| *bytes < total).unwrap_or(0))
     }
 
     /// Starts writing bytes `from..total`; `None` if fewer than `from` bytes were received before.
@@ -185,19 +190,18 @@ impl Directory {
     /// # Errors
     /// If the directory is unavailable or nearly full.
     pub fn upload(&self, name: &ObjectName, from: u64, total: u64) -> io::Result<Option<Upload<'_>>> {
-        let (key, room) = self.reserve_staging(total.saturating_sub(from))?;
+        let (key, room) = self.reserve_staging(name, total.saturating_sub(from))?;
         let path = self.root.join(&key);
-        let suspended = suspended_key(name, total);
 
         // `assemble` takes this lock too, and discards the listed uploads of its parts before it renames `.data`.
         // Holding the lock until this upload is listed keeps it from being missed. Other processes use the file lock.
         let mut active = lock(&self.active);
         if from > 0 {
-            if self.length(&suspended)?.unwrap_or(0) < from {
+            if self.resumable_bytes(name, total)? < from {
                 return Ok(None);
             }
-            // Continue in the suspended file. Whatever it holds beyond `from` is overwritten.
-            fs::rename(self.root.join(suspended), &path)?;
+            // Continue in the partial file. Whatever it holds beyond `from` is overwritten.
+            fs::rename(self.root.join(incoming::partial_key(name)), &path)?;
         }
 
         // A part's bytes go into the `.data` file of its multipart upload, where they overwrite any earlier copy of the
@@ -209,9 +213,13 @@ impl Directory {
             none_if_missing(fs::remove_file(self.root.join(name.as_str())))?;
         }
 
+        // The lock shows other processes that the object is arriving. The upload works without it.
+        let file = open_or_create(&path)?;
+        let _ = file.try_lock_shared();
+
         let staged = Staged {
             key,
-            file: open_or_create(&path)?,
+            file,
             data,
             total,
             written: from,
@@ -230,9 +238,9 @@ impl Directory {
         }))
     }
 
-    /// Reserves `bytes` of disk space beside what is being written, and returns a new key in the staging directory with
-    /// the reservation.
-    fn reserve_staging(&self, bytes: u64) -> io::Result<(String, Room<'_>)> {
+    /// Reserves `bytes` of disk space beside what is being written, and returns the key for a new staging file of the
+    /// object with the reservation.
+    fn reserve_staging(&self, name: &ObjectName, bytes: u64) -> io::Result<(String, Room<'_>)> {
         self.probe()?;
         self.check_durable()?;
 
@@ -245,9 +253,8 @@ impl Directory {
             return Err(ErrorKind::StorageFull.into());
         }
 
-        fs::create_dir_all(self.root.join(INCOMING))?;
-        let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        Ok((format!("{INCOMING}/.{random:016x}"), room))
+        fs::create_dir_all(self.root.join(incoming::FOLDER))?;
+        Ok((incoming::new_staging_key(name)?, room))
     }
 
     /// Syncs the file of a paced upload (see [`Upload::write`]) if it has enough unsynced (`dirty`) bytes, and returns
@@ -267,18 +274,18 @@ impl Directory {
 
     /// Renames the synced file `key` to the object's name, and syncs the directories. If the object exists already, it
     /// is kept and the new file is deleted, because an upload URL stays valid after its use and must not replace the
-    /// object.
-    fn publish(&self, key: &str, name: &ObjectName) -> io::Result<()> {
+    /// object. Returns whether the file has taken the name.
+    fn publish(&self, key: &str, name: &ObjectName) -> io::Result<bool> {
         let staged = self.root.join(key);
         let path = self.root.join(name.as_str());
 
         // The lock keeps `prune` from removing the object's empty directory before the rename. Another process may
         // still remove it, so the move is tried a second time if a path is missing.
         let publishing = lock(&self.publishing);
-        match self.move_into_place(&staged, name) {
+        let is_moved = match self.move_into_place(&staged, name) {
             Err(error) if error.kind() == ErrorKind::NotFound => self.move_into_place(&staged, name)?,
             moved => moved?,
-        }
+        };
         drop(publishing);
 
         // `assemble` passes the object's own key when it only needs the directories synced.
@@ -288,11 +295,12 @@ impl Directory {
 
         // Always sync the object's two parent directories and the root, even if they existed already. Another upload
         // may have created them and not synced them yet.
-        path.ancestors().skip(1).take(3).try_for_each(folder::sync)
+        path.ancestors().skip(1).take(3).try_for_each(folder::sync)?;
+        Ok(is_moved)
     }
 
     /// The rename of [`Self::publish`]. The caller holds `publishing`.
-    fn move_into_place(&self, staged: &Path, name: &ObjectName) -> io::Result<()> {
+    fn move_into_place(&self, staged: &Path, name: &ObjectName) -> io::Result<bool> {
         // Create the object's two parent directories, but never the root, which may be a missing mount.
         let path = self.root.join(name.as_str());
         let directories: Vec<_> = path.ancestors().skip(1).take(2).collect();
@@ -306,12 +314,15 @@ impl Directory {
         if name.as_part().is_some() {
             // A part is the exception: it may be sent again, and the last copy counts.
             fs::rename(staged, &path)?;
-        } else if self.length(name.as_str())?.is_none() {
-            // On file systems where this falls back to a plain rename, only the check and the lock keep it from replacing
-            // an object. They do not exclude other processes.
-            move_unless_taken(staged, &path)?;
+            return Ok(true);
         }
-        Ok(())
+
+        // On file systems where the move falls back to a plain rename, only this check and the lock keep it from
+        // replacing an object. They do not exclude other processes.
+        if self.length(name.as_str())?.is_some() {
+            return Ok(false);
+        }
+        move_unless_taken(staged, &path)
     }
 
     /// Ends an open upload and keeps its bytes for resumption.
@@ -323,7 +334,7 @@ impl Directory {
         let is_partial = (1..staged.total).contains(&staged.written);
         let kept = is_partial
             && staged.sync().is_ok()
-            && fs::rename(&path, self.root.join(suspended_key(name, staged.total))).is_ok();
+            && fs::rename(&path, self.root.join(incoming::partial_key(name))).is_ok();
         if !kept {
             let _ = fs::remove_file(path);
         }
@@ -373,7 +384,7 @@ impl Directory {
         if self.length(target.as_str())?.is_some() {
             // An earlier attempt may have renamed the file and then failed to sync the directories, so that step is
             // repeated.
-            return self.publish(target.as_str(), target);
+            return self.publish(target.as_str(), target).map(drop);
         }
 
         // While this guard is held, no upload at all can start in this process, so none can open `.data`.
@@ -393,13 +404,13 @@ impl Directory {
 
         // `.data` can become the object if no other process writes to it, and it holds exactly the parts, without gaps.
         if is_alone && is_contiguous && data.metadata()?.len() == total {
-            return self.publish(&data_key(upload), target);
+            return self.publish(&data_key(upload), target).map(drop);
         }
 
         // A copy takes long and must not block all uploads. If `is_alone`, the file lock still keeps writers out.
         drop(uploads_blocked);
 
-        let (key, _reservation) = self.reserve_staging(total)?;
+        let (key, _reservation) = self.reserve_staging(target, total)?;
         let joined = File::create(self.root.join(&key)).and_then(|mut file| {
             for &(number, bytes) in parts {
                 data.seek(SeekFrom::Start(offset(number)))?;
@@ -408,7 +419,7 @@ impl Directory {
                 }
             }
             file.sync_all()?;
-            self.publish(&key, target)
+            self.publish(&key, target).map(drop)
         });
         if joined.is_err() {
             let _ = fs::remove_file(self.root.join(&key));
@@ -428,23 +439,51 @@ impl Directory {
         prune::all(&self.root, &self.publishing)
     }
 
-    /// Deletes the files of unfinished uploads that have not been written to for longer than `RESUMABLE`.
+    /// Deletes the files of unfinished uploads that are too old to be resumed.
     pub(super) fn expire_staged(&self) -> io::Result<()> {
-        let Some(entries) = none_if_missing(fs::read_dir(self.root.join(INCOMING)))? else {
-            return Ok(());
-        };
+        incoming::expire(&self.root)
+    }
 
-        for entry in entries {
-            let entry = entry?;
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                continue;
-            }
-            let modified = none_if_missing(entry.metadata().and_then(|meta| meta.modified()))?;
-            if modified.is_some_and(|at| at.elapsed().is_ok_and(|age| age > RESUMABLE)) {
-                none_if_missing(fs::remove_file(entry.path()))?;
-            }
+    /// Deletes what broken uploads have left of these objects. Returns for each whether it is idle, which means that no
+    /// process is receiving it.
+    pub(super) fn delete_partials(&self, names: &[ObjectName]) -> io::Result<Vec<bool>> {
+        let keys = incoming::keys(&self.root)?;
+        let mut are_idle = Vec::new();
+        for name in names {
+            // A file system may have no locks, so this process's own list counts too.
+            let is_open_here = lock(&self.active).iter().any(|open| open.name == *name);
+            are_idle.push(!is_open_here && !incoming::is_being_written(&self.root, &keys, name));
+            incoming::delete_partial(&self.root, name)?;
         }
-        Ok(())
+        Ok(are_idle)
+    }
+
+    /// Deletes the bytes of the realm's unfinished uploads, except those of multipart uploads. An upload that any
+    /// process is still receiving can then no longer be published.
+    ///
+    /// # Errors
+    /// If the directory is unavailable.
+    pub fn delete_unfinished_of(&self, realm: &RealmId) -> io::Result<()> {
+        self.probe()?;
+        incoming::delete_workspace(&self.root, &ObjectName::realm_prefix(realm))
+    }
+
+    /// Removes what an upload that has ended has left: its partial file, and the object if the upload has
+    /// [created](Upload::finish) it. For a part, it removes all parts of its multipart upload.
+    ///
+    /// # Errors
+    /// If the directory is unavailable.
+    pub fn withdraw(&self, name: &ObjectName, has_created: bool) -> io::Result<()> {
+        incoming::delete_partial(&self.root, name)?;
+        if let Some((upload, _)) = name.as_part() {
+            return self.delete_parts(upload);
+        }
+
+        let path = self.root.join(name.as_str());
+        if has_created {
+            none_if_missing(fs::remove_file(&path))?;
+        }
+        prune::parents(&path, &self.publishing)
     }
 
     /// How many more bytes of objects fit on the volume. `None` if its file system reports no size.
@@ -528,11 +567,12 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Makes the object durable and visible, unless one of this name is stored already.
+    /// Makes the object durable and visible, unless one of this name is stored already. Returns whether this upload has
+    /// created the object.
     ///
     /// # Errors
     /// `InvalidInput` if bytes are missing; otherwise as [`Upload::write`]. Nothing is kept after an error.
-    pub fn finish(self) -> io::Result<()> {
+    pub fn finish(self) -> io::Result<bool> {
         let mut state = lock(&self.state);
         let staged = state.take().ok_or(ErrorKind::ResourceBusy)?;
         let published = if staged.written == staged.total {
@@ -543,7 +583,7 @@ impl Upload<'_> {
             Err(ErrorKind::InvalidInput.into())
         };
 
-        for key in [suspended_key(&self.name, staged.total), staged.key] {
+        for key in [incoming::partial_key(&self.name), staged.key] {
             let _ = fs::remove_file(self.directory.root.join(key));
         }
         published
@@ -603,9 +643,9 @@ fn open_for_part(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Gives the file `from` the name `to`, unless another process has just created `to`. The name `from` may still exist
-/// afterwards, and the caller must remove it.
-fn move_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
+/// Gives the file `from` the name `to`, unless another process has just created `to`, and returns whether it has.
+/// The name `from` may still exist afterwards, and the caller must remove it.
+fn move_unless_taken(from: &Path, to: &Path) -> io::Result<bool> {
     let is_possible = |moved: &io::Result<()>| {
         moved.as_ref().err().is_none_or(|error| {
             !matches!(
@@ -621,14 +661,10 @@ fn move_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
         moved = fs::hard_link(from, to);
     }
     match moved {
-        moved if !is_possible(&moved) => fs::rename(from, to),
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        moved => moved,
+        moved if !is_possible(&moved) => fs::rename(from, to).map(|()| true),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        moved => moved.map(|()| true),
     }
-}
-
-fn suspended_key(name: &ObjectName, total: u64) -> String {
-    format!("{INCOMING}/.{}-{total}", blake3::hash(name.as_str().as_bytes()))
 }
 
 fn data_key(upload: UploadId) -> String {

@@ -67,6 +67,10 @@ impl BlobStore {
             Job::Assemble(upload, parts, target) => self.assemble(upload, &parts, &target).map(done),
             Job::Delete(names) => self.delete(&names).map(Output::Deleted),
             Job::DeleteIdleParts(uploads) => self.delete_idle_parts(uploads).map(Output::Deleted),
+            Job::DeletePartials(names) => match self.as_directory() {
+                Some(directory) => directory.delete_partials(&names).map(Output::Deleted),
+                None => Ok(Output::Deleted(vec![true; names.len()])),
+            },
             Job::DeleteParts(upload) => self.delete_parts(upload).map(done),
             Job::ExpireStaged => match &self.backend {
                 Backend::Directory(directory) => directory

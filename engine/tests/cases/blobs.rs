@@ -638,6 +638,8 @@ fn a_claim_and_a_deletion_of_one_object_take_turns() {
 
     m.store(2, 10);
     let _pass = m.later(2 * DAY_MS).w.begin_pass(Pass::Ordinary);
+    let look_for_uploads = m.jobs.try_recv().unwrap();
+    m.finish(look_for_uploads);
     let deletion = m.jobs.try_recv().unwrap();
     // Other requests do not wait for the object store.
     m.uses(100, 10);

@@ -20,6 +20,9 @@ pub enum Job {
     DeleteIdleParts(Vec<UploadId>),
     /// Deletes the parts of an upload.
     DeleteParts(UploadId),
+    /// Deletes the bytes that broken uploads of these objects have left for resumption. The result is `false` for an
+    /// object that is being received right now. An S3 bucket keeps no such bytes, and reports `true` for all.
+    DeletePartials(Vec<ObjectName>),
     /// Cleans up uploads that have not become objects. If the objects are kept in a local folder, deletes interrupted
     /// uploads that nobody resumed for a day, and empty directories. In an S3 bucket, moves finished uploads to their
     /// object's name, or deletes them if that object exists.
@@ -35,7 +38,7 @@ pub enum Output {
     Url(String),
     /// The result of [`Job::List`].
     Objects(Vec<Object>),
-    /// The result of [`Job::Delete`] and [`Job::DeleteIdleParts`]: whether each item is gone.
+    /// The result of [`Job::Delete`], [`Job::DeleteIdleParts`] and [`Job::DeletePartials`]: whether each item is gone.
     Deleted(Vec<bool>),
     /// The result of any other job that succeeded.
     Done,

@@ -37,6 +37,16 @@ pub(super) fn realm(directory: &Path, publishing: &Mutex<()>) -> io::Result<()> 
     remove_if_empty(directory, publishing).map(drop)
 }
 
+/// Prunes the directories of the group and the realm of one object, whose path is `object`.
+pub(super) fn parents(object: &Path, publishing: &Mutex<()>) -> io::Result<()> {
+    for directory in object.ancestors().skip(1).take(2) {
+        if !remove_if_empty(directory, publishing)? {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Removes a realm's empty group directories, and returns how many.
 fn remove_groups(realm: &Path, publishing: &Mutex<()>) -> io::Result<usize> {
     let mut removed = 0;

@@ -5,14 +5,15 @@
 //! `Content-Range: bytes */TOTAL` asks how much has arrived, and another sends the rest. A body declared as over 64 MiB
 //! gets 413. A transfer gets 503 if the [limit on concurrent transfers](super::places) leaves no room for it, and so
 //! does an upload to a read-only relay. A URL is refused with 403 while the state of its workspace, such as suspended,
-//! does not allow the transfer. A transfer keeps the queues on its path short while a call shares that path.
+//! does not allow the transfer. An upload also gets 403 if its workspace or its record is gone when it ends, since a URL
+//! and a transfer can outlast both. A transfer keeps the queues on its path short while a call shares that path.
 
 use super::Media;
 use super::moved::Moved;
 use super::places::{Place, Places, Workspace};
 use crate::base::logging::Safe;
 use crate::protocols::weald::workspace::now_ms;
-use drover_backends::objects::{BlobStore, Directory};
+use drover_backends::objects::{BlobStore, Directory, Upload};
 use drover_engine::Cause;
 use drover_engine::weald::blob::References;
 use drover_engine::weald::metrics::Limit;
@@ -201,6 +202,12 @@ impl Endpoints {
         self.has_records() && allows_transfer(&*self.records, name, is_upload) == Ok(false)
     }
 
+    /// Whether an upload of `bytes` may be kept. It may unless the store answers that nothing would count it.
+    fn is_expected(&self, name: &ObjectName, bytes: u64, workspace: &Workspace) -> bool {
+        let references = References(&*self.records);
+        !self.has_records() || references.expects_upload(name, bytes, workspace.as_ref()) != Ok(false)
+    }
+
     fn workspace_of(&self, name: &ObjectName) -> Workspace {
         if !spells_out_workspace(name) && !self.has_records() {
             return None;
@@ -297,6 +304,7 @@ impl Endpoints {
                 head,
                 exchange,
                 Moved::new(media, &grant.name, workspace.clone()),
+                &|| self.is_expected(&grant.name, total, workspace),
             ),
         }
     }
@@ -464,14 +472,16 @@ fn parse_range(header: &str, total: u64) -> Option<Range<u64>> {
 }
 
 /// Stores the body of a PUT, which is the whole object or the rest of it, and counts its bytes in `meter`. A PUT with
-/// `Content-Range: bytes */TOTAL` stores nothing, and is told how much has arrived.
+/// `Content-Range: bytes */TOTAL` stores nothing, and is told how much has arrived. `is_expected` tells whether the
+/// upload still has its workspace and its record.
 fn upload(
     directory: &Directory,
     name: &ObjectName,
     total: u64,
     head: &RequestHead,
     exchange: &mut HttpExchange,
-    mut meter: Moved<'_>,
+    meter: Moved<'_>,
+    is_expected: &dyn Fn() -> bool,
 ) -> Result<Response, Box<Refused>> {
     let declared = exchange.body_bytes();
     if declared.is_some_and(|bytes| bytes > PART_BYTES) {
@@ -506,37 +516,73 @@ fn upload(
         return Ok(stored);
     }
 
+    // A part's bytes go straight into the file that its multipart upload shares, so it is checked before they arrive.
+    if name.as_part().is_some() && !is_expected() {
+        return Err(not_reserved());
+    }
     let mut upload = directory
         .upload(name, from, total)?
         .ok_or_else(|| Refused::new(Response::received(CONFLICT, received), Cause::RangeInvalid))?;
+
+    let created = match receive(&mut upload, total, exchange, meter) {
+        Ok(()) if is_expected() => upload.finish().map_err(Box::<Refused>::from),
+        Ok(()) => {
+            upload.discard();
+            directory.withdraw(name, false)?;
+            // A repeated upload changes nothing, so it succeeds even if a restore has left its object without a record.
+            let is_repeated = directory.file(name)?.is_some();
+            return if is_repeated {
+                Ok(stored)
+            } else {
+                Err(not_reserved())
+            };
+        }
+        // Dropping the upload keeps the bytes received so far, for the client to resume from.
+        Err(refused) if refused.cause == Cause::TransferInterrupted => {
+            drop(upload);
+            Err(refused)
+        }
+        Err(refused) => {
+            upload.discard();
+            Err(refused)
+        }
+    };
+
+    // A deletion may have run since the last look, and has then missed what this upload has left in the folder.
+    if !is_expected() {
+        directory.withdraw(name, matches!(created, Ok(true)))?;
+        return Err(not_reserved());
+    }
+    created.map(|_| stored)
+}
+
+fn not_reserved() -> Box<Refused> {
+    Refused::new(FORBIDDEN, Cause::UploadNotReserved)
+}
+
+/// Writes the body of a PUT to `upload`, an object or part of `total` bytes, and counts it in `meter`.
+fn receive(
+    upload: &mut Upload<'_>,
+    total: u64,
+    exchange: &mut HttpExchange,
+    mut meter: Moved<'_>,
+) -> Result<(), Box<Refused>> {
     // The extra byte has room for the start of a body that is too long, which `write` refuses.
     let mut buffer = vec![0; BUFFER_BYTES.min(total as usize + 1)];
-    let refusal = loop {
+    loop {
         let read = match exchange.read(&mut buffer) {
+            Ok(0) => return Ok(()),
             Ok(read) => read,
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                break Refused::new(BAD_REQUEST, Cause::BodyMalformed);
+                return Err(Refused::new(BAD_REQUEST, Cause::BodyMalformed));
             }
-            // The connection broke. Returning without `upload.discard()` keeps the bytes received so far, for the
-            // client to resume from.
             Err(_) => return Err(Refused::new(BAD_REQUEST, Cause::TransferInterrupted)),
         };
         meter.received(read as u64);
 
         // While the relay is busy, the upload is synced in small pieces, so as not to delay the message log's syncs.
-        let written = upload.write(&buffer[..read], exchange.is_paced());
-        if read == 0 {
-            // The body has ended, so the write above added nothing. It can fail only if the upload is no longer open
-            // or a sync has failed, and `finish` then fails too.
-            upload.finish()?;
-            return Ok(stored);
-        }
-        if let Err(error) = written {
-            break error.into();
-        }
-    };
-    upload.discard();
-    Err(refusal)
+        upload.write(&buffer[..read], exchange.is_paced())?;
+    }
 }
 
 /// Parses the `Content-Range` of a resumed upload, and returns its first offset. `None` unless the range extends to the

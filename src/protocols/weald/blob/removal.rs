@@ -8,8 +8,9 @@ use std::io;
 /// The number of objects that are deleted in one step.
 const STEP: usize = 64;
 
-/// Deletes the workspace's objects with their directories, and the parts of its multipart `uploads`. This blocks. `pause`
-/// is called before each batch of deletions; it may sleep to slow the work down, or return an error to stop it.
+/// Deletes the workspace's objects with their directories, its unfinished uploads, and the parts of its multipart
+/// `uploads`. This blocks. `pause` is called before each batch of deletions; it may sleep to slow the work down, or
+/// return an error to stop it.
 pub(crate) fn delete_objects(
     objects: &BlobStore,
     realm: &RealmId,
@@ -19,6 +20,11 @@ pub(crate) fn delete_objects(
     for upload in uploads {
         pause()?;
         objects.delete_parts(*upload)?;
+    }
+
+    // This comes before the listing, so that no upload in progress becomes an object after it.
+    if let Some(directory) = objects.as_directory() {
+        directory.delete_unfinished_of(realm)?;
     }
 
     let mut listing = objects.list(&ObjectName::realm_prefix(realm))?;

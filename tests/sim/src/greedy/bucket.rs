@@ -95,6 +95,7 @@ impl Bucket {
                 }
                 return Output::Deleted(vec![true; ids.len()]);
             }
+            Job::DeletePartials(names) => return Output::Deleted(vec![true; names.len()]),
             Job::Assemble(_, parts, name) => {
                 let length = parts.iter().map(|(_, length)| *length).sum();
                 self.lengths.insert(name, length);

@@ -1,12 +1,13 @@
-//! The operator's work on the records of media: setting the restore marker, and lookups for finding orphaned objects. It
-//! waits for the store, so no shard may call it.
+//! The operator's work on the records of media: setting the restore marker, and lookups for finding orphaned objects and
+//! for checking uploads. It waits for the store, so no shard may call it.
 
 use super::multipart::tagged;
 use super::operator::{MARKER, batch, marker, marker_partition};
 use crate::weald::realm::bootstrap::realm_key;
-use crate::weald::realm::ledger::{LIFETIME_MS, OBJECT, Object, Upload};
+use crate::weald::realm::ledger::{LIFETIME_MS, OBJECT, Object, Upload, UploadState};
 use crate::weald::realm::names::DELETING;
 use crate::weald::realm::retention::{Retention, chains_partition, manifest_key};
+use crate::weald::realm::terms::{State, Terms};
 use crate::weald::realm::{GENERATION, records};
 use bytes::Bytes;
 use drover_storage::blob::ObjectName;
@@ -117,6 +118,57 @@ impl References<'_> {
         Ok(Some(
             manifest.is_none_or(|manifest| manifest.blobs.contains(&hash)),
         ))
+    }
+
+    /// Whether the records count an upload of `bytes` to `name`, so that the quota covers it and a deletion finds it.
+    /// `workspace` spares a lookup, if the caller has the result of [`Self::user_of`].
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn expects_upload(
+        &self,
+        name: &ObjectName,
+        bytes: u64,
+        workspace: Option<&RealmId>,
+    ) -> Result<bool, StoreError> {
+        let realm = match workspace {
+            Some(realm) => Some(realm.clone()),
+            None => self.user_of(name)?,
+        };
+        let Some(main) = realm.map(Partition::main) else {
+            return Ok(false);
+        };
+
+        // A removal deletes the objects, then their records, and the state last. Reading in the opposite order cannot
+        // miss one that has begun.
+        if let Some(terms) = self.get(main.clone(), records::TERMS.to_vec())?
+            && records::get::<Terms>(&terms)?.state == State::Deleting
+        {
+            return Ok(false);
+        }
+
+        if let Some((id, number)) = name.as_part() {
+            let Some(record) = self.get(main, Upload::record_key(id))? else {
+                return Ok(false);
+            };
+            let upload: Upload = records::get(&record)?;
+            return Ok(match upload.state {
+                UploadState::Open => true,
+                // A client may repeat a part. The collector deletes the parts that the record still lists.
+                UploadState::Completed => upload.parts.contains_key(&number),
+                UploadState::Aborted => false,
+            });
+        }
+
+        let Some((_, group, hash)) = name.split() else {
+            return Ok(false);
+        };
+        let Some(record) = self.get(main, Object::record_key((GroupId(group), Hash(hash))))? else {
+            return Ok(false);
+        };
+        // The record of a multipart upload covers only its parts, and an Abort can remove it at any moment.
+        let object: Object = records::get(&record)?;
+        Ok(bytes <= object.bytes && object.upload.is_none())
     }
 
     /// Whether the restore marker is set.

@@ -194,14 +194,36 @@ fn delete_recorded(cx: Running<'_>, group: GroupId, from: Bound<Key>) -> StepRes
         .objects
         .range((from, Included(last_key(group))))
         .take(PAGE);
-    let keys: BTreeSet<_> = page.map(|(key, _)| *key).collect();
+    let mut keys: BTreeSet<_> = page.map(|(key, _)| *key).collect();
     let last = match keys.last() {
         Some(&last) if !cx.env().draining => last,
         _ => return next_group(cx, Some(group)),
     };
 
     let next_page: Step = Box::new(move |cx| delete_recorded(cx, group, Excluded(last)));
-    delete_due(cx, group, keys, Box::new(is_recorded_due), next_page)
+    keys.retain(|key| is_recorded_due(&cx, *key));
+    let mut reserved = Vec::from_iter(keys.iter().copied());
+    reserved.retain(|key| cx.ledger().reservation(*key).is_some());
+    if reserved.is_empty() {
+        return delete_due(cx, group, keys, Box::new(is_recorded_due), next_page);
+    }
+
+    // A reservation stays while its upload is arriving, since the upload would be refused without it.
+    let names = reserved
+        .iter()
+        .map(|key| cx.name(*key))
+        .collect::<Result<_, _>>()?;
+    cx.job(Job::DeletePartials(names), move |cx, output| {
+        let Output::Deleted(are_idle) = output else {
+            return Err(UNAVAILABLE);
+        };
+        for (key, is_idle) in reserved.iter().zip(are_idle) {
+            if !is_idle {
+                keys.remove(key);
+            }
+        }
+        delete_due(cx, group, keys, Box::new(is_recorded_due), next_page)
+    })
 }
 
 /// Deletes those of `keys` that are due and that the group's latest manifest does not name.

@@ -64,11 +64,34 @@ fn reserve(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
     if ledger.objects.get(&key).is_some_and(evades_quota) && ledger.limit(cx.task.blobs.limit()).is_some() {
         return Err(Refusal::plain(Code::Backpressure, Cause::ObjectSizeChanged));
     }
+
+    // What a broken upload of the former size has left would be outside the quota if the record shrinks or is aborted.
+    let is_resized = ledger
+        .objects
+        .get(&key)
+        .is_some_and(|before| before.bytes != bytes);
+    if is_resized {
+        let job = Job::DeletePartials(vec![cx.name(key)?]);
+        return cx.job(job, move |cx, output| match output {
+            Output::Deleted(_) => commit_reservation(cx, key, bytes),
+            _ => Err(UNAVAILABLE),
+        });
+    }
+    commit_reservation(cx, key, bytes)
+}
+
+/// Stores a reservation of `bytes` if there is room for it, and answers with its upload URL or its multipart upload.
+fn commit_reservation(cx: Running<'_>, key: Key, bytes: u64) -> StepResult {
+    let ledger = cx.ledger();
     require_room(&cx, key, bytes)?;
 
     // Besides its quota, a workspace is limited to a share of the free disk space. A renewal is exempt from that check,
     // so an interrupted upload can be resumed on a nearly full disk.
-    let new_bytes = if reserved.is_none() { bytes } else { 0 };
+    let new_bytes = if ledger.reservation(key).is_none() {
+        bytes
+    } else {
+        0
+    };
     if new_bytes > 0 {
         cx.env().require_object_share(cx.realm, new_bytes)?;
     }
