@@ -96,8 +96,9 @@ pub(crate) const PRIOR_WRAP_MS: u64 = 30 * 86_400_000;
 /// recovery key replaces itself.
 pub(crate) const ROTATION_PAUSE_MS: u64 = 86_400_000;
 
-/// One in this many scheduled collector passes lists the object store. The first pass never does.
-pub(crate) const PASSES_PER_LISTING: u64 = 96;
+/// The time between the scheduled collector passes that list the object store, in intervals between passes. That is a
+/// day by default.
+pub(crate) const INTERVALS_PER_LISTING: u64 = 96;
 /// About how many records the collector changes in one commit. The protocol has no such limit, but clients' operations
 /// wait in the same queue, so a long commit would delay them.
 pub(crate) const SWEPT_PER_COMMIT: usize = 512;

@@ -1,6 +1,7 @@
 //! Media objects: reservations, multipart uploads, claims and collection, on a real directory store and virtual time.
 
 mod calling;
+mod listings;
 mod nodes;
 mod unmoved;
 mod unrecorded;

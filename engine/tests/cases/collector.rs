@@ -139,7 +139,8 @@ fn tokens(w: &World) -> Vec<u8> {
 
 // ---- the schedule
 
-/// The collector first sleeps for the interval plus up to 10 %. The first pass is not a listing pass; the 96th is.
+/// The collector first sleeps for the interval plus up to 10 %. The first pass is not a listing pass. The first one
+/// that comes 96 intervals after it is.
 #[test]
 fn passes_keep_their_interval() {
     const INTERVAL_MS: u64 = 10_000;
@@ -150,7 +151,8 @@ fn passes_keep_their_interval() {
     let passed = |w: &World| w.metrics[0].collector_passed_ms.get();
     let mut last_ms = begun_ms;
     let mut jitters = Vec::new();
-    for n in 1..=96_u64 {
+    let mut listed_ms = None;
+    for n in 1..=100_u64 {
         let (before, loads) = (passed(&w), w.store.calls(Kind::Load));
         w.advance(INTERVAL_MS - 1);
         assert_eq!(passed(&w), before, "pass {n} is not before its time");
@@ -166,7 +168,11 @@ fn passes_keep_their_interval() {
         assert_eq!(last_ms, w.now.mono_ms);
         // The realm, and in a listing its partitions of larger values.
         let whole = w.store.calls(Kind::Load) - loads;
-        assert_eq!(whole, if n == 96 { 1 + 2 } else { 1 }, "pass {n}");
+        let is_listing = last_ms >= *listed_ms.get_or_insert(last_ms) + 96 * INTERVAL_MS;
+        assert_eq!(whole, if is_listing { 1 + 2 } else { 1 }, "pass {n}");
+        if is_listing {
+            listed_ms = Some(last_ms);
+        }
     }
     jitters.dedup();
     assert!(jitters.len() > 10, "{jitters:?}");

@@ -55,7 +55,7 @@ struct World {
     /// Until when the founder waits for the answer to its request, or 0 if it has none outstanding.
     waits_until_us: u64,
     actions_left: u32,
-    /// Every partition that the engine has written to.
+    /// Every partition of the tenant that the engine has written to.
     partitions: BTreeSet<Partition>,
     /// The shard and ticket of each write in flight.
     writing: BTreeSet<(usize, u64)>,
@@ -251,7 +251,9 @@ impl Scenario for World {
             self.shown = None;
         }
 
-        if let Request::Commit(partition, _, batch) = request {
+        if let Request::Commit(partition, _, batch) = request
+            && partition.realm == codes::realm(0)
+        {
             self.partitions.insert(partition.clone());
             if partition.part == "wraps" && host.sabotaged("unseen-record") {
                 let copies = Vec::from_iter(batch.writes.iter().map(|write| Write {

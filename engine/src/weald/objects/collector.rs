@@ -3,13 +3,14 @@
 //! pauses and memory.
 //!
 //! A *pass* sweeps every workspace once, on a timer or at the operator's request, and a node leads only one at a time. A
-//! *listing* pass (every 96th scheduled one, or on request) also reads the large partitions in full and lists the object
+//! *listing* pass (daily by default, or on request) also reads the large partitions in full and lists the object
 //! store, to find leftovers. A realm that was loaded only for its sweep is unloaded again, unless it was used meanwhile.
 //! A read-only relay deletes nothing, and a workspace that is not active is not swept.
 //!
 //! | Module | Contents |
 //! | --- | --- |
 //! | [`leader`] | in a cluster, sends the workspaces of a pass to their owners |
+//! | [`listings`] | chooses the scheduled passes that are listing passes |
 //! | [`orders`] | in a cluster, sweeps the workspaces that a leader names |
 //! | [`realm`] | runs the steps of one realm's sweep |
 //! | [`steps`] | computes the writes of each step |
@@ -17,6 +18,7 @@
 //! | [`tally`] | keeps that count for each group, from one pass to the next |
 
 pub(crate) mod leader;
+mod listings;
 pub(crate) mod orders;
 mod overdue;
 pub(crate) mod realm;
@@ -30,7 +32,6 @@ use crate::weald::context::env::Env;
 use crate::weald::context::{Context, Part, Reply};
 use crate::weald::control::keys::TakenPackages;
 use crate::weald::ids::RealmIdx;
-use crate::weald::limits::PASSES_PER_LISTING;
 use crate::weald::realm::object_store::Blobs;
 use crate::weald::realm::sweep::Depth;
 use drover_storage::RealmId;
@@ -43,7 +44,8 @@ use std::sync::Arc;
 pub(crate) struct Collector {
     /// Monotonic time of the next pass. Set only on shard 0, from its first turn.
     next_ms: Option<u64>,
-    /// How many scheduled passes have come due since the start, including those that were skipped.
+    /// How many scheduled passes have come due since the start, including those that were skipped. It varies the
+    /// jitter.
     passes: u64,
     /// The running pass; shard 0 only.
     pass: Option<Pass>,
@@ -163,9 +165,8 @@ impl Collector {
         self.passes += 1;
         self.schedule_pass(cx);
         let leads = matches!(cx.placement.owner_of(|| Slot::FIRST), Owner::Here(_));
-        if self.pass.is_none() && leads {
-            let listing = self.passes.is_multiple_of(PASSES_PER_LISTING);
-            self.begin_pass(listing, Vec::new(), cx);
+        if self.pass.is_none() && leads && self.open_pass(Vec::new(), cx) {
+            self.choose_listing(cx);
         }
     }
 
@@ -181,8 +182,15 @@ impl Collector {
 
     /// Starts a pass, whose counts are sent to `replies` when it ends.
     fn begin_pass(&mut self, listing: bool, replies: Vec<Reply<Collected>>, cx: &mut Context<'_, Self>) {
+        if self.open_pass(replies, cx) {
+            self.run_pass(listing, cx);
+        }
+    }
+
+    /// Notes that a pass is running, so that no other begins. Returns `false` if this node may not lead one now.
+    fn open_pass(&mut self, replies: Vec<Reply<Collected>>, cx: &Context<'_, Self>) -> bool {
         if cx.draining || cx.is_lease_overdue() {
-            return; // dropping the replies tells the callers that no pass ran
+            return false; // dropping the replies tells the callers that no pass ran
         }
 
         self.pass = Some(Pass {
@@ -191,7 +199,11 @@ impl Collector {
             sum: Collected::default(),
             replies,
         });
+        true
+    }
 
+    /// Begins the work of the pass that has been opened, as a listing pass if `listing` is set.
+    fn run_pass(&mut self, listing: bool, cx: &mut Context<'_, Self>) {
         if !listing || cx.directory.blobs().is_none() {
             let depth = Depth {
                 listing,

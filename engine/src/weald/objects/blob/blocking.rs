@@ -2,7 +2,7 @@
 //! for checking uploads. It waits for the store, so no shard may call it.
 
 use super::multipart::tagged;
-use super::operator::{MARKER, batch, marker, marker_partition};
+use super::operator::{MARKER, WAITING_SINCE, batch, listing_partition, marker, marker_partition};
 use crate::weald::realm::bootstrap::realm_key;
 use crate::weald::realm::ledger::{LIFETIME_MS, OBJECT, Object, Upload, UploadState};
 use crate::weald::realm::names::DELETING;
@@ -37,7 +37,12 @@ const WORKSPACES_AT_ONCE: usize = 64;
 /// # Errors
 /// Those of the store.
 pub fn set_restore_marker(store: &dyn Store, passes: u64) -> Result<(), StoreError> {
-    wait(|done| store.commit(marker_partition(), GENERATION, batch(marker(passes)), done)).map(drop)
+    wait(|done| store.commit(marker_partition(), GENERATION, batch(marker(passes)), done))?;
+
+    // By the clock of a restored store a listing is overdue, and would use up one of the marker's passes at once.
+    // Without the stored time, the wait begins anew.
+    let restart = batch(records::remove(WAITING_SINCE.to_vec()));
+    wait(|done| store.commit(listing_partition(), GENERATION, restart, done)).map(drop)
 }
 
 /// An object that a manifest has claimed.

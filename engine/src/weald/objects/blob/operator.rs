@@ -1,4 +1,4 @@
-//! The restore marker, as the shards set and use it.
+//! The restore marker, as the shards set and use it, and the stored time by which listing passes come due.
 //!
 //! After a restore, the object store may hold objects that the restored records do not know. The *restore marker* is a
 //! stored count of the collector's listing passes that must leave such objects alone; each listing pass uses up one.
@@ -7,6 +7,7 @@ use super::task::Objects;
 use crate::core::{Answer, Request};
 use crate::weald::context::{Context, Part, Reply};
 use crate::weald::realm::records;
+use drover_storage::cluster::Slot;
 use drover_storage::control::{Check, ControlBatch, Outcome, Write};
 use drover_storage::{Partition, RealmId};
 
@@ -14,6 +15,16 @@ use drover_storage::{Partition, RealmId};
 /// would list the object store leave objects without a record alone.
 pub const RESTORE_MARKER_PASSES: u64 = 4;
 pub(super) const MARKER: &[u8] = b"restore-marker";
+/// The key of the time from which the wait for the next listing pass counts, in Unix milliseconds.
+pub(crate) const WAITING_SINCE: &[u8] = b"listing-waits-since";
+
+/// The partition of [`WAITING_SINCE`]. It is in the first slot, whose owner starts the scheduled passes, because only a
+/// slot's owner may write there.
+pub(crate) fn listing_partition() -> Partition {
+    let mut candidates = (0_u64..).map(|number| RealmId(format!("collector:{number}").into()));
+    let found = candidates.find(|candidate| Slot::of(candidate) == Slot::FIRST);
+    Partition::main(found.expect("the candidates do not end"))
+}
 
 /// The realm that holds the restore marker. In a cluster only its owner may write it.
 pub fn restore_marker_realm() -> RealmId {
