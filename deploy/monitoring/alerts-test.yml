@@ -108,6 +108,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'drover_objects_disk_free_bytes{instance="small"}', values: '3e9x10 2e9x30' }
+      - { series: 'drover_objects_disk_size_bytes{instance="small"}', values: '1e10x40' }
+      - { series: 'drover_objects_disk_free_bytes{instance="large"}', values: '6e10x10 4e10x30' }
+      - { series: 'drover_objects_disk_size_bytes{instance="large"}', values: '1e12x40' }
+    alert_rule_test:
+      - { alertname: DroverObjectDiskAlmostFull, eval_time: 9m }
+      - alertname: DroverObjectDiskAlmostFull
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { instance: "small", severity: "warning" }
+            exp_annotations: { summary: "The disk of the media objects is almost full. The largest workspaces can no longer upload below about 1 GiB of free space." }
+          - exp_labels: { instance: "large", severity: "warning" }
+            exp_annotations: { summary: "The disk of the media objects is almost full. The largest workspaces can no longer upload below about 1 GiB of free space." }
+
+  - interval: 1m
+    input_series:
       - { series: 'drover_store_erasure_age_seconds{instance="a"}', values: '171000+60x60' }
       - { series: 'drover_store_erasure_interval_seconds{instance="a"}', values: '86400x60' }
       - { series: 'drover_store_erasure_age_seconds{instance="weekly"}', values: '171000+60x60' }

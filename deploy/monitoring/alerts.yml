@@ -57,6 +57,15 @@ groups:
         annotations:
           summary: "At this rate, workspaces can no longer write within a day."
 
+      - alert: DroverObjectDiskAlmostFull
+        expr: >
+          drover_objects_disk_free_bytes < 2 * 1024 ^ 3
+          or drover_objects_disk_free_bytes < drover_objects_disk_size_bytes / 20
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of the media objects is almost full. The largest workspaces can no longer upload below about 1 GiB of free space."
+
       - alert: DroverErasureBehind
         expr: drover_store_erasure_age_seconds > drover_store_erasure_interval_seconds + 24 * 3600
         labels: { severity: warning }

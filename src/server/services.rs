@@ -46,7 +46,7 @@ pub(super) fn attach(running: &Running, mut setup: Setup<'_>) -> Result<Vec<Box<
         weald::quic::attach(&mut setup)?;
         weald::app::attach(&mut setup);
         let media = Media::attach(&mut setup, &running.directory, running.may_delete_objects())?;
-        weald::disk::watch(&setup, &media.objects, &running.directory)?;
+        weald::disk::watch(&setup, &media, &running.directory)?;
         services.push(Box::new(running.media.get_or_init(|| media).clone()));
     }
     for protocol in SERVICES {

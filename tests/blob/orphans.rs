@@ -1,9 +1,11 @@
 //! Objects whose records a restore has lost, or that an empty store never had.
 
 use crate::support::*;
+use drover_common::folder::Space;
 use drover_storage::RealmId;
 use drover_storage::blob::ObjectName;
 use drover_test_support::relay::Relay;
+use drover_test_support::wait::until;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -54,6 +56,29 @@ async fn the_restore_marker_protects_orphans_and_outlasts_a_forced_deletion() {
     let orphan = plant_orphan(&site.relay);
     site.relay.command(&["blob", "orphans", "--delete"]);
     assert!(!orphan.exists());
+}
+
+#[tokio::test]
+async fn the_metrics_show_the_folders_disk_and_what_the_last_listing_found() {
+    let mut site = Site::new(&[]).await;
+    site.member.upload_and_claim(b"recorded").await;
+    let folder = site.relay.data.path().join("blobs");
+    let realm = RealmId("ws:relay.example".into());
+    let name = ObjectName::new(&realm, &site.member.group.0, &[0; 32]).unwrap();
+    fs::write(folder.join(name.as_str()), "abc").unwrap();
+    let unrecorded = || site.relay.metric("drover_objects_unrecorded_bytes");
+
+    assert_eq!(site.sweep()["unrecorded_bytes"], 3);
+    let ordinary = site.operator("POST", "/gc/sweep", r#"{"storage_listing":false}"#);
+    assert!(ordinary.json()["unrecorded_bytes"].is_null());
+    assert_eq!(unrecorded(), 3);
+    site.relay.command(&["blob", "orphans", "--delete"]);
+    site.sweep();
+    until(|| unrecorded() == 0);
+
+    let size_bytes = Space::of(&folder).unwrap().total_bytes;
+    assert_eq!(site.relay.metric("drover_objects_disk_size_bytes"), size_bytes);
+    assert!((1..size_bytes).contains(&site.relay.metric("drover_objects_disk_free_bytes")));
 }
 
 #[tokio::test]

@@ -39,6 +39,7 @@ const NOTHING: Collected = Collected {
         oldest_days: 0,
     },
     steps_failed: 0,
+    unrecorded_bytes: None,
 };
 
 /// A configuration in which no scheduled pass interferes with a test.

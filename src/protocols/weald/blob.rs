@@ -17,8 +17,11 @@ use crate::config::sections::{node, tls};
 use crate::config::{Config, Key, Storage};
 use crate::failure::Failure;
 use crate::protocols::service::{Service, Setup};
+use arc_swap::ArcSwapOption;
 use drover_backends::objects::{BlobStore, cause};
 use drover_common::atomic_file::{self, IfExists};
+use drover_common::folder::Space;
+use drover_common::prometheus::{Page, gauge};
 use drover_engine::Directory;
 use drover_engine::core::Mail;
 use drover_engine::weald::blob::{Blobs, References};
@@ -190,6 +193,10 @@ pub(crate) struct Media {
     uploads_aborted: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
+    /// The size of the objects without a record that the collector's last listing found.
+    unrecorded_bytes: AtomicU64,
+    /// The latest measurement of the blob folder's disk. A scrape makes none itself, since a network share can hang.
+    disk_space: ArcSwapOption<Space>,
 }
 
 /// The media quota of a workspace that has none of its own, in bytes.
@@ -238,6 +245,8 @@ impl Media {
             uploads_aborted: AtomicU64::new(0),
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
+            unrecorded_bytes: AtomicU64::new(0),
+            disk_space: ArcSwapOption::empty(),
         });
         // A job for which no worker of the object store became free counts as a refusal for its workspace.
         let counter = Arc::downgrade(&media);
@@ -343,6 +352,9 @@ impl Media {
             self.objects_deleted.fetch_add(collected.blobs_deleted, Relaxed);
             self.uploads_aborted
                 .fetch_add(collected.multipart_aborted, Relaxed);
+            if let Some(bytes) = collected.unrecorded_bytes {
+                self.unrecorded_bytes.store(bytes, Relaxed);
+            }
             // This cleans up only uploads that have not become objects, and empty directories. It does not go by the
             // store's records, so it needs no `may_delete`.
             self.objects.submit_for(None, Job::ExpireStaged, drop);
@@ -368,6 +380,14 @@ impl Media {
         )
     }
 
+    /// Measures the blob folder's disk, and returns how many more bytes of objects fit on it. `None` for a bucket, or if
+    /// the file system reports no size. Blocks.
+    pub(super) fn measure_disk(&self) -> Option<u64> {
+        let folder = self.objects.as_directory()?;
+        self.disk_space.store(Space::of(folder.path()).map(Arc::new));
+        folder.room_bytes()
+    }
+
     /// Bytes of objects that this node has received, and that it has sent.
     pub(crate) fn moved(&self) -> (u64, u64) {
         (self.bytes_in.load(Relaxed), self.bytes_out.load(Relaxed))
@@ -387,6 +407,21 @@ impl Media {
 impl Service for Arc<Media> {
     fn started(&self, relay: &Relay) {
         self.post.get_or_init(|| Box::new(relay.poster()));
+    }
+
+    fn metrics(&self, page: &mut Page) {
+        #[rustfmt::skip]
+        page.add([
+            gauge("drover_objects_unrecorded_bytes", self.unrecorded_bytes.load(Relaxed), "Bytes of objects without a record that the collector's last listing found. It is 0 until the first listing after a start, and on the nodes that do not lead the collector."),
+        ]);
+
+        if let Some(space) = self.disk_space.load_full() {
+            #[rustfmt::skip]
+            page.add([
+                gauge("drover_objects_disk_free_bytes", space.free_bytes, "Free bytes on the file system of the folder of objects. Absent with a bucket."),
+                gauge("drover_objects_disk_size_bytes", space.total_bytes, "Size of the file system of the folder of objects. Absent with a bucket."),
+            ]);
+        }
     }
 }
 

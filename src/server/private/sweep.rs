@@ -41,6 +41,7 @@ fn summary(collected: &Collected) -> Value {
         "invites_expired": collected.invites_expired,
         "storage_listings": collected.storage_listings,
         "storage_listing_suppressed": collected.storage_listing_suppressed,
+        "unrecorded_bytes": collected.unrecorded_bytes,
         "retention_overdue": {
             "envelopes": overdue.envelopes,
             "workspaces": overdue.workspaces,

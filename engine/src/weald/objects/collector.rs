@@ -219,6 +219,7 @@ impl Collector {
         Self::spend_restore_marker_at_owner(cx, |collector, was_set, cx| {
             if let Some(pass) = &mut collector.pass {
                 pass.sum.storage_listing_suppressed = was_set;
+                pass.sum.unrecorded_bytes = (!was_set).then_some(0);
             }
             let depth = Depth {
                 listing: true,
@@ -350,6 +351,7 @@ fn log(sum: &Collected) {
         invites_expired = sum.invites_expired,
         storage_listings = sum.storage_listings,
         storage_listing_suppressed = sum.storage_listing_suppressed,
+        unrecorded_bytes = sum.unrecorded_bytes,
         steps_failed = sum.steps_failed,
         "collector pass"
     );

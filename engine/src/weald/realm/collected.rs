@@ -64,6 +64,10 @@ pub struct Collected {
     /// Steps that failed. The next pass retries them.
     #[n(13)]
     pub steps_failed: u64,
+    /// The size of the objects without a record that the listings found, including any that the pass then deleted. `None`
+    /// if the pass did not list the object store.
+    #[n(14)]
+    pub unrecorded_bytes: Option<u64>,
 }
 
 impl Collected {
@@ -75,6 +79,7 @@ impl Collected {
             storage_listings: 0,
             retention_overdue: Overdue::default(),
             steps_failed: 0,
+            unrecorded_bytes: None,
             ..self
         }
     }
@@ -109,6 +114,9 @@ impl AddAssign for Collected {
         self.storage_listing_suppressed |= other.storage_listing_suppressed;
         self.retention_overdue += other.retention_overdue;
         add(&mut self.steps_failed, other.steps_failed);
+        if let Some(bytes) = other.unrecorded_bytes {
+            add(self.unrecorded_bytes.get_or_insert(0), bytes);
+        }
     }
 }
 

@@ -72,6 +72,9 @@ fn an_object_without_a_record_is_kept_served_and_not_counted() {
     assert_eq!(m.deleted_after(4000 * DAY_MS), 0);
     m.expect(get(2), "Download");
     m.uses(100, 0);
+
+    let found = [Pass::Listing, Pass::Ordinary].map(|pass| m.run_pass(pass).unrecorded_bytes);
+    assert_eq!(found, [Some(10), None]);
 }
 
 #[test]

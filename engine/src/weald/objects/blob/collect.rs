@@ -168,13 +168,24 @@ fn next_group(mut cx: Running<'_>, after: Option<GroupId>) -> StepResult {
 
 /// Deletes the objects in `listed`, the object store's listing of `group`, that have no record and are due. Then goes on
 /// to the group's recorded objects.
-fn delete_orphans(cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Object>) -> StepResult {
+fn delete_orphans(mut cx: Running<'_>, group: GroupId, mut listed: Vec<blob::Object>) -> StepResult {
     if listed.is_empty() || cx.env().draining {
         return delete_recorded(cx, group, Included(first_key(group)));
     }
 
-    let page = listed.drain(listed.len().saturating_sub(PAGE)..);
+    let page = listed.split_off(listed.len().saturating_sub(PAGE));
+    let unrecorded = page.iter().filter(|object| {
+        let key = object.name.split().map(|(_, _, hash)| (group, Hash(hash)));
+        key.is_some_and(|key| !cx.ledger().objects.contains_key(&key))
+    });
+    let unrecorded_bytes = Some(unrecorded.fold(0, |sum, object| object.bytes.saturating_add(sum)));
+    cx.tell(Notice::Collected(Collected {
+        unrecorded_bytes,
+        ..Collected::default()
+    }));
+
     let stored_ms: BTreeMap<Key, u64> = page
+        .iter()
         .filter_map(|object| {
             let (_, _, hash) = object.name.split()?;
             Some(((group, Hash(hash)), object.modified_ms?))

@@ -183,6 +183,10 @@ impl Collector {
 /// them.
 pub(crate) fn pass_ended_elsewhere(env: &Env) {
     if let Some(blobs) = env.directory.blobs() {
-        (blobs.on_pass)(&Collected::default());
+        // A node that used to lead gives up the result of its last listing, so that a sum over the nodes stays right.
+        (blobs.on_pass)(&Collected {
+            unrecorded_bytes: Some(0),
+            ..Collected::default()
+        });
     }
 }
