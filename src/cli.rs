@@ -13,6 +13,7 @@
 //! | [`certificate`] | `drover certificate` |
 //! | [`health`] | `healthcheck` and `status` |
 //! | [`store`] | `migrate`, `verify`, `snapshot` and `repair`, with [`store_check`] |
+//! | [`erase`] | `drover erase` |
 //! | [`backup`] | `export` and `import` |
 //! | [`blob`] | `put`, `get` and `blob` |
 //! | [`tools`] | `bench`, [`demo`] and [`conform`] |
@@ -34,6 +35,7 @@ mod completions;
 mod conform;
 mod context;
 mod demo;
+mod erase;
 mod federation;
 mod health;
 mod invite_log;
@@ -95,6 +97,7 @@ commands! {
     Tools(tools::Command),
     Health(health::Command),
     Store(store::Command),
+    Erase(erase::Command),
     Federation(federation::Command),
     TrueSeal(trueseal::Command),
     Backup(backup::Command),

@@ -14,6 +14,8 @@
 //! | [`private`] | the private listener: readiness, metrics, operator routes |
 //! | [`tenants`] | saving the usage totals of workspaces, and deleting workspaces |
 //! | [`deletions`] | the workspaces whose deletion has been requested |
+//! | [`erasure`] | erasing deleted data on request, and the time of that in the last bills |
+//! | [`removals`] | which deleted workspaces an erasure pass has covered |
 //! | [`rows`] | the figures of many workspaces, for a list |
 //! | [`operator_key`] | the key file that authorises commands to a running relay |
 //! | [`remote`] | how a command reaches the running relay |
@@ -26,6 +28,7 @@
 
 mod deletions;
 mod digest;
+pub(crate) mod erasure;
 pub(crate) mod identity;
 mod key_log;
 mod last_bills;
@@ -36,6 +39,7 @@ mod policy;
 pub(crate) mod preflight;
 pub(crate) mod private;
 pub(crate) mod remote;
+mod removals;
 mod rows;
 mod running;
 pub(crate) mod serve;

@@ -93,7 +93,7 @@ pub mod import {
 
 /// Deletes a workspace from the store, in steps of bounded size. It blocks, so a relay runs it beside its shards.
 pub mod removal {
-    pub use super::realm::names::{DELETING, is_placeholder, placeholder};
+    pub use super::realm::names::{DELETING, REMOVED, is_placeholder, placeholder};
     pub use super::tenant::blocking::removal::*;
 }
 

@@ -1,4 +1,4 @@
-//! The private listener that `drover workspace` and `drover top` ask: that of the relay on this machine, with its
+//! The private listener that `drover workspace`, `top` and `erase` ask: that of the relay on this machine, with its
 //! `operator.key`, or the one at `--url`, with a token.
 
 use crate::base::http::TOKEN_HEADER;
@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 /// The timeout of a request for the list of workspaces. It is long because the first such request after a start reads
 /// them all from the store.
 const LISTING: Duration = Duration::from_secs(300);
+/// The timeout of a request to erase deleted data, which may rewrite much of the store.
+const ERASURE: Duration = Duration::from_secs(24 * 3600);
 /// The pause before the second attempt to connect to `--url`, so that a proxy that is restarting can come back.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// How long an idle connection to `--url` is used again. A relay closes it after 10 s, and a NAT may forget it unnoticed.
@@ -64,8 +66,11 @@ impl<'a> Listener<'a> {
 
     /// The relay's response, whatever its status.
     pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Result<Answer, Failure> {
-        let is_listing = method == "GET" && path.split('?').next() == Some("/workspaces");
-        let timeout = if is_listing { LISTING } else { operator::TIMEOUT };
+        let timeout = match (method, path.split('?').next()) {
+            ("GET", Some("/workspaces")) => LISTING,
+            ("POST", Some("/erase")) => ERASURE,
+            _ => operator::TIMEOUT,
+        };
         match &self.remote {
             Some(remote) => remote.ask(method, path, body, timeout),
             None => ask_as_operator(self.config, Request::new(method, path, body).waiting(timeout)),

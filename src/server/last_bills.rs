@@ -7,19 +7,23 @@
 //! here blocks.
 
 use crate::protocols::weald::inspect;
-use crate::protocols::weald::workspace::now_ms;
+use crate::protocols::weald::workspace::{hex, now_ms};
 use drover_engine::weald::bootstrap::realm_key;
-use drover_engine::weald::removal::placeholder;
-use drover_engine::weald::tenant::Tenant;
-use drover_storage::control::{Check, ControlBatch, Outcome, Write};
-use drover_storage::{Partition, RealmId, Store, StoreError, wait};
+use drover_engine::weald::removal::{DELETING, REMOVED, placeholder};
+use drover_engine::weald::tenant::{Tenant, stored_id};
+use drover_storage::control::{Check, ControlBatch, DirectoryKey, DirectoryKind, Outcome, Write};
+use drover_storage::{Generation, Partition, RealmId, Store, StoreError, wait};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// How long a deleted workspace's last bill is kept: 35 days, so that a monthly job finds it.
-const KEPT_MS: u64 = 35 * 86_400_000;
+pub(super) const KEPT_MS: u64 = 35 * 86_400_000;
 /// How many bytes of a slot's earlier bills are searched for expired ones each time that a bill is stored.
 const SCAN_BYTES_MAX: usize = 64 << 10;
+/// The name of a placeholder's partition of bills.
+const BILLS: &str = "bills";
+/// How many of the placeholders' partitions are listed at once.
+const LISTED_PARTITIONS: usize = 256;
 
 #[derive(Serialize, Deserialize)]
 struct Bill {
@@ -27,8 +31,8 @@ struct Bill {
     document: Value,
 }
 
-fn bills_partition(realm: &RealmId) -> Partition {
-    Partition::new(placeholder(realm), "bills")
+pub(super) fn bills_partition(realm: &RealmId) -> Partition {
+    Partition::new(placeholder(realm), BILLS)
 }
 
 fn unexpired(record: &[u8], now_ms: u64) -> Option<Value> {
@@ -53,8 +57,10 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
     let realm = &tenant.report.realm;
     let document = inspect::document(tenant);
     let now_ms = now_ms();
-    // A bill with another id is that of an earlier workspace of the same name, and is replaced.
-    if let Some(kept) = find(store, realm)?.filter(|kept| kept["id"] == document["id"]) {
+    // A bill with another id is that of an earlier workspace of the same name, and is replaced. So is one that is
+    // erased, since its workspace can only be here because it was restored.
+    let is_current = |kept: &Value| kept["id"] == document["id"] && kept["erased"].is_null();
+    if let Some(kept) = find(store, realm)?.filter(is_current) {
         return Ok(kept);
     }
 
@@ -88,6 +94,72 @@ pub(super) fn keep(store: &dyn Store, tenant: &Tenant) -> Result<Value, StoreErr
     match wait(|done| store.commit(bills_partition(realm), tenant.generation, batch, done))? {
         Outcome::Applied => Ok(document),
         Outcome::Refused => Err(StoreError::NotCommitted),
+    }
+}
+
+/// Writes the present time as `erased` into each bill that lacks it, if its workspace is gone and `is_covered` says that
+/// an erasure pass has followed the removal. `is_covered` gets the workspace's key in the directory.
+pub(super) fn note_erased(
+    store: &dyn Store,
+    is_covered: &dyn Fn(&DirectoryKey) -> bool,
+) -> Result<(), StoreError> {
+    let mut after = None;
+    loop {
+        let page = wait(|done| store.partitions(REMOVED.to_owned(), after, LISTED_PARTITIONS, done))?;
+        for partition in page.iter().filter(|partition| partition.part == BILLS) {
+            for (name_hash, record) in wait(|done| store.load(partition.clone(), done))? {
+                let Ok(mut bill) = serde_json::from_slice::<Bill>(&record) else {
+                    continue;
+                };
+                let key = DirectoryKey {
+                    kind: DirectoryKind::Realm,
+                    name: name_hash.clone(),
+                };
+                // `is_covered` comes last, so that it knows of any removal that the directory shows to have ended.
+                let is_due = bill.document.is_object()
+                    && bill.document["erased"].is_null()
+                    && is_gone(store, &key, &bill.document)?
+                    && is_covered(&key);
+                if !is_due {
+                    continue;
+                }
+
+                bill.document["erased"] = now_ms().into();
+                let noted = serde_json::to_vec(&bill).or(Err(StoreError::NotCommitted))?;
+                let batch = ControlBatch {
+                    checks: vec![Check::Equals(name_hash.clone(), record)],
+                    writes: vec![Write {
+                        key: name_hash,
+                        value: Some(noted.into()),
+                    }],
+                    ..ControlBatch::default()
+                };
+                // The check fails only if the bill has just been noted or replaced. Only the embedded store has passes,
+                // and that has one generation.
+                wait(|done| store.commit(partition.clone(), Generation::FIRST, batch, done))?;
+            }
+        }
+
+        // A page that is not full ends the listing.
+        after = page.get(LISTED_PARTITIONS - 1).cloned();
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Whether the workspace of a bill's `document` is removed, and has not been restored. Its name may have passed on.
+fn is_gone(store: &dyn Store, key: &DirectoryKey, document: &Value) -> Result<bool, StoreError> {
+    match wait(|done| store.lookup(vec![key.clone()], done))?
+        .pop()
+        .flatten()
+    {
+        None => Ok(true),
+        Some(entry) if entry.value == DELETING => Ok(false),
+        Some(entry) => {
+            let id = stored_id(store, &entry.realm)?;
+            Ok(id.is_some_and(|id| document["id"] != hex(&id)))
+        }
     }
 }
 

@@ -15,6 +15,7 @@
 //! | [`ready`] | `/readyz` and `/servingz` |
 //! | [`mod@metrics`] | `/metrics` |
 //! | [`mod@sweep`] | `/gc/sweep` |
+//! | [`erase`] | `/erase` |
 //! | [`workspaces`] | `/workspaces` |
 //! | [`expected_id`] | refusing a change that was meant for an earlier workspace of the same name |
 //! | [`listing`], [`ranking`] | listing all workspaces or a page of them; selecting and sorting the workspaces of a page |
@@ -29,6 +30,7 @@ mod access;
 mod audit;
 mod connections;
 mod console;
+mod erase;
 mod expected_id;
 mod failures;
 mod hostnames;
@@ -125,6 +127,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str, store_id: Option<StoreId>
         .route("/hostnames", get(hostnames::list))
         .route("/quic/connections", get(quic_connections))
         .route("/snapshot", post(snapshot))
+        .route("/erase", post(erase::erase))
         .route("/export", post(transfer::export))
         .route("/import", post(transfer::import))
         .route_layer(middleware::from_fn_with_state(

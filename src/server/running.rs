@@ -78,6 +78,8 @@ pub(crate) struct Running {
     pub(crate) directory: Arc<Directory>,
     /// The requests for the task that removes the workspaces that are being deleted.
     pub(super) deletions: super::deletions::Deletions,
+    /// When those removals have ended, which decides whether an erasure pass has covered them.
+    pub(super) removals: super::removals::Removals,
     /// Tracks whether clients are active, which decides whether an import may run at full speed.
     traffic: super::traffic::Traffic,
     /// The client of the push gateway. `None` with push off.
@@ -172,6 +174,7 @@ impl Running {
             listing: Arc::default(),
             directory,
             deletions: super::deletions::Deletions::default(),
+            removals: super::removals::Removals::default(),
             traffic: super::traffic::Traffic::default(),
             ringer,
         }

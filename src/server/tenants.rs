@@ -178,6 +178,7 @@ impl Upkeep {
             tokio::select! {
                 () = identify => {}
                 () = save_totals(&running), if has_tenants => {}
+                () = super::erasure::watch_passes(&running), if has_tenants => {}
                 () = finish_deletions(&running), if has_tenants => {}
                 () = running.deletions.wake.notified(), if !has_tenants => {}
             }
@@ -260,7 +261,8 @@ async fn remove_served(running: &Arc<Running>, marked: &[DirectoryEntry]) -> boo
         if running.generation(&entry.realm).is_none() {
             continue;
         }
-        match remove(running, &entry.realm).await {
+        let removal = remove(running, &entry.realm);
+        match running.removals.track(&entry.realm, removal).await {
             Ok(()) => tracing::info!("a workspace was removed"),
             Err(_) if running.is_stopping() => return false,
             Err(error) => {

@@ -13,7 +13,7 @@ use drover_wire::id::Hash;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often a store runs [`Store::erase`] by itself, unless it is told otherwise. A pass can rewrite the whole store.
 pub const ERASE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -240,6 +240,17 @@ pub trait Store: Send + Sync {
     /// If some deleted data is still left, or the store does not support erasure.
     fn erase(&self) -> Result<(), StoreError> {
         Err(StoreError::NotCommitted)
+    }
+
+    /// Has the store run [`Self::erase`] on a thread of its own. Requests that wait together share one pass.
+    fn request_erasure(&self, done: Done<()>) {
+        done(Err(StoreError::NotCommitted));
+    }
+
+    /// When the last complete erasure pass began. Whatever was deleted before then is in none of the store's files.
+    /// `None` if no pass has ended since the store was opened, or if the store does not own its files.
+    fn erased_through(&self) -> Option<Instant> {
+        None
     }
 
     /// Adds the store's own metrics to the page.

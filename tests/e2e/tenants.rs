@@ -1,6 +1,7 @@
 //! Tenants through the operator's routes (docs/operating/hosting.md), on whichever store the suite runs on.
 
 mod bills;
+mod erasure;
 
 use drover_client::wire::blob::{Request, Response};
 use drover_client::wire::error::Code;

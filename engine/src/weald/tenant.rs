@@ -31,9 +31,9 @@ pub mod rows;
 
 pub use crate::weald::realm::meter::Totals;
 pub use crate::weald::realm::terms::{ArchivedTerms, LIMIT_MAX, Limit, State};
-pub use blocking::allows_transfer;
 pub use blocking::exported::ExportedWorkspaces;
 pub use blocking::incarnations::Incarnations;
+pub use blocking::{allows_transfer, stored_id};
 pub use request::{Answered, Request};
 
 use crate::core::ConnId;
@@ -81,6 +81,12 @@ pub struct Tenant {
     media_limit: Option<Option<u64>>,
 }
 
+/// The [id](Tenant::id) of the workspace with this salt.
+fn id_of(salt: &[u8]) -> [u8; 16] {
+    let hash = Hash::of(&[b"drover workspace id", salt]);
+    std::array::from_fn(|at| hash.0[at])
+}
+
 impl Tenant {
     /// What the operator sees of a loaded realm. The totals are left at zero.
     pub(crate) fn of(realm: &Realm, groups: usize, generation: Generation) -> Self {
@@ -90,10 +96,9 @@ impl Tenant {
             Some(genesis) if realm.is_unspent() => realm.invites.get(&Token(genesis.token)),
             _ => None,
         };
-        let id = Hash::of(&[b"drover workspace id", &realm.salt.0]);
 
         Self {
-            id: std::array::from_fn(|at| id.0[at]),
+            id: id_of(&realm.salt.0),
             created_ms: first_invite::created_ms(realm),
             invite_expires_ms: unspent_invite.map(|invite| invite.expires_ms),
             report: RealmReport::of(realm, groups),

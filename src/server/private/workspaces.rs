@@ -176,6 +176,8 @@ async fn last_bill(running: &Running, realm: &RealmId) -> Result<Value, Refusal>
     let bill = running.last_bill(realm).await.map_err(unavailable)?;
     let mut bill = bill.ok_or_else(|| refusal(Refused::Gone))?;
     bill["state"] = "deleted".into();
+    // The stored bill gets this field only with the erasure. Until then it is shown as null.
+    bill["erased"] = bill["erased"].take();
     Ok(bill)
 }
 

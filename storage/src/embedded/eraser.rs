@@ -1,15 +1,15 @@
 //! Removes deleted data from the disk, where a deletion alone leaves it in the files. A pass rewrites the log's affected
 //! segments and then the control store's database ([`super::control::rewrite`]), unless that has had no commit since
-//! the last pass. A thread runs a pass at every interval. After a start, or a failure other than damage, the next pass
-//! comes within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records whenever the disk is
-//! short of it.
+//! the last pass. A thread runs a pass at every interval, and on request. After a start, or a failure other than damage,
+//! the next pass comes within [`ERASE_RETRY`]. In between, the thread frees the space of deleted control records
+//! whenever the disk is short of it.
 //!
 //! The log is erased beside backups if the disk has ample room. The control store's rewrite, and with it the end of the
 //! pass, waits until no backup runs.
 
 use super::control::fjall_control::FjallControl;
 use crate::segments::LogEraser;
-use crate::{ERASE_INTERVAL, ERASE_RETRY, StoreError};
+use crate::{Done, ERASE_INTERVAL, ERASE_RETRY, StoreError};
 use drover_common::pace::PAUSE_FACTOR;
 use drover_common::process::threads::Thread;
 use std::io;
@@ -28,11 +28,19 @@ const WATCH_MAX: Duration = Duration::from_secs(300);
 /// log ends an erasure pass in progress.
 pub(super) struct Eraser {
     parts: Arc<Mutex<Parts>>,
-    /// When the last complete pass began, or else when the store was opened. It can be read during a pass.
-    erased_through: Arc<Mutex<Instant>>,
+    /// When the last complete pass began. It can be read during a pass.
+    erased_through: Arc<Mutex<Option<Instant>>>,
+    opened: Instant,
     interval: Mutex<Duration>,
-    /// The channel carries new intervals. Dropping the sender ends the thread.
-    thread: Option<(mpsc::Sender<Duration>, JoinHandle<()>)>,
+    /// Dropping the sender ends the thread.
+    thread: Option<(mpsc::Sender<Order>, JoinHandle<()>)>,
+}
+
+/// A message to the thread.
+enum Order {
+    SetInterval(Duration),
+    /// Run a pass now, and report its result.
+    Pass(Done<()>),
 }
 
 /// The log and the control store, from which deleted data is erased. An erasure pass holds the lock on this struct.
@@ -45,12 +53,12 @@ struct Parts {
     /// When the pass began that has erased the log, and whose rewrite of the control store a backup has put off.
     put_off: Option<Instant>,
     /// See [`Eraser::erased_through`].
-    erased_through: Arc<Mutex<Instant>>,
+    erased_through: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Eraser {
     pub(super) fn start(log: LogEraser, control: Arc<FjallControl>) -> io::Result<Self> {
-        let erased_through = Arc::new(Mutex::new(Instant::now()));
+        let erased_through = Arc::new(Mutex::new(None));
         let parts = Arc::new(Mutex::new(Parts {
             log,
             control,
@@ -59,12 +67,13 @@ impl Eraser {
             erased_through: erased_through.clone(),
         }));
 
-        let (sender, intervals) = mpsc::channel();
+        let (sender, orders) = mpsc::channel();
         let shared = parts.clone();
-        let thread = Thread::needed("drover-erase").spawn(move || run(&shared, &intervals))?;
+        let thread = Thread::needed("drover-erase").spawn(move || run(&shared, &orders))?;
         Ok(Self {
             parts,
             erased_through,
+            opened: Instant::now(),
             interval: Mutex::new(ERASE_INTERVAL),
             thread: Some((sender, thread)),
         })
@@ -77,13 +86,30 @@ impl Eraser {
     pub(super) fn set_interval(&self, interval: Duration) {
         *lock(&self.interval) = interval;
         if let Some((sender, _)) = &self.thread {
-            let _ = sender.send(interval);
+            let _ = sender.send(Order::SetInterval(interval));
         }
     }
 
     /// The time since the last complete pass began, or else since the store was opened.
     pub(super) fn age(&self) -> Duration {
-        lock(&self.erased_through).elapsed()
+        self.erased_through().unwrap_or(self.opened).elapsed()
+    }
+
+    /// [`crate::Store::erased_through`].
+    pub(super) fn erased_through(&self) -> Option<Instant> {
+        *lock(&self.erased_through)
+    }
+
+    /// [`crate::Store::request_erasure`].
+    pub(super) fn request(&self, done: Done<()>) {
+        let order = Order::Pass(done);
+        let unsent = match &self.thread {
+            Some((sender, _)) => sender.send(order).err().map(|error| error.0),
+            None => Some(order),
+        };
+        if let Some(Order::Pass(done)) = unsent {
+            done(Err(StoreError::NotCommitted));
+        }
     }
 
     /// [`crate::Store::erase`].
@@ -138,10 +164,40 @@ impl Schedule {
             left
         }
     }
+
+    /// Runs a pass, from which the time until the next one then counts.
+    fn run_pass(&mut self, parts: &Mutex<Parts>) -> Result<(), StoreError> {
+        self.last_pass = Instant::now();
+        let mut parts = lock(parts);
+        let result = parts.pass();
+
+        // Damage is permanent, so an early retry would not help.
+        let has_failed = result.is_err_and(|error| error != StoreError::Damaged);
+        self.is_overdue = has_failed && parts.put_off.is_none();
+        result
+    }
+
+    /// Carries out these orders. All that ask for a pass share one.
+    fn obey(&mut self, orders: impl Iterator<Item = Order>, parts: &Mutex<Parts>) {
+        let mut waiters = Vec::new();
+        for order in orders {
+            match order {
+                Order::SetInterval(interval) => self.interval = interval,
+                Order::Pass(done) => waiters.push(done),
+            }
+        }
+
+        if !waiters.is_empty() {
+            let result = self.run_pass(parts);
+            for done in waiters {
+                done(result);
+            }
+        }
+    }
 }
 
 /// The thread's main loop. It erases deleted data at each interval, and watches the disk's free space in between.
-fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
+fn run(parts: &Mutex<Parts>, orders: &mpsc::Receiver<Order>) {
     let mut schedule = Schedule {
         interval: ERASE_INTERVAL,
         last_pass: Instant::now(),
@@ -154,15 +210,12 @@ fn run(parts: &Mutex<Parts>, intervals: &mpsc::Receiver<Duration>) {
     let mut has_reclaim_failed = false;
 
     loop {
-        match intervals.recv_timeout(time_left(&schedule).min(space_check_interval)) {
-            Ok(new) => schedule.interval = new,
+        match orders.recv_timeout(time_left(&schedule).min(space_check_interval)) {
+            Ok(first) => schedule.obey(std::iter::once(first).chain(orders.try_iter()), parts),
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) if time_left(&schedule).is_zero() => {
-                schedule.last_pass = Instant::now();
-                let mut parts = lock(parts);
-                // Damage is permanent, so an early retry would not help.
-                let has_failed = parts.pass().is_err_and(|error| error != StoreError::Damaged);
-                schedule.is_overdue = has_failed && parts.put_off.is_none();
+                // A pass logs its own failure.
+                let _ = schedule.run_pass(parts);
             }
             Err(RecvTimeoutError::Timeout) => {
                 let began = Instant::now();
@@ -229,8 +282,8 @@ impl Parts {
         })?;
 
         self.rewritten_at = Some(group);
-        if let Some(time) = log_erased_through {
-            *lock(&self.erased_through) = time;
+        if log_erased_through.is_some() {
+            *lock(&self.erased_through) = log_erased_through;
         }
         Ok(())
     }

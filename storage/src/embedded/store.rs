@@ -15,6 +15,7 @@ use bytes::Bytes;
 use drover_common::prometheus::{Page, counter, gauge, histogram};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The embedded store. Cheap to clone. Dropping the last clone completes and answers the accepted requests, then joins
 /// the threads. Drop it outside completion callbacks: they run on these threads, and a thread cannot join itself.
@@ -216,6 +217,14 @@ impl crate::Store for Embedded {
 
     fn erase(&self) -> Result<(), StoreError> {
         self.inner.eraser.erase()
+    }
+
+    fn request_erasure(&self, done: Done<()>) {
+        self.inner.eraser.request(done);
+    }
+
+    fn erased_through(&self) -> Option<Instant> {
+        self.inner.eraser.erased_through()
     }
 
     fn health(&self) -> Health {

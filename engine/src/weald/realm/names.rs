@@ -25,7 +25,7 @@ pub(crate) fn token_key(token: &Token) -> DirectoryKey {
 pub const DELETING: &[u8] = b"deleting";
 
 /// The prefix of a placeholder realm's id, which has the form `removed:NUMBER`. See [`placeholder`].
-const REMOVED: &str = "removed";
+pub const REMOVED: &str = "removed";
 
 /// The placeholder realm that takes over the group ids of `realm` when that is removed. The ids must stay taken,
 /// because their sequence numbers have been used. A placeholder admits nobody. It is in the same cluster slot as the

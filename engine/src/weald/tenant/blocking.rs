@@ -51,6 +51,15 @@ impl Tenant {
     }
 }
 
+/// The [id](Tenant::id) of the workspace that has this name in the store, if there is one. Blocks.
+///
+/// # Errors
+/// Those of the store.
+pub fn stored_id(store: &dyn Store, realm: &RealmId) -> Result<Option<[u8; 16]>, StoreError> {
+    let salt = wait(|done| store.get(Partition::main(realm.clone()), records::SALT.to_vec(), done))?;
+    Ok(salt.map(|salt| super::id_of(&salt)))
+}
+
 /// Reads all of the realm's control records from the store, and notes their sizes in `realm.footprint`.
 fn take_census(store: &dyn Store, realm: &mut Realm) -> Result<(), StoreError> {
     let mut cursor = Cursor::new(realm);
