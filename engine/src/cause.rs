@@ -297,6 +297,9 @@ causes! {
         InviteRevoked = "invite_revoked", "Make a new invite, and let the device join with a new key.";
         /// Every seat of the invite is used or reserved.
         InviteUsedUp = "invite_used_up", "Make a new invite, or wait ten minutes for a reservation that was abandoned.";
+        /// The workspace has as many devices as it may have, counting guests that are still joining.
+        WorkspaceDeviceLimit = "workspace_device_limit",
+            "Raise its `devices` limit, or have its administrators remove a device or revoke an abandoned guest's invite.";
         /// The device has no reservation under this nonce.
         SeatNotHeld = "seat_not_held", "Reserve a seat first, and use the same nonce and key in every later step.";
         /// The device's reservation ended before it had finished joining.

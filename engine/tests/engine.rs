@@ -31,6 +31,7 @@ mod cases {
     mod quotas;
     mod recovery;
     mod retention;
+    mod seats;
     mod sending;
     mod shares;
     mod slow;

@@ -46,6 +46,7 @@ pub(crate) fn released_program() -> PathBuf {
 async fn operate(cluster: &Cluster, team: &Team) {
     let node = cluster.any();
     node.command(&["workspace", "set", &team.name, "--log-bytes", "7GB"]);
+    node.command(&["workspace", "set", &team.name, "--devices", "900"]);
     let (name, _) = create_workspace(node).await;
     node.command(&["workspace", "delete", &name, "--yes"]);
     cluster.await_removal();

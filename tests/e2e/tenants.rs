@@ -142,12 +142,7 @@ fn a_wrong_request_names_its_fault_and_changes_nothing(relay: &Relay) {
         ("PATCH", "", r#"{"state":"deleting"}"#, "\"state\""),
         ("PATCH", "", r#"{"state":null}"#, "\"state\""),
         ("PATCH", "", r#"{"limits":5}"#, "\"limits\""),
-        (
-            "PATCH",
-            "",
-            r#"{"limits":{"calls":1,"devices":1}}"#,
-            "\"devices\"",
-        ),
+        ("PATCH", "", r#"{"limits":{"calls":1,"seats":1}}"#, "\"seats\""),
         (
             "PATCH",
             "",
@@ -176,6 +171,7 @@ fn a_wrong_request_names_its_fault_and_changes_nothing(relay: &Relay) {
     }
     let limits = json!({
         "log_bytes": null, "media_bytes": null, "connections": null, "calls": null, "ingress_bytes_per_minute": null,
+        "devices": null,
     });
     let shown = show(relay);
     assert_eq!((&shown["state"], &shown["limits"]), (&json!("active"), &limits));
@@ -186,8 +182,8 @@ fn a_new_tenant_has_the_limits_that_it_was_created_with(relay: &Relay) {
         let body = json!({ "name": "limited", "limits": limits }).to_string();
         ask(relay, "POST", "/workspaces", &body, status)
     };
-    let refusal = create(json!({ "devices": 1 }), 400);
-    assert!(refusal.as_str().unwrap().contains("\"devices\""));
+    let refusal = create(json!({ "seats": 1 }), 400);
+    assert!(refusal.as_str().unwrap().contains("\"seats\""));
     let created = create(json!({ "ingress_bytes_per_minute": 0, "media_bytes": 7 }), 201);
     assert_eq!(
         create(json!({ "media_bytes": 8 }), 200)["ignored_fields"],

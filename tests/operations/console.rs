@@ -106,6 +106,7 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
         .await;
     page.fill("[name=log_bytes]", "1.5 Gi").await;
     page.fill("[name=calls]", "3").await;
+    page.fill("[name=devices]", "5").await;
     page.click("#limits button").await;
     page.sees("#saved", "Saved").await;
     let limits = shown()["limits"].take();
@@ -113,6 +114,7 @@ async fn a_tenant_named_in_markup_is_managed_in_the_console() {
         limits["log_bytes"] == 3 << 29 && limits["calls"] == 3 && limits["media_bytes"].is_null(),
         "{limits}"
     );
+    assert_eq!(limits["devices"], 5);
     page.until("$('[name=log_bytes]').value === '1536 MiB'").await;
     page.fill("[name=calls]", "").await;
     page.click("#limits button").await;

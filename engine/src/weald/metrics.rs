@@ -33,6 +33,7 @@ pub enum Limit {
     ConnectionShare,
     DiskShare,
     StoreRequests,
+    WorkspaceDevices,
 }
 
 impl Limit {
@@ -57,6 +58,7 @@ impl Limit {
         (Self::ConnectionShare, "connection_share"),
         (Self::DiskShare, "disk_share"),
         (Self::StoreRequests, "store_requests"),
+        (Self::WorkspaceDevices, "workspace_devices"),
     ];
 
     /// The setting that the operator changes to raise this limit.
@@ -74,6 +76,7 @@ impl Limit {
             Self::MediaBytes => "WEALD_RELAY_MAX_STORAGE_GB or the workspace's own limit",
             Self::WorkspaceCalls => "DROVER_WORKSPACE_CALLS or the workspace's own limit",
             Self::WorkspaceConnections => "DROVER_WORKSPACE_CONNECTIONS or the workspace's own limit",
+            Self::WorkspaceDevices => "the workspace's own limit",
             Self::ControlBytes => "the workspace's log limit, or without one DROVER_WORKSPACE_CONTROL_BYTES",
             Self::UncommittedBytes
             | Self::InviteCodes

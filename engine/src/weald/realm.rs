@@ -398,6 +398,24 @@ impl Realm {
         }
     }
 
+    /// The number of devices in the newest access set.
+    pub(crate) fn devices_in_set(&self) -> usize {
+        let head = self.chain.head.as_ref();
+        head.map_or(0, |head| chain::device_count(&head.set))
+    }
+
+    /// The workspace's limit on devices, if it has no place for another one. A device takes a place while it is in the
+    /// access set or has a live grant.
+    ///
+    /// An access set is never checked against this limit. A client publishes the set after its MLS commit, so a refusal
+    /// would come too late, and would hold up the removals in that set and in all later ones.
+    pub(crate) fn reached_device_limit(&self, wall_ms: u64) -> Option<u64> {
+        let limit = self.terms.devices?;
+        let is_joining = |entry: &&EntryHash| self.admits_entry(entry, wall_ms) == Admission::Provisional;
+        let taken = self.devices_in_set() + self.grants.keys().filter(is_joining).count();
+        (taken as u64 >= limit).then_some(limit)
+    }
+
     /// The devices that hold an unused, unexpired seat on the bootstrap invite, each with the seat's expiry. There are
     /// none once that invite has been redeemed.
     pub(crate) fn founders(&self, wall_ms: u64) -> impl Iterator<Item = (EntryHash, u64)> + '_ {

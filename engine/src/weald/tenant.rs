@@ -90,7 +90,6 @@ fn id_of(salt: &[u8]) -> [u8; 16] {
 impl Tenant {
     /// What the operator sees of a loaded realm. The totals are left at zero.
     pub(crate) fn of(realm: &Realm, groups: usize, generation: Generation) -> Self {
-        let set = realm.chain.head.as_ref().map(|head| &head.set);
         let genesis = realm.genesis.as_ref();
         let unspent_invite = match genesis {
             Some(genesis) if realm.is_unspent() => realm.invites.get(&Token(genesis.token)),
@@ -104,7 +103,7 @@ impl Tenant {
             report: RealmReport::of(realm, groups),
             media_bytes: realm.ledger.bytes(),
             control_bytes: realm.footprint.bytes(groups),
-            devices: set.map_or(0, |set| set.entries.len().saturating_sub(set.recovery.len())),
+            devices: realm.devices_in_set(),
             connections: realm.connections().count(),
             totals: Totals::default(),
             generation,

@@ -58,7 +58,7 @@ fn state(state: State) -> impl FnOnce(Answered<Tenant>) -> Request {
     }
 }
 
-fn set_limit(w: &mut World, limit: Limit, value: Option<u64>) {
+pub(super) fn set_limit(w: &mut World, limit: Limit, value: Option<u64>) {
     let change = Change {
         state: None,
         limits: vec![(limit, value)],

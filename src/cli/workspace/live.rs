@@ -249,6 +249,9 @@ pub(crate) struct Change {
     /// The most bytes of stored media
     #[arg(long, group = "change", value_name = "SIZE", value_parser = size_limit)]
     media_bytes: Option<Value>,
+    /// The most devices. At this limit, new invites and joins are refused
+    #[arg(long, group = "change", value_name = "N", value_parser = count_limit)]
+    devices: Option<Value>,
     /// The most connections at once
     #[arg(long, group = "change", value_name = "N", value_parser = count_limit)]
     connections: Option<Value>,
@@ -282,6 +285,7 @@ impl Change {
         let limits = [
             ("log_bytes", self.log_bytes),
             ("media_bytes", self.media_bytes),
+            ("devices", self.devices),
             ("connections", self.connections),
             ("calls", self.calls),
             ("ingress_bytes_per_minute", self.ingress_bytes_per_minute),

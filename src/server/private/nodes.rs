@@ -91,6 +91,7 @@ fn default_limits(config: &Config) -> Value {
         "log_bytes": config.bytes(Key::MaxLogGb),
         "media_bytes": config.bytes(Key::MaxStorageGb),
         "ingress_bytes_per_minute": config.bytes(Key::WorkspaceIngressBytesPerMinute),
+        "devices": null,
         "connections": config.limit(Key::WorkspaceConnections),
         "calls": config.limit(Key::WorkspaceCalls),
     })

@@ -2,7 +2,8 @@
 //!
 //! The record must be issued by the requesting device, and may name no group of another workspace. A token is unique on
 //! the relay: repeating the stored record of an invite that is neither revoked nor spent succeeds, and any other use of a
-//! taken token is refused. A large record is first written to a separate partition.
+//! taken token is refused. So is a new invite while the workspace is at its limit on devices. A large record is first
+//! written to a separate partition.
 
 use super::Control;
 use super::bundles::{invites_partition, record_key};
@@ -11,8 +12,10 @@ use crate::core::Cause;
 use crate::weald::context::operation::{Commit, Requester};
 use crate::weald::context::origin::Origin;
 use crate::weald::context::{Context, Operation};
+use crate::weald::metrics::Limit;
 use crate::weald::realm::names::token_key;
 use crate::weald::realm::records::{Invite, InviteState};
+use crate::weald::realm::terms::too_many_devices;
 use crate::weald::realm::{Realm, records};
 use crate::weald::refusal::Refusal;
 use bytes::Bytes;
@@ -74,6 +77,11 @@ impl Operation for Creation {
         }
         if cx.directory.token(&token).is_some() {
             cx.refuse(origin.conn, Refusal::malformed(Cause::InviteTokenTaken));
+            return;
+        }
+        if let Some(limit) = realm.reached_device_limit(cx.now.wall_ms) {
+            cx.reached(realm.index, Limit::WorkspaceDevices);
+            cx.refuse(origin.conn, too_many_devices(limit));
             return;
         }
 

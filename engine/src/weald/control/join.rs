@@ -4,8 +4,8 @@
 //! attempt and reserve a seat. A token allows 5 wrong codes per source and 25 in all, which count for 15 minutes. With
 //! the seat the device gets a *grant*, which admits it for a limited time although it is not in the access set. All
 //! refusals about the invite, including those limits, use one error code, so a client cannot tell their reasons apart.
-//! Only temporary failures, a read-only relay, the workspace's state and limits, and the connection's JOIN rate have
-//! their own.
+//! The workspace's limit on devices uses it too. Only temporary failures, a read-only relay, the workspace's state and
+//! other limits, and the connection's JOIN rate have their own.
 
 use super::bundles::{read_bundles, read_record};
 use super::seats::{CommitScope, Park, seat_request};
@@ -17,8 +17,9 @@ use crate::weald::context::origin::{ControlResponse, Origin, ResponseBody};
 use crate::weald::context::{Context, Operation};
 use crate::weald::ids::RealmIdx;
 use crate::weald::limits::{CODE_COOLDOWN_MS, CODE_TRIES_PER_SOURCE, CODE_TRIES_PER_TOKEN, RESERVATION_MS};
+use crate::weald::metrics::Limit;
 use crate::weald::realm::records::{Attempt, Grant, Invite, Seat};
-use crate::weald::realm::{Realm, records};
+use crate::weald::realm::{Admission, Realm, records};
 use crate::weald::refusal::Refusal;
 use drover_storage::control::Write;
 use drover_wire::id::{EntryHash, GroupId, Hash, Nonce, PublicKey, Token};
@@ -317,6 +318,12 @@ fn seat(realm: &Realm, reserve: Reserve, wall_ms: u64) -> SeatDecision {
         return refund_only(reserve, Err(Cause::InviteUsedUp));
     }
 
+    // A device that is admitted already has its place, even if the limit has been lowered since.
+    let needs_place = realm.admits_entry(&reserve.device_hash, wall_ms) == Admission::Refused;
+    if needs_place && realm.reached_device_limit(wall_ms).is_some() {
+        return refund_only(reserve, Err(Cause::WorkspaceDeviceLimit));
+    }
+
     invite.remaining -= 1;
     let expires_ms = (wall_ms + RESERVATION_MS).min(invite.expires_ms);
     seats.push((
@@ -470,6 +477,10 @@ impl Operation for TakeSeat {
         let reserve = self.0;
         let wall_ms = cx.now.wall_ms;
         let decision = seat(realm, reserve, wall_ms);
+        if decision.answer == Err(Cause::WorkspaceDeviceLimit) {
+            cx.reached(realm.index, Limit::WorkspaceDevices);
+        }
+
         let Reserve {
             origin,
             token,

@@ -95,6 +95,11 @@ impl Head {
     }
 }
 
+/// The number of devices in an access set, which are its entries other than recovery keys.
+pub(crate) fn device_count(set: &AccessSet) -> usize {
+    set.entries.len().saturating_sub(set.recovery.len())
+}
+
 /// A workspace's newest access set, and the probations and rotation pauses that earlier sets have started.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {

@@ -82,6 +82,9 @@ pub enum Limit {
     Calls,
     /// Bytes of envelopes, handshakes and control records in a clock minute.
     IngressBytesPerMinute,
+    /// Devices in the access set, and those that are admitted while they join. Only invites and their reservations are
+    /// refused at this limit. The relay has no setting for it.
+    Devices,
 }
 
 impl Limit {
@@ -92,6 +95,7 @@ impl Limit {
         Self::Connections,
         Self::Calls,
         Self::IngressBytesPerMinute,
+        Self::Devices,
     ];
 
     /// The limit's name in the operator's routes.
@@ -102,6 +106,7 @@ impl Limit {
             Self::Connections => "connections",
             Self::Calls => "calls",
             Self::IngressBytesPerMinute => "ingress_bytes_per_minute",
+            Self::Devices => "devices",
         }
     }
 }
@@ -120,6 +125,9 @@ pub(crate) struct Terms {
     pub(crate) calls: Option<u64>,
     #[n(4)]
     pub(crate) ingress_bytes_per_minute: Option<u64>,
+    /// Releases up to 0.13.0 skip this field when they read the record, and drop it when they write one.
+    #[n(5)]
+    pub(crate) devices: Option<u64>,
 }
 
 impl Terms {
@@ -131,6 +139,7 @@ impl Terms {
             Limit::Connections => self.connections,
             Limit::Calls => self.calls,
             Limit::IngressBytesPerMinute => self.ingress_bytes_per_minute,
+            Limit::Devices => self.devices,
         }
     }
 
@@ -145,6 +154,7 @@ impl Terms {
                 Limit::Connections => self.connections = value,
                 Limit::Calls => self.calls = value,
                 Limit::IngressBytesPerMinute => self.ingress_bytes_per_minute = value,
+                Limit::Devices => self.devices = value,
             }
         }
         quota
@@ -203,4 +213,51 @@ const CONNECTION_RETRY_S: u32 = 60;
 
 pub(crate) fn too_many_connections(limit: u64) -> Refusal {
     Refusal::number(Code::RateLimited, limit, Cause::WorkspaceConnectionLimit).after(CONNECTION_RETRY_S)
+}
+
+/// The refusal of a new invite at the workspace's limit on devices. It has no retry delay, since waiting frees no place,
+/// and a client that waited would hold up its own revocations.
+pub(crate) fn too_many_devices(limit: u64) -> Refusal {
+    Refusal::number(Code::SeatsExhausted, limit, Cause::WorkspaceDeviceLimit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The record as releases up to 0.13.0 declare it.
+    #[derive(Debug, PartialEq, Encode, Decode)]
+    struct EarlierTerms {
+        #[n(0)]
+        state: State,
+        #[n(1)]
+        log_bytes: Option<u64>,
+        #[n(2)]
+        connections: Option<u64>,
+        #[n(3)]
+        calls: Option<u64>,
+        #[n(4)]
+        ingress_bytes_per_minute: Option<u64>,
+    }
+
+    #[test]
+    fn earlier_releases_read_terms_with_a_limit_on_devices() {
+        let terms = Terms {
+            state: State::Suspended,
+            calls: Some(2),
+            devices: Some(3),
+            ..Terms::default()
+        };
+        let earlier: EarlierTerms =
+            records::get(&minicbor::to_vec(terms).expect("encodes")).expect("decodes");
+
+        let rewritten: Terms = records::get(&minicbor::to_vec(earlier).expect("encodes")).expect("decodes");
+        assert_eq!(
+            rewritten,
+            Terms {
+                devices: None,
+                ..terms
+            }
+        );
+    }
 }

@@ -59,7 +59,8 @@ function showUsage(usage) {
 
 function showLimits(limits) {
   for (const field of fields) {
-    const limit = limits[field.name];
+    // An owner of an earlier release does not report the limits that it lacks.
+    const limit = limits[field.name] ?? null;
     if (field.name in defaultLimits) field.placeholder = `default: ${limitText(field, defaultLimits[field.name] ?? UNLIMITED)}`;
     if (!current.edited.has(field)) field.value = limit === null ? '' : limitText(field, limit);
   }
