@@ -5,6 +5,10 @@
 use drover_wire::weald::error::Code;
 use std::io;
 
+/// Advice for a `quota/seats_exhausted` that names a limit, which answers an INVITE or a KEYS request.
+pub(crate) const FOR_SEAT_LIMIT: &str = "remove a device, or ask the operator to raise the workspace's limit on devices \
+    (for KEYS, publish fewer packages)";
+
 /// Advice for the code of a Weald ERROR frame.
 pub fn for_code(code: Code) -> &'static str {
     match code {
@@ -47,7 +51,7 @@ pub fn for_code(code: Code) -> &'static str {
         }
         Code::SeatsExhausted => {
             "check the invite's code, or ask for a new invite if it is used, expired or from another relay \
-            (for KEYS, publish fewer packages)"
+            (the workspace may also be at its limit on devices)"
         }
         Code::GroupIngressLimited => {
             "send more slowly, or ask the operator to raise the limit that the relay's log names"

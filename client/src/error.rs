@@ -55,7 +55,13 @@ impl Refusal {
     /// a request is not retried. A rate limit may also happen to equal `CONNECT_GROUPS_MAX`, but its refusal has a
     /// retry time, and this one has none.
     pub(crate) fn names_group_limit(&self) -> bool {
-        self.limit() == Some(CONNECT_GROUPS_MAX as u64) && self.retry_after_s == 0
+        self.limit() == Some(CONNECT_GROUPS_MAX as u64) && self.retry_after_s == 0 && !self.names_seat_limit()
+    }
+
+    /// Whether the refusal names the workspace's limit on devices, or a device's limit on key packages. Their code is
+    /// also that of a refused JOIN, which names no limit.
+    fn names_seat_limit(&self) -> bool {
+        self.code == Code::SeatsExhausted && self.limit().is_some()
     }
 }
 
@@ -179,6 +185,7 @@ impl Error {
     /// What the user can do about this error.
     fn advice(&self) -> Option<&'static str> {
         match self {
+            Error::Refused(refusal) if refusal.names_seat_limit() => Some(advice::FOR_SEAT_LIMIT),
             Error::Refused(refusal) => Some(advice::for_code(refusal.code)),
             Error::Unavailable { status, .. } => Some(advice::for_upgrade(*status)),
             Error::Http(status) => Some(advice::for_transfer(*status)),
@@ -245,6 +252,7 @@ impl Error {
             Error::Refused(refusal) => {
                 matches!(refusal.class(), Class::Retry | Class::Quota | Class::Limit)
                     && !refusal.names_group_limit()
+                    && !refusal.names_seat_limit()
             }
             Error::Unavailable { status, .. } => *status >= 500 || matches!(status, 408 | 429),
             Error::Closed { .. } | Error::Lost | Error::Timeout | Error::Io(_) | Error::WebSocket(_) => true,
@@ -349,6 +357,17 @@ mod tests {
             }
             .is_transient()
         );
+    }
+
+    #[test]
+    fn a_limit_of_256_devices_is_not_the_limit_on_groups() {
+        let refusal = Refusal {
+            code: Code::SeatsExhausted,
+            retry_after_s: 0,
+            detail: 256_u64.to_be_bytes().to_vec().into(),
+        };
+        assert!(!refusal.names_group_limit());
+        assert!(Error::Refused(refusal).is_final());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod bills;
 mod erasure;
+mod seats;
 
 use drover_client::wire::blob::{Request, Response};
 use drover_client::wire::error::Code;

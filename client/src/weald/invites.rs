@@ -92,7 +92,8 @@ pub async fn may_invite(exchange: &mut impl Exchange) -> Result<bool, Error> {
 ///
 /// # Errors
 /// [`Error::ClockSkew`] when the local clock is more than five minutes off; [`Error::Invalid`] for a draft the relay would
-/// refuse; [`Error::Refused`]; connection failures.
+/// refuse; [`Error::Refused`], which is `quota/seats_exhausted` with the [limit](crate::Refusal::limit) if the workspace
+/// has all the devices that it may have; connection failures.
 pub async fn create_invite(
     exchange: &mut impl Exchange,
     issuer: &Identity,

@@ -343,7 +343,7 @@ fn failure(error: Error) -> Failure {
         Error::Invalid(_) => Failure::usage(error.to_string()),
         Error::File(_) => Failure::output(error.to_string()),
         Error::Refused(refusal) if refusal.code == Code::SeatsExhausted => Failure::usage(format!(
-            "refused: {refusal}: the code is wrong, or the invite is used, expired or from another relay"
+            "refused: {refusal}: the code is wrong, or the invite is used, expired or from another relay, or the workspace has no place for another device"
         )),
         _ => Failure::unavailable(error.to_string()),
     }
