@@ -289,7 +289,8 @@ impl Weald {
             self.fail_over(conn, fx);
         }
 
-        self.tenants.count_refusals(self.env.refused.get_mut());
+        self.tenants
+            .count_refusals(self.env.refused.get_mut(), self.env.now.mono_ms);
         self.run(fx, Tenants::save_totals_if_draining);
     }
 }

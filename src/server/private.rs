@@ -14,6 +14,7 @@
 //! | [`failures`] | `/failures`, and the failures in a workspace's document |
 //! | [`ready`] | `/readyz` and `/servingz` |
 //! | [`mod@metrics`] | `/metrics` |
+//! | [`workspace_metrics`] | `/metrics/workspaces` |
 //! | [`mod@sweep`] | `/gc/sweep` |
 //! | [`erase`] | `/erase` |
 //! | [`workspaces`] | `/workspaces` |
@@ -47,6 +48,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 pub(super) mod transfer;
+mod workspace_metrics;
 mod workspaces;
 
 use crate::base::http::body::{Body, Refusal};
@@ -124,6 +126,7 @@ pub(crate) fn router(running: Arc<Running>, key: &str, store_id: Option<StoreId>
         .merge(connections::routes())
         .route("/nodes", get(nodes::all))
         .route("/failures", get(failures::list))
+        .route("/metrics/workspaces", get(workspace_metrics::page))
         .route("/hostnames", get(hostnames::list))
         .route("/quic/connections", get(quic_connections))
         .route("/snapshot", post(snapshot))

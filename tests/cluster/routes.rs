@@ -115,6 +115,16 @@ async fn operator_routes_agree(cluster: &Cluster, team: &Team) {
     for node in cluster.nodes.iter().cycle().take(6) {
         names.push(create_workspace(node).await.0);
     }
+    for name in &names {
+        let lists_it = |node: &Node| {
+            let (status, page) = node.operator("GET", "/metrics/workspaces", "").unwrap();
+            assert_eq!(status, 200);
+            page.contains(&format!("workspace=\"{name}\""))
+        };
+        let listed_by = Vec::from_iter((0..3).filter(|node| lists_it(&cluster[*node])));
+        assert_eq!(listed_by, [cluster.owner(name)]);
+    }
+
     let get = |path: &str, status| agreed(cluster, "GET", path, "", status);
     let list = get("/workspaces", 200);
     let listed = Vec::from_iter(

@@ -2,6 +2,7 @@
 
 mod bills;
 mod erasure;
+mod metrics;
 mod seats;
 
 use drover_client::wire::blob::{Request, Response};

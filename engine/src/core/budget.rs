@@ -100,14 +100,18 @@ pub struct Minute {
 }
 
 impl Minute {
-    /// Whether this minute's sum would be at most `limit` after adding `amount`.
-    pub fn fits(&self, wall_ms: u64, amount: u64, limit: u64) -> bool {
-        let used = if self.minute == wall_ms / 60_000 {
+    /// This minute's sum.
+    pub(crate) fn used(&self, wall_ms: u64) -> u64 {
+        if self.minute == wall_ms / 60_000 {
             self.used
         } else {
             0
-        };
-        used.saturating_add(amount) <= limit
+        }
+    }
+
+    /// Whether this minute's sum would be at most `limit` after adding `amount`.
+    pub fn fits(&self, wall_ms: u64, amount: u64, limit: u64) -> bool {
+        self.used(wall_ms).saturating_add(amount) <= limit
     }
 
     /// Adds `amount`.

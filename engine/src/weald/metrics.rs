@@ -61,6 +61,12 @@ impl Limit {
         (Self::WorkspaceDevices, "workspace_devices"),
     ];
 
+    /// The limit's label in metrics and in a workspace's refusals.
+    pub fn label(self) -> &'static str {
+        let (_, label) = Self::ALL[self as usize];
+        label
+    }
+
     /// The setting that the operator changes to raise this limit.
     pub(super) fn setting(self) -> &'static str {
         match self {

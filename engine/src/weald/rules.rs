@@ -229,7 +229,8 @@ impl Rules for Weald {
             self.load_realm(&realm, fx);
         }
 
-        self.tenants.count_refusals(self.env.refused.get_mut());
+        self.tenants
+            .count_refusals(self.env.refused.get_mut(), self.env.now.mono_ms);
         self.log.submit_searches(&mut self.sessions.table, &self.env, fx);
         self.log
             .submit_batches(&mut self.realms, &self.loads, &self.env, fx);

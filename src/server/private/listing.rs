@@ -308,9 +308,7 @@ async fn own_ranking(
     let running = &surface.running;
     let selection = Selection::parse(&query.unwrap_or_default())?;
     let rank = async {
-        let view = running.link().and_then(Link::view).ok_or(NoAnswer)?;
-        let mut slots = SlotSet::default();
-        slots.extend(Slot::all().filter(|slot| matches!(view.owner(*slot), Owner::Here(_))));
+        let slots = own_slots(running.link().ok_or(NoAnswer)?)?;
         surface.names.refresh(running).await?;
         let ranking = selection.rank(running, Some(&slots)).await?;
         anyhow::Ok((slots.iter().map(Slot::index).collect(), ranking))
@@ -320,6 +318,14 @@ async fn own_ranking(
         .map_err(|_| (StatusCode::ACCEPTED, String::new()))?
         .map(Json)
         .map_err(refusal)
+}
+
+/// The slots that this node serves.
+pub(super) fn own_slots(link: &Link) -> Result<SlotSet, NoAnswer> {
+    let view = link.view().ok_or(NoAnswer)?;
+    let mut slots = SlotSet::default();
+    slots.extend(Slot::all().filter(|slot| matches!(view.owner(*slot), Owner::Here(_))));
+    Ok(slots)
 }
 
 /// The details of these workspaces, from their owners, in any order.

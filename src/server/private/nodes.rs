@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::http::Method;
 use axum::{Extension, Json};
 use drover_engine::core::Destination;
+use drover_engine::weald::tenant::Limit;
 use drover_storage::Health;
 use drover_storage::cluster::NodeId;
 use drover_transport::Relay;
@@ -85,16 +86,22 @@ pub(super) async fn all(
     }))
 }
 
-/// The default limits, which apply to a workspace that has none of its own. JSON `null` means no limit.
+/// The default limits by name. JSON `null` means no limit.
 fn default_limits(config: &Config) -> Value {
-    json!({
-        "log_bytes": config.bytes(Key::MaxLogGb),
-        "media_bytes": config.bytes(Key::MaxStorageGb),
-        "ingress_bytes_per_minute": config.bytes(Key::WorkspaceIngressBytesPerMinute),
-        "devices": null,
-        "connections": config.limit(Key::WorkspaceConnections),
-        "calls": config.limit(Key::WorkspaceCalls),
-    })
+    let named = |limit: &Limit| (limit.as_str(), default_limit(config, *limit));
+    Limit::ALL.iter().map(named).collect()
+}
+
+/// The limit that applies to a workspace that has none of its own. `None` means no limit.
+pub(super) fn default_limit(config: &Config, limit: Limit) -> Option<u64> {
+    match limit {
+        Limit::LogBytes => config.bytes(Key::MaxLogGb),
+        Limit::MediaBytes => config.bytes(Key::MaxStorageGb),
+        Limit::IngressBytesPerMinute => config.bytes(Key::WorkspaceIngressBytesPerMinute),
+        Limit::Connections => config.limit(Key::WorkspaceConnections),
+        Limit::Calls => config.limit(Key::WorkspaceCalls),
+        _ => None,
+    }
 }
 
 /// The settings with which this node refuses load, by name. A limit is a number, or `null` if it is off, and a switch is

@@ -6,7 +6,7 @@
 
 use crate::base::http::body::Refusal;
 use crate::base::http::query::Query;
-use crate::config::Key;
+use crate::config::{Config, Key};
 use crate::protocols::weald::inspect;
 use crate::server::rows::{self, ROWS_MAX};
 use crate::server::running::Running;
@@ -184,12 +184,7 @@ impl Selection {
     /// Ranks the matching workspaces in `slots`, or in all slots if that is `None`. Also returns whether all their
     /// transfer rates were known. A rate needs two samples, so a second walk may find those that are missing.
     async fn walk(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<(Ranking, bool)> {
-        let config = running.current();
-        let limits = StorageLimits {
-            log_bytes: config.bytes(Key::MaxLogGb),
-            media_bytes: config.bytes(Key::MaxStorageGb),
-            control_bytes: config.limit(Key::WorkspaceControlBytes),
-        };
+        let limits = storage_limits(&running.current());
 
         // The heap keeps the entries that sort first, with the last of them on top. It holds one entry more than the
         // page, which shows whether another page follows.
@@ -261,6 +256,15 @@ impl Selection {
             Sort::Name => name.clone(),
             _ => format!("{figure}:{name}"),
         })
+    }
+}
+
+/// The relay's limits on what a workspace stores.
+pub(super) fn storage_limits(config: &Config) -> StorageLimits {
+    StorageLimits {
+        log_bytes: config.bytes(Key::MaxLogGb),
+        media_bytes: config.bytes(Key::MaxStorageGb),
+        control_bytes: config.limit(Key::WorkspaceControlBytes),
     }
 }
 

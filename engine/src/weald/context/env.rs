@@ -144,9 +144,7 @@ impl Env {
             self.refused.borrow_mut().push((realm, limit));
         }
         self.metrics.refusals(limit).add(1);
-
-        let (_, label) = Limit::ALL[limit as usize];
-        self.log_limit(label, limit.setting());
+        self.log_limit(limit.label(), limit.setting());
     }
 
     /// Logs that a limit has refused a client, at most once a minute for each limit.

@@ -2,7 +2,7 @@
 
 use super::Realm;
 use super::meter::Totals;
-use super::terms::{LIMIT_MAX, Limit, State, control_limit};
+use super::terms::{LIMIT_MAX, Limit, OwnLimits, State, control_limit};
 use drover_storage::Generation;
 
 /// What a workspace holds. It changes only while the workspace is loaded.
@@ -12,6 +12,8 @@ pub struct Contents {
     pub state: State,
     /// The number of entries in the newest access set. `None` if the workspace has no access set yet.
     pub entries: Option<u32>,
+    /// The number of those entries that are not recovery keys.
+    pub devices: u32,
     /// The number of the workspace's groups.
     pub groups: u32,
     /// Bytes of the workspace's envelopes and handshakes.
@@ -20,10 +22,18 @@ pub struct Contents {
     pub media_bytes: u64,
     /// Bytes of the workspace's control records. They are known only once its shard has counted them.
     pub control_bytes: Option<u64>,
-    /// The workspace's own limit on `log_bytes`. `None` if the relay's applies.
-    pub log_limit: Option<u64>,
-    /// The workspace's own limit on `media_bytes`. `None` if the relay's applies.
-    pub media_limit: Option<u64>,
+    pub(crate) limits: OwnLimits,
+}
+
+/// What a workspace's clients are doing now. All of it is zero while the workspace is not loaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// The number of authenticated connections.
+    pub connections: u64,
+    /// The number of calls that are not idle.
+    pub calls: u64,
+    /// The bytes that count against the limit on ingress in this clock minute.
+    pub ingress_bytes: u64,
 }
 
 /// The relay's limits on what a workspace stores, in bytes. `None` stands for no limit.
@@ -45,13 +55,24 @@ impl Contents {
         Self {
             state: realm.terms.state,
             entries: realm.chain.head.as_ref().map(|head| head.entries.len() as u32),
+            devices: realm.devices_in_set() as u32,
             groups: groups as u32,
             log_bytes: realm.log_bytes,
             media_bytes: realm.ledger.bytes(),
             control_bytes: realm.footprint.bytes(groups),
-            log_limit: realm.terms.log_bytes,
-            media_limit: realm.terms.limit(Limit::MediaBytes, realm.ledger.limit_override),
+            limits: realm.terms.limits(realm.ledger.limit_override),
         }
+    }
+
+    /// The workspace's own value of a limit, or `None` if the relay's applies.
+    pub fn own_limit(&self, limit: Limit) -> Option<u64> {
+        self.limits[limit as usize]
+    }
+
+    /// The limit on `control_bytes`, which follows from the one on the log. It is [`LIMIT_MAX`] if there is none.
+    pub fn control_limit(&self, relay: &StorageLimits) -> u64 {
+        let log_limit = self.own_limit(Limit::LogBytes).or(relay.log_bytes);
+        control_limit(log_limit, relay.control_bytes)
     }
 
     /// How much the workspace has used of the limit on storage to which it is nearest, in parts of [`FULL`]. It is 0
@@ -65,11 +86,11 @@ impl Contents {
             }
         };
 
-        let log_limit = self.log_limit.or(relay.log_bytes);
+        let log_limit = self.own_limit(Limit::LogBytes).or(relay.log_bytes);
+        let media_limit = self.own_limit(Limit::MediaBytes).or(relay.media_bytes);
         let log = share(self.log_bytes, log_limit);
-        let media = share(self.media_bytes, self.media_limit.or(relay.media_bytes));
-        let control_limit = control_limit(log_limit, relay.control_bytes);
-        let control = share(self.control_bytes.unwrap_or(0), Some(control_limit));
+        let media = share(self.media_bytes, media_limit);
+        let control = share(self.control_bytes.unwrap_or(0), Some(self.control_limit(relay)));
         log.max(media).max(control)
     }
 }

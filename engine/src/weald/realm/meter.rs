@@ -1,7 +1,7 @@
 //! What a workspace has used, as counted in memory.
 
 use super::records;
-use super::refusals::Refusals;
+use super::refusals::{RecentRefusals, Refusals};
 use crate::core::ConnId;
 use bytes::Bytes;
 use drover_media::Calls;
@@ -77,6 +77,8 @@ pub(crate) struct Meter {
     pub(crate) base: Option<(Generation, Totals)>,
     /// The value of `counted` at the last save that may have reached the store.
     pub(crate) submitted: Totals,
+    /// Those refusals in `counted` that happened in the last minutes.
+    pub(crate) recent_refusals: RecentRefusals,
     /// The last save has failed.
     pub(crate) has_failed: bool,
     /// The workspace is being deleted, so nothing is saved any more.

@@ -3,6 +3,7 @@
 use crate::weald::metrics::Limit;
 use minicbor::encode::Write;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
+use std::collections::VecDeque;
 
 /// One count for each of [`Limit::ALL`]. It is stored as an array in that order, which another release may have made shorter
 /// or longer.
@@ -28,6 +29,52 @@ impl Refusals {
     /// Each limit's label with its count.
     pub(crate) fn by_label(self) -> impl Iterator<Item = (&'static str, u64)> {
         Limit::ALL.iter().map(|(_, label)| *label).zip(self.0)
+    }
+}
+
+/// A refusal is recent in its own minute and in this many more. That is several times the usual interval between two
+/// scrapes by Prometheus, and between two attempts of a refused client.
+const RECENT_MINUTES: u64 = 5;
+const MINUTE_MS: u64 = 60_000;
+
+/// A workspace's refusals in the last minutes. They are not stored, and take no memory until the first refusal.
+#[derive(Debug, Default)]
+pub(crate) struct RecentRefusals {
+    /// Each minute of the monotonic clock that had refusals, with their counts. The newest is at the back.
+    minutes: VecDeque<(u64, Refusals)>,
+}
+
+impl RecentRefusals {
+    pub(crate) fn add(&mut self, refusals: Refusals, mono_ms: u64) {
+        if refusals == Refusals::default() {
+            return;
+        }
+        self.forget_old(mono_ms);
+
+        let minute = mono_ms / MINUTE_MS;
+        match self.minutes.back_mut() {
+            Some((newest, counts)) if *newest == minute => {
+                *counts = counts.combine(refusals, u64::saturating_add)
+            }
+            _ => self.minutes.push_back((minute, refusals)),
+        }
+    }
+
+    /// Each limit that has refused a client recently, with its count.
+    pub(crate) fn counts(&mut self, mono_ms: u64) -> Vec<(Limit, u64)> {
+        self.forget_old(mono_ms);
+
+        let minutes = self.minutes.iter().map(|(_, counts)| *counts);
+        let Some(sum) = minutes.reduce(|sum, counts| sum.combine(counts, u64::saturating_add)) else {
+            return Vec::new();
+        };
+        let limits = Limit::ALL.iter().map(|(limit, _)| *limit);
+        limits.zip(sum.0).filter(|(_, count)| *count > 0).collect()
+    }
+
+    fn forget_old(&mut self, mono_ms: u64) {
+        let oldest = (mono_ms / MINUTE_MS).saturating_sub(RECENT_MINUTES);
+        self.minutes.retain(|(minute, _)| *minute >= oldest);
     }
 }
 
@@ -67,6 +114,24 @@ mod tests {
         let without: Totals =
             minicbor::decode(&minicbor::to_vec([1, 2, 3, 4, 5]).expect("encodes")).expect("decodes");
         assert_eq!((without.envelopes, without.refusals), (1, Refusals::default()));
+    }
+
+    #[test]
+    fn a_refusal_is_recent_for_five_to_six_minutes() {
+        let mut recent = RecentRefusals::default();
+        for minute in 0..100 {
+            recent.add(Refusals::only(Limit::LogBytes, 2), minute * MINUTE_MS);
+            recent.add(Refusals::only(Limit::LogBytes, 1), minute * MINUTE_MS + 59_999);
+        }
+        recent.add(Refusals::only(Limit::Calls, 1), 100 * MINUTE_MS);
+        assert_eq!(recent.minutes.len(), 6);
+
+        assert_eq!(
+            recent.counts(100 * MINUTE_MS),
+            [(Limit::Calls, 1), (Limit::LogBytes, 15)]
+        );
+        assert_eq!(recent.counts(106 * MINUTE_MS - 1), [(Limit::Calls, 1)]);
+        assert_eq!(recent.counts(106 * MINUTE_MS), []);
     }
 
     #[test]

@@ -130,7 +130,15 @@ pub(crate) struct Terms {
     pub(crate) devices: Option<u64>,
 }
 
+/// A workspace's own value of each of [`Limit::ALL`], in that order.
+pub(crate) type OwnLimits = [Option<u64>; Limit::ALL.len()];
+
 impl Terms {
+    /// [`Self::limit`] for every limit.
+    pub(crate) fn limits(&self, media_limit: Option<Option<u64>>) -> OwnLimits {
+        std::array::from_fn(|at| self.limit(Limit::ALL[at], media_limit))
+    }
+
     /// The workspace's own value of a limit. `media_limit` is the record of that limit, in which `None` means no limit.
     pub(crate) fn limit(&self, limit: Limit, media_limit: Option<Option<u64>>) -> Option<u64> {
         match limit {

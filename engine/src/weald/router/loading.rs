@@ -443,7 +443,7 @@ impl Weald {
             // serves the realm.
             Waiter::Used(totals) => {
                 if let Some(realm) = self.realms.get(realm_idx) {
-                    self.tenants.take_over_totals(realm, totals);
+                    self.tenants.take_over_totals(realm, totals, self.env.now.mono_ms);
                     self.run(fx, Tenants::save_totals_if_draining);
                 } else if self.env.is_elsewhere(&self.realms[realm_idx].id) {
                     // The usage was sent here because this node owned the realm, but another node has taken over during

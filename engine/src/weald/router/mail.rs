@@ -158,7 +158,15 @@ impl Weald {
             // These are rows of the operator's list of workspaces.
             Posted::Rows(mut rows, reply) => {
                 for row in &mut rows {
-                    fill_row(row, &self.realms, &self.loads, &mut self.tenants, &self.env);
+                    let calls = &self.realtime.calls;
+                    fill_row(
+                        row,
+                        &self.realms,
+                        &self.loads,
+                        &mut self.tenants,
+                        calls,
+                        &self.env,
+                    );
                 }
                 reply(rows);
             }

@@ -1,15 +1,16 @@
 //! Fills in what a shard knows for the operator's list of workspaces, which has one row for each. It loads nothing, and
 //! adds no realm.
 
-use crate::core::Mail;
+use crate::core::{ConnId, Mail};
 use crate::weald::context::Reply;
 use crate::weald::context::env::Env;
-use crate::weald::realm::figures::{Contents, Version};
+use crate::weald::realm::figures::{Activity, Contents, Version};
 use crate::weald::realm::loads::Loads;
 use crate::weald::realm::tables::RealmTable;
 use crate::weald::tenant::Tenants;
 use crate::weald::tenant::rows::{Row, Unlisted};
 use crate::weald::{Posted, Waiter};
+use drover_media::Calls;
 
 impl Row {
     /// Builds the mail that asks a shard for its figures for these rows of the operator's list of workspaces. The shard
@@ -25,6 +26,7 @@ pub(super) fn fill_row(
     realms: &RealmTable<Waiter>,
     loads: &Loads,
     tenants: &mut Tenants,
+    calls: &Calls<ConnId>,
     env: &Env,
 ) {
     let Some(generation) = env.serving(&row.realm) else {
@@ -62,6 +64,12 @@ pub(super) fn fill_row(
 
     if let Some(realm) = realm {
         row.contents = Some(Contents::of(realm, env.directory.group_count(&realm.id)));
+        let active_calls = tenants.meter(realm_idx).active_calls(calls, env.now.mono_ms);
+        row.activity = Activity {
+            connections: realm.connections().count() as u64,
+            calls: active_calls.count() as u64,
+            ingress_bytes: realm.ingress.used(env.now.wall_ms),
+        };
     }
     tenants.fill(row, realm_idx, generation, env.now.mono_ms);
 }

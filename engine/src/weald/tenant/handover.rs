@@ -114,10 +114,11 @@ impl Tenants {
 
     /// Adds usage that this shard did not count itself to a loaded realm's meter. It comes from the node that served
     /// the realm before, or from uploads and downloads of objects, which do not pass through the realm's connections.
-    pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals) {
+    pub(crate) fn take_over_totals(&mut self, realm: &Realm, totals: Totals, mono_ms: u64) {
         if realm.terms.state != State::Deleting {
             let meter = self.meter(realm.index);
             meter.counted = meter.counted.combine(totals, u64::saturating_add);
+            meter.recent_refusals.add(totals.refusals, mono_ms);
         }
     }
 }

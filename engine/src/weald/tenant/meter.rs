@@ -11,6 +11,7 @@ use crate::weald::ids::RealmIdx;
 use crate::weald::metrics::Limit;
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::records;
+use crate::weald::realm::refusals::Refusals;
 use drover_storage::cluster::Owner;
 use drover_storage::control::{ControlBatch, Outcome};
 pub(super) use drover_storage::workspaces::TOTALS_KEY as TOTALS;
@@ -54,9 +55,11 @@ enum SaveOutcome {
 
 impl Tenants {
     /// Drains `refused`, the requests that were refused because a limit was reached, into their workspaces' totals.
-    pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>) {
+    pub(crate) fn count_refusals(&mut self, refused: &mut Vec<(RealmIdx, Limit)>, mono_ms: u64) {
         for (realm_idx, limit) in refused.drain(..) {
-            self.meter(realm_idx).counted.refusals.count(limit);
+            let meter = self.meter(realm_idx);
+            meter.counted.refusals.count(limit);
+            meter.recent_refusals.add(Refusals::only(limit, 1), mono_ms);
         }
     }
 

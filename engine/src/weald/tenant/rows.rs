@@ -6,10 +6,11 @@
 
 mod blocking;
 
-pub use crate::weald::realm::figures::{Contents, FULL, RATE_WINDOW_MS, StorageLimits, Sums};
+pub use crate::weald::realm::figures::{Activity, Contents, FULL, RATE_WINDOW_MS, StorageLimits, Sums};
 
-use super::{Limit, Tenants};
+use super::Tenants;
 use crate::weald::ids::RealmIdx;
+use crate::weald::metrics::Limit;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::figures::{Cached, Version};
 use drover_storage::{Generation, RealmId};
@@ -34,6 +35,11 @@ pub struct Row {
     /// The workspace's bytes in and out per second. `None` if its shard has no usable earlier sample, and must be asked
     /// again after [`RATE_WINDOW_MS`].
     pub rates: Option<[u64; 2]>,
+    /// What the workspace's clients are doing now.
+    pub activity: Activity,
+    /// Each limit that has refused the workspace's clients in the last five to six minutes, and how often. The counts
+    /// begin at zero when the workspace moves to another node.
+    pub recent_refusals: Vec<(Limit, u64)>,
     cached: Option<Cached>,
     /// The counters by which the workspace's shard tells whether `cached` is still valid. `None` if no shard was asked.
     version: Option<Version>,
@@ -51,6 +57,8 @@ impl Row {
             realm,
             unlisted: None,
             rates: Some([0; 2]),
+            activity: Activity::default(),
+            recent_refusals: Vec::new(),
             cached,
             version: None,
             contents: None,
@@ -109,16 +117,17 @@ impl Tenants {
             row.contents = Some(Contents {
                 state: tenant.state(),
                 entries: tenant.report.entries.map(|entries| entries as u32),
+                devices: tenant.devices as u32,
                 groups: tenant.report.groups as u32,
                 log_bytes: tenant.report.log_bytes,
                 media_bytes: tenant.media_bytes,
                 control_bytes: tenant.control_bytes,
-                log_limit: tenant.limit(Limit::LogBytes),
-                media_limit: tenant.limit(Limit::MediaBytes),
+                limits: tenant.terms.limits(tenant.media_limit),
             });
         }
 
         let account = &mut self.accounts[realm_idx];
+        row.recent_refusals = account.meter.recent_refusals.counts(mono_ms);
         let counted = &account.meter.counted;
         row.rates = account
             .rates

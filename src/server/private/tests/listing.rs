@@ -98,3 +98,21 @@ async fn a_list_reads_each_workspace_once_and_loads_only_its_page() {
     assert_eq!(unread_and_loaded(&server).await, (0, 5));
     stop(server).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrape_lists_few_workspaces_reads_each_once_and_loads_none() {
+    let folder = tempfile::tempdir().unwrap();
+    store_copies(folder.path());
+    let (server, _) = start(folder.path(), &[("DROVER_READ_TOKEN", TOKEN)]).await;
+    let listed = async |path: &str| {
+        let page = get(&server, path, Some(TOKEN)).await.body;
+        let is_log = |line: &&str| line.starts_with("drover_workspace_used") && line.contains("log_bytes");
+        page.lines().filter(is_log).count()
+    };
+
+    assert_eq!(listed("/metrics/workspaces").await, 100);
+    assert_eq!(unread_and_loaded(&server).await, (0, 0));
+    assert_eq!(listed("/metrics/workspaces?limit=3").await, 3);
+    assert_eq!(get(&server, "/metrics/workspaces", None).await.status, 401);
+    stop(server).await;
+}

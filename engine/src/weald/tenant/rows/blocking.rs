@@ -1,12 +1,13 @@
 //! Reads from the store what the rows still lack. It waits for the store, so no shard may call it.
 
 use super::{Contents, Row, Sums, Unlisted};
+use crate::weald::realm::chain::device_count;
 use crate::weald::realm::directory::Directory;
 use crate::weald::realm::figures::Cached;
 use crate::weald::realm::loads::{PAGE_BYTES, Pages};
 use crate::weald::realm::meter::Totals;
 use crate::weald::realm::records;
-use crate::weald::realm::terms::{Limit, State, Terms};
+use crate::weald::realm::terms::{State, Terms};
 use crate::weald::tenant::meter::{TOTALS, totals_partition};
 use drover_storage::control::Names;
 use drover_storage::{Done, Partition, RealmId, Store, StoreError, wait};
@@ -121,16 +122,16 @@ fn begin_read(
 
         // Do not decode the access set of a workspace that is being deleted, since its remaining records may be
         // inconsistent.
-        let entries = match newest_set {
+        let set = match newest_set {
             Some(set) if terms.state != State::Deleting => {
-                let set = AccessSet::decode(&set).map_err(|_| StoreError::Damaged)?;
-                Some(set.entries.len() as u32)
+                Some(AccessSet::decode(&set).map_err(|_| StoreError::Damaged)?)
             }
             _ => None,
         };
         let contents = Contents {
             state: terms.state,
-            entries,
+            entries: set.as_ref().map(|set| set.entries.len() as u32),
+            devices: set.as_ref().map_or(0, device_count) as u32,
             groups: match groups {
                 Some(groups) => groups.wait()?.len() as u32,
                 None => directory.group_count(&realm) as u32,
@@ -138,8 +139,7 @@ fn begin_read(
             log_bytes: log_bytes.wait()?,
             media_bytes: pages.ledger.bytes(),
             control_bytes: None,
-            log_limit: terms.log_bytes,
-            media_limit: terms.limit(Limit::MediaBytes, pages.ledger.limit_override),
+            limits: terms.limits(pages.ledger.limit_override),
         };
         let saved = Totals::stored(totals.wait()?)?;
         Ok(Some((contents, Sums::of(&saved))))
