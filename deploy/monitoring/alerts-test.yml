@@ -419,3 +419,48 @@ tests:
         exp_alerts:
           - exp_labels: { instance: "a", commit_log: "unchecked", severity: "warning" }
             exp_annotations: { summary: "The relay cannot check a database node's commit log. The node is down, or the relay's role lacks the grant." }
+
+  # The workspace "moves" goes to another node at minute 21, and one scrape is lost.
+  - interval: 1m
+    input_series:
+      - { series: 'drover_workspace_used{job="drover-workspaces",instance="a",workspace="moves",limit="media_bytes"}', values: '89x10 95x9 stale' }
+      - { series: 'drover_workspace_limit{job="drover-workspaces",instance="a",workspace="moves",limit="media_bytes"}', values: '100x20 stale' }
+      - { series: 'drover_workspace_used{job="drover-workspaces",instance="b",workspace="moves",limit="media_bytes"}', values: '_x22 95x20' }
+      - { series: 'drover_workspace_limit{job="drover-workspaces",instance="b",workspace="moves",limit="media_bytes"}', values: '_x22 100x20' }
+      - { series: 'drover_workspace_used{job="drover-workspaces",instance="a",workspace="seats",limit="devices"}', values: '3x40' }
+      - { series: 'drover_workspace_limit{job="drover-workspaces",instance="a",workspace="seats",limit="devices"}', values: '3x40' }
+      - { series: 'drover_workspace_used{job="drover-workspaces",instance="a",workspace="no-files",limit="media_bytes"}', values: '0x40' }
+      - { series: 'drover_workspace_limit{job="drover-workspaces",instance="a",workspace="no-files",limit="media_bytes"}', values: '0x40' }
+      - { series: 'drover_workspace_used{job="drover-workspaces",instance="a",workspace="unlimited",limit="log_bytes"}', values: '999x40' }
+    alert_rule_test:
+      - { alertname: DroverWorkspaceNearlyFull, eval_time: 10m }
+      - alertname: DroverWorkspaceNearlyFull
+        eval_time: 23m
+        exp_alerts:
+          - exp_labels: { job: "drover-workspaces", workspace: "moves", limit: "media_bytes", severity: "warning" }
+            exp_annotations: { summary: "A workspace has used 90 % of a limit on its storage. Raise the limit, or have the tenant make room." }
+
+  - interval: 1m
+    input_series:
+      - { series: 'drover_workspace_recent_refusals{job="drover-workspaces",instance="a",workspace="refused",limit="workspace_connections"}', values: '_x10 5x30' }
+      - { series: 'drover_workspace_recent_refusals{job="drover-workspaces",instance="a",workspace="seats",limit="workspace_devices"}', values: '5x40' }
+      - { series: 'drover_workspace_recent_refusals{job="drover-workspaces",instance="a",workspace="burst",limit="send_frames"}', values: '900x6 stale' }
+    alert_rule_test:
+      - { alertname: DroverWorkspaceRefused, eval_time: 10m }
+      - alertname: DroverWorkspaceRefused
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { job: "drover-workspaces", workspace: "refused", limit: "workspace_connections", severity: "warning" }
+            exp_annotations: { summary: "A limit keeps refusing a workspace's clients. `drover workspace show` has its limits and usage." }
+
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="drover-workspaces",instance="a"}', values: '1x10 0x30' }
+    alert_rule_test:
+      - { alertname: DroverWorkspacesNotScraped, eval_time: 9m }
+      - { alertname: DroverDown, eval_time: 30m }
+      - alertname: DroverWorkspacesNotScraped
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { job: "drover-workspaces", instance: "a", severity: "warning" }
+            exp_annotations: { summary: "/metrics/workspaces does not answer, so tenants raise no alerts. Check the file read-token." }

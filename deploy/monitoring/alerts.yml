@@ -3,7 +3,7 @@ groups:
   - name: drover
     rules:
       - alert: DroverDown
-        expr: up{job=~"drover.*"} == 0
+        expr: up{job=~"drover.*", job!~".*-workspaces"} == 0
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -206,6 +206,38 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Log lines were dropped, perhaps audit lines too."
+
+  # These rules look back three minutes and drop the node's label, so that neither a failed scrape nor a workspace's
+  # move to another node restarts an alert.
+  - name: drover-workspaces
+    rules:
+      - alert: DroverWorkspaceNearlyFull
+        expr: >-
+          max by (job, workspace, limit) (
+          last_over_time(drover_workspace_used{limit=~"log_bytes|media_bytes|control_bytes"}[3m])
+          / last_over_time(drover_workspace_limit[3m])) >= 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A workspace has used 90 % of a limit on its storage. Raise the limit, or have the tenant make room."
+
+      # One burst of refusals is recent for at most six minutes, which is too short for this alert.
+      # A tenant whose seats are all taken has what it pays for.
+      - alert: DroverWorkspaceRefused
+        expr: >-
+          max by (job, workspace, limit) (
+          last_over_time(drover_workspace_recent_refusals{limit!="workspace_devices"}[3m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A limit keeps refusing a workspace's clients. `drover workspace show` has its limits and usage."
+
+      - alert: DroverWorkspacesNotScraped
+        expr: up{job=~"drover.*-workspaces"} == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "/metrics/workspaces does not answer, so tenants raise no alerts. Check the file read-token."
 
   - name: drover-cluster
     rules:
