@@ -449,6 +449,12 @@ async fn a_tenant_is_managed_from_any_node(cluster: &Cluster) {
     );
     let refused = team.connect(&other.target, &team.founder).await.err().unwrap();
     assert!(refused.to_string().contains("quota/rate_limited"), "{refused}");
+    for node in &cluster.nodes {
+        let (_, failures) = node
+            .operator("GET", &format!("/failures?workspace={}", team.name), "")
+            .unwrap();
+        assert!(failures.contains("workspace_suspended"), "{failures}");
+    }
 
     let (status, last) = other.operator("DELETE", &path, "").unwrap();
     assert!(status == 202 && last.contains(r#""envelopes":1,"#), "{last}");

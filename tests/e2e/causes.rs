@@ -130,6 +130,19 @@ async fn a_workspace_shows_why_its_logins_joins_and_requests_fail() {
             .contains("device_removed")
     );
 
+    relay.command(&["workspace", "new", "a healthy/one"]);
+    send(&relay, b"nonsense\r\n\r\n");
+    let healthy = get(&relay, "/failures?workspace=a+healthy%2Fone");
+    assert_eq!(healthy, json!({ "causes": [], "recent": [], "missing_nodes": 0 }));
+    let own = get(&relay, &format!("/failures?workspace={name}"));
+    for (list, count) in [("causes", "count"), ("recent", "times")] {
+        let entries = own[list].as_array().unwrap().iter();
+        let counts = entries.map(|entry| (entry["cause"].as_str().unwrap(), entry[count].clone()));
+        let expected =
+            json!({ "device_removed": 1, "device_not_a_member": 1, "wrong_code": 1, "group_unknown": 1 });
+        assert_eq!(Value::from_iter(counts), expected);
+    }
+
     let line = until(|| lines_of(&relay, "device_removed").pop());
     assert_eq!(
         (&line["workspace"], &line["phase"]),

@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get};
 use drover_engine::core::{ConnId, Destination, Protocol};
 use drover_engine::{federation, skald, weald};
+use drover_storage::RealmId;
 use drover_storage::cluster::NodeId;
 use drover_transport::link::Link;
 use drover_transport::{ConnectionQuery, ConnectionReport, Ranking};
@@ -131,9 +132,14 @@ fn parse(query: Option<&str>) -> Result<(ConnectionQuery, &'static str), Refusal
     };
     let limit = query.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
     let mut parsed = ConnectionQuery::new(protocols(), ranking, limit);
-    let realm = query.text("workspace").map(workspace::realm).transpose();
-    parsed.realm = realm.map_err(|cause| Query::refuse("workspace", &format!("is invalid: {cause}")))?;
+    parsed.realm = workspace_in(&query)?;
     Ok((parsed, field))
+}
+
+/// The workspace in a query's parameter `workspace`, if it has one.
+pub(super) fn workspace_in(query: &Query) -> Result<Option<RealmId>, Refusal> {
+    let realm = query.text("workspace").map(workspace::realm).transpose();
+    realm.map_err(|cause| Query::refuse("workspace", &format!("is invalid: {cause}")))
 }
 
 fn protocols() -> Vec<Protocol> {

@@ -1,10 +1,12 @@
 //! Why clients fail (docs/operating/troubleshooting.md): `/failures`, which the console shows, and the counts in a workspace's
 //! document. In a cluster, the node that is asked adds up what every node knows.
 
+use super::connections::workspace_in;
 use super::{Surface, peers};
 use crate::base::http::body::Refusal;
 use crate::base::http::query::Query;
 use crate::base::http::sorted;
+use crate::protocols::weald::inspect::{self, NO_SUCH};
 use crate::server::running::Running;
 use axum::Router;
 use axum::extract::{RawQuery, State};
@@ -97,8 +99,8 @@ impl Recent {
 }
 
 impl Failures {
-    /// The failures that this node has recorded.
-    fn local(running: &Running) -> Self {
+    /// The failures that this node has recorded. With a `realm`, the recent ones are all of that workspace's.
+    fn local(running: &Running, realm: Option<&RealmId>) -> Self {
         let Some(log) = running.with_relay(Relay::causes) else {
             return Self::default();
         };
@@ -109,7 +111,10 @@ impl Failures {
 
         // Every recent failure's cause needs an entry in `causes`, which holds the advice for it. A failure is recorded
         // just before it is counted, so a cause may be among the recent ones while its count is still 0.
-        let recent = log.recent();
+        let recent = match realm {
+            Some(realm) => log.recent_of_tenant(realm),
+            None => log.recent(),
+        };
         let has_occurred =
             |cause: &&Cause| log.count(**cause) > 0 || recent.iter().any(|failure| failure.cause == **cause);
         let causes = Cause::ALL.iter().filter(has_occurred).map(|&cause| CauseCount {
@@ -138,16 +143,35 @@ impl Failures {
         }
         self.recent.extend(other.recent);
     }
+
+    /// Keeps only one workspace's failures, and counts the causes from them. The node that was asked does this for all
+    /// nodes, because one of release 0.13.0 answers with the recent failures of every workspace.
+    fn keep_only(&mut self, name: &str) {
+        self.recent
+            .retain(|failure| failure.workspace.as_deref() == Some(name));
+        for cause in &mut self.causes {
+            let of_cause = self.recent.iter().filter(|failure| failure.cause == cause.cause);
+            cause.count = of_cause.map(|failure| failure.times).sum();
+        }
+        self.causes.retain(|cause| cause.count > 0);
+    }
 }
 
 /// The routes that only other nodes reach.
 pub(super) fn peer_routes() -> Router<Arc<Surface>> {
-    let local = async |State(surface): State<Arc<Surface>>| Json(Failures::local(&surface.running));
-    Router::new().route(PEER_PATH, get(local))
+    Router::new().route(PEER_PATH, get(for_peer))
+}
+
+async fn for_peer(
+    State(surface): State<Arc<Surface>>,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Failures>, Refusal> {
+    let realm = workspace_in(&Query::parse(query.as_deref(), &["workspace"])?)?;
+    Ok(Json(Failures::local(&surface.running, realm.as_ref())))
 }
 
 /// The failures of every other node. `None` stands for one that has not answered.
-async fn of_peers(link: &Link) -> Vec<Option<Failures>> {
+async fn of_peers(link: &Link, realm: Option<&RealmId>) -> Vec<Option<Failures>> {
     let Some(view) = link.view() else {
         return Vec::new();
     };
@@ -158,8 +182,15 @@ async fn of_peers(link: &Link) -> Vec<Option<Failures>> {
         .map(|member| member.id)
         .filter(|id| *id != view.me);
 
+    let target = &match realm {
+        Some(realm) => format!(
+            "{PEER_PATH}?workspace={}",
+            inspect::in_a_path(inspect::name(realm))
+        ),
+        None => PEER_PATH.to_owned(),
+    };
     join_all(others.map(|id| async move {
-        let asked = peers::ask(link, Destination::Node(id), &Method::GET, PEER_PATH, b"");
+        let asked = peers::ask(link, Destination::Node(id), &Method::GET, target, b"");
         let response = tokio::time::timeout(PEER_TIMEOUT, asked).await.ok()?;
         serde_json::from_slice(response.body()).ok()
     }))
@@ -170,13 +201,20 @@ pub(super) async fn list(
     State(surface): State<Arc<Surface>>,
     RawQuery(query): RawQuery,
 ) -> Result<Json<Value>, Refusal> {
-    let query = Query::parse(query.as_deref(), &["limit"])?;
+    let query = Query::parse(query.as_deref(), &["limit", "workspace"])?;
     let limit = query.number("limit", 1..=LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
+    let realm = workspace_in(&query)?;
+    // A mistyped name must not look like a healthy workspace. If the store cannot tell, the failures matter all the more.
+    if let Some(realm) = &realm
+        && matches!(surface.running.exists(realm).await, Ok(false))
+    {
+        return Err((StatusCode::NOT_FOUND, format!("{NO_SUCH}\n")));
+    }
 
-    let mut all = Failures::local(&surface.running);
+    let mut all = Failures::local(&surface.running, realm.as_ref());
     let mut missing_nodes = 0;
     if let Some(link) = surface.running.link() {
-        for answer in of_peers(link).await {
+        for answer in of_peers(link, realm.as_ref()).await {
             match answer {
                 Some(failures) => all.add(failures),
                 None => missing_nodes += 1,
@@ -184,6 +222,9 @@ pub(super) async fn list(
         }
     }
 
+    if let Some(realm) = &realm {
+        all.keep_only(inspect::name(realm));
+    }
     all.causes.sort_by_key(|cause| Reverse(cause.count));
     let recent = newest_of_each_cause_first(all.recent, limit);
     Ok(sorted(

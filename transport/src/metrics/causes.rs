@@ -95,6 +95,16 @@ struct Tally {
 /// How often a workspace's clients have failed, by phase and cause.
 type TenantCounts = Vec<(ConnPhase, Cause, u64)>;
 
+/// What is remembered of one workspace's failures.
+#[derive(Debug, Default)]
+struct TenantFailures {
+    /// The counts include refusals that another node has reported, because the client was connected there.
+    counts: TenantCounts,
+    /// The latest failure that this node has reported, for each cause, phase and protocol. No other workspace's failures
+    /// push these out.
+    latest: Vec<RecentFailure>,
+}
+
 /// Why this process's connections have ended, and its requests were refused. All threads share it.
 #[derive(Debug)]
 pub struct CauseLog {
@@ -102,7 +112,7 @@ pub struct CauseLog {
     /// One tally for each of [`Cause::ALL`].
     tallies: Box<[Tally]>,
     /// The failures of each workspace. Only workspaces that exist get here, so no client can make the map grow.
-    tenants: Mutex<HashMap<RealmId, TenantCounts>>,
+    tenants: Mutex<HashMap<RealmId, TenantFailures>>,
 }
 
 impl Default for CauseLog {
@@ -149,10 +159,7 @@ impl CauseLog {
         let tally = &self.tallies[cause as usize];
 
         if cause.is_failure() {
-            if let Some(tenant) = tenant {
-                self.count_for_tenant(tenant, phase, cause);
-            }
-            tally.remember(RecentFailure {
+            let failure = RecentFailure {
                 cause,
                 phase,
                 conn: conn.number,
@@ -162,7 +169,14 @@ impl CauseLog {
                 code: request.code,
                 at: SystemTime::now(),
                 times: 1,
-            });
+            };
+            if let Some(tenant) = tenant {
+                self.update_tenant(tenant, cause, |failures| {
+                    failures.count(phase, cause);
+                    failures.remember(failure.clone());
+                });
+            }
+            tally.remember(failure);
         }
         tally.count.fetch_add(1, Relaxed);
 
@@ -190,20 +204,15 @@ impl CauseLog {
     /// Adds a failure to the counts of one workspace, which [`Self::of_tenant`] returns. It is not logged or counted
     /// anywhere else.
     pub(crate) fn count_for_tenant(&self, tenant: &RealmId, phase: ConnPhase, cause: Cause) {
+        self.update_tenant(tenant, cause, |failures| failures.count(phase, cause));
+    }
+
+    /// Calls `update` with the failures of a workspace, if `cause` counts as one of them.
+    fn update_tenant(&self, tenant: &RealmId, cause: Cause, update: impl FnOnce(&mut TenantFailures)) {
         // Attempts to reach a deleted workspace are not counted, so that a new workspace of the same name does not
         // inherit them.
-        if !cause.is_failure() || cause == Cause::WorkspaceDeleted {
-            return;
-        }
-
-        let mut tenants = locked(&self.tenants);
-        let counts = tenants.entry(tenant.clone()).or_default();
-        match counts
-            .iter_mut()
-            .find(|(known_phase, known_cause, _)| *known_phase == phase && *known_cause == cause)
-        {
-            Some((.., count)) => *count += 1,
-            None => counts.push((phase, cause, 1)),
+        if cause.is_failure() && cause != Cause::WorkspaceDeleted {
+            update(locked(&self.tenants).entry(tenant.clone()).or_default());
         }
     }
 
@@ -224,7 +233,21 @@ impl CauseLog {
 
     /// How often a workspace's clients have failed since the start, by phase and cause.
     pub fn of_tenant(&self, tenant: &RealmId) -> TenantCounts {
-        locked(&self.tenants).get(tenant).cloned().unwrap_or_default()
+        let tenants = locked(&self.tenants);
+        tenants
+            .get(tenant)
+            .map(|failures| failures.counts.clone())
+            .unwrap_or_default()
+    }
+
+    /// A workspace's latest failure for each cause, phase and protocol, in no order. Together they stand for all of its
+    /// failures that this process has reported.
+    pub fn recent_of_tenant(&self, tenant: &RealmId) -> Vec<RecentFailure> {
+        let tenants = locked(&self.tenants);
+        tenants
+            .get(tenant)
+            .map(|failures| failures.latest.clone())
+            .unwrap_or_default()
     }
 
     /// Forgets a workspace that has been deleted.
@@ -236,16 +259,37 @@ impl CauseLog {
     }
 }
 
+impl RecentFailure {
+    /// Whether one entry can stand for both failures.
+    fn is_like(&self, other: &Self) -> bool {
+        self.cause == other.cause
+            && self.tenant == other.tenant
+            && self.phase == other.phase
+            && self.protocol == other.protocol
+    }
+}
+
+impl TenantFailures {
+    fn count(&mut self, phase: ConnPhase, cause: Cause) {
+        let mut counts = self.counts.iter_mut();
+        match counts.find(|(known_phase, known_cause, _)| *known_phase == phase && *known_cause == cause) {
+            Some((.., count)) => *count += 1,
+            None => self.counts.push((phase, cause, 1)),
+        }
+    }
+
+    fn remember(&mut self, mut failure: RecentFailure) {
+        if let Some(at) = self.latest.iter().position(|earlier| earlier.is_like(&failure)) {
+            failure.times += self.latest.swap_remove(at).times;
+        }
+        self.latest.push(failure);
+    }
+}
+
 impl Tally {
     fn remember(&self, mut failure: RecentFailure) {
         let mut recent = locked(&self.recent);
-        let is_like = |earlier: &RecentFailure| {
-            earlier.tenant == failure.tenant
-                && earlier.phase == failure.phase
-                && earlier.protocol == failure.protocol
-        };
-
-        let like = recent.iter().position(is_like);
+        let like = recent.iter().position(|earlier| earlier.is_like(&failure));
         if let Some(earlier) = like.and_then(|at| recent.remove(at)) {
             failure.times += earlier.times;
         } else if recent.len() == RECENT_MAX {
@@ -300,6 +344,27 @@ mod tests {
         assert!(recent.iter().any(|failure| failure.cause == Cause::DeviceRemoved));
         assert_eq!(recent.iter().map(|failure| failure.times).max(), Some(2));
         assert_eq!(log.count(Cause::WrongCode), 1001);
+    }
+
+    #[test]
+    fn other_workspaces_push_none_of_a_workspaces_own_failures_out() {
+        let log = CauseLog::default();
+        let quiet = conn_of(&log, "quiet");
+        for number in 0..100 {
+            if number < 2 {
+                log.ended(&quiet, ConnPhase::Join, Cause::WrongCode);
+            }
+            let loud = conn_of(&log, &format!("loud-{number}"));
+            log.ended(&loud, ConnPhase::Join, Cause::WrongCode);
+        }
+
+        // The node that has the client's connection reports this failure, so a sum over the nodes has it once.
+        let tenant = quiet.tenant.unwrap();
+        log.count_for_tenant(&tenant, ConnPhase::Join, Cause::WrongCode);
+
+        let own = log.recent_of_tenant(&tenant);
+        let own = Vec::from_iter(own.iter().map(|failure| (failure.cause, failure.times)));
+        assert_eq!(own, [(Cause::WrongCode, 2)]);
     }
 
     #[test]
