@@ -320,7 +320,8 @@ causes! {
         /// A new invite expires before the relay's present time.
         InviteAlreadyExpired = "invite_already_expired", "Correct the clock of the device, or of the relay.";
         /// A new invite has the token of another one.
-        InviteTokenTaken = "invite_token_taken", "Choose a new random token for each invite.";
+        InviteTokenTaken = "invite_token_taken",
+            "This is harmless if a host has reconnected and sent an invite again that a guest has used; otherwise choose a new random token for each invite.";
     }
 
     Membership {
@@ -357,7 +358,8 @@ causes! {
 
     Message {
         /// No workspace owns the group.
-        GroupUnknown = "group_unknown", "Name a new group in CONNECT, from a device in the access set, before using it.";
+        GroupUnknown = "group_unknown",
+            "This is harmless once for each new conversation, whose group a client may try before it claims it; otherwise name a new group in CONNECT, from a device in the access set, before using it.";
         /// The group belongs to another workspace than the connection's.
         GroupOfOtherWorkspace = "group_of_other_workspace", "Use one connection for each workspace, and random group ids.";
         /// The whole relay is read-only.
