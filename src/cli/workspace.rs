@@ -173,6 +173,13 @@ fn new_workspace(relay: &Listener<'_>, name: &str, json: bool, out: &mut Output<
         }
         return Ok(());
     };
+    // The banner says so too, but it often goes straight into a file or a script.
+    if let Some(form) = &banner.suggested_name {
+        crate::base::logging::complain(format_args!(
+            "warning: this workspace has no host name of its own; one named {form} would have"
+        ));
+    }
+
     let document = banner.to_json();
     let text = banner.to_string();
     // The invite's code is shown only once, so a failure to print it is an error even if the reader merely closed the
@@ -237,8 +244,7 @@ fn mint_stopped(
         Failure::unavailable(format!("the store: {error}"))
     })?;
 
-    // Advice is added if, with these settings, the invite's link does not lead straight to the relay.
-    Ok(banner.map(|banner| banner.with_advice(config)))
+    Ok(banner.map(|banner| banner.with_advice(config, realm)))
 }
 
 /// Has the running relay create a workspace. Returns `None` if it exists already.

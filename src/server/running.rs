@@ -300,7 +300,7 @@ impl Running {
         });
 
         let minted = minted.await??;
-        let banner = Banner::fresh(&hostname, &minted.banner, is_sealed).with_advice(&self.config);
+        let banner = Banner::fresh(&hostname, &minted.banner, is_sealed).with_advice(&self.config, realm);
         Ok((minted, banner))
     }
 

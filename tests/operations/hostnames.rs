@@ -271,3 +271,32 @@ async fn links_and_blob_urls_use_the_workspaces_own_hostname() {
         assert!(new_workspace(&relay, name).link.starts_with(base), "{name}");
     }
 }
+
+#[test]
+fn a_name_that_gets_no_hostname_is_created_with_advice() {
+    let mut relay = Relay::start(&[("DROVER_WORKSPACE_HOSTNAMES", "on")]);
+    let create = |relay: &Relay, name: &str| {
+        let done = relay
+            .prepare(&["workspace", "new", name, "--json"])
+            .output()
+            .unwrap();
+        assert!(done.status.success(), "{done:?}");
+        let banner: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
+        [
+            banner["advice"].to_string(),
+            String::from_utf8(done.stderr).unwrap(),
+        ]
+    };
+
+    for said in create(&relay, "bücher.example") {
+        assert!(said.contains(" xn--bcher-kva.example "), "{said}");
+    }
+    for said in create(&relay, "plain.example") {
+        assert!(!said.contains("host name"), "{said}");
+    }
+
+    relay.stop();
+    for said in create(&relay, "Shop.Example.") {
+        assert!(said.contains(" shop.example "), "{said}");
+    }
+}

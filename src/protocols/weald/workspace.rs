@@ -8,6 +8,7 @@
 
 use crate::config::Config;
 use crate::config::handoff_key::{HandoffKey, SealError};
+use crate::config::sections::tls::MissedHost;
 use drover_engine::weald::bootstrap::{self, Handoff, Minted};
 use drover_engine::weald::workspace_id;
 use drover_storage::control::Outcome;
@@ -26,8 +27,11 @@ pub(crate) struct Banner {
     pub(crate) invite: Shown,
     /// The fingerprint, in hex, of the workspace's genesis key, which is generated when the workspace is created.
     pub(crate) fingerprint: String,
-    /// Advice on the proxy or port forwarding that is needed, if the invite link does not lead straight to the relay.
+    /// Advice on the proxy or port forwarding that is needed, if the invite link does not lead straight to the relay,
+    /// and on a name that cannot serve as the workspace's host name.
     pub(crate) advice: Option<String>,
+    /// The form of the workspace's name with which it would have a host name of its own, if the advice gives one.
+    pub(crate) suggested_name: Option<String>,
     /// Whether the link opens a web app, because `DROVER_APP` names one.
     pub(crate) opens_app: bool,
 }
@@ -95,16 +99,26 @@ impl Banner {
             invite,
             fingerprint: hex(&minted.fingerprint.0),
             advice: None,
+            suggested_name: None,
             opens_app: false,
         }
     }
 
     /// Adds advice if, with these settings, the invite link does not lead straight to the relay, and notes whether it opens
-    /// a web app. The banner of an encrypted invite shows no link, and so gets neither.
-    pub(crate) fn with_advice(mut self, config: &Config) -> Self {
+    /// a web app. The banner of an encrypted invite shows no link, and so gets neither. Any banner gets advice if the
+    /// workspace's name keeps it from having a host name of its own.
+    pub(crate) fn with_advice(mut self, config: &Config, realm: &RealmId) -> Self {
         if matches!(self.invite, Shown::Open { .. }) {
             self.advice = super::gap::link_advice(config);
             self.opens_app = config.app().is_some();
+        }
+
+        if let Some(missed) = MissedHost::of(config, realm) {
+            self.advice = Some(match self.advice {
+                Some(on_link) => format!("{}\n{on_link}", missed.advice()),
+                None => missed.advice(),
+            });
+            self.suggested_name = missed.dns_form;
         }
         self
     }
@@ -117,6 +131,9 @@ impl Banner {
         };
         if let Some(advice) = &self.advice {
             document["advice"] = advice.as_str().into();
+        }
+        if let Some(name) = &self.suggested_name {
+            document["suggested_name"] = name.as_str().into();
         }
         if self.opens_app {
             document["opens_app"] = true.into();
@@ -138,6 +155,7 @@ impl Banner {
             invite,
             fingerprint: text("genesis")?,
             advice: text("advice"),
+            suggested_name: text("suggested_name"),
             opens_app: document["opens_app"] == true,
         })
     }
@@ -267,6 +285,7 @@ mod tests {
             invite,
             fingerprint: "ff".into(),
             advice: None,
+            suggested_name: None,
             opens_app: false,
         };
         let open = |code: Option<&str>| {

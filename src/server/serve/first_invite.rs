@@ -101,6 +101,7 @@ async fn remind(running: &Running, realm: &RealmId) -> Option<String> {
         },
         fingerprint: workspace::hex(&fingerprint.0),
         advice: gap::link_advice(config),
+        suggested_name: None,
         opens_app: config.app().is_some(),
     });
 
