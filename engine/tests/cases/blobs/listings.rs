@@ -54,6 +54,18 @@ fn restarts_use_up_the_restore_marker_no_sooner() {
 }
 
 #[test]
+fn a_start_on_an_old_snapshot_lists_only_after_a_day() {
+    let mut m = Media::scheduled();
+    m.listings_in(1);
+
+    m.later(7 * DAY_MS);
+    let now = std::time::UNIX_EPOCH + std::time::Duration::from_millis(m.w.now.wall_ms);
+    let first_seq = drover_storage::first_seq_of_copy(1, now);
+    m.w.restart_with(|c| c.first_seq = first_seq);
+    assert_eq!(m.listings_in(30), [25]);
+}
+
+#[test]
 fn a_clock_that_was_far_ahead_holds_no_listing_back() {
     let mut m = Media::scheduled();
     let true_ms = m.w.now.wall_ms;

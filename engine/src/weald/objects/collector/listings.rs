@@ -10,6 +10,7 @@ use crate::weald::limits::INTERVALS_PER_LISTING;
 use crate::weald::objects::blob::operator::{WAITING_SINCE, listing_partition};
 use crate::weald::realm::records;
 use drover_storage::control::{ControlBatch, Outcome};
+use drover_storage::copied_at_ms;
 
 impl Collector {
     /// Finds out whether the scheduled pass that has just been opened is a listing pass, and then runs it.
@@ -28,7 +29,11 @@ impl Collector {
                 return;
             };
 
-            let since_ms = stored.and_then(|stored| records::get::<u64>(&stored).ok());
+            // A snapshot has the time of its original, by which a listing may be overdue. Its records are out of date, so
+            // the operator gets a whole period in which to notice that.
+            let since_ms = stored
+                .and_then(|stored| records::get::<u64>(&stored).ok())
+                .filter(|since_ms| *since_ms >= copied_at_ms(cx.config.first_seq));
             let period_ms = cx
                 .config
                 .janitor_interval_ms
@@ -36,7 +41,7 @@ impl Collector {
             match since_ms.and_then(|since_ms| cx.now.wall_ms.checked_sub(since_ms)) {
                 Some(waited_ms) if waited_ms < period_ms => collector.run_pass(false, cx),
                 Some(_) => collector.begin_wait(true, cx),
-                // The store is new or restored, or the clock was set back.
+                // The store is new, restored or copied, or the clock was set back.
                 None => collector.begin_wait(false, cx),
             }
         });
