@@ -321,12 +321,12 @@ causes! {
         InviteAlreadyExpired = "invite_already_expired", "Correct the clock of the device, or of the relay.";
         /// A new invite has the token of another one.
         InviteTokenTaken = "invite_token_taken",
-            "This is harmless if a host has reconnected and sent an invite again that a guest has used; otherwise choose a new random token for each invite.";
+            "This is harmless if a host has reconnected and sent an invite again that a guest is using; otherwise choose a new random token for each invite.";
     }
 
     Membership {
         /// The access set does not follow the current one: its version, predecessor or workspace differs.
-        AccessSetOutdated = "access_set_outdated", "Fetch the current set, apply the change to it, and publish again.";
+        AccessSetOutdated = "access_set_outdated", "This is harmless if two hosts have published at once; fetch the current set, apply the change to it, and publish again.";
         /// The signature of the access set does not verify.
         AccessSetSignatureInvalid = "access_set_signature_invalid",
             "Sign the set's canonical bytes with the key that it names as its signer.";
@@ -359,7 +359,7 @@ causes! {
     Message {
         /// No workspace owns the group.
         GroupUnknown = "group_unknown",
-            "This is harmless once for each new conversation, whose group a client may try before it claims it; otherwise name a new group in CONNECT, from a device in the access set, before using it.";
+            "This is harmless after a restore, and if an older client tries a new conversation's group before it claims it; otherwise name a new group in CONNECT, from a device in the access set, before using it.";
         /// The group belongs to another workspace than the connection's.
         GroupOfOtherWorkspace = "group_of_other_workspace", "Use one connection for each workspace, and random group ids.";
         /// The whole relay is read-only.
@@ -470,7 +470,7 @@ causes! {
         /// The device has asked to download 5 GB today.
         DownloadLimit = "download_limit", "Wait until midnight UTC; this limit is fixed.";
         /// The object was never uploaded, or has been deleted.
-        ObjectNotFound = "object_not_found", "Upload it again, and name it in a manifest so that the collector keeps it.";
+        ObjectNotFound = "object_not_found", "This is harmless for a file that has expired; otherwise upload it again, and name it in a manifest so that the collector keeps it.";
         /// The object is being deleted, moved or uploaded by another request.
         ObjectBusy = "object_busy", "Let the client retry later.";
         /// The folder or bucket for media failed or did not answer.
@@ -481,7 +481,7 @@ causes! {
         /// A part's number or size is not valid, or a part was not uploaded before the completion.
         MultipartPartsInvalid = "multipart_parts_invalid", "Number the parts from 1, and upload each before completing.";
         /// A retention control, manifest or policy does not follow the group's chain, or is wrongly signed.
-        RetentionRecordInvalid = "retention_record_invalid", "Ask for the group's position, and build the record on that.";
+        RetentionRecordInvalid = "retention_record_invalid", "This is harmless if two members have sent files at once; ask for the group's position, and build the record on that.";
         /// A retention record lacks the signatures, the key or the waiting time that it needs.
         RetentionNotAuthorized = "retention_not_authorized", "Have the workspace's authorizers sign it.";
         /// The address of an upload or download lacks a part, or has a damaged one.
