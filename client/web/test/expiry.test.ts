@@ -343,3 +343,52 @@ test("a file arrives with its date in the middle of a long catch-up", SLOW, asyn
   const days = await new Promise((resolve) => ben.on("message", ({ file }) => file && resolve(daysLeft(file))));
   assert.equal(days, 30);
 });
+
+test("after a restore, a member downloads from a files group before any host is back", DAYS_PASS, async (t) => {
+  const calendar = await Calendar.start(t);
+  const ana = await calendar.world.found("Ana");
+  const ben = await calendar.world.add(ana, "Ben");
+  const restore = await calendar.backUp();
+
+  await ana.expireFiles(30);
+  await atRest(ana, ben);
+  const file = await calendar.send(ben);
+  await ana.close();
+  await restore();
+  await ben.send("All is back.");
+  assert.equal((await ben.download(file)).length, 100);
+});
+
+test(
+  "a host deletes a file that its sender has dated too early, and needs none for one that is gone",
+  DAYS_PASS,
+  async (t) => {
+    const calendar = await Calendar.start(t);
+    const ana = await calendar.world.found("Ana");
+    await ana.expireFiles(30);
+    const backdated = { ...(await calendar.send(ana)), expiresAt: Date.now() - 2 * DAY_MS };
+    const honest = await calendar.send(ana);
+
+    await ana.deleteFile(backdated);
+    await calendar.pass(8);
+    assert.deepEqual(await calendar.has(backdated, honest), [false, true]);
+
+    await calendar.pass(24);
+    await ana.deleteFile(honest);
+    assert.equal(deviceOf(ana).orders.deletionOf(honest), undefined);
+  },
+);
+
+test("a period whose signer has gone does not bring back an earlier one", SLOW, async (t) => {
+  const world = await World.start(t);
+  const ana = await world.found("Ana");
+  const mia = await world.add(ana, "Mia");
+  await ana.expireFiles(30);
+  await until("Mia has the order", () => mia.fileExpiry.days === 30);
+
+  // A host of an earlier release can remove the signer of a period without publishing that again.
+  const { orders, state } = deviceOf(mia);
+  const forEver = periodOf(state.group, orders.nextNumber, random(32), undefined);
+  orders.take({ subject: forEver, signer: hex(random(32)), half: "", stored: undefined });
+  assert.equal(mia.fileExpiry.days, undefined);
+});

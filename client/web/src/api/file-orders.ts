@@ -8,7 +8,7 @@ import { OrderSteps } from "../device/order-steps.js";
 import { Patience } from "../device/patience.js";
 import { RoomError } from "../error.js";
 import type { Attachment } from "../format/entries.js";
-import { DAYS_MAX, DAYS_MIN, isValidDays, periodOf, type Deletion, type Subject } from "../format/order.js";
+import { DAY_MS, DAYS_MAX, DAYS_MIN, isValidDays, periodOf, type Deletion, type Subject } from "../format/order.js";
 import { askBlob, beginChain, unlist } from "../log/retention.js";
 import { asUint } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
@@ -66,16 +66,23 @@ export class FileOrders {
     if (!isAttachment(file)) throw new RoomError("invalid", "Only the file of a message can be deleted.");
     await this.requireHost();
 
-    const expiresAt = Number.isSafeInteger(file.expiresAt) ? file.expiresAt : undefined;
+    // The date follows from the sender's clock. If the relay still has the file a day later, that date means nothing.
+    const date = Number.isSafeInteger(file.expiresAt) ? file.expiresAt : undefined;
+    const expiresAt = date !== undefined && date > orders.now - DAY_MS ? date : undefined;
     const deletion: Deletion = { type: "deletion", group: orders.groupOf(file), hash: file.hash, expiresAt };
     if (orders.isMoot(deletion)) return;
 
     if (!orders.find(deletion)) {
-      await runtime.transfer("a file to be deleted", options, async () => {
-        // A message can name the hash of a file in somebody else's conversation. Only its key shows that it is this file.
-        await runtime.files.download(file, options);
-        await this.ask((connection) => this.orderDeletion(connection, deletion), options.signal);
-      });
+      try {
+        await runtime.transfer("a file to be deleted", options, async () => {
+          // A message can name the hash of a file in somebody else's conversation. Only its key shows that it is this file.
+          await runtime.files.download(file, options);
+          await this.ask((connection) => this.orderDeletion(connection, deletion), options.signal);
+        });
+      } catch (error) {
+        if (error instanceof RoomError && error.code === "expired") return;
+        throw error;
+      }
     }
     await this.awaitRecord(deletion, options.signal);
   }

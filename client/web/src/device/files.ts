@@ -99,9 +99,17 @@ export class Files {
     const digest = unhex(file.hash);
 
     const download = new Download(this.meansWith(meter), { group, digest }, file.size + TAG_BYTES);
-    await transfer(download, this.patience, meter).catch((error: unknown) => {
-      if (!(error instanceof Lost && this.isDue(file))) throw error;
-      throw new RoomError("expired", "This file has expired, or a host has deleted it. Ask its sender for it again.");
+    await transfer(download, this.patience, meter).catch(async (error: unknown) => {
+      if (!(error instanceof Lost)) throw error;
+      if (this.isDue(file)) {
+        throw new RoomError("expired", "This file has expired, or a host has deleted it. Ask its sender for it again.");
+      }
+      if (!this.device.orders.isFilesGroup(hex(group))) throw error;
+
+      // A restored relay may have the file, but have forgotten its group.
+      const { state } = this.device;
+      await this.patience.ask((connection) => claimGroups(connection, state, this.session.options, [group]), meter);
+      await transfer(download, this.patience, meter);
     });
     const { ciphertext } = download;
 

@@ -216,10 +216,10 @@ export class Orders {
     if (cached?.orders === orders && cached.record === record) return cached;
 
     // An order counts while a signer is a host, also under a later key. For a host, all count, because it publishes the
-    // others again.
+    // others again. An outranked period never returns, since it could be shorter, and a deletion cannot be undone.
     const isHost = (key: string) => roster.may(roster.currentKey(key), "host");
-    const counting = this.periods.filter(({ halves }) => roster.isHost || Object.keys(halves).some(isHost));
-    const [period] = counting.sort((a, b) => compareRanks(a.subject, b.subject));
+    const [newest] = this.periods.sort((a, b) => compareRanks(a.subject, b.subject));
+    const period = newest && (roster.isHost || Object.keys(newest.halves).some(isHost)) ? newest : undefined;
 
     const open = roster.isHost ? orders.filter((order) => this.needsRecord(order) || this.needsStatement(order)) : [];
     return (this.cached = { orders, record, period, open });
