@@ -68,18 +68,23 @@ fn everything(log: &SegmentLog) -> Result<String, StoreError> {
     Ok(text + &format!("{}", wait(|done| log.usage(realm("ws:a"), done))?))
 }
 
-/// A log with a sealed segment and one that is being written.
+/// A log with sealed segments, and one that is being written.
 fn filled() -> (Sim, String) {
     let sim = Sim::new(1);
     SegmentLog::create(&sim, Path::new(FOLDER), &STORE).expect("creates");
     let log = open(&sim, options()).expect("opens");
     fill(&log, 0..12);
-    Wait::BUSY.until(|| !sim.paths("idx").is_empty());
+    let is_spare = |path: &PathBuf| sim.read(path).iter().skip(64).all(|b| *b == 0);
+
+    // Wait until only the last segment is unsealed. Damage to an earlier unsealed one would show as a gap in the next.
+    let written = sim.paths("seg").iter().filter(|path| !is_spare(path)).count();
+    Wait::BUSY.until(|| sim.paths("idx").len() >= (written - 1).max(1));
     let expected = everything(&log).expect("reads");
     drop(log);
+
     // Remove a spare segment that was created too late for the shutdown to remove it.
     for path in sim.paths("seg") {
-        if sim.read(&path)[64..].iter().all(|b| *b == 0) {
+        if is_spare(&path) {
             sim.remove_now(&path);
         }
     }
