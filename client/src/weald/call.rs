@@ -3,11 +3,13 @@
 
 mod rejoin;
 
-use std::time::Instant;
+use std::time::Duration;
 
 use bytes::Bytes;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::Frame;
+use futures_util::FutureExt as _;
+use tokio::time::Instant;
 
 use crate::error::{Error, Refusal};
 use crate::limits::{CALL_BODY_BYTES_MAX, MEDIA_BYTES_MAX};
@@ -23,6 +25,9 @@ pub const ANSWER: u8 = 2;
 pub const DECLINE: u8 = 3;
 /// The kind of CALL frame that leaves a call.
 pub const BYE: u8 = 4;
+
+/// After this much silence, a participant joins its call again. The relay forgets a call that is silent for two minutes.
+const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// An event received during a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +54,8 @@ pub enum CallEvent {
 /// the old one, and go on with whichever works first. The new one has no subscriptions. It joins with an [`ANSWER`] that has
 /// the body given to [`Call::join`], which the group's subscribers receive. After
 /// [`Dialer::network_changed`](crate::Dialer::network_changed), a call over QUIC migrates, and any other moves at once.
+///
+/// While nobody speaks, those two methods also send that answer every 30 s, so that the relay keeps the call.
 pub struct Call {
     connection: Connection,
     /// Opens a new connection when the call needs one. It is boxed, so that its interior mutability does not change the
@@ -58,6 +65,8 @@ pub struct Call {
     group: GroupId,
     epoch: u64,
     dropped: u64,
+    /// When this device last sent or received a frame that keeps the call alive at the relay.
+    active_at: Instant,
 }
 
 impl Call {
@@ -100,6 +109,7 @@ impl Call {
             group,
             epoch,
             dropped: 0,
+            active_at: Instant::now(),
         })
     }
 
@@ -132,7 +142,9 @@ impl Call {
                 false
             }
         };
-        if !is_sent {
+        if is_sent {
+            self.active_at = Instant::now();
+        } else {
             self.dropped += 1;
         }
         Ok(())
@@ -142,6 +154,7 @@ impl Call {
     async fn send_or_rejoin(&mut self, frame: &Frame<'_>) -> Result<bool, Error> {
         loop {
             self.connection.read_arrived()?;
+            self.keep_alive()?;
             let unanswered_since = self.connection.unanswered_since();
             tokio::select! {
                 // A stalled socket still takes frames at once, so the replacement has to be polled first.
@@ -155,6 +168,10 @@ impl Call {
     /// Waits for the next frame, on whichever connection. Cancel-safe.
     async fn receive(&mut self) -> Result<Incoming, Error> {
         loop {
+            // `listen` returns after each of its pings, so this runs about once a second.
+            if let Err(error) = self.keep_alive() {
+                self.connection = self.rejoin.survive(error).await?;
+            }
             let unanswered_since = self.connection.unanswered_since();
             tokio::select! {
                 // The connection is polled first, because an answer that has arrived while the caller was busy shows
@@ -168,6 +185,18 @@ impl Call {
                 connection = self.rejoin.replacement(unanswered_since) => self.connection = connection?,
             }
         }
+    }
+
+    /// Joins again if the call has been silent for long. The frame leaves with the next ping or audio. This never waits,
+    /// so a stalled socket cannot keep the call from moving to a new connection.
+    fn keep_alive(&mut self) -> Result<(), Error> {
+        if self.active_at.elapsed() >= KEEP_ALIVE
+            && let Some(fed) = self.connection.feed(self.rejoin.answer.clone()).now_or_never()
+        {
+            fed?;
+            self.active_at = Instant::now();
+        }
+        Ok(())
     }
 
     /// How many frames [`Self::send`] has dropped. While this rises, a lower bit rate would sound better.
@@ -194,6 +223,7 @@ impl Call {
                     seq,
                     ct,
                 } if call_id == self.call_id => {
+                    self.active_at = Instant::now();
                     let ct = incoming.share(ct);
                     return Ok(CallEvent::Media { stream, seq, ct });
                 }

@@ -379,7 +379,7 @@ impl Connection {
     }
 
     /// Hands a message to the socket without flushing it. If this is cancelled, the socket has not taken the message.
-    async fn feed(&mut self, message: Bytes) -> Result<(), Error> {
+    pub(crate) async fn feed(&mut self, message: Bytes) -> Result<(), Error> {
         if message.len() > FRAME_BYTES_MAX {
             return Err(Error::Invalid("frame over 1 052 672 bytes"));
         }

@@ -34,7 +34,7 @@ pub(super) struct Rejoin {
     /// What it takes to log in again. `None` if the caller has authenticated with frames of its own.
     login: Option<Login>,
     /// The CALL frame that joins.
-    answer: Bytes,
+    pub(super) answer: Bytes,
     round_trip: Duration,
     attempt: Option<Attempt>,
     /// The earliest time for the next attempt.
