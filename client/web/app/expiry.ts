@@ -2,6 +2,7 @@
 // and each file's date and the button by which a host deletes it.
 
 import type { Attachment, FileExpiry, FileStorage, Room } from "../src/index.js";
+import { describeSize } from "../src/size.js";
 import { byId, create, setText } from "./dom.js";
 import { attempt, messageOf } from "./errors.js";
 
@@ -9,8 +10,6 @@ const DATE = new Intl.DateTimeFormat([], { dateStyle: "medium" });
 
 /** A deletion takes a week, and up to an hour more. It is of no use for a file that goes by then. */
 const DELETION_MS = (7 * 24 + 1) * 3600 * 1000;
-
-const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB"];
 
 /** The question for the quota counts against the relay's 50 transfers a minute, so only an open card asks, this often. */
 const REFRESH_MS = 15_000;
@@ -95,13 +94,8 @@ function describePeriod({ days, isPending }: FileExpiry): string {
 }
 
 function describeStorage({ usedBytes, limitBytes }: FileStorage): string {
-  if (limitBytes === undefined) return `${sizeOf(usedBytes)} used, without a limit`;
-  return `${sizeOf(Math.max(0, limitBytes - usedBytes))} of ${sizeOf(limitBytes)} left`;
-}
-
-function sizeOf(bytes: number): string {
-  const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), UNITS.length - 1);
-  return `${Number((bytes / 1024 ** power).toFixed(1))} ${UNITS[power] ?? ""}`;
+  if (limitBytes === undefined) return `${describeSize(usedBytes)} used, without a limit`;
+  return `${describeSize(Math.max(0, limitBytes - usedBytes))} of ${describeSize(limitBytes)} left`;
 }
 
 /** Selects a period. One that another app has set may be missing from the list, and is then added. */

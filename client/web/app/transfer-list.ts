@@ -1,6 +1,7 @@
 // What a transfer's state looks like, and the list above the box for writing. That has the transfers which the user has
 // asked for, in all conversations, until they are done, cancelled or dismissed.
 
+import { describeSize } from "../src/size.js";
 import { byId, create, setText } from "./dom.js";
 import { messageOf } from "./errors.js";
 import type { Transfer } from "./transfer.js";
@@ -31,7 +32,7 @@ addEventListener("beforeunload", (event) => {
 });
 
 export function labelOf({ name, size }: { name: string; size: number }): string {
-  return `${name} (${Math.ceil(size / 1024)} KiB)`;
+  return `${name} (${describeSize(size)})`;
 }
 
 /** Puts a transfer into the list, unless it is there. It shows from its turn on, so that a long queue takes no room. */

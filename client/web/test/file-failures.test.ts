@@ -134,7 +134,7 @@ test("any other refusal ends a transfer at once, with an error that names the ca
     error.code === "refused" && !error.retryable && pattern.test(error.message);
 
   script({ status: 413 });
-  await assert.rejects(alice.sendFile(FILE), names(/293\.0 KiB is over the limit on request bodies.*413/));
+  await assert.rejects(alice.sendFile(FILE), names(/293 KiB is over the limit on request bodies.*413/));
   assert.deepEqual(path.requests, ["PUT"]);
 
   script({ status: 451 });

@@ -1,6 +1,7 @@
 // The loop that gets a file through, in either direction, and the function that decides what each failure leads to.
 
 import { RoomError } from "../error.js";
+import { describeSize } from "../size.js";
 import { BadStatus, isPassing, lost, transferFailed } from "./file-requests.js";
 import type { Patience, Wait, Waiter } from "./patience.js";
 import { Stall } from "./transfers.js";
@@ -119,9 +120,4 @@ export class Tally {
     }
     this.latestOffset = offset;
   }
-}
-
-function describeSize(bytes: number): string {
-  const kibibytes = bytes / 1024;
-  return kibibytes < 1024 ? `${kibibytes.toFixed(1)} KiB` : `${(kibibytes / 1024).toFixed(1)} MiB`;
 }

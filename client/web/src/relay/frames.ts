@@ -42,7 +42,8 @@ export const JOIN_REFUSED = "quota/seats_exhausted";
 export const NO_SEAT_LEFT = JOIN_REFUSED;
 
 /** The refusals for lack of storage. The relay may name a wait with them, but waiting makes no room. */
-const STORAGE_FULL = ["quota/storage_exhausted", "quota/log_budget_exhausted"];
+const FILES_FULL = "quota/storage_exhausted";
+const LOG_FULL = "quota/log_budget_exhausted";
 
 const READ_ONLY = "denied/service_read_only";
 
@@ -122,7 +123,7 @@ export function decodeEnvelope(bytes: Bytes): Push {
 /** The error that an ERROR frame stands for. */
 export function refusal([errorClass, code, retryAfterS]: Value[]): RoomError {
   const relayCode = `${fromUtf8(asBytes(errorClass))}/${fromUtf8(asBytes(code))}`;
-  // The code ends up in a message for the user, so the relay must not be able to put any text there.
+  // An app may log or show the code, so the relay must not be able to put any text there.
   if (!/^[a-z]{1,16}\/[a-z_]{1,40}$/.test(relayCode)) return malformed("an unknown error");
 
   const retryAfterMs = 1000 * Math.min(asUint(retryAfterS), RETRY_AFTER_S_MAX);
@@ -134,18 +135,20 @@ export function refusal([errorClass, code, retryAfterS]: Value[]): RoomError {
 
 /** Whether the relay has refused a write because the room is full or read-only, which lasts until its operator acts. */
 export function isWriteBarred({ relayCode = "" }: RoomError): boolean {
-  return relayCode === READ_ONLY || STORAGE_FULL.includes(relayCode);
+  return [READ_ONLY, FILES_FULL, LOG_FULL].includes(relayCode);
 }
 
-/** Tells the user what a refusal means, and what to do about it. */
+/** Tells the user what a refusal means, and what to do about it. Programs find its code in `relayCode`. */
 function describeRefusal({ relayCode, retryable, retryAfterMs }: Refusal): string {
-  if (STORAGE_FULL.includes(relayCode)) {
-    return `The storage for this room is full (${relayCode}). Ask the relay's operator for more.`;
+  // The protocol can abort only an upload in parts, which is over 64 MiB. A smaller one keeps its reservation.
+  if (relayCode === FILES_FULL) {
+    return "The storage for this room's files is full. Unfinished uploads count for a day, even cancelled ones. Try again later, or ask the relay's operator for more.";
   }
-  if (relayCode === READ_ONLY) return `This room is read-only (${relayCode}). Ask the relay's operator about it.`;
+  if (relayCode === LOG_FULL) return "The storage for this room's messages is full. Ask the relay's operator for more.";
+  if (relayCode === READ_ONLY) return "This room is read-only. Ask the relay's operator about it.";
 
   const advice = retryable ? adviceOnWait(retryAfterMs) : "Ask the relay's operator about it.";
-  return `The relay refused the request (${relayCode}). ${advice}`;
+  return `The relay refused the request. ${advice}`;
 }
 
 /** Says when to try again. A suspension has the same code as a limit on requests, and differs only in its long wait. */
