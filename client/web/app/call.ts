@@ -162,7 +162,8 @@ export function showCall(room: Room): () => void {
     if (!active) return;
 
     const stats = active.call.stats();
-    mute.ariaPressed = String(active.audio.isMuted);
+    setText("mute", active.audio.isMuted ? "Unmute" : "Mute");
+    mute.classList.toggle("muted", active.audio.isMuted);
     setText("transport", stats.transport ? TRANSPORT_NAMES[stats.transport] : "offline");
     setText("loss", `${(100 * stats.loss).toFixed(1)} %`);
     setText("round-trip", `${stats.roundTripMs.toFixed(0)} ms`);

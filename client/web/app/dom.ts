@@ -45,7 +45,7 @@ export function ignoreSecondClicks(): void {
     const { detail: clickCount, target } = event;
     if (clickCount === 1) beganOnButton = target instanceof Element && target.closest("button, summary, img") !== null;
     if (clickCount < 2 || !beganOnButton) return;
-    if (target instanceof Element && target.closest("#mute[aria-pressed=false]")) return;
+    if (target instanceof Element && target.closest("#mute:not(.muted)")) return;
     event.preventDefault();
     event.stopPropagation();
   };

@@ -62,11 +62,11 @@ test("neither a second press nor a typed line undoes Mute or Hang up", SLOW, asy
   await mute.dblclick();
   await page.keyboard.type("one moment\n");
   await until("the line has gone to the box", () => texts(ana).includes("one moment"));
-  await page.locator("#mute[aria-pressed=true]").waitFor();
+  await ben.shows("#mute", "Unmute");
 
   // Whoever has unmuted by mistake clicks again at once.
   await mute.dblclick();
-  assert.equal(await mute.getAttribute("aria-pressed"), "true");
+  assert.equal(await mute.innerText(), "Unmute");
 
   const hangUps = [() => toggle.dblclick(), () => toggle.press("Enter").then(() => page.keyboard.press("Enter"))];
   for (const [index, hangUp] of hangUps.entries()) {
