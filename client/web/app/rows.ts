@@ -1,6 +1,6 @@
 // What one entry of the history looks like.
 
-import type { Conversation, Entry, Gap, Notice, Room } from "../src/index.js";
+import type { Conversation, Data, Entry, Gap, Message, Notice, Room } from "../src/index.js";
 import { fileView } from "./attachment.js";
 import { isCallStart } from "./call.js";
 import { avatarOf, create, nameOf, whenInSight } from "./dom.js";
@@ -98,9 +98,9 @@ function timeOf({ at }: Entry): HTMLElement {
 }
 
 /** Shows what may have changed since the row was created. */
-export function updateRow(row: HTMLElement, entry: Entry): void {
+export function updateRow(row: HTMLElement, entry: Entry, room: Room): void {
   if (entry.type === "message" || entry.type === "data") {
-    if (row.classList.contains("message")) setPending(row, entry.pending);
+    if (row.classList.contains("message")) showDelivery(row, entry, room);
     if (entry.type === "message" && entry.file) showExpiry(row, entry.file);
     return;
   }
@@ -112,18 +112,24 @@ export function updateRow(row: HTMLElement, entry: Entry): void {
   row.replaceChildren(create("bdi", "", entry.name), text);
 }
 
-/** Shows whether a message still waits for the relay, in its colour and in words. */
-function setPending(row: HTMLElement, isPending: boolean): void {
-  if (row.classList.contains("pending") === isPending) return;
-  row.classList.toggle("pending", isPending);
-  if (!isPending) {
-    row.querySelector(".unsent")?.remove();
-    return;
-  }
+/** Shows in colour and in words that a message still waits for the relay, or that nobody will get it. */
+function showDelivery(row: HTMLElement, { pending, undelivered }: Message | Data, room: Room): void {
+  let failure: string | undefined;
+  if (undelivered) failure = "Not delivered. Nobody was left to read it.";
+  else if (pending && room.status === "removed") failure = "Not sent";
 
-  setTimeout(() => {
-    if (row.classList.contains("pending")) row.append(create("p", "unsent quiet small", "Not sent yet"));
-  }, UNSENT_MARK_DELAY_MS);
+  const words = failure ?? (pending ? "Not sent yet" : "");
+  if (words === (row.dataset.delivery ?? "")) return;
+  row.dataset.delivery = words;
+  row.classList.toggle("pending", pending && !failure);
+  row.classList.toggle("undelivered", failure !== undefined);
+  row.querySelector(".unsent")?.remove();
+
+  const mark = () => {
+    if (row.dataset.delivery === words) row.append(create("p", "unsent quiet small", words));
+  };
+  if (failure) mark();
+  else if (pending) setTimeout(mark, UNSENT_MARK_DELAY_MS);
 }
 
 /** A quotation is taken from the history, so that nobody can put words into another's mouth. */

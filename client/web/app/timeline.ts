@@ -316,7 +316,7 @@ export class Timeline {
     const rows = new Map<Entry["id"], HTMLElement>();
     for (const entry of entries) {
       const row = this.rows.get(entry.id) ?? createRow(entry, around);
-      updateRow(row, entry);
+      updateRow(row, entry, room);
       rows.set(entry.id, row);
     }
 

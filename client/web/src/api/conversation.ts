@@ -107,7 +107,7 @@ export class Conversation {
 
   /**
    * Saves a message of up to 64 KiB and sends it. Resolves when the relay has stored it, however long this device is
-   * offline. Until then, `page` shows it as `pending`.
+   * offline. Until then, `page` shows it as `pending`. If all the others go meanwhile, it becomes `undelivered`.
    *
    * A message that is in `page` is sent even if the call rejects with `closed`, once the room is opened again. If 4 MiB
    * are pending in this conversation, a further message is not saved, and the call rejects with `unreachable`.

@@ -103,6 +103,10 @@ export class Subgroup extends Channel<SubgroupState> {
     return this.room.isJoined;
   }
 
+  get isDeserted(): boolean {
+    return this.members.length === 1 && this.formerMembers.length > 0;
+  }
+
   get oldestEpoch(): number {
     return this.room.oldestEpoch;
   }

@@ -18,6 +18,11 @@ interface Written extends Common {
   readonly late?: true;
   /** Whether this is an own message that the relay has not acknowledged yet. */
   pending: boolean;
+  /**
+   * Set on an own message that was still pending when all other members had gone from its conversation. It is sent all
+   * the same, but nobody can read it. If the relay had stored it before and only its answer was lost, it may have been read.
+   */
+  undelivered?: true;
 }
 
 export interface Message extends Written {

@@ -101,6 +101,9 @@ export abstract class Channel<Saved extends ChannelState = ChannelState> {
   /** Whether this device has been let in. */
   abstract get isJoined(): boolean;
 
+  /** Whether this is a conversation from which all other members have gone. */
+  abstract get isDeserted(): boolean;
+
   /** Whether this device may write here, as soon as it has the keys for that. */
   abstract get mayWrite(): boolean;
 

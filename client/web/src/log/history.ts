@@ -32,6 +32,8 @@ export interface HistoryState {
   clock: number;
   /** The id of the first entry that `Room.unhandled` has not got past. */
   handled: number;
+  /** The ids of the own messages that were sealed when nobody was left to read them. */
+  undelivered?: readonly number[];
 }
 
 /** What the index says of one entry. */
@@ -144,6 +146,14 @@ export class History {
     this.originals.delete(id);
   }
 
+  /** Marks a pending message as one that nobody will read. This runs inside a change. */
+  noteUndelivered(id: number): void {
+    const entry = this.open.get(id);
+    if (!entry || !isPost(entry) || entry.undelivered) return;
+    entry.undelivered = true;
+    this.state.undelivered = Object.freeze([...(this.state.undelivered ?? []), id]);
+  }
+
   /** Updates how many messages a gap lacks. At 0 the gap is closed for good. */
   noteMissing(id: number, missing: number): void {
     const gap = this.open.get(id);
@@ -254,6 +264,7 @@ export class History {
     const entry = fromJson(record) as Stored;
     if (entry.type === "gap") entry.missing = 0;
     if (!isPost(entry)) return entry;
+    if (this.state.undelivered?.includes(entry.id)) entry.undelivered = true;
 
     // Release 0.3.0 saved no ids.
     const saved: Partial<Post> = entry;

@@ -245,6 +245,7 @@ export class Outbox {
       const ordering = draft.device === context.self.key ? draft : { ...draft, origin: draft.device };
       await this.sealOne(encodeContent(draft, ordering), { id }, draft.at);
       state.drafts.shift();
+      if (channel.isDeserted) history.noteUndelivered(id);
       channel.oweFullAttestation();
     }
   }

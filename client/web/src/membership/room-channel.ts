@@ -50,6 +50,7 @@ const keysByLeaves = new WeakMap<Leaf[], string[]>();
 
 export class RoomChannel extends Channel<RoomState> {
   readonly isRoom = true;
+  readonly isDeserted = false;
   /** The room's MLS group, once this device is a member. */
   group: Group | undefined;
   private savedGroup: Group | undefined;
