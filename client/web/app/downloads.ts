@@ -1,7 +1,7 @@
 // The files that this page has fetched or is fetching. Each is fetched once, however many rows and clicks ask for it.
 
 import type { Attachment, Room } from "../src/index.js";
-import { Transfer } from "./transfer.js";
+import { NOT_IN_ROOM, Transfer } from "./transfer.js";
 
 /** Only these types are shown, because they cannot hold scripts. */
 export const PICTURE_TYPES = ["image/png", "image/jpeg", "image/gif", "image/webp"];
@@ -30,6 +30,7 @@ export function download(room: Room, file: Attachment): Transfer<Blob> {
     const bytes = await room.download(file, { onProgress, signal });
     return keep(file, new Blob([new Uint8Array(bytes)])).contents;
   });
+  if (room.status === "removed") transfer.forbid(NOT_IN_ROOM);
   downloads.set(id, transfer);
   void transfer.ended.then(() => downloads.delete(id));
   return transfer;
@@ -55,10 +56,12 @@ export function keep(file: Attachment, bytes: Blob): { contents: Blob; address: 
   return entry;
 }
 
-/** Returns the function that repeats the failed downloads whenever it finds that the device has come back online. */
-export function retryDownloads(room: Room): () => void {
+/** Returns the function that repeats the failed downloads when the device is back online, and ends all if it is removed. */
+export function watchDownloads(room: Room): () => void {
   let wasOnline = false;
   return () => {
+    if (room.status === "removed") for (const transfer of downloads.values()) transfer.forbid(NOT_IN_ROOM);
+
     const isOnline = room.status === "online";
     const isBack = isOnline && !wasOnline;
     wasOnline = isOnline;

@@ -14,6 +14,8 @@ export function attempt(action: () => unknown, errorId = "error"): void {
 }
 
 export function showError(error: unknown, errorId = "error"): void {
+  // A removal fails every call that is under way, and the room's status tells of it already.
+  if (errorId === "error" && error instanceof RoomError && error.code === "removed") return;
   setText(errorId, messageOf(error));
   byId(errorId).classList.toggle("retryable", error instanceof RoomError && error.retryable);
 }
@@ -22,7 +24,7 @@ export function clearError(errorId = "error"): void {
   setText(errorId, "");
 }
 
-/** Clears an error that a new connection has outdated, such as that the relay cannot be reached. */
+/** Clears an error that a new connection or a removal has outdated, such as that the relay cannot be reached. */
 export function clearRetryableError(): void {
   if (byId("error").classList.contains("retryable")) clearError();
 }

@@ -10,7 +10,7 @@ import { showChat } from "./chat.js";
 import { focusComposer } from "./composer.js";
 import { showDevice } from "./device.js";
 import { byId, create, ignoreSecondClicks, setText } from "./dom.js";
-import { retryDownloads } from "./downloads.js";
+import { watchDownloads } from "./downloads.js";
 import { attempt } from "./errors.js";
 import { showFiles } from "./expiry.js";
 import { showLeaving } from "./leave.js";
@@ -106,7 +106,7 @@ function showRoom(room: Room, id: string): void {
     showDevice(),
     showLeaving(room, id),
     showUpgrade(room),
-    retryDownloads(room),
+    watchDownloads(room),
   ];
   const render = () => views.forEach((view) => view());
   room.on("change", render);

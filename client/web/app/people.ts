@@ -4,6 +4,12 @@ import type { Member, OpenInvite, Readmission, Room } from "../src/index.js";
 import { avatarOf, byId, create, nameOf, replaceKeepingFocus, setText, shortKeyOf } from "./dom.js";
 import { attempt } from "./errors.js";
 
+/** What a member's row says while a host's order waits for the relay. */
+const ORDERS = {
+  removal: "To be removed once this device reaches the relay. Can still read until then.",
+  promotion: "To be made a host once this device reaches the relay.",
+};
+
 /** Sets the list up, and returns the function that brings it up to date. */
 export function showPeople(room: Room): () => void {
   const invite = byId("invite", HTMLButtonElement);
@@ -67,9 +73,10 @@ function memberRow(room: Room, member: Member, isHost: boolean): HTMLElement {
   const activity = member.isInCall ? "in call" : presence;
   const facts = [isSelf ? "you" : activity, ...(member.isHost ? ["host"] : []), shortKeyOf(member)];
   const label = create("span", "gap", nameOf(member), create("span", "key quiet", facts.join(" · ")));
+  if (member.pending) label.append(create("span", "key ordered", ORDERS[member.pending]));
 
   const row = create("li", `bar ${presence}`, avatarOf(member), label);
-  if (isHost && !member.isHost) {
+  if (isHost && !member.isHost && !member.pending) {
     const promote = create("button", "", "Make host");
     promote.id = `promote-${member.device}`;
     promote.ariaLabel = `Make host: ${member.name}`;
@@ -79,7 +86,7 @@ function memberRow(room: Room, member: Member, isHost: boolean): HTMLElement {
     };
     row.append(promote);
   }
-  if (isHost && !isSelf) {
+  if (isHost && !isSelf && member.pending !== "removal") {
     const remove = create("button", "", "Remove");
     remove.id = `remove-${member.device}`;
     remove.ariaLabel = `Remove ${member.name}`;

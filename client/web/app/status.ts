@@ -27,7 +27,7 @@ export function showStatus(room: Room, savedId: string): () => void {
 
   return () => {
     const { status, problem } = room;
-    if (status === "online" && !wasOnline) clearRetryableError();
+    if ((status === "online" && !wasOnline) || status === "removed") clearRetryableError();
     wasOnline = status === "online";
 
     // A host carries out a wish to leave by removing the device, so the library's word for both is the same.

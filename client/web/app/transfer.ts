@@ -12,6 +12,9 @@ export type State =
 /** The errors after which another attempt is pointless, because of the file or because the room has stopped. */
 const FINAL_CODES = ["invalid", "expired", "removed", "closed", "store-failed"];
 
+/** Why a removed device can neither send nor fetch a file. */
+export const NOT_IN_ROOM = "This device is no longer in the room.";
+
 /** What an attempt reports to, and what stops it. */
 interface Controls {
   onProgress: (progress: TransferProgress) => void;

@@ -5,7 +5,7 @@ import { keep, PICTURE_TYPES } from "./downloads.js";
 import { withoutMetadata } from "./photo.js";
 import { isDeserted, titleOf } from "./titles.js";
 import { list } from "./transfer-list.js";
-import { Queue, Transfer, type Work } from "./transfer.js";
+import { NOT_IN_ROOM, Queue, Transfer, type Work } from "./transfer.js";
 
 /**
  * Sends one file after the other, even if another conversation is opened meanwhile. Returns a promise for each file's
@@ -49,7 +49,7 @@ function attemptsAt(conversation: Conversation, file: File): Work<Message | unde
 
 /** Says why files must no longer go to a conversation, if that is so. */
 function whyNotToSend(room: Room, conversation: Conversation): string | undefined {
-  if (room.status === "removed") return "This device is no longer in the room.";
+  if (room.status === "removed") return NOT_IN_ROOM;
   if (conversation !== room && !room.conversations.includes(conversation)) return "You have left that conversation.";
   if (isDeserted(room, conversation)) return "Nobody is left to read it.";
   return undefined;

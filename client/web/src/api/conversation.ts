@@ -27,6 +27,8 @@ export interface Member {
    * that invite have it. Unlike the name, the member cannot choose it.
    */
   invite?: string;
+  /** What this device has ordered for the member as a host, and has not carried out yet, as while it is offline. */
+  pending?: "removal" | "promotion";
 }
 
 export interface SendFileOptions extends TransferOptions {
@@ -56,15 +58,19 @@ export class Conversation {
     const { device, progress, session } = this.runtime;
     // A device that is not online itself cannot know who is, and shows no other member as online or in the call.
     const isOnline = progress.status === "online";
+    const beingRemoved = device.roster.certainlyUnwanted;
     return this.channel.members.map((key) => {
       const invite = device.membership.invites.guests.inviteOf(key);
-      return {
+      const member: Member = {
         ...this.channel.describe(key),
         isHost: device.roster.may(key, "host"),
         isOnline: isOnline && (key === device.self.key || session.presence.isPresent(key)),
         isInCall: (isOnline || key === device.self.key) && session.calls.includes(key),
         ...(invite && { invite }),
       };
+      if (beingRemoved.includes(key)) member.pending = "removal";
+      else if (!member.isHost && device.membership.commits.isPromoting(key)) member.pending = "promotion";
+      return member;
     });
   }
 
