@@ -43,6 +43,7 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
   onNotificationClick(openFromNotification);
   saveOpenConversation(savedId, current.id);
   composer.open(current);
+  attempt(() => composer.recoverLines());
   openTimeline();
   void unread.loaded.then(openTimeline);
 

@@ -4,11 +4,21 @@ import type { Conversation, Message, Room } from "../src/index.js";
 import { byId, keepFocusOff, nameOf } from "./dom.js";
 import { attempt, messageOf } from "./errors.js";
 import { cancelFiles, confirmFiles } from "./preview.js";
-import { asShown, excerptOf, sendReply, type Shown } from "./reply.js";
-import { loadAnswered, loadDrafts, saveAnswered, saveDraft, type Answered } from "./saved.js";
+import { excerptOf, sendReply, type Shown } from "./reply.js";
+import {
+  forgetLines,
+  loadAnswered,
+  loadDrafts,
+  loadLines,
+  saveAnswered,
+  saveDraft,
+  saveLine,
+  type Answered,
+  type Line,
+} from "./saved.js";
 import { isDeserted, titleOf } from "./titles.js";
 import { signalTyping } from "./typing.js";
-import { keepUnsent } from "./unsent.js";
+import { keepUnsent, missingFrom, showUnsent } from "./unsent.js";
 import { upload } from "./uploads.js";
 
 /** The `keyCode` of a key that an input method has taken, such as the Enter that confirms a Japanese word. */
@@ -17,7 +27,7 @@ const INPUT_METHOD_KEY = 229;
 /** What has been written for a conversation that is still being started. */
 interface Ahead {
   /** The lines that are sent once it exists. */
-  lines: string[];
+  lines: Line[];
   draft: string;
 }
 
@@ -56,6 +66,7 @@ export class Composer {
     // The focus stays in the box, and so a phone's keyboard stays open.
     keepFocusOff(byId("send"));
     this.acceptFiles();
+    showUnsent(savedId);
   }
 
   private acceptFiles(): void {
@@ -101,6 +112,30 @@ export class Composer {
     this.showAnswered(loadAnswered(this.savedId, conversation.id));
   }
 
+  /** Gives back the lines that an earlier page had taken out of the box, but had not got into a history when it ended. */
+  async recoverLines(): Promise<void> {
+    const { room, savedId } = this;
+    for (const [id, lines] of Map.groupBy(loadLines(savedId), (line) => line.conversationId)) {
+      const conversation = [room, ...room.conversations].find((one) => one.id === id);
+      const missing = conversation ? await missingFrom(room, conversation, lines) : [];
+      forgetLines(savedId, lines);
+      if (id === undefined) keepUnsent(lines.map(({ text }) => text).join("\n"));
+      if (!conversation || missing.length === 0) continue;
+
+      const draft = loadDrafts(savedId)[conversation.id] ?? [];
+      saveDraft(
+        savedId,
+        conversation.id,
+        missing
+          .map(({ text }) => text)
+          .concat(draft)
+          .join("\n"),
+      );
+      saveAnswered(savedId, conversation.id, missing[0]?.answered ?? loadAnswered(savedId, conversation.id));
+      if (this.belongsTo(conversation)) this.open(conversation);
+    }
+  }
+
   /**
    * Gives the box to a conversation that is being started, and calls `open` once that exists, unless the user has opened
    * another by then. Starting takes a moment, and what is typed in it must not go to the conversation that is still open.
@@ -125,12 +160,13 @@ export class Composer {
     const otherDraft = loadDrafts(this.savedId)[conversation.id] ?? "";
     saveDraft(this.savedId, conversation.id, otherDraft + ahead.draft);
     if (this.ahead === ahead || this.belongsTo(conversation)) open(conversation);
-    await Promise.all(ahead.lines.map((line) => this.deliver(conversation, line, undefined)));
+    await Promise.all(ahead.lines.map((line) => this.deliver(conversation, line)));
   }
 
   /** Sets aside what was written for a conversation that could not be started, and gives the box back to the open one. */
   private giveUp(ahead: Ahead): void {
-    const text = [...ahead.lines, ahead.draft].join("\n");
+    const text = [...ahead.lines.map((line) => line.text), ahead.draft].join("\n");
+    forgetLines(this.savedId, ahead.lines);
     if (this.ahead !== ahead) {
       if (text) keepUnsent(text);
       return;
@@ -213,27 +249,36 @@ export class Composer {
     const { answered, conversation } = this;
     const text = this.text.value;
     if (!text.trim()) return;
+    const line: Line = { id: crypto.randomUUID(), conversationId: undefined, text, answered, at: Date.now() };
     this.text.value = "";
     this.keepDraft();
     if (this.ahead) {
-      this.ahead.lines.push(text);
+      this.ahead.lines.push(line);
+      saveLine(this.savedId, line);
       return;
     }
 
     this.keepAnswered(undefined);
     this.onSend();
-    await this.deliver(conversation, text, answered);
+    await this.deliver(conversation, line);
   }
 
-  /** Sends a text. If that fails, the text goes back into the box, or is set aside if the box has another use by then. */
-  private async deliver(conversation: Conversation, text: string, answered: Answered | undefined): Promise<void> {
+  /** Sends a line. If that fails, the text goes back into the box, or is set aside if the box has another use by then. */
+  private async deliver(conversation: Conversation, line: Line): Promise<void> {
+    const { text, answered } = line;
     try {
+      // The room's store takes a moment, in which the page may be closed. This copy is saved at once.
+      saveLine(this.savedId, { ...line, conversationId: conversation.id });
       await (answered ? sendReply(conversation, { replyTo: answered.messageId, text }) : conversation.send(text));
+      forgetLines(this.savedId, [line]);
     } catch (error) {
+      // A room that has stopped cannot tell whether it has saved the line. The next page finds that out.
+      if (this.room.status === "closed") return;
+
       // A message that has got into the history is sent when the device is back, and must not be written twice.
-      const latest = (await conversation.page().catch(() => [])).map(asShown);
-      const isSaved = latest.some((message) => message?.pending && message.text === text);
-      if (isSaved) throw error;
+      const missing = await missingFrom(this.room, conversation, [line]);
+      forgetLines(this.savedId, [line]);
+      if (missing.length === 0) throw error;
 
       // The user may have gone on to another conversation, where the error would seem to be about that one.
       if (!this.belongsTo(conversation)) {

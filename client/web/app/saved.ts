@@ -16,6 +16,10 @@ const LAST_USED = "drover-last-device";
  */
 const ANSWERED = "-answered";
 
+/** The lines on their way into a history, and the text that has been set aside, are among the drafts for the same reason. */
+const ENTERED = "entered";
+const SET_ASIDE = "set-aside";
+
 /** A conversation's unread messages. Releases up to 0.6.0 read and save only their count and the id of the first. */
 export interface SavedUnread {
   count: number;
@@ -29,6 +33,17 @@ export interface Answered {
   name: string;
   device: string;
   excerpt: string;
+}
+
+/** A line that has left the box for writing, and that may not be in a history yet. */
+export interface Line {
+  id: string;
+  /** It is missing while the conversation is still being started. */
+  conversationId: string | undefined;
+  text: string;
+  answered: Answered | undefined;
+  /** When it left the box, in Unix milliseconds. */
+  at: number;
 }
 
 export function savedDevices(): { id: string; name: string }[] {
@@ -96,6 +111,29 @@ export function loadAnswered(id: string, conversation: string): Answered | undef
 
 export function saveAnswered(id: string, conversation: string, answered: Answered | undefined): void {
   saveDraft(id, conversation + ANSWERED, answered ? JSON.stringify(answered) : "");
+}
+
+/** The lines that `saveLine` has saved and `forgetLines` has not erased, oldest first. */
+export function loadLines(id: string): Line[] {
+  return JSON.parse(loadDrafts(id)[ENTERED] ?? "[]") as Line[];
+}
+
+export function saveLine(id: string, line: Line): void {
+  const others = loadLines(id).filter((other) => other.id !== line.id);
+  saveDraft(id, ENTERED, JSON.stringify([...others, line]));
+}
+
+export function forgetLines(id: string, lines: Line[]): void {
+  const rest = loadLines(id).filter((saved) => !lines.some((line) => line.id === saved.id));
+  saveDraft(id, ENTERED, rest.length > 0 ? JSON.stringify(rest) : "");
+}
+
+export function loadSetAside(id: string): string {
+  return loadDrafts(id)[SET_ASIDE] ?? "";
+}
+
+export function saveSetAside(id: string, text: string): void {
+  saveDraft(id, SET_ASIDE, text);
 }
 
 /** The id of the conversation that was last open. Releases up to 0.12.0 saved it only for the tab. */
