@@ -161,7 +161,8 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     if (!all.includes(current)) {
       unread.markRead(current, [...unread.idsIn(current)]);
       // The rest of a line that is being typed must not go to the whole room.
-      byId("text").blur();
+      const box = byId("text", HTMLTextAreaElement);
+      if (box.value) box.blur();
       return open(room);
     }
     for (const conversation of all) if (!followed.has(conversation)) follow(conversation);

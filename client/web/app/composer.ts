@@ -65,6 +65,7 @@ export class Composer {
 
     // The focus stays in the box, and so a phone's keyboard stays open.
     keepFocusOff(byId("send"));
+    returnFocusAfterClicks();
     this.acceptFiles();
     showUnsent(savedId);
   }
@@ -300,6 +301,20 @@ export class Composer {
 /** Puts the cursor into the box, except on a phone, where the keyboard would cover half of the history. */
 export function focusComposer(): void {
   if (matchMedia("(pointer: fine)").matches) byId("text").focus();
+}
+
+/**
+ * Gives the box the focus after a click on a button or a link. Otherwise a typed line would go nowhere, and each of its
+ * spaces would press the button again. A press of a key counts no clicks, and leaves the focus where it is.
+ */
+function returnFocusAfterClicks(): void {
+  const refocus = ({ detail: clickCount, target }: MouseEvent) => {
+    if (clickCount > 0 && target instanceof Element && target.closest("button, summary, a")) focusComposer();
+  };
+  // A dialog that the click opens gives the focus back to where it was before. A box that the click enables or uncovers
+  // can take it only afterwards.
+  document.addEventListener("click", refocus, { capture: true });
+  document.addEventListener("click", refocus);
 }
 
 /** A phone's keyboard has no Shift+Enter, so there Enter makes a new line, and the button sends. */
