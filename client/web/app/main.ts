@@ -11,6 +11,7 @@ import { focusComposer } from "./composer.js";
 import { showDevice } from "./device.js";
 import { byId, create, ignoreSecondClicks, setText } from "./dom.js";
 import { watchDownloads } from "./downloads.js";
+import { catchKeys, hasListened, takeCaughtKeys } from "./early-keys.js";
 import { attempt } from "./errors.js";
 import { showFiles } from "./expiry.js";
 import { showLeaving } from "./leave.js";
@@ -19,6 +20,7 @@ import { forgetDevice, lastUsedId, loadOpenConversation, noteJoined, noteUsed, s
 import { showStatus } from "./status.js";
 import { isSafariTab, whyUnsupported } from "./support.js";
 import { cancelTransfers } from "./transfer-list.js";
+import { keepUnsent } from "./unsent.js";
 import { keepOfflineCopy, showUpgrade } from "./upgrade.js";
 
 /** The optional file settings.json beside the page. `npm start` supplies one. */
@@ -111,14 +113,35 @@ function showRoom(room: Room, id: string): void {
   const render = () => views.forEach((view) => view());
   room.on("change", render);
   render();
-  focusComposer();
+
+  // The focus goes with a line that was begun before the box was there, so that its rest is not sent either.
+  void hasListened.then(() => {
+    const caught = takeCaughtKeys();
+    if (caught) keepUnsent(caught).focus();
+    else focusComposer();
+  });
+}
+
+/** Opens a room from the entrance, and catches what is typed meanwhile. After a failure, the entrance goes on as it was. */
+function leaveEntrance(openRoom: () => Promise<void>): void {
+  const focused = document.activeElement;
+  catchKeys();
+  attempt(async () => {
+    try {
+      await openRoom();
+    } catch (error) {
+      takeCaughtKeys();
+      if (focused instanceof HTMLElement) focused.focus();
+      throw error;
+    }
+  }, "join-error");
 }
 
 function showEntrance(): void {
   for (const { id, name } of savedDevices()) {
     const button = create("button", "name", `Continue as ${name}`);
     if (id === lastUsedId()) button.append(create("span", "quiet", " · used last"));
-    button.onclick = () => attempt(() => resume(id), "join-error");
+    button.onclick = () => leaveEntrance(() => resume(id));
     byId("saved-devices").append(button);
     byId("saved").hidden = false;
   }
@@ -133,10 +156,11 @@ function showEntrance(): void {
 
   byId("join").onsubmit = (event) => {
     event.preventDefault();
-    attempt(join, "join-error");
+    leaveEntrance(join);
   };
   byId("safari").hidden = !isSafariTab;
   byId("entrance").hidden = false;
+  name.value += takeCaughtKeys();
   name.focus();
 }
 
@@ -163,6 +187,7 @@ ignoreSecondClicks();
 keepOfflineCopy();
 const obstacle = await whyUnsupported();
 if (obstacle) {
+  takeCaughtKeys();
   setText("join-error", obstacle);
   byId("join").hidden = true;
   byId("entrance").hidden = false;
