@@ -1,7 +1,9 @@
 //! Everything that a workspace stores is counted and limited, and at a limit it can still help itself (docs/operating/hosting.md).
 
 use bytes::Bytes;
+use drover_engine::core::Mail;
 use drover_engine::weald::removal;
+use drover_engine::weald::tenant::rows::Row;
 use drover_engine::weald::tenant::{Answered, Change, Limit, Request, State, Tenant, allows_transfer};
 use drover_storage::blob::ObjectName;
 use drover_storage::control::DirectoryKind;
@@ -48,6 +50,28 @@ impl Scene {
 
     fn control_bytes(&mut self) -> u64 {
         self.order(Request::Show).control_bytes.unwrap()
+    }
+
+    /// The size of the control records in a list of workspaces, which does not measure them.
+    fn listed_control_bytes(&mut self) -> Option<u64> {
+        let (sender, receiver) = mpsc::channel();
+        let row = Row::of(&self.w.directory, self.ws.minted.realm.clone());
+        let reply = Box::new(move |rows| drop(sender.send(rows)));
+        self.w.post(0, Row::mail(vec![row], reply));
+        self.w.pump();
+
+        let mut rows: Vec<Row> = receiver.try_recv().unwrap();
+        Row::read(&mut rows, &*self.w.store.inner, &self.w.directory).unwrap();
+        let (contents, _) = rows[0].figures().unwrap();
+        contents.control_bytes
+    }
+
+    /// Saves the usage totals, and returns how many commits that took.
+    fn save(&mut self) -> usize {
+        let before = self.w.store.calls(Kind::Commit);
+        self.w.post(0, Mail::save_totals(None));
+        self.w.pump();
+        self.w.store.calls(Kind::Commit) - before
     }
 
     fn login(&mut self) {
@@ -144,6 +168,57 @@ fn the_count_follows_deletions_and_is_found_again_after_a_restart() {
     assert_eq!(s.control_bytes(), counted);
     let read = Tenant::read(&*s.w.store.inner, &s.w.directory, &s.ws.minted.realm);
     assert_eq!(read.unwrap().control_bytes, Some(counted));
+}
+
+#[test]
+fn a_list_has_the_last_count_after_a_restart() {
+    let mut s = Scene::on(World::new());
+    s.ask(keys_publish(&[&[1; 100_000], &[2; 100_000]]));
+    let high = s.control_bytes();
+    s.save();
+    s.w.restart();
+    assert_eq!(s.listed_control_bytes(), Some(high));
+
+    // A login loads the workspace without measuring it, and its usage is saved with the earlier count.
+    s.login();
+    assert_eq!(s.listed_control_bytes(), Some(high));
+    s.save();
+    s.w.restart();
+    assert_eq!(s.listed_control_bytes(), Some(high));
+
+    assert_eq!(s.control_bytes(), high);
+    assert_eq!(s.save(), 0, "an unchanged count is not saved again");
+
+    // A write measures the records, and from then on the saved count follows every commit.
+    s.w.restart();
+    s.login();
+    s.wrap(1);
+    s.ask(keys_fetch(s.ws.founder.public(), 1));
+    s.save();
+    s.w.restart();
+    let low = s.listed_control_bytes().unwrap();
+    assert!(low < high - 90_000 && low == s.control_bytes(), "{low}");
+}
+
+#[test]
+fn showing_a_workspace_saves_a_count_that_its_totals_lack_unless_it_has_none() {
+    // The first restart loses all totals, and the count with them.
+    let mut s = Scene::on(World::new());
+    s.w.restart();
+    let counted = s.control_bytes();
+    assert_eq!(s.save(), 0);
+
+    // These totals are like those of an earlier release.
+    s.w.restart();
+    s.login();
+    s.save();
+    s.w.restart();
+    assert_eq!(s.listed_control_bytes(), None);
+
+    s.control_bytes();
+    s.save();
+    s.w.restart();
+    assert_eq!(s.listed_control_bytes(), Some(counted));
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub struct Contents {
     pub log_bytes: u64,
     /// Bytes of the workspace's media objects.
     pub media_bytes: u64,
-    /// Bytes of the workspace's control records. They are known only once its shard has counted them.
+    /// Bytes of the workspace's control records, when they were last measured. `None` if they never were.
     pub control_bytes: Option<u64>,
     pub(crate) limits: OwnLimits,
 }
@@ -95,13 +95,15 @@ impl Contents {
     }
 }
 
-/// A workspace's [`Totals`] reduced to two figures: its traffic in both directions, and its refusals of all kinds.
+/// A workspace's [`Totals`] reduced to the figures by which a list is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
     /// Bytes in and out.
     pub traffic_bytes: u64,
     /// How often any limit has refused the workspace's clients.
     pub refusals: u64,
+    /// The last measurement of the control records, for [`Contents`] that have none of their own.
+    pub(crate) control_bytes: Option<u64>,
 }
 
 impl Sums {
@@ -110,6 +112,7 @@ impl Sums {
         Self {
             traffic_bytes: totals.bytes_in.saturating_add(totals.bytes_out),
             refusals: refusals.fold(0, u64::saturating_add),
+            control_bytes: totals.control_bytes,
         }
     }
 }

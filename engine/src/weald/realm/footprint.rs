@@ -1,6 +1,6 @@
 //! The size of each control record that a workspace has in the store. Their sum is its `control_bytes`.
 //!
-//! The sizes are not stored, so they are also right for data that an earlier release wrote. They come from two sources:
+//! The sizes are not stored one by one, so they are also right for data that an earlier release wrote. They come from two sources:
 //! a *census*, which reads the workspace's partitions when the sum is first needed, and every commit. A size that a
 //! commit has noted is never older than the one that the census reads. So the census leaves known sizes alone, and the
 //! two may run at the same time.

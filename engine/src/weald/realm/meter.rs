@@ -40,6 +40,11 @@ pub struct Totals {
     /// from an S3 bucket, so this serves as their estimate.
     #[cbor(n(7), default)]
     pub url_bytes_out: u64,
+    /// The size of the workspace's control records when it was last measured, which is a level and not a count.
+    /// Measuring reads all those records, so a list of workspaces uses this instead. Releases up to 0.13.0 skip this
+    /// field when they read the totals, and drop it when they write them.
+    #[n(8)]
+    pub(crate) control_bytes: Option<u64>,
 }
 
 /// The engine reads totals from the store, and combines them.
@@ -48,7 +53,8 @@ impl Totals {
         record.map_or(Ok(Self::default()), |bytes| records::get(&bytes))
     }
 
-    /// Applies `each` to every pair of counts, and keeps the later time of activity.
+    /// Applies `each` to every pair of counts, and keeps the later time of activity. The size of the control records is
+    /// that of `self`, if it has one.
     pub(crate) fn combine(self, other: Self, each: fn(u64, u64) -> u64) -> Self {
         Self {
             envelopes: each(self.envelopes, other.envelopes),
@@ -59,6 +65,7 @@ impl Totals {
             call_ms: each(self.call_ms, other.call_ms),
             last_active_ms: self.last_active_ms.max(other.last_active_ms),
             refusals: self.refusals.combine(other.refusals, each),
+            control_bytes: self.control_bytes.or(other.control_bytes),
         }
     }
 
@@ -103,7 +110,19 @@ impl Meter {
     /// have been read under `generation`, which is that of the workspace's cluster slot.
     pub(crate) fn totals(&self, generation: Generation) -> Option<Totals> {
         let (_, base) = self.base.filter(|(read_under, _)| *read_under == generation)?;
-        Some(base.combine(self.counted, u64::saturating_add))
+        Some(self.counted.combine(base, u64::saturating_add))
+    }
+
+    /// Notes the present size of the workspace's control records, so that the next save stores it.
+    pub(crate) fn measured(&mut self, control_bytes: u64, generation: Generation) {
+        // Showing a workspace measures it, which must not cause a write after every start. A workspace that nobody has
+        // used gets no record of totals, because a restore would keep that record in place of the archive's.
+        if let Some(totals) = self.totals(generation)
+            && (totals.control_bytes == Some(control_bytes) || totals == Totals::default())
+        {
+            return;
+        }
+        self.counted.control_bytes = Some(control_bytes);
     }
 
     /// The usage that has been counted since the last save. A save whose outcome is unknown counts as done.

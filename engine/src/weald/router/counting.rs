@@ -20,7 +20,7 @@ pub(crate) type Censuses = BTreeMap<RealmIdx, Vec<Then<bool>>>;
 /// A commit of control records that the store has not answered yet, with the sizes that it will add to its realm's
 /// total.
 pub(super) struct Submitted {
-    realm: RealmIdx,
+    pub(super) realm: RealmIdx,
     sizes: Sizes,
     /// The bytes that were set aside for the commit in the footprint's `pending_bytes`.
     growth: u64,
@@ -84,6 +84,15 @@ impl Weald {
         }
     }
 
+    /// Passes the size of a realm's control records, if it is known, to the meter that saves it with the usage totals.
+    pub(super) fn meter_footprint(&mut self, realm_idx: RealmIdx) {
+        if let Some(realm) = self.realms.get(realm_idx)
+            && let Some(bytes) = realm.footprint.bytes(self.env.directory.group_count(&realm.id))
+        {
+            self.tenants.meter(realm_idx).measured(bytes, realm.generation);
+        }
+    }
+
     fn begin_census(&mut self, realm_idx: RealmIdx, fx: &mut dyn Effects) {
         let realm = self.realms.get_mut(realm_idx);
         let Some(realm) = realm.filter(|realm| realm.terms.state != State::Deleting) else {
@@ -137,6 +146,8 @@ impl Weald {
         if let Some(realm) = self.realms.get_mut(realm_idx) {
             realm.footprint.census = census;
         }
+        self.meter_footprint(realm_idx);
+
         for then in self.censuses.remove(&realm_idx).unwrap_or_default() {
             then(self, census == Census::Complete, fx);
         }

@@ -35,7 +35,9 @@ impl Tickets<Pending> {
         let then: Then<Answer> = match Submitted::note(&request, realms) {
             None => Box::new(then),
             Some(commit) => Box::new(move |weald, answer, fx| {
+                let realm_idx = commit.realm;
                 commit.end(&answer, &mut weald.realms);
+                weald.meter_footprint(realm_idx);
                 then(weald, answer, fx);
             }),
         };

@@ -89,8 +89,12 @@ impl Row {
         let sums = Sums {
             traffic_bytes: saved.traffic_bytes.saturating_add(self.counted.traffic_bytes),
             refusals: saved.refusals.saturating_add(self.counted.refusals),
+            control_bytes: self.counted.control_bytes.or(saved.control_bytes),
         };
-        Some((self.contents?, sums))
+
+        let mut contents = self.contents?;
+        contents.control_bytes = contents.control_bytes.or(sums.control_bytes);
+        Some((contents, sums))
     }
 
     /// Notes the workspace's current version, and fills the row from the cache as far as that is still valid.
