@@ -224,7 +224,9 @@ async fn exported_usage_has_a_byte_order_mark_only_if_a_name_is_not_ascii() {
 #[ignore = "needs chromium"]
 async fn the_search_ignores_case_and_accents() {
     let relay = start();
-    for name in ["Café Müller", "Große Straße", "İstanbul", "Αθήνα", "Rene\u{301}e"] {
+    let undecomposed = ["Łódź", "Tromsø", "Đà Nẵng", "Ærø"];
+    let names = ["Café Müller", "Große Straße", "İstanbul", "Αθήνα", "Rene\u{301}e"];
+    for name in names.into_iter().chain(undecomposed) {
         workspace(&relay, &["new", name]);
     }
     let mut page = open_console(&relay).await;
@@ -237,6 +239,11 @@ async fn the_search_ignores_case_and_accents() {
         ("ΑΘΗΝΑ", "Αθήνα"),
         ("cafe\u{301} muller", "Café Müller"),
         ("renée", "Rene\u{301}e"),
+        ("lodz", "Łódź"),
+        ("tromso", "Tromsø"),
+        ("da nang", "Đà Nẵng"),
+        ("aero", "Ærø"),
+        ("łódź", "Łódź"),
     ] {
         page.fill("#search", search).await;
         page.until(&format!("all('#tenants .name').join() === '{name}'"))

@@ -60,6 +60,8 @@ pub(super) struct Selection {
     state: Option<State>,
     /// The text that a name must contain, once both are [`folded`].
     search: String,
+    /// The text that a name must equal, once both are in the normalization form NFKC.
+    like: Option<String>,
     after: Option<Place>,
     limit: usize,
 }
@@ -85,7 +87,10 @@ pub(super) struct Ranked {
 
 impl Selection {
     pub(super) fn parse(query: &str) -> Result<Self, Refusal> {
-        let query = Query::parse(Some(query), &["after", "limit", "search", "sort", "state"])?;
+        let query = Query::parse(
+            Some(query),
+            &["after", "like", "limit", "search", "sort", "state"],
+        )?;
         let sort = query.word("sort", SORTS)?.unwrap_or(Sort::Name);
         let place = |after: &str| {
             let (figure, name) = match sort {
@@ -99,6 +104,7 @@ impl Selection {
             sort,
             state: query.word("state", STATES.map(|state| (state.as_str(), state)))?,
             search: folded(query.text("search").unwrap_or_default()),
+            like: query.text("like").map(|name| name.nfkc().collect()),
             after: query
                 .text("after")
                 .map(|after| place(after).ok_or_else(refusal))
@@ -118,9 +124,11 @@ impl Selection {
         self.state.is_some() || !matches!(self.sort, Sort::Name | Sort::Rate)
     }
 
-    /// Whether the workspace's name contains the search text, whatever the case and the accents.
-    fn matches_search(&self, realm: &RealmId) -> bool {
-        self.search.is_empty() || folded(inspect::name(realm)).contains(&self.search)
+    /// Whether the workspace's name passes the filters `search` and `like`.
+    fn matches_name(&self, realm: &RealmId) -> bool {
+        let name = inspect::name(realm);
+        let is_found = self.search.is_empty() || folded(name).contains(&self.search);
+        is_found && self.like.as_ref().is_none_or(|like| name.nfkc().eq(like.chars()))
     }
 
     /// The value by which the row is sorted. `None` if the row fails the state filter or lacks the figures that are
@@ -151,7 +159,7 @@ impl Selection {
     /// If the store does not answer, or this node does not serve one of the workspaces.
     pub(super) async fn rank(&self, running: &Running, slots: Option<&SlotSet>) -> anyhow::Result<Ranking> {
         // The directory lists workspaces by name, so an unfiltered page in that order is just a range of it.
-        if self.needs_only_names() && self.search.is_empty() {
+        if self.needs_only_names() && self.search.is_empty() && self.like.is_none() {
             let after = self
                 .after
                 .as_ref()
@@ -197,7 +205,7 @@ impl Selection {
             let Some(end) = rows.last() else { break };
             last = end.realm.clone();
             rows.retain(|row| {
-                self.matches_search(&row.realm)
+                self.matches_name(&row.realm)
                     && slots.is_none_or(|slots| slots.contains(Slot::of(&row.realm)))
             });
 
@@ -273,7 +281,25 @@ fn folded(text: &str) -> String {
     // Decomposing turns each accent into a character of its own. Composing again keeps a search from matching a part
     // of a Japanese or Korean syllable.
     let letters = text.nfkd().filter(|&it| !is_accent(it)).nfc();
-    letters.flat_map(char::to_uppercase).collect()
+
+    let mut folded = String::new();
+    for letter in letters.flat_map(char::to_uppercase) {
+        match latin_in_ascii(letter) {
+            Some(ascii) => folded.push_str(&ascii.to_ascii_uppercase()),
+            None => folded.push(letter),
+        }
+    }
+    folded
+}
+
+/// The ASCII spelling of a Latin letter that does not decompose, such as `Ł`, `Ø` or `Æ`. Other scripts are not
+/// transliterated, since many of their words would then match each other.
+fn latin_in_ascii(character: char) -> Option<&'static str> {
+    let is_latin_letter = matches!(character, '\u{c0}'..='\u{24f}') && character.is_alphabetic();
+    if !is_latin_letter {
+        return None;
+    }
+    deunicode::deunicode_char(character)
 }
 
 /// Whether a character is a mark that people leave out when they type a word, unlike one that makes it another word.
