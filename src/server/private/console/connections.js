@@ -33,10 +33,11 @@ const paused = new Set();
 
 /**
  * Whether the table in `place` leaves out this poll. It does while the pointer is on a button, so that a click hits the connection
- * that was meant. It never leaves out two in a row, because its figures would then be old without being marked.
+ * that was meant. It never leaves out two in a row, because its figures would then be old without being marked. Nor does it
+ * leave out one while they are marked as old.
  */
 export function skipsPoll(place) {
-  if (paused.delete(place) || !$(`${place} td button:hover`)) return false;
+  if (paused.delete(place) || $(place).closest('.stale') || !$(`${place} td button:hover`)) return false;
   paused.add(place);
   return true;
 }
@@ -50,14 +51,12 @@ export function onCloseButton(place, act) {
 export const close = (id) => ask('DELETE', `connections/${encodeURIComponent(id)}`).catch((error) => error.status === 404 || Promise.reject(error));
 
 function show({ total, connections }, { isPoll } = {}) {
-  if (isPoll && skipsPoll('#connections')) return;
+  if (isPoll && skipsPoll('#connections')) return false;
   $('#total').textContent = `${connections.length} of ${exact(total)}`;
   table($('#connections table'), [TENANT, [...TRANSPORT, 'left wider'], ...figures($('#sort').value)], connections, 'No connections');
 }
 
-const load = loader(() => list('connections', { sort: $('#sort').value, limit: ROWS }), show, marking('#connections'));
+export const refresh = loader(() => list('connections', { sort: $('#sort').value, limit: ROWS }), show, marking('#connections'));
 
-export const refresh = () => load({ isPoll: true });
-
-$('#sort').onchange = () => load();
-onCloseButton('#connections', (id) => reporting('#connections', () => close(id)).then(() => load()));
+$('#sort').onchange = () => refresh();
+onCloseButton('#connections', (id) => reporting('#connections', () => close(id)).then(() => refresh()));

@@ -7,8 +7,10 @@ const OLD_AFTER_MS = 8000;
 
 /**
  * Returns a function that runs `request`, and passes the answer and its own arguments to `show`, unless it has been called again
- * meanwhile. `mark` gets the reason why what is shown is old, or an empty text once it is current. A slow request is not given
- * up for that, since a large relay may need its time.
+ * meanwhile. `show` returns false if it has kept the earlier rows, which then keep their age and their mark.
+ *
+ * `mark` gets the reason why what is shown is old, or an empty text once it is current. A slow request is not given up for that,
+ * since a large relay may need its time.
  */
 export function loader(request, show, mark) {
   let uses = 0;
@@ -31,10 +33,10 @@ export function loader(request, show, mark) {
     try {
       const answer = await request();
       if (use !== uses) return;
-      show(answer, ...options);
+      watch();
+      if (show(answer, ...options) === false) return;
       shownAt = Date.now();
       mark('');
-      watch();
     } catch (error) {
       if (use === uses) markOld(error.message);
     }

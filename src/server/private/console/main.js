@@ -3,7 +3,7 @@
 import * as connections from './connections.js';
 import * as failures from './failures.js';
 import * as figures from './figures.js';
-import { loader } from './loading.js';
+import { loader, marking } from './loading.js';
 import { ask, hasToken, setToken } from './relay.js';
 import * as restarts from './restarts.js';
 import * as tenant from './tenant.js';
@@ -54,26 +54,29 @@ function showFigures({ hostname, first_workspace, may_change, nodes, default_lim
   if (nodes.length === 1) showHealth(nodes[0].state);
   else showHealth(live === nodes.length ? 'live' : 'degraded', `${live} of ${nodes.length} nodes live`);
   figures.show(nodes);
-  restarts.lookFor(nodes);
+  // A restart has ended the connections that are on show, also if it was too quick for any poll to fail.
+  if (restarts.lookFor(nodes)) refreshLists();
 }
 
 function markFigures(reason) {
   $('main').classList.toggle('stale', Boolean(reason));
+  marking('#nodes')(reason);
   if (reason) showHealth('unreachable', 'no answer; retrying');
 }
 
 const refreshFigures = loader(askForFigures, showFigures, markFigures);
 
 /** A hidden tab asks only for the figures, which its plots need. */
-const refreshList = (list) => document.hidden || list.refresh();
+const refreshList = (list, options) => document.hidden || list.refresh(options);
+const refreshLists = () => LISTS.forEach((list) => refreshList(list));
 
 async function start() {
   $('#sign-in').hidden = true;
   $('main').hidden = $('#sign-out').hidden = false;
   await repeat(FIGURES_EVERY_MS, refreshFigures);
-  document.onvisibilitychange = () => LISTS.forEach(refreshList);
+  document.onvisibilitychange = refreshLists;
   // Each list has its own rhythm, so that one that hangs does not hold up the others.
-  for (const list of LISTS) repeat(LISTS_EVERY_MS, () => refreshList(list));
+  for (const list of LISTS) repeat(LISTS_EVERY_MS, () => refreshList(list, { isPoll: true }));
 }
 
 $('#sign-out').onclick = () => signOut();

@@ -6,16 +6,20 @@ const notices = document.querySelectorAll('.restart');
 /** When each node was last seen to have started. A node gets a new id with each start, so the key is its address. */
 const starts = new Map();
 
-/** Compares an answer of `/nodes` with the earlier ones. */
+/** Compares an answer of `/nodes` with the earlier ones. Returns whether a node has restarted. */
 export function lookFor(nodes) {
+  let hasRestarted = false;
   for (const { id, address, started_ms } of nodes) {
     // An unreachable node reports no start.
     if (!started_ms) continue;
     const key = address ?? id;
     const before = starts.get(key);
     starts.set(key, started_ms);
-    if (before && before !== started_ms) announce(`${key ? `The node ${key}` : 'The relay'} restarted at ${clock(started_ms)}.`);
+    if (!before || before === started_ms) continue;
+    announce(`${key ? `The node ${key}` : 'The relay'} restarted at ${clock(started_ms)}.`);
+    hasRestarted = true;
   }
+  return hasRestarted;
 }
 
 function announce(text) {

@@ -90,6 +90,7 @@ function show({ tenant, rows, isNameReused }, { isPoll } = {}) {
   $('#name-reused').hidden = !isNameReused;
   const keepsRows = isPoll && connections.skipsPoll('#tenant') && !isDeleted(tenant.state);
   if (!keepsRows) connections.showOfTenant($('#tenant table'), rows);
+  return !keepsRows;
 }
 
 /** The last bill of a visit's tenant, if the relay has it. It keeps only the latest of each name, and release 0.11.0 lacks the route. */
@@ -115,7 +116,7 @@ async function request(visit) {
   return { tenant: { ...visit.bill, state: isOwn ? 'deleting' : 'deleted' }, rows: [], isNameReused: present !== null && !isOwn };
 }
 
-export const refresh = () => dialog.open && current.load({ isPoll: true });
+export const refresh = (options) => dialog.open && current.load(options);
 
 function clear() {
   for (const part of ['#suspension', '#name-reused', '#unclaimed', '#new-invite', '#first-tenant']) $(part).hidden = true;

@@ -35,7 +35,10 @@ function fullness({ fullness: { percent } = {} }) {
 
 function show(answer) {
   // The last page has lost its tenants, so the one before it is the last now.
-  if (!answer.workspaces.length && answer.next === null && trail.length > 1) return turn(trail.slice(0, -1));
+  if (!answer.workspaces.length && answer.next === null && trail.length > 1) {
+    turn(trail.slice(0, -1));
+    return false;
+  }
 
   const [before, at] = [earlier, performance.now()];
   earlier = { at, bytesIn: new Map(answer.workspaces.map(({ id, usage }) => [id, usage.bytes_in])) };
