@@ -3,6 +3,7 @@
 mod changes;
 mod identity;
 mod lists;
+mod names;
 mod outages;
 mod steps;
 

@@ -134,3 +134,39 @@ async fn an_unclaimed_tenant_gets_a_new_invite() {
     close_tenant(&mut page).await;
     page.until("!$('#new-invite dd')").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn invites_that_arrive_after_their_dialogs_were_closed_are_shown() {
+    let relay = start();
+    for name in ["one", "two"] {
+        workspace(&relay, &["new", name]);
+    }
+    let mut page = open_console(&relay).await;
+
+    // Asking again in a reopened dialog must not end the invite that is on its way.
+    hold(&mut page, "POST").await;
+    for name in ["one", "two", "one"] {
+        open_tenant(&mut page, name).await;
+        page.click("#replace-invite").await;
+        close_tenant(&mut page).await;
+    }
+    open_tenant(&mut page, "relay.example").await;
+    release(&mut page).await;
+
+    for name in ["one", "two"] {
+        let script = format!(
+            "[...document.querySelectorAll('dialog[open] .invite')]\
+             .find(block => block.innerText.includes('invite of {name} '))?.innerText.split('\\n').filter(Boolean)"
+        );
+        let lines = page.until(&script).await;
+        Founder::new(&relay, &lines[2], &lines[4]).await;
+        assert_eq!(workspace(&relay, &["show", name])["founded"], true);
+    }
+    assert_eq!(page.until("held").await, 2);
+    page.until("document.activeElement === $('#late')").await;
+
+    page.click("#late button").await;
+    page.until("$('#tenant').open && !$('.invite dd')").await;
+    assert!(page.faults.is_empty(), "{:#?}", page.faults);
+}

@@ -5,7 +5,7 @@ import * as failures from './failures.js';
 import { loader, marking } from './loading.js';
 import { ask, list, nullIfGone, pathOf } from './relay.js';
 import * as tenants from './tenants.js';
-import { $, bytes, defaultLimits, exact, exactBytes, facts, mayChange, parseBytes, relayNames, returnTo, update } from './view.js';
+import { $, bytes, defaultLimits, element, exact, exactBytes, facts, interruptWith, mayChange, parseBytes, relayNames, returnTo, update } from './view.js';
 
 const CONNECTIONS = 5;
 const UNLIMITED = Number.MAX_SAFE_INTEGER;
@@ -20,7 +20,6 @@ const fields = [...$('#limits').querySelectorAll('input')];
  * - `name` and `id`: its tenant. A name can pass to a new tenant, so every change carries the id.
  * - `state`: the tenant's state as it is shown.
  * - `bill`: the tenant with its final usage, once it has been deleted. Its later answers lack what has been removed.
- * - `isInviting`: whether a new invite has been asked for, and has not arrived yet.
  * - `edited`: the fields of limits that have been typed in since the relay last confirmed them. Their text does not tell, because
  *   a save without an answer may have changed the limit.
  * - `load`: refreshes the dialog.
@@ -29,7 +28,8 @@ let current;
 
 /**
  * The actions that are waiting for the relay, by their tenant's name. They outlast a visit, since the dialog may be opened again.
- * Each entry has their `count`, and `lastChange`, which resolves when the latest change has ended, in whatever way.
+ * Each entry has their `count`, `isInviting` while one of them makes an invite, and `lastChange`, which resolves when the latest
+ * change has ended, in whatever way.
  */
 const pending = new Map();
 
@@ -211,20 +211,33 @@ $('#suspension').onsubmit = (event) => {
   setState('suspended');
 };
 
+/** Shows an invite that has arrived after its visit, because it cannot be asked for again. Several can arrive in a row. */
+function showLateInvite({ name }, invite) {
+  const block = element('div', { className: 'invite' }, element('p'), element('dl'));
+  tenants.showInvite(block, `The earlier invite of ${name} no longer works.`, invite);
+  $('#late-invites').append(block);
+  interruptWith($('#late'));
+}
+
+$('#late').onclose = () => $('#late').open || $('#late-invites').replaceChildren();
+
 async function replaceInvite(visit) {
-  visit.isInviting = true;
+  const actions = pending.get(visit.name);
+  actions.isInviting = true;
   try {
-    return await ask('POST', pathOf(visit.name, '/invite'), { id: visit.id });
+    const invite = await ask('POST', pathOf(visit.name, '/invite'), { id: visit.id });
+    if (isOnShow(visit)) tenants.showInvite($('#new-invite'), 'The earlier invite no longer works.', invite);
+    else showLateInvite(visit, invite);
   } finally {
-    visit.isInviting = false;
+    actions.isInviting = false;
   }
 }
 
 $('#replace-invite').onclick = () => {
   // Of two invites that are made at once, the one that arrives last may not be the one that works.
-  if (current.isInviting) return;
+  if (pending.get(current.name)?.isInviting) return;
   $('#new-invite').hidden = true;
-  act(replaceInvite, (invite) => tenants.showInvite($('#new-invite'), 'The earlier invite no longer works.', invite));
+  act(replaceInvite);
 };
 
 function limitOf(field) {

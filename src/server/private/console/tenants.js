@@ -2,7 +2,7 @@
 
 import { loader, marking } from './loading.js';
 import { ask, list } from './relay.js';
-import { $, badge, byteRate, bytes, clock, count, defaultLimits, duration, exact, facts, nameButton, reporting, table } from './view.js';
+import { $, badge, byteRate, bytes, clock, count, defaultLimits, duration, exact, facts, interruptWith, nameButton, reporting, table } from './view.js';
 
 const ROWS = 12;
 const EXPORT_ROWS = 500;
@@ -103,26 +103,49 @@ export function showInvite(target, news, { link, code, hostname, genesis, advice
 $('#new').onclick = () => {
   $('#create').reset();
   $('#create').hidden = false;
-  $('#invite').hidden = true;
+  $('#invite').hidden = $('#lookalike').hidden = true;
   $('#creation .error').textContent = '';
   $('#creation').showModal();
 };
-$('#creation').onclose = () => $('#invite dl').replaceChildren();
+$('#creation').onclose = () => $('#creation').open || $('#invite dl').replaceChildren();
 
-$('#create').onsubmit = async (event) => {
-  event.preventDefault();
-  const name = $('#new-name').value.trim();
-  $('#create button').disabled = true;
+$('#new-name').oninput = () => ($('#lookalike').hidden = true);
+
+/** The name of a tenant that differs from a new `name` only in its Unicode form, if there is one. */
+async function lookalikeOf(name) {
+  const { workspaces } = await list('workspaces', { like: name });
+  const names = workspaces.map((tenant) => tenant.name);
+  return names.includes(name) ? undefined : names[0];
+}
+
+/** Creates a tenant. If its name looks like another's, it only warns, unless the operator `isWarned` already. */
+async function create(name, { isWarned }) {
+  $('#lookalike').hidden = true;
+  $('#create button').disabled = $('#new-name').readOnly = true;
   await reporting('#creation', async () => {
+    const lookalike = !isWarned && name && (await lookalikeOf(name));
+    if (lookalike) {
+      $('#new-name').value = name;
+      $('#lookalike bdi').textContent = lookalike;
+      $('#lookalike').hidden = false;
+      return;
+    }
+
     const answer = await ask('POST', 'workspaces', { name });
     if (answer.existed) throw new Error('A tenant of that name exists. If it is unclaimed, open it to make a new invite.');
     showInvite($('#invite'), `${name} was created.`, answer);
     $('#create').hidden = true;
-    // The dialog may have been closed meanwhile, and the code cannot be asked for again.
-    if (!$('#creation').open) $('#creation').showModal();
     refresh();
   });
-  $('#create button').disabled = false;
+  $('#create button').disabled = $('#new-name').readOnly = false;
+
+  // The dialog may have been closed meanwhile. The code cannot be asked for again, and silence would pass for success.
+  interruptWith($('#creation'));
+}
+
+$('#create').onsubmit = $('#lookalike').onsubmit = (event) => {
+  event.preventDefault();
+  create($('#new-name').value.trim(), { isWarned: event.target === $('#lookalike') });
 };
 
 /** A CSV field. The apostrophe keeps a spreadsheet from running a name as a formula. */

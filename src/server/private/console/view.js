@@ -35,6 +35,13 @@ export async function reporting(place, work) {
   }
 }
 
+/** Opens a dialog that nobody has just asked for. No button gets the focus, since a key that was meant for elsewhere would press it. */
+export function interruptWith(dialog) {
+  if (dialog.open) return;
+  dialog.showModal();
+  dialog.focus();
+}
+
 /** Replaces the children that differ, so that a refresh disturbs neither the focus, a click nor a selection. */
 export function update(parent, children) {
   children.forEach((child, at) => {
