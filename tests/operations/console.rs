@@ -366,7 +366,7 @@ async fn the_frames_of_a_call_count_as_fan_out() {
 
 /// Waits until a script's value is truthy at each width, from a desktop's to a small phone's.
 async fn holds_at_any_width(page: &mut Browser, script: &str) {
-    for width in [1400, 1200, 768, 600, 390, 320] {
+    for width in [1400, 1280, 1200, 768, 600, 390, 320] {
         page.resize(width).await;
         page.until(&format!("innerWidth === {width} && {script}")).await;
     }

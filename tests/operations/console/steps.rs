@@ -14,6 +14,12 @@ pub(super) async fn close_tenant(page: &mut Browser) {
     page.click("#tenant [method=dialog] button").await;
 }
 
+/// Chooses the order of the list of tenants.
+pub(super) async fn order_by(page: &mut Browser, order: &str) {
+    page.fill("#order", order).await;
+    page.until("$('#order').dispatchEvent(new Event('change'))").await;
+}
+
 /// Deletes a tenant outside the console, and waits until its name is free.
 pub(super) async fn delete(relay: &Relay, name: &str) {
     workspace(relay, &["delete", name, "--yes"]);

@@ -43,7 +43,7 @@ function limitText(field, limit) {
 
 function showUsage(usage) {
   if (!usage) return facts($('#usage'), [['Totals', 'not known']]);
-  const size = (value) => [bytes(value), `${value} bytes`];
+  const size = (value) => [bytes(value), Number.isFinite(value) ? `${value} bytes` : ''];
   facts($('#usage'), [
     ['Log', ...size(usage.log_bytes)],
     ['Media', ...size(usage.media_bytes)],
@@ -54,6 +54,7 @@ function showUsage(usage) {
     ['In, total', ...size(usage.bytes_in)],
     ['Out, total', ...size(usage.bytes_out)],
     ['Call seconds, total', exact(usage.call_seconds)],
+    ['Control records', ...size(usage.control_bytes)],
   ]);
 }
 

@@ -58,10 +58,10 @@ function show(answer) {
     ['State', stateBadge, 'left'],
     ['Conns', ({ usage }) => exact(usage.connections), figure && 'yields'],
     figure ?? ['In', (tenant) => byteRate(growth(tenant)), 'rate wide'],
-    ['Envelopes', ({ usage }) => count(usage.envelopes), 'wider'],
+    ['Envelopes', ({ usage }) => count(usage.envelopes), 'widest'],
     ['Log', size('log_bytes'), 'wide'],
     ['Media', size('media_bytes'), 'wide'],
-    ['Active', ({ usage }) => lastActive(usage), 'wide'],
+    ['Active', ({ usage }) => lastActive(usage), 'wider'],
   ];
   table($('#tenants table'), columns, answer.workspaces, $('#search').value || $('#filter').value ? 'No tenant matches' : 'No tenants');
   [next, isTurning] = [answer.next, false];
