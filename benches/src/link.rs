@@ -45,6 +45,7 @@ use recording::{Recorder, Recording};
 pub(crate) use senders::Sender;
 use senders::{Id, TcpSockets};
 use shape::Shapes;
+use std::collections::HashSet;
 use std::env;
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -105,9 +106,16 @@ struct Emulated {
     measured_from: Arc<SetOnce<Instant>>,
     /// The TCP sockets at the client's end and at the relay's. `None` if the kernel has no sock_diag.
     tcp_sockets: [Mutex<Option<TcpSockets>>; 2],
-    /// The congestion state of each QUIC client that was opened on the link. The index is the client's id.
-    quic_clients: Mutex<Vec<Weak<Mutex<Sender>>>>,
+    /// Each QUIC client that was opened on the link. The index is the client's id.
+    quic_clients: Mutex<Vec<QuicClient>>,
     quic_page: Mutex<Option<QuicPage>>,
+    /// The connections on that page which `only` has chosen.
+    impaired_at_relay: Mutex<HashSet<Id>>,
+}
+
+struct QuicClient {
+    port: Port,
+    state: Weak<Mutex<Sender>>,
 }
 
 impl Emulated {
@@ -130,6 +138,7 @@ impl Emulated {
             measured_from: Arc::default(),
             quic_clients: Mutex::default(),
             quic_page: Mutex::default(),
+            impaired_at_relay: Mutex::default(),
             client,
             relay,
             carrier: Carrier::start(devices, shapes.clone(), seed).doing("start the link")?,
@@ -157,24 +166,34 @@ impl Emulated {
         )
     }
 
-    /// Returns the congestion state of every TCP and QUIC connection at one end of the link: the client's if `end` is
-    /// 0, and the relay's if it is 1.
+    /// Returns the congestion state of the TCP and QUIC connections at one end of the link: the client's if `end` is
+    /// 0, and the relay's if it is 1. Those that `only` has spared are left out.
     fn senders(&self, end: usize) -> Vec<(Id, Sender)> {
+        // The client's port is the local one at its own end, and the remote one at the relay's.
+        let is_counted = |ports: [u16; 2]| !self.carrier.is_spared(Port::Tcp(ports[end]));
         let tcp = lock(&self.tcp_sockets[end])
             .as_ref()
-            .and_then(|sockets| sockets.senders().ok());
+            .and_then(|sockets| sockets.senders(is_counted).ok());
         let mut all = tcp.unwrap_or_default();
+
         if end == 0 {
             for (id, client) in (0..).zip(lock(&self.quic_clients).iter()) {
-                all.extend(client.upgrade().map(|client| (Id::Quic(id), *lock(&client))));
+                if !self.carrier.is_spared(client.port) {
+                    all.extend(client.state.upgrade().map(|state| (Id::Quic(id), *lock(&state))));
+                }
             }
         } else {
-            let fetch = lock(&self.quic_page).clone();
-            all.extend(senders::of_page(
-                &fetch.and_then(|fetch| fetch()).unwrap_or_default(),
-            ));
+            let is_counted =
+                |id: &Id| self.shapes.only.is_none() || lock(&self.impaired_at_relay).contains(id);
+            all.extend(self.quic_at_relay().into_iter().filter(|(id, _)| is_counted(id)));
         }
         all
+    }
+
+    /// Returns the congestion state of all of the relay's QUIC connections.
+    fn quic_at_relay(&self) -> Vec<(Id, Sender)> {
+        let fetch = lock(&self.quic_page).clone();
+        senders::of_page(&fetch.and_then(|fetch| fetch()).unwrap_or_default())
     }
 }
 
@@ -231,19 +250,36 @@ pub(crate) fn place(port: Port, number: usize, is_impaired: bool) {
     }
 }
 
-/// Registers a new QUIC client with the emulated link, and returns the cell in which the client publishes its
-/// congestion state. `None` if there is no emulated link.
-pub(crate) fn watch_quic_client() -> Option<Arc<Mutex<Sender>>> {
-    let link = current()?;
-    let state = Arc::default();
-    lock(&link.quic_clients).push(Arc::downgrade(&state));
-    Some(state)
+/// Runs `connect`, which opens the connections that `only` has chosen and no others. The relay does not reveal the addresses
+/// of its QUIC connections, so the link recognises them as those that appear meanwhile.
+pub(crate) fn connect_impaired<T>(connect: impl FnOnce() -> T) -> T {
+    let Some(link) = current() else {
+        return connect();
+    };
+    let ids = || HashSet::<Id>::from_iter(link.quic_at_relay().into_iter().map(|(id, _)| id));
+
+    let earlier = ids();
+    let connected = connect();
+    let added = &ids() - &earlier;
+    lock(&link.impaired_at_relay).extend(added);
+    connected
 }
 
-/// Sets how to fetch the page `/quic/connections` of the relay on the emulated link.
+/// Registers a new QUIC client on this port with the emulated link, and returns the cell in which the client publishes its
+/// congestion state. `None` if there is no emulated link.
+pub(crate) fn watch_quic_client(port: Port) -> Option<Arc<Mutex<Sender>>> {
+    let link = current()?;
+    let cell = Arc::default();
+    let state = Arc::downgrade(&cell);
+    lock(&link.quic_clients).push(QuicClient { port, state });
+    Some(cell)
+}
+
+/// Sets how to fetch the page `/quic/connections` of a new relay on the emulated link.
 pub(crate) fn watch_quic_relay(fetch: impl Fn() -> Option<String> + Send + Sync + 'static) {
     if let Some(link) = current() {
         *lock(&link.quic_page) = Some(Arc::new(fetch));
+        lock(&link.impaired_at_relay).clear();
     }
 }
 

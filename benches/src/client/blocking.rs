@@ -181,11 +181,12 @@ pub(crate) fn open_all(
     count: usize,
     open: impl Fn(usize) -> Result<BlockingClient, Error> + Sync,
 ) -> Result<Vec<BlockingClient>, Error> {
-    open_all_of_any_kind(count, &open, BlockingClient::acknowledge)
+    open_all_beside(&mut [], count, &open, BlockingClient::acknowledge)
 }
 
-/// As [`open_all`], for the clients of any protocol.
-pub(crate) fn open_all_of_any_kind<T: Send>(
+/// As [`open_all`], for the clients of any protocol. The `earlier` ones keep acknowledging too.
+pub(crate) fn open_all_beside<T: Send>(
+    earlier: &mut [T],
     count: usize,
     open: &(dyn Fn(usize) -> Result<T, Error> + Sync),
     acknowledge: fn(&mut T) -> Result<(), Error>,
@@ -218,7 +219,8 @@ pub(crate) fn open_all_of_any_kind<T: Send>(
                 Ok(client) => clients.push(client?),
                 Err(mpsc::TryRecvError::Disconnected) => break,
                 Err(mpsc::TryRecvError::Empty) => {
-                    for (_, client) in clients.iter_mut().rev().take(RECENT) {
+                    let new = clients.iter_mut().map(|(_, client)| client);
+                    for client in earlier.iter_mut().chain(new).rev().take(RECENT) {
                         acknowledge(client)?;
                     }
                     thread::sleep(ACKNOWLEDGE_EVERY);

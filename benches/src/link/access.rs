@@ -49,6 +49,12 @@ impl Clients {
         self.known[&connection]
     }
 
+    /// Whether `only` has left a connection out, so that it meets nothing but the delay.
+    pub(super) fn is_spared(&self, connection: u32) -> bool {
+        let access = self.known.get(&connection);
+        self.is_selective && access.is_none_or(|access| *access == Access::Clear)
+    }
+
     fn impaired(&self, number: usize) -> Access {
         if !self.has_own_bottlenecks {
             return Access::Shared;

@@ -126,11 +126,12 @@ impl Carrier {
 
     /// Tells the link which participant is on a port of the client's end. See [`Clients::place`].
     pub(super) fn place(&self, port: Port, number: usize, is_impaired: bool) {
-        let connection = match port {
-            Port::Tcp(port) => connection_id(TCP, port),
-            Port::Udp(port) => connection_id(UDP, port),
-        };
-        lock(&self.shared.clients).place(connection, number, is_impaired);
+        lock(&self.shared.clients).place(connection_on(port), number, is_impaired);
+    }
+
+    /// Whether the client on this port [is spared](Clients::is_spared).
+    pub(super) fn is_spared(&self, port: Port) -> bool {
+        lock(&self.shared.clients).is_spared(connection_on(port))
     }
 
     /// Replaces the parameters of both directions.
@@ -351,6 +352,13 @@ fn connection(packet: &[u8], from: usize) -> Option<u32> {
         _ => [0, 0],
     };
     Some(connection_id(protocol, u16::from_be_bytes([high, low])))
+}
+
+fn connection_on(port: Port) -> u32 {
+    match port {
+        Port::Tcp(port) => connection_id(TCP, port),
+        Port::Udp(port) => connection_id(UDP, port),
+    }
 }
 
 fn connection_id(protocol: u8, port: u16) -> u32 {

@@ -67,8 +67,9 @@ impl TcpSockets {
         Ok(Self(socket))
     }
 
-    /// The established connections that cross the link, without the competing flows.
-    pub(super) fn senders(&self) -> io::Result<Vec<(Id, Sender)>> {
+    /// The established connections that cross the link, without the competing flows. `is_counted` chooses among them by
+    /// their local and their remote port.
+    pub(super) fn senders(&self, is_counted: impl Fn([u16; 2]) -> bool) -> io::Result<Vec<(Id, Sender)>> {
         // A netlink header, followed by a `struct inet_diag_req_v2`.
         let mut request = Vec::from((REQUEST_BYTES as u32).to_ne_bytes());
         request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
@@ -101,7 +102,7 @@ impl TcpSockets {
                 if field(message, TYPE_AT).map(u16::from_ne_bytes) != Some(SOCK_DIAG_BY_FAMILY) {
                     return Ok(senders);
                 }
-                senders.extend(tcp_sender(message));
+                senders.extend(tcp_sender(message, &is_counted));
                 rest = rest
                     .get(message.len().next_multiple_of(ALIGNMENT)..)
                     .unwrap_or_default();
@@ -116,13 +117,13 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 }
 
 /// The sender that a sock_diag answer describes. `None` for a connection whose ends have the same address, which
-/// does not cross the link, and for a bulk transfer of `--link compete=…`.
-fn tcp_sender(message: &[u8]) -> Option<(Id, Sender)> {
+/// does not cross the link, for a bulk transfer of `--link compete=…`, and for one that is not counted.
+fn tcp_sender(message: &[u8], is_counted: &dyn Fn([u16; 2]) -> bool) -> Option<(Id, Sender)> {
     // A `struct inet_diag_sockid` has the ports at 0 and 2, the addresses at 4 and 20, and a cookie at 40.
     let socket = message.get(HEADER_BYTES + 4..)?;
     let ports = [field(socket, 0)?, field(socket, 2)?].map(u16::from_be_bytes);
     let is_local = field::<4>(socket, 4) == field(socket, 20);
-    if is_local || ports.iter().any(|port| COMPETITOR_PORTS.contains(port)) {
+    if is_local || ports.iter().any(|port| COMPETITOR_PORTS.contains(port)) || !is_counted(ports) {
         return None;
     }
 

@@ -185,6 +185,7 @@ impl Quic {
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
         let connecting = endpoint.connect(now, config, address, target.host());
         let (handle, connection) = connecting.map_err(io::Error::other)?;
+        let port = link::Port::Udp(udp.socket.local_addr()?.port());
 
         Ok(Self {
             udp,
@@ -196,7 +197,7 @@ impl Quic {
             client: target.quic_client.clone(),
             qlog_handler,
             // The emulated link, if there is one, samples this connection's window and losses for the report.
-            published_congestion: link::watch_quic_client(),
+            published_congestion: link::watch_quic_client(port),
             datagrams: Vec::new(),
             queued_datagrams: 0,
             lost: None,

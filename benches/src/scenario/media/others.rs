@@ -9,7 +9,7 @@ use super::with_settings;
 use crate::base::error::{Doing, Error};
 use crate::base::options::tools::Stack;
 use crate::base::options::{Options, Side, Transport};
-use crate::client::blocking::{open_all, open_all_of_any_kind};
+use crate::client::blocking::{open_all, open_all_beside};
 use crate::client::call::{Mapping, nats, turn};
 use crate::client::connection::nats::Role;
 use crate::scenario::repeat;
@@ -145,7 +145,7 @@ type Connect<'a> = &'a (dyn Fn(usize) -> Result<Box<dyn Mapping>, Error> + Sync)
 
 /// Connects participants that need no attention until the call begins.
 fn connect_all(count: usize, connect: Connect<'_>) -> Result<Vec<Box<dyn Mapping>>, Error> {
-    open_all_of_any_kind(count, connect, |_| Ok(()))
+    open_all_beside(&mut [], count, connect, |_| Ok(()))
 }
 
 /// Starts another server, and connects a plan's participants to it.

@@ -11,7 +11,7 @@ use super::timeline;
 use crate::base::error::Error;
 use crate::base::options::tools::ForwarderArgs;
 use crate::base::options::{Options, Side};
-use crate::client::blocking::{BlockingClient, open_all};
+use crate::client::blocking::{BlockingClient, open_all, open_all_beside};
 use crate::client::call::weald::{self, Server};
 use crate::client::call::{Mapping, frame};
 use crate::client::connection::Target;
@@ -206,7 +206,7 @@ impl<'a> Room<'a> {
         // A file of keys may have fewer devices than a call has participants.
         let shares_devices =
             (1..plan.participants).any(|place| workspaces[0].device(place) == workspaces[0].device(0));
-        let mut clients = open_all(count, |number| {
+        let open = |number: usize| {
             let (own, place) = plan.participant(first + number);
             let (group, device) = member(workspaces, plan, share, own, place);
             let enter = |target: &Target| {
@@ -222,7 +222,9 @@ impl<'a> Room<'a> {
                 return link::at_relay(|| enter(&bench.target.websocket()));
             }
             enter(&bench.target)
-        })?;
+        };
+        let is_impaired = |number: usize| plan.is_on_bad_link(plan.participant(first + number).1);
+        let mut clients = open_impaired_last(count, &is_impaired, &open)?;
 
         // When a device joins a call again, the relay closes its other connections there unless they soon show a sign of
         // life. Nothing answers pings during the setup, so they join call by call, and each repeats its join afterwards.
@@ -447,6 +449,29 @@ pub(super) fn load_forwarder(
 ) -> Result<Vec<MeasuredRun>, Error> {
     let mut crew = forwarded_crew(args, plan, mappings(clients, Server::Forwarder)?)?;
     crate::scenario::repeat(args, |args| crew.measure(args, plan.calls, Some(process)))
+}
+
+/// As [`open_all`], but the participants whom the link's `only` has chosen connect after all others. See
+/// [`link::connect_impaired`].
+fn open_impaired_last(
+    count: usize,
+    is_impaired: &dyn Fn(usize) -> bool,
+    open: &(dyn Fn(usize) -> Result<BlockingClient, Error> + Sync),
+) -> Result<Vec<BlockingClient>, Error> {
+    let (impaired, spared): (Vec<_>, Vec<_>) = (0..count).partition(|number| is_impaired(*number));
+    let mut clients = open_all(spared.len(), |at| open(spared[at]))?;
+    if impaired.is_empty() {
+        return Ok(clients);
+    }
+
+    let open = |at: usize| open(impaired[at]);
+    let later = link::connect_impaired(|| {
+        open_all_beside(&mut clients, impaired.len(), &open, BlockingClient::acknowledge)
+    })?;
+    for (number, client) in impaired.iter().zip(later) {
+        clients.insert(*number, client);
+    }
+    Ok(clients)
 }
 
 /// Distributes `clients`, which are connected to a raw forwarder or another server, over new worker threads.

@@ -8,7 +8,7 @@ use crate::base::interruption;
 use crate::base::options::Options;
 use crate::base::options::network::{CONGESTION, quic_settings};
 use crate::base::wait;
-use crate::client::blocking::open_all_of_any_kind;
+use crate::client::blocking::open_all_beside;
 use crate::client::call::Track;
 use crate::client::call::moq::{AGE_MS_MAX, ALPN, Grouping, PACKET_BYTES, Participant, Role};
 use crate::client::connection::Target;
@@ -283,7 +283,8 @@ pub(crate) fn join(
     role: impl Fn(usize) -> Role + Sync,
 ) -> Result<Vec<Participant>, Error> {
     let target = Target::parse(&format!("quic://{}", server.address))?.tuned(args)?;
-    let mut participants = open_all_of_any_kind(
+    let mut participants = open_all_beside(
+        &mut [],
         count,
         &|number| Participant::open(&target, role(number)),
         Participant::acknowledge,
