@@ -1,4 +1,4 @@
-//! A queue, and the rate or the bandwidth trace that drains it.
+//! A queue and the rate or the bandwidth trace that drains it, or else a policer.
 //!
 //! The queue is first in, first out, so the time at which a packet will reach its head is known when the packet
 //! arrives, and CoDel's decision for that time is taken at once. Only the length that the queue will have then is not
@@ -50,6 +50,9 @@ pub(super) struct Bottleneck {
     inherited_until_ns: u64,
     /// The latest one.
     dead_stretch: Option<DeadStretch>,
+    /// The tokens that were missing from the policer's bucket at `policed_ns`. It begins full.
+    spent_bytes: f64,
+    policed_ns: u64,
 }
 
 impl Bottleneck {
@@ -130,6 +133,18 @@ impl Bottleneck {
         let shape = &conditions.shape;
         self.release(conditions, now_ns, counts);
         let is_counted = packet.competitor().is_none();
+        if shape.has_policer() {
+            if !self.take_tokens(conditions, now_ns, packet.bytes) {
+                counts.dropped += u64::from(is_counted);
+                return None;
+            }
+            counts.carry(packet);
+            return Some(Passage {
+                at_ns: conditions.after_interruption(now_ns, shape.pause_ms),
+                is_marked: false,
+            });
+        }
+
         if (self.queued_bytes + packet.bytes) as f64 > shape.queue_kib * 1024.0 {
             counts.dropped += u64::from(is_counted);
             return None;
@@ -171,6 +186,18 @@ impl Bottleneck {
             at_ns: leaves_ns,
             is_marked,
         })
+    }
+
+    /// Refills the policer's bucket at the link's rate, and takes the tokens for a packet. Returns `false` if there are too few.
+    fn take_tokens(&mut self, conditions: &Conditions, now_ns: u64, bytes: u64) -> bool {
+        let earlier_ns = std::mem::replace(&mut self.policed_ns, now_ns);
+        self.spent_bytes = (self.spent_bytes - conditions.rate_bytes(earlier_ns..now_ns)).max(0.0);
+
+        let has_enough = self.spent_bytes + bytes as f64 <= conditions.shape.policer_kib * 1024.0;
+        if has_enough {
+            self.spent_bytes += bytes as f64;
+        }
+        has_enough
     }
 
     /// Sends a packet that reaches the head of the queue at `head_ns`, and returns the time at which its last byte leaves.

@@ -346,6 +346,23 @@ mod tests {
     }
 
     #[test]
+    fn a_policer_passes_its_bucket_and_then_its_rate_without_any_wait() {
+        // The bucket holds ten packets, and gains one each ms. Twice the rate is offered, and then a burst after a rest.
+        let mut model = model("rate=8192,policer=10,delay=5", 1);
+        let mut passed = |times_ns: Vec<u64>| {
+            let delays = times_ns
+                .iter()
+                .filter_map(|at| Some(model.arrival(*at, 0, 1024)? - at));
+            delays.inspect(|delay_ns| assert_eq!(*delay_ns, 5 * MS)).count()
+        };
+        assert_eq!(passed((0..2000).map(|at| at * MS / 2).collect()), 1009);
+        assert_eq!(passed(vec![9000 * MS; 50]), 10);
+
+        let counts = model.take_counts(9000 * MS);
+        assert_eq!((counts.carried_bytes, counts.dropped), (1019 * 1024, 1031));
+    }
+
+    #[test]
     fn the_steps_of_a_rate_count_from_each_measurement() {
         // A packet takes 1 ms at first, and 4 ms after a second.
         let mut model = model("rate=8192+2048@1", 1);

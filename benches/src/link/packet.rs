@@ -86,7 +86,7 @@ pub(super) struct Counts {
     pub(super) competing_bytes: [u64; 2 * COMPETITORS_MAX],
     /// Packets that entered the link.
     pub(super) packets: u64,
-    /// Packets that found the queue full, or that CoDel dropped.
+    /// Packets that found the queue full, or that CoDel or the policer dropped.
     pub(super) dropped: u64,
     /// Packets that CoDel marked.
     pub(super) marked: u64,

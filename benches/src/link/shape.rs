@@ -58,7 +58,7 @@ const fn numeric(
     }
 }
 
-const NUMBERS: [NumericParameter; 12] = [
+const NUMBERS: [NumericParameter; 13] = [
     numeric("delay", "ms", 0.0, 10_000.0, Stepped(|it| &mut it.delay_ms)),
     numeric("reorder", "ms", 0.0, 10_000.0, Fixed(|it| &mut it.reorder_ms)),
     numeric("jitter", "ms", 0.0, 10_000.0, Fixed(|it| &mut it.jitter_ms)),
@@ -70,6 +70,7 @@ const NUMBERS: [NumericParameter; 12] = [
     numeric("pause", "ms", 0.0, 10_000.0, Fixed(|it| &mut it.pause_ms)),
     numeric("period", "ms", 1.0, 3.6e6, Fixed(|it| &mut it.period_ms)),
     numeric("queue", "KiB", 2.0, 65_536.0, Fixed(|it| &mut it.queue_kib)),
+    numeric("policer", "KiB", 2.0, 65_536.0, Fixed(|it| &mut it.policer_kib)),
     numeric("rate", "kbit/s", 0.0, 1e8, Stepped(|it| &mut it.rate_kbit)),
 ];
 
@@ -113,6 +114,8 @@ pub(crate) struct Shape {
     /// ascend, and the last is above 0.
     pub(super) trace: Option<Arc<[u64]>>,
     pub(super) queue_kib: f64,
+    /// The depth of the token bucket with which a policer enforces the rate, in place of the queue. It is 0 without a policer.
+    pub(super) policer_kib: f64,
     /// Whether each client has a bottleneck of its own. Both directions agree on that.
     pub(crate) is_per_client: bool,
     /// Whether CoDel manages the queue. A full queue drops new packets either way.
@@ -227,6 +230,7 @@ impl Shapes {
             rate_kbit: Steps::default(),
             trace: None,
             queue_kib: 64.0,
+            policer_kib: 0.0,
             is_per_client: false,
             has_codel: false,
             has_ecn: true,
@@ -290,9 +294,9 @@ impl Shapes {
             handover: None,
             only,
         };
-        // A bare `compete` or `aqm` sets both directions, so it is refused only if neither can use it.
+        // A bare `compete`, `aqm` or `policer` sets both directions, so it is refused only if neither can use it.
         let checked = shapes
-            .remove_competitors_and_codel_without_bottleneck()
+            .remove_what_lacks_a_bottleneck()
             .and(shapes.check_each())
             .and(shapes.up.check())
             .and(shapes.down.check());
@@ -300,15 +304,17 @@ impl Shapes {
         Ok(shapes)
     }
 
-    /// Takes competing flows and CoDel out of a direction without a bottleneck, where a bulk transfer would only use up
-    /// the CPU and no queue forms. Fails if competing flows or CoDel were asked for and neither direction keeps them.
-    fn remove_competitors_and_codel_without_bottleneck(&mut self) -> Result<(), &'static str> {
+    /// Takes competing flows, CoDel and the policer out of a direction without a bottleneck, where a bulk transfer would only
+    /// use up the CPU and no queue forms. Fails if one of them was asked for and neither direction keeps it.
+    fn remove_what_lacks_a_bottleneck(&mut self) -> Result<(), &'static str> {
         let asks_for_competitors = self.has_competitors();
         let asks_for_codel = self.up.has_codel || self.down.has_codel;
+        let asks_for_policer = self.up.has_policer() || self.down.has_policer();
         for shape in [&mut self.up, &mut self.down] {
             if !shape.has_bottleneck() {
                 shape.competitors.clear();
                 shape.has_codel = false;
+                shape.policer_kib = 0.0;
             }
         }
 
@@ -316,6 +322,8 @@ impl Shapes {
             Err("compete needs a rate or a trace in its direction")
         } else if asks_for_codel && !self.up.has_codel && !self.down.has_codel {
             Err("aqm needs a rate or a trace in its direction")
+        } else if asks_for_policer && !self.up.has_policer() && !self.down.has_policer() {
+            Err("policer is the size of its bucket in KiB, and needs a rate in its direction")
         } else {
             Ok(())
         }
@@ -441,6 +449,8 @@ impl Shape {
             Err("a direction takes either jitter or reorder")
         } else if self.rate_kbit.first > 0.0 && self.trace.is_some() {
             Err("a direction takes either rate or trace")
+        } else if self.has_policer() && (self.has_codel || self.trace.is_some()) {
+            Err("a policer has no queue, so its direction takes no aqm and no trace")
         } else {
             Ok(())
         }
@@ -448,6 +458,10 @@ impl Shape {
 
     pub(super) fn has_bottleneck(&self) -> bool {
         self.rate_kbit.first > 0.0 || self.trace.is_some()
+    }
+
+    pub(super) fn has_policer(&self) -> bool {
+        self.policer_kib > 0.0
     }
 
     /// The mean rate of a trace, or the highest step of a rate.
@@ -458,9 +472,9 @@ impl Shape {
         }
     }
 
-    /// The wait in a full queue; 0 without a fixed rate.
+    /// The wait in a full queue; 0 without a fixed rate, and with a policer.
     fn full_queue_ms(&self) -> f64 {
-        if self.rate_kbit.first > 0.0 {
+        if self.rate_kbit.first > 0.0 && !self.has_policer() {
             self.queue_kib * 1024.0 * 8.0 / self.rate_kbit.first
         } else {
             0.0
@@ -678,6 +692,8 @@ pub(super) mod tests {
             ("rate=100,aqm=red", "codel or none"),
             ("rate=100,ecn=1", "on or off"),
             ("delay=5,aqm=codel", "aqm needs a rate"),
+            ("up.rate=100,down.policer=16", "needs a rate"),
+            ("rate=100,policer=16,aqm=codel", "no queue"),
         ] {
             let error = parse(list).expect_err(list);
             assert!(error.contains(said), "{list}: {error}");

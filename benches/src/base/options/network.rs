@@ -20,7 +20,7 @@ pub(crate) const QLOG_DIR: &str = "DROVER_QUIC_QLOG_DIR";
 pub(crate) struct NetworkOptions {
     /// Put an emulated link before the spawned relay; a list of delay=MS, jitter=MS, reorder=MS, loss=PERCENT,
     /// burst=PACKETS, bad-loss=PERCENT, good-loss=PERCENT, outage=MS, pause=MS, period=MS, rate=KBIT, trace=FILE, queue=KIB,
-    /// aqm=codel, ecn=off, tcp=CONTROLLER, compete=tcp or quic (a competing flow; tcp:bbr chooses its controller, tcp@2
+    /// policer=KIB (a token bucket in place of the queue), aqm=codel, ecn=off, tcp=CONTROLLER, compete=tcp or quic (a competing flow; tcp:bbr chooses its controller, tcp@2
     /// starts it 2 s into the measurement, and + joins several). rate=1000+2500@40 changes the rate 40 s into
     /// the measurement, and delay and loss change likewise. each=on gives every client a bottleneck of its own, and with only=N, all but the last N participants
     /// of each call meet only the delay. For media, handover=MS changes a caller's network at that
