@@ -3,7 +3,7 @@
 use crate::base::options::{Attack, Options, heading};
 use crate::cli::command::BenchCommand;
 use crate::scenario::Scenario;
-use crate::scenario::table::SCENARIOS;
+use crate::scenario::table::GROUPS;
 use clap::builder::PossibleValue;
 use clap::{Arg, Args as _, Command, ValueEnum};
 use std::ffi::OsString;
@@ -72,10 +72,13 @@ pub fn help(words: &[OsString]) -> Option<String> {
 fn overview() -> String {
     let mut out = String::from(
         "Measure a relay: rates, latencies, server CPU time, memory\n\n\
-         Usage: drover bench <SCENARIO> [OPTIONS]\n       drover bench <COMMAND>\n\nScenarios:\n",
+         Usage: drover bench <SCENARIO> [OPTIONS]\n       drover bench <COMMAND>\n",
     );
-    for scenario in SCENARIOS {
-        entry(&mut out, scenario.name, scenario.about);
+    for (heading, scenarios) in GROUPS {
+        let _ = writeln!(out, "\n{heading}:");
+        for scenario in *scenarios {
+            entry(&mut out, scenario.name, scenario.about);
+        }
     }
 
     out += "\nCommands:\n";
@@ -219,6 +222,10 @@ mod tests {
         assert!(
             overview.contains("capacity") && overview.contains("merge") && !overview.contains("--window")
         );
+        assert!(
+            overview.contains("<COMMAND>\n\nMedia and QUIC:\n  media "),
+            "{overview}"
+        );
         assert_eq!(help_for("compare --help"), None);
         assert_eq!(help_for("help compare"), None);
     }
@@ -232,7 +239,7 @@ mod tests {
 
     #[test]
     fn every_help_fits_a_terminal() {
-        for scenario in SCENARIOS {
+        for scenario in crate::scenario::table::SCENARIOS.iter() {
             let help = of_scenario(scenario);
             assert!(help.lines().all(|line| line.len() <= WIDTH), "{help}");
         }

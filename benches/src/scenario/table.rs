@@ -1,4 +1,4 @@
-//! The list of scenarios. A new one is a file in this folder with a [`Scenario`], and an entry in [`SCENARIOS`].
+//! The list of scenarios. A new one is a file in this folder with a [`Scenario`], and an entry in [`GROUPS`].
 
 use super::{
     Scenario, access, backup, baseline, blob, capacity, cluster, database, downlink, drop, fanout,
@@ -10,54 +10,40 @@ use crate::base::options::Options;
 use crate::report::kind::RowKind;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
+use std::sync::LazyLock;
 
-/// Every scenario, in the order of `--help`.
-pub(crate) static SCENARIOS: &[Scenario] = &[
-    ingest::INGEST,
-    fanout::FANOUT,
-    fanout::FANOUT_PACED,
-    replay::REPLAY,
-    recon::RECON,
-    recon::RECON_COLD,
-    idle::IDLE,
-    idle::IDLE_TLS,
-    open::OPEN,
-    hostile::HOSTILE,
-    access::ACCESS,
-    join::JOIN,
-    wakes::WAKES,
-    drop::DROP,
-    drop::COMPACT,
-    media::MEDIA,
-    capacity::CAPACITY,
-    trueseal::TRUESEAL,
-    blob::BLOB,
-    blob::BLOB_SEND,
-    blob::upkeep::BLOB_COLLECT,
-    blob::upkeep::ARCHIVE,
-    backup::BACKUP,
-    federation::FEDERATION,
-    database::DATABASE,
-    cluster::CLUSTER,
-    shards::SHARDS,
-    skald::SKALD,
-    skald::SKALD_IDLE,
-    baseline::BASELINE,
-    peers::PEERS,
-    history::HISTORY,
-    hosted::declaration::HOSTED,
-    transports::COMPARE_TRANSPORTS,
-    downlink::CALL_DOWNLINK,
-    paths::CALL_PATHS,
-    stall::CALL_BESIDE_STALL,
-    link::LINK,
-    ALL,
+/// Every scenario, under the headings of `--help`.
+#[rustfmt::skip]
+pub(crate) static GROUPS: &[(&str, &[Scenario])] = &[
+    ("Media and QUIC", &[media::MEDIA, capacity::CAPACITY, transports::COMPARE_TRANSPORTS, peers::PEERS, link::LINK]),
+    ("Calls in special cases", &[downlink::CALL_DOWNLINK, paths::CALL_PATHS, stall::CALL_BESIDE_STALL]),
+    ("Messages", &[
+        ingest::INGEST, fanout::FANOUT, fanout::FANOUT_PACED, replay::REPLAY, recon::RECON, recon::RECON_COLD,
+        history::HISTORY, wakes::WAKES,
+    ]),
+    ("Connections and access", &[open::OPEN, idle::IDLE, idle::IDLE_TLS, hostile::HOSTILE, access::ACCESS, join::JOIN]),
+    ("Files, upkeep and backups", &[
+        blob::BLOB, blob::BLOB_SEND, blob::upkeep::BLOB_COLLECT, drop::DROP, drop::COMPACT, blob::upkeep::ARCHIVE,
+        backup::BACKUP,
+    ]),
+    ("Large servers", &[hosted::declaration::HOSTED, shards::SHARDS, database::DATABASE, cluster::CLUSTER]),
+    ("Other protocols", &[skald::SKALD, skald::SKALD_IDLE, trueseal::TRUESEAL, federation::FEDERATION]),
+    ("Overall", &[baseline::BASELINE, ALL]),
 ];
+
+/// The scenarios of all groups.
+pub(crate) static SCENARIOS: LazyLock<Vec<Scenario>> = LazyLock::new(|| {
+    GROUPS
+        .iter()
+        .flat_map(|(_, scenarios)| *scenarios)
+        .copied()
+        .collect()
+});
 
 #[rustfmt::skip]
 const ALL: Scenario = Scenario {
     name: "all",
-    about: "The scenarios from ingest to media, except hostile",
+    about: "Ingest, fanout, fanout-paced, replay, recon, open, access, join, drop, media and idle",
     example: "--spawn --json all.json",
     headings: flag::ANY_RELAY_WITH_CALLS,
     flags: &[
@@ -123,7 +109,7 @@ pub(crate) fn check(args: &Options) -> Result<(), Error> {
 
 impl ValueEnum for Scenario {
     fn value_variants<'a>() -> &'a [Self] {
-        SCENARIOS
+        &SCENARIOS
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {

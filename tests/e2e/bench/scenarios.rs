@@ -43,12 +43,12 @@ impl Scenario {
 
     fn all() -> Vec<Self> {
         let overview = String::from_utf8(bench("--help", 0).stdout).unwrap();
-        let (_, list) = overview.split_once("Scenarios:\n").unwrap();
+        let (_, list) = overview.split_once("<COMMAND>\n").unwrap();
+        let (list, _) = list.split_once("\nCommands:\n").unwrap();
 
-        // A line that is indented further continues a description.
+        // A heading is not indented, and a line that is indented further continues a description.
         list.lines()
-            .take_while(|line| !line.is_empty())
-            .filter(|line| !line.starts_with("   "))
+            .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
             .map(|line| line.split_whitespace().next().unwrap())
             .map(Self::named)
             .collect()

@@ -49,7 +49,7 @@ fn every_flag_has_a_heading_and_a_scenario() {
 
 #[test]
 fn every_example_is_accepted_without_a_warning() {
-    for scenario in SCENARIOS {
+    for scenario in SCENARIOS.iter() {
         let line = format!("{} {}", scenario.name, scenario.example);
         assert!(
             !scenario.about.is_empty() && !scenario.example.is_empty(),
@@ -63,7 +63,7 @@ fn every_example_is_accepted_without_a_warning() {
 
 #[test]
 fn a_scenario_of_several_parts_takes_their_workloads() {
-    for scenario in SCENARIOS {
+    for scenario in SCENARIOS.iter() {
         let name = scenario.name;
         let args = parse(&format!("{name} --spawn")).expect("arguments");
         for part in scenario.measurements(&args) {
@@ -149,7 +149,7 @@ fn read_by(source: &str) -> BTreeSet<String> {
 #[test]
 fn a_declaration_names_the_flags_that_the_code_reads() {
     let mut taken_by_source: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
-    for scenario in SCENARIOS {
+    for scenario in SCENARIOS.iter() {
         let sources = sources(scenario.name);
         let Some(own) = sources.first() else { continue };
 
