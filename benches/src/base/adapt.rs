@@ -1,8 +1,8 @@
 //! Rate control for the sender of a video: the interface of a [`Controller`], and the names that `--adapt` takes.
 //!
 //! The encoder makes pictures at the controller's rate. They are cut into *pieces*, which wait in the sender's *pacer* until
-//! the controller's [`Limits`] let them leave. Ten times a second, each viewer sends a [`Report`] of what has arrived, which
-//! crosses the link and the server. The sender has a controller for each viewer, and keeps the limits of all.
+//! the controller's [`Limits`] let them leave. Every 100 ms, or as `--report-ms` says, each viewer sends a [`Report`] of what
+//! has arrived, which crosses the link and the server. The sender has a controller for each viewer, and keeps the limits of all.
 //!
 //! A controller has no clock: every time is passed in, and counts from the beginning of the measurement. So a test can
 //! drive it in virtual time. Sizes and rates count the video's own bytes, without any headers.
@@ -13,8 +13,6 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often each viewer reports.
-pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often [`Controller::on_timer`] is called.
 pub(crate) const TIMER_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -138,7 +136,8 @@ pub fn register(name: &'static str, new: fn(Video) -> Box<dyn Controller>) {
     registered().push(Algorithm {
         name,
         least_bits_per_s: 0.0,
-        new,
+        // A program registers few controllers, and needs them until it ends.
+        new: Box::leak(Box::new(move |video, _| new(video))),
     });
 }
 
@@ -153,7 +152,8 @@ pub(crate) struct Algorithm {
     pub(crate) name: &'static str,
     /// The rate below which it never goes, if that is known, and otherwise 0.
     pub(crate) least_bits_per_s: f64,
-    pub(crate) new: fn(Video) -> Box<dyn Controller>,
+    /// Makes a controller for a video whose viewers report at this interval.
+    pub(crate) new: &'static (dyn Fn(Video, Duration) -> Box<dyn Controller> + Sync),
 }
 
 impl Algorithm {
@@ -182,7 +182,7 @@ impl fmt::Debug for Algorithm {
 const FIXED: Algorithm = Algorithm {
     name: "fixed",
     least_bits_per_s: 0.0,
-    new: |video| Box::new(Fixed(video)),
+    new: &|video, _| Box::new(Fixed(video)),
 };
 
 /// Sends the video at its greatest rate and without pacing, whatever happens. It is the yardstick for the other controllers.
@@ -207,12 +207,15 @@ mod tests {
     #[test]
     fn a_registered_name_is_accepted_and_cannot_be_taken_again() {
         assert!(Algorithm::parse("mine").is_err());
-        register("mine", FIXED.new);
+        register("mine", |video| Box::new(Fixed(video)));
         assert_eq!(Algorithm::parse("mine").map(|found| found.name), Ok("mine"));
         assert!(Algorithm::parse("yours").is_err_and(|said| said.contains("or mine")));
 
         for name in ["mine", "nada", "a,b", ""] {
-            assert!(catch_unwind(|| register(name, FIXED.new)).is_err(), "{name}");
+            assert!(
+                catch_unwind(|| register(name, |video| Box::new(Fixed(video)))).is_err(),
+                "{name}"
+            );
         }
     }
 

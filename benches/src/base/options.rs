@@ -250,7 +250,7 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', help_heading = SPAWNED)]
     pub(crate) drivers: Vec<String>,
 
-    /// Compare values of a setting of the spawned relay, of a parameter of --link, or of congestion, adapt or key-frame.
+    /// Compare values of a setting of the spawned relay, of a parameter of --link, or of congestion, adapt, key-frame or report-ms.
     /// Repeat it for every combination
     #[arg(long, value_name = "NAME=A,B", help_heading = SPAWNED)]
     pub(crate) vary: Vec<String>,

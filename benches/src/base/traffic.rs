@@ -65,8 +65,8 @@ impl Traffic {
         self.0.defaults()
     }
 
-    /// The length of one frame, if the traffic is taken for speech at its default pace.
-    pub(crate) fn frame_ms(self) -> f64 {
+    /// The length of one frame, if the traffic is taken for speech at its default pace. `None` if it cannot be speech.
+    pub(crate) fn frame_ms(self) -> Option<f64> {
         self.0.frame_ms()
     }
 

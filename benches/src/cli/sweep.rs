@@ -49,7 +49,7 @@ pub(crate) fn combinations(args: &Options) -> Result<Vec<Vec<String>>, Error> {
     Ok(combinations)
 }
 
-/// Applies one combination of `--vary` to `args`. `adapt` and `key-frame` are options of calls, and `congestion` sets the
+/// Applies one combination of `--vary` to `args`. `adapt`, `key-frame` and `report-ms` are options of calls, and `congestion` sets the
 /// controller of both TCP and QUIC. Any other name in lower case is a parameter of the emulated link, and the rest are settings of
 /// the relay.
 pub(crate) fn apply(combination: &[String], args: &mut Options) {
@@ -249,6 +249,7 @@ mod tests {
         for (wrong, reason) in [
             ("media --traffic video --vary adapt=nada,gcc", "fixed or nada"),
             ("media --traffic video --vary key-frame=4,0", "from 1 to 60"),
+            ("media --traffic video --vary report-ms=20,0", "from 1 to 1000"),
             ("media --vary key-frame=1,4", "for --traffic video"),
             ("ingest --vary adapt=nada", "media"),
         ] {

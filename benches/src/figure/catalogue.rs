@@ -35,12 +35,15 @@ catalogue! {
         PICTURE_P99_MS = Figure::new("picture_p99_ms", "picture p99", "ms", 1, Less, Derived).column("picture p99 ms", 1);
     }
 
-    /// The mean rates of one video whose sender adapts, and the figures of a voice beside a video.
+    /// The figures of videos whose senders adapt, and those of a voice beside a video.
     MEETING {
+        PACER_WAIT_MS = Figure::new("pacer_wait_ms", "wait in the pacer", "ms", 1, Less, Mean(&PICTURES_EXPECTED))
+            .column("pacer wait ms", 1);
         TARGET_KBIT_PER_S = Figure::new("target_kbit_per_s", "target rate", "kbit/s", 0, Neither, Mean(&PICTURES_EXPECTED))
             .column("target kbit/s", 0);
         VIDEO_KBIT_PER_S = Figure::new("video_kbit_per_s", "delivered rate", "kbit/s", 0, More, Mean(&PICTURES_EXPECTED))
             .column("delivered kbit/s", 0);
+        JAIN_INDEX = Figure::new("jain_index", "Jain's index", "", 3, More, Apart).column("Jain's index", 3).called("Jain's index");
         VOICE_LOST_PERCENT = Figure::new("voice_lost_percent", "voice lost", "%", 2, Less, Mean(&EXPECTED))
             .column("voice lost %", 2);
         VOICE_P99_MS = Figure::new("voice_p99_ms", "voice p99", "ms", 1, Less, Largest).column("voice p99 ms", 1);
@@ -157,6 +160,7 @@ catalogue! {
             .column("too late %", 2);
         BURST_MEAN = Figure::new("burst_mean", "mean burst", "", 1, Neither, Mean(&BURSTS)).column("mean burst", 1);
         BURST_MAX = Figure::new("burst_max", "longest burst", "", 0, Neither, Largest).column("longest burst", 0);
+        FRAME_MS = Figure::new("frame_ms", "frame length", "ms", 1, Neither, Shared).column("frame length ms", 1);
         MOS = Figure::new("mos", "MOS", "", 2, More, Derived).column("MOS", 2);
     }
 

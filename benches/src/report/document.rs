@@ -23,9 +23,9 @@ use std::path::Path;
 /// The name of the JSON format. It changes when a field is removed or changes its meaning, but not when one is added.
 pub(crate) const SCHEMA: &str = "drover-bench/1";
 
-/// Counts the releases that have corrected how a figure is measured. A report of 0.11.0 or earlier has 0, and one of
-/// 0.12.0 has 1.
-pub(crate) const REVISION: u32 = 2;
+/// Counts the releases that have corrected how a figure is measured. A report of 0.11.0 or earlier has 0, one of 0.12.0
+/// has 1, and one of 0.13.0 has 2.
+pub(crate) const REVISION: u32 = 3;
 
 /// The order in which a row's settings are shown. Settings that are not listed here come last.
 const SHOWN: [&str; 16] = [
@@ -58,7 +58,7 @@ pub(crate) struct Document {
     /// The [`REVISION`] of the program that measured it.
     #[serde(default)]
     pub(crate) revision: u32,
-    /// The result in a sentence.
+    /// The result in a few sentences, followed by the remarks on it.
     #[serde(default)]
     pub(crate) answer: String,
     /// The command as a shell takes it, without invites and codes.
@@ -458,7 +458,8 @@ impl RowDocument {
         };
 
         let names = SHOWN.into_iter().chain(rest);
-        let names = names.filter(move |name| !(["adapt", "key_frame"].contains(name) && is_varied(name)));
+        let names = names
+            .filter(move |name| !(["adapt", "key_frame", "report_ms"].contains(name) && is_varied(name)));
         names.filter_map(|name| {
             let (name, setting) = self.settings.get_key_value(name)?;
             Some((name.as_str(), setting))
@@ -484,6 +485,7 @@ pub(crate) fn phrase(name: &str, setting: &Setting) -> Option<String> {
         "frames_per_s" => format!("{setting}/s"),
         "size_bytes" => format!("{setting} B"),
         "key_frame" => format!("key frames of {setting}"),
+        "report_ms" => format!("reports every {setting} ms"),
         "start_s" => format!("starting at {setting} s"),
         "voice" => format!("beside {setting}"),
         "playout_ms" => format!("buffer {setting} ms"),

@@ -9,7 +9,7 @@ use crate::figure::combine::{Histograms, Parts, combine};
 
 use crate::figure::inflight::{buckets, latencies};
 use crate::figure::settings::Setting;
-use crate::report::compare::corrections::has_other_load_in_revision_2;
+use crate::report::compare::corrections;
 use crate::report::document::{Document, RowDocument, curve};
 use crate::report::kind::RowKind;
 use crate::report::{origin, publish};
@@ -41,14 +41,12 @@ fn check_pairs(reports: &[(String, Document)]) -> Result<(), String> {
         if let Some((earlier, _)) = reports[..number].iter().find(|(_, other)| other == report) {
             return Err(format!("{file}: is the same report as {earlier}"));
         }
-        // For most rows, revision 2 does not differ from 1.
-        let mut rows = reports.iter().flat_map(|(_, report)| &report.rows);
-        let alike_up_to = if report.revision == 1 && !rows.any(has_other_load_in_revision_2) {
-            2
-        } else {
-            report.revision
+        let differs = |other: &Document| {
+            let mut rows = report.rows.iter().chain(&other.rows);
+            other.revision > report.revision
+                && rows.any(|row| corrections::concern_row(row, [report.revision, other.revision]))
         };
-        if let Some((newer, _)) = reports.iter().find(|(_, other)| other.revision > alike_up_to) {
+        if let Some((newer, _)) = reports.iter().find(|(_, other)| differs(other)) {
             return Err(format!(
                 "{file}: an earlier release wrote it than {newer}, and defined some figures differently"
             ));
@@ -321,16 +319,23 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_the_pacer_is_refused_only_if_its_senders_adapt() {
-        for adapts in [false, true] {
-            let reports = [1, 2].map(|revision| {
+    fn an_older_report_is_refused_only_if_a_correction_concerns_its_rows() {
+        for (revisions, name, value, is_refused) in [
+            ([1, 2], "adapt", "nada", true),
+            ([1, 3], "voice", "steady", false),
+            ([2, 3], "adapt", "nada", false),
+            ([2, 3], "voice", "opus.txt", true),
+        ] {
+            let reports = revisions.map(|revision| {
                 let (file, mut report) = report("ws", 1, 1);
-                if adapts {
-                    report.rows[0].settings.insert("adapt".into(), "nada".into());
-                }
+                report.rows[0].settings.insert(name.into(), value.into());
                 (file, Document { revision, ..report })
             });
-            assert_eq!(check_pairs(&reports).is_err(), adapts);
+            assert_eq!(
+                check_pairs(&reports).is_err(),
+                is_refused,
+                "{revisions:?} {value}"
+            );
         }
     }
 

@@ -232,7 +232,8 @@ pub(crate) struct Pictures {
 }
 
 impl Pictures {
-    pub(crate) const COLUMNS: &str = "call,sender,viewer,picture,bytes,is_key,due_ms,arrived_ms,shown_ms";
+    pub(crate) const COLUMNS: &str =
+        "call,sender,viewer,picture,bytes,is_key,due_ms,arrived_ms,shown_ms,sent_ms";
 }
 
 /// One measured run.

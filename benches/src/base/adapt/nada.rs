@@ -8,23 +8,23 @@
 //! - There is no term for ECN marks, which only the transport sees.
 //! - The mean interval between losses leaves out the one that is still open. With it, the last loss would never expire.
 
-use super::{Algorithm, Controller, Delivery, Limits, REPORT_INTERVAL, Report, Sender, Video};
+use super::{Algorithm, Controller, Delivery, Limits, Report, Sender, Video};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 pub(super) const NADA: Algorithm = Algorithm {
     name: "nada",
     least_bits_per_s: RMIN,
-    new: |video| Box::new(Nada::new(video)),
+    new: &|video, report_interval| Box::new(Nada::new(video, report_interval)),
 };
 
-// The parameters of the RFC's table 2. RMAX and FPS are the video's.
+// The parameters of the RFC's table 2. RMAX and FPS are the video's, and DELTA is the interval of the reports.
 const PRIO: f64 = 1.0;
 const RMIN: f64 = 150e3;
 const XREF: f64 = 0.010;
 const KAPPA: f64 = 0.5;
 const ETA: f64 = 2.0;
 const TAU: f64 = 0.500;
-const DELTA: f64 = REPORT_INTERVAL.as_secs_f64();
 const LOGWIN: f64 = 0.500;
 const QEPS: f64 = 0.010;
 const DFILT: f64 = 0.120;
@@ -189,6 +189,8 @@ impl Receiver {
 struct Nada {
     rmax: f64,
     fps: f64,
+    /// The RFC's DELTA.
+    report_interval: f64,
     receiver: Receiver,
     r_ref: f64,
     rtt: f64,
@@ -198,10 +200,11 @@ struct Nada {
 }
 
 impl Nada {
-    fn new(video: Video) -> Self {
+    fn new(video: Video, report_interval: Duration) -> Self {
         Self {
             rmax: video.greatest_bits_per_s,
             fps: video.pictures_per_s,
+            report_interval: report_interval.as_secs_f64(),
             receiver: Receiver::default(),
             r_ref: RMIN,
             rtt: 0.0,
@@ -211,11 +214,11 @@ impl Nada {
     }
 
     fn update(&mut self, signal: Signal, t_curr: f64) {
-        let delta = self.t_last.map_or(DELTA, |t_last| t_curr - t_last);
+        let delta = self.t_last.map_or(self.report_interval, |t_last| t_curr - t_last);
 
         if signal.may_ramp_up {
             // Equations 3 and 4.
-            let gamma = GAMMA_MAX.min(QBOUND / (self.rtt + DELTA + DFILT));
+            let gamma = GAMMA_MAX.min(QBOUND / (self.rtt + self.report_interval + DFILT));
             self.r_ref = self.r_ref.max((1.0 + gamma) * signal.r_recv);
         } else {
             // Equations 5 to 7.

@@ -9,14 +9,17 @@ use std::path::PathBuf;
 /// The playout buffer without `--playout-ms`: three frames of voice.
 pub(crate) const PLAYOUT_MS: u64 = 60;
 
+/// The interval of the viewers' reports without `--report-ms`.
+pub(crate) const REPORT_MS: usize = 100;
+/// The largest `--report-ms`.
+const REPORT_MS_MAX: usize = 1000;
+
 /// The largest `--key-frame`.
 const KEY_FRAME_MAX: usize = 60;
 
-fn parse_key_frame(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(pictures @ 1..=KEY_FRAME_MAX) => Ok(pictures),
-        _ => Err(format!("a whole number from 1 to {KEY_FRAME_MAX} is expected")),
-    }
+fn parse_up_to<const MAX: usize>(text: &str) -> Result<usize, String> {
+    let number = text.parse().ok().filter(|number| (1..=MAX).contains(number));
+    number.ok_or_else(|| format!("a whole number from 1 to {MAX} is expected"))
 }
 
 /// Options of scenarios with calls.
@@ -30,13 +33,17 @@ pub(crate) struct CallOptions {
     pub(crate) traffic: Vec<Traffic>,
 
     /// The size of a key frame of --traffic video, in pictures [default: 10]
-    #[arg(long, value_name = "N", value_parser = parse_key_frame)]
+    #[arg(long, value_name = "N", value_parser = parse_up_to::<KEY_FRAME_MAX>)]
     pub(crate) key_frame: Option<usize>,
 
     /// The rate controller of --traffic video, which follows the slowest viewer's reports, up to --size: nada (RFC 8698),
     /// fixed (always --size), or one that the program has registered
     #[arg(long, value_name = "CONTROLLER", value_parser = Algorithm::parse)]
     pub(crate) adapt: Option<Algorithm>,
+
+    /// With --adapt, the time between two reports of a viewer [default: 100]
+    #[arg(long, value_name = "MS", value_parser = parse_up_to::<REPORT_MS_MAX>)]
+    pub(crate) report_ms: Option<usize>,
 
     /// With --adapt, the second of the measurement at which each video starts; a list, call by call [default: all at 0]
     #[arg(long, value_name = "SECONDS", value_delimiter = ',')]
@@ -73,14 +80,17 @@ pub(crate) struct CallOptions {
 impl CallOptions {
     /// Whether a `NAME=...` of `--vary` is about one of these options.
     pub(crate) fn is_varied_by(vary: &str) -> bool {
-        vary.starts_with("adapt=") || vary.starts_with("key-frame=")
+        ["adapt=", "key-frame=", "report-ms="]
+            .iter()
+            .any(|name| vary.starts_with(name))
     }
 
     /// Applies a `NAME=VALUE` of `--vary`. Returns `false` if it is about something else.
     pub(crate) fn vary(&mut self, pair: &str) -> Result<bool, String> {
         match pair.split_once('=') {
             Some(("adapt", name)) => self.adapt = Some(Algorithm::parse(name)?),
-            Some(("key-frame", pictures)) => self.key_frame = Some(parse_key_frame(pictures)?),
+            Some(("key-frame", pictures)) => self.key_frame = Some(parse_up_to::<KEY_FRAME_MAX>(pictures)?),
+            Some(("report-ms", ms)) => self.report_ms = Some(parse_up_to::<REPORT_MS_MAX>(ms)?),
             _ => return Ok(false),
         }
         Ok(true)

@@ -29,7 +29,7 @@ impl Options {
         if media_only && !self.scenario.has_heading(CALLS) {
             return usage(
                 "--calls, --participants, --frames, --until-p99, --latency, --side, --replay-mb, \
-                 --traffic, --key-frame, --adapt, --start, --pictures, --senders, --viewers, --playout-ms, --threads and a list of sizes are for media",
+                 --traffic, --key-frame, --adapt, --report-ms, --start, --pictures, --senders, --viewers, --playout-ms, --threads and a list of sizes are for media",
             );
         }
 

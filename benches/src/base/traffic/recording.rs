@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// The shortest usual time between two frames of speech, in milliseconds.
 const SPEECH_INTERVAL_MS_MIN: f64 = 10.0;
+/// The longest frame of speech that Opus makes. A longer time between two frames is a silence.
+const SPEECH_FRAME_US_MAX: u64 = 120_000;
 /// The titles that Wireshark and tshark give to the seconds since the previous packet.
 const DELTA_TITLES: [&str; 4] = [
     "delta time",
@@ -109,13 +111,16 @@ impl Kind for Recording {
         }
     }
 
-    /// This is the median interval, since the mean would include a speaker's pauses.
-    fn frame_ms(&self) -> f64 {
-        let intervals_s = self.entries.windows(2).map(|pair| pair[1].at_s - pair[0].at_s);
-        let mut intervals_s = Vec::from_iter(intervals_s.filter(|interval_s| *interval_s > 0.0));
-        intervals_s.sort_by(f64::total_cmp);
-        // A recording has at least two different times.
-        1e3 * intervals_s[(intervals_s.len() - 1) / 2]
+    /// This is the median of the intervals that a frame of speech can have. In a silence, a codec sends a frame only about
+    /// every 400 ms, and those intervals may well be the majority.
+    fn frame_ms(&self) -> Option<f64> {
+        let interval_us = |pair: &[Entry]| (1e6 * (pair[1].at_s - pair[0].at_s)).round() as u64;
+        let mut intervals_us = Vec::from_iter(self.entries.windows(2).map(interval_us));
+        intervals_us.retain(|us| (1..=SPEECH_FRAME_US_MAX).contains(us));
+        intervals_us.sort_unstable();
+
+        let middle = intervals_us.len().checked_sub(1)? / 2;
+        Some(intervals_us[middle] as f64 / 1e3)
     }
 
     fn file(&self) -> Option<&Path> {

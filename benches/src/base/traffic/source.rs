@@ -31,9 +31,9 @@ pub(crate) trait Kind: Sync {
 
     fn defaults(&self) -> Defaults;
 
-    /// The usual time between two entries at its default pace, which for speech is the length of a frame.
-    fn frame_ms(&self) -> f64 {
-        1e3 / self.defaults().frames_per_s
+    /// The length of one frame, if the traffic is taken for speech at its default pace. `None` if it cannot be speech.
+    fn frame_ms(&self) -> Option<f64> {
+        Some(1e3 / self.defaults().frames_per_s)
     }
 
     /// The file that it was read from.

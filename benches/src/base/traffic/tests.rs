@@ -139,9 +139,15 @@ fn a_clip_begins_its_measurement_at_a_key_frame_and_later_senders_are_staggered(
 
 #[test]
 fn the_frames_of_a_recorded_voice_are_not_lengthened_by_its_pauses() {
-    let voice = recorded("0 50\n20 50\n40 50\n440 3\n840 50\n860 50\n").expect("a voice");
-    assert_eq!(voice.frame_ms().round(), 20.0);
-    assert_eq!(Traffic::VOICE.frame_ms(), 20.0);
+    for (text, expected_ms) in [
+        ("0 50\n20 50\n40 50\n440 3\n840 50\n860 50\n", Some(20.0)),
+        ("0 50\n20 50\n420 3\n820 3\n1220 3\n", Some(20.0)),
+        ("0 3\n400 3\n520 50\n", Some(120.0)),
+        ("0 3\n400 3\n800 3\n", None),
+    ] {
+        assert_eq!(recorded(text).expect(text).frame_ms(), expected_ms, "{text}");
+    }
+    assert_eq!(Traffic::VOICE.frame_ms(), Some(20.0));
 }
 
 /// Checks the times, in seconds since the first, at which the lines of a file are played.

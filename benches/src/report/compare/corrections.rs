@@ -1,6 +1,9 @@
 //! The figures that a report of an earlier [revision](crate::report::document::REVISION) has measured in another way. The
-//! changelog says how, under 0.12.0 for revision 1 and under 0.13.0 for revision 2.
+//! changelog says how, under 0.12.0 for revision 1, under 0.13.0 for revision 2, and under 0.14.0 for revision 3.
+//!
+//! Revision 3 has also taken the good participants of `only` out of the link's figures, which are never judged.
 
+use crate::base::traffic::BUILT_IN;
 use crate::figure;
 use crate::figure::Figure;
 use crate::report::document::RowDocument;
@@ -15,10 +18,16 @@ const CORRECTED: [Figure; 5] = [
     figure::VIEWERS_PER_CORE,
 ];
 
+/// The figures that follow from the length of a voice's frames.
+const SCORES: [Figure; 4] = [figure::MOS, figure::WORST_MOS, figure::GOOD_MOS, figure::BAD_MOS];
+
 /// Whether the corrections between the revisions of their reports make this figure of two rows incomparable.
 pub(super) fn concern(figure: Figure, rows: [&RowDocument; 2], [one, other]: [u32; 2]) -> bool {
     let lies_between = |revision| (one < revision) != (other < revision);
 
+    if lies_between(3) && SCORES.contains(&figure) && rows.into_iter().any(has_recorded_voice) {
+        return true;
+    }
     if lies_between(2) && rows.into_iter().any(has_other_load_in_revision_2) {
         return true;
     }
@@ -35,9 +44,23 @@ pub(super) fn concern(figure: Figure, rows: [&RowDocument; 2], [one, other]: [u3
     })
 }
 
+/// Whether any figure of this row is measured in another way in one of two revisions. Revision 1 concerns every row.
+pub(in crate::report) fn concern_row(row: &RowDocument, [one, other]: [u32; 2]) -> bool {
+    let lies_between = |revision| (one < revision) != (other < revision);
+    lies_between(1)
+        || (lies_between(2) && has_other_load_in_revision_2(row))
+        || (lies_between(3) && has_recorded_voice(row))
+}
+
+/// Whether a file has given the row's voice. Before revision 3, its silences could count as the length of a frame.
+fn has_recorded_voice(row: &RowDocument) -> bool {
+    let is_file = |name: String| BUILT_IN.iter().all(|traffic| traffic.name() != name);
+    row.setting("voice").is_some_and(is_file)
+}
+
 /// Whether revision 2 has changed this row's load, and so every figure. A sender that adapts had no pacer and began in the
 /// warm-up, and a recorded clip did not begin at a key frame.
-pub(in crate::report) fn has_other_load_in_revision_2(row: &RowDocument) -> bool {
+fn has_other_load_in_revision_2(row: &RowDocument) -> bool {
     let is_clip = is_video(row) && row.setting("traffic").is_some_and(|name| name != "video");
     is_clip || row.setting("adapt").is_some()
 }

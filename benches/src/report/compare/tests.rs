@@ -230,6 +230,27 @@ fn a_corrected_figure_is_not_judged_against_an_older_report_which_still_has_its_
 }
 
 #[test]
+fn the_score_of_a_recorded_voice_and_the_links_figures_are_not_judged_against_revision_2() {
+    let downlink = &figure::link::DIRECTIONS[1];
+    for (figure, voice, is_judged) in [
+        (figure::MOS, "steady", true),
+        (figure::MOS, "opus.txt", false),
+        (downlink.retransmitted, "steady", false),
+        (downlink.rtt, "steady", false),
+        (downlink.window, "steady", false),
+    ] {
+        let mut reports = [1.0, 4.0].map(|value| with_figure("media", figure, value));
+        reports[0].revision = 2;
+        for report in &mut reports {
+            report.rows[0].settings.insert("voice".into(), voice.into());
+        }
+        let [old, new] = &reports;
+        let is_worse = compared(old, new).0.is_err() || compared(new, old).0.is_err();
+        assert_eq!(is_worse, is_judged, "{} {voice}", figure.key);
+    }
+}
+
+#[test]
 fn only_a_sender_that_adapts_is_not_judged_against_a_report_without_the_pacer() {
     for (adapts, revision, is_judged) in [(true, 1, false), (true, 2, true), (false, 1, true)] {
         let mut reports = [2.0, 50.0].map(|percent| with_figure("media", figure::FROZEN_PERCENT, percent));

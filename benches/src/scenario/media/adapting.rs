@@ -12,7 +12,7 @@ mod pacer;
 
 use super::pictures::Flow;
 use super::plan::Plan;
-use crate::base::adapt::{Algorithm, Connection, REPORT_INTERVAL, TIMER_INTERVAL, Video};
+use crate::base::adapt::{Algorithm, Connection, TIMER_INTERVAL, Video};
 use crate::client::call::{Gaps, Picture, Piece, Track};
 use crate::figure;
 use crate::figure::link::DIRECTIONS;
@@ -82,12 +82,16 @@ impl Adapting {
         gaps: Gaps,
     ) -> Self {
         let video = plan.video().expect("a plan adapts only what can adapt");
+        let report_interval = Duration::from_millis(plan.report_ms as u64);
         let sending = |call, place| {
             let viewers = (0..plan.participants).filter(|viewer| *viewer != place);
             let start = plan.start(call, place);
             let lasts_ns = start.as_nanos() as u64..window_ns.end - window_ns.start;
             Sending {
-                pacer: Pacer::new(viewers.map(|viewer| (viewer, (algorithm.new)(video))), gaps),
+                pacer: Pacer::new(
+                    viewers.map(|viewer| (viewer, (algorithm.new)(video, report_interval))),
+                    gaps,
+                ),
                 timer: Timer {
                     next: start + TIMER_INTERVAL,
                     interval: TIMER_INTERVAL,
@@ -99,8 +103,8 @@ impl Adapting {
         let watching = |call, place| Watching {
             videos: vec![Arrivals::default(); plan.senders],
             timer: Timer {
-                next: REPORT_INTERVAL.mul_f64(plan.phase(call, place, plan.participants)),
-                interval: REPORT_INTERVAL,
+                next: report_interval.mul_f64(plan.phase(call, place, plan.participants)),
+                interval: report_interval,
             },
         };
 

@@ -555,6 +555,7 @@ impl Calls {
                     pieces: frames as u16,
                     bytes: entry.bytes as u32,
                     is_key: entry.is_key,
+                    sent_ns: None,
                 };
                 audience.send(connection, picture);
             }
@@ -582,6 +583,19 @@ impl Calls {
         for content in report {
             let part = self.picture(connection, Track::Reports, now_ns, 0, content.len());
             outbox.pictures.push(Picture { content, ..part });
+        }
+    }
+
+    /// Tells the audience of the measured video that a participant has just handed to its connection.
+    fn note_departures(&mut self, connection: usize, departed: &[Picture], now_ns: u64) {
+        let Some(audience) = &mut self.audience else {
+            return;
+        };
+        for picture in departed {
+            if picture.is_video && picture.label.due_ns >= self.opens_ns {
+                let last_piece = picture.label.number + pieces(picture.bytes).len() as u64 - 1;
+                audience.leave(connection, last_piece, now_ns);
+            }
         }
     }
 
@@ -737,10 +751,12 @@ impl Participants for Calls {
         }
         self.arrived.clear();
 
+        let earlier = outbox.pictures.len();
         if let Some(due) = self.due.take_if(|due| due.connection == connection) {
             self.send(due, now_ns, outbox);
         }
         self.pace_and_report(connection, now_ns, outbox);
+        self.note_departures(connection, &outbox.pictures[earlier..], now_ns);
 
         if std::mem::take(&mut self.is_refreshing) {
             // A frame that was due at the start of the clock lies before every measured window.

@@ -278,6 +278,18 @@ impl Crew {
             run.extra.push((figure::REPLAYER_P99_MS, p99_ms));
         }
 
+        let seen = outcomes.iter().filter_map(|outcome| outcome.seen.clone());
+        if let Some(mut seen) = seen.reduce(Seen::with) {
+            if run.cut_short.is_some() {
+                seen.cut_short(run.elapsed_ns);
+            }
+            run.extra.extend(seen.figures());
+            run.pictures = Some(seen.into_pictures());
+        }
+        if let (Some(_), Some(recording), Some(shapes)) = (plan.adapt, &mut run.link, link::shapes()) {
+            adapting::add_capacity(&mut recording.samples, &plan, shapes.up.is_per_client);
+        }
+
         if run.cut_short.is_some() {
             // The run ended early, so frames that were still on their way cannot be told from lost ones. Report no
             // figures for loss or call quality.
@@ -287,19 +299,10 @@ impl Crew {
         }
 
         run.extra.extend(own_drops(plan, outcomes, lost));
-        if outcomes.iter().any(|outcome| outcome.seen.is_some()) {
+        if run.pictures.is_some() {
             let copies: Copies = outcomes.iter().map(|outcome| outcome.copies).sum();
             run.extra
                 .push((figure::SENDER_REPEATED_PERCENT, copies.percent()));
-        }
-        let seen = outcomes.iter().filter_map(|outcome| outcome.seen.clone());
-        if let Some(seen) = seen.reduce(Seen::with) {
-            run.extra.extend(seen.figures());
-            run.pictures = Some(seen.into_pictures());
-        }
-
-        if let (Some(_), Some(recording), Some(shapes)) = (plan.adapt, &mut run.link, link::shapes()) {
-            adapting::add_capacity(&mut recording.samples, &plan, shapes.up.is_per_client);
         }
 
         for generator in each_generator(outcomes, run.is_round_trip) {
@@ -325,6 +328,9 @@ impl Crew {
             .audio_frame_ms()
             .map(|frame_ms| frame_ms + fastest_ns.unwrap_or(0) as f64 / 1e6 + plan.playout_ms as f64);
         let mut figures = listener::figures(&heard, delay_ms);
+        if !figures.is_empty() {
+            figures.extend(plan.audio_frame_ms().map(|ms| (figure::FRAME_MS, ms)));
+        }
 
         // Neither of the following runs on further generators.
         let loads = || self.workers.iter().map(|worker| &worker.load);

@@ -31,6 +31,8 @@ pub(super) struct Picture {
     pub(super) pieces: u16,
     pub(super) bytes: u32,
     pub(super) is_key: bool,
+    /// When its last piece was handed to the sender's connection.
+    pub(super) sent_ns: Option<u64>,
 }
 
 /// The recent pictures of one sender. They are numbered from 0, which is its first key frame in the measured window.
@@ -47,6 +49,12 @@ impl Sent {
     /// A picture that is still remembered.
     fn picture(&self, number: usize) -> &Picture {
         &self.recent[number - self.first]
+    }
+
+    /// The index in `recent` of the picture that a piece belongs to.
+    fn place_of(&self, piece: u64) -> Option<usize> {
+        let pictures_begun = self.recent.partition_point(|it| it.first_piece <= piece);
+        pictures_begun.checked_sub(1)
     }
 
     /// When the picture with this number was due. `None` if it has not been sent, and 0 if it is forgotten.
@@ -174,6 +182,7 @@ impl Lines {
             bytes: picture.bytes,
             is_key: picture.is_key,
             due_ns,
+            sent_ns: picture.sent_ns.map(|ns| ns.saturating_sub(self.opens_ns)),
             arrived_ns: is_whole.then(|| due_ns + 1000 * u64::from(progress.latest_us)),
             // It is rounded as the arrival is, so that both are equal unless the picture has waited.
             shown_ns: shown_ns.map(|ns| due_ns + ns.saturating_sub(picture.due_ns) / 1000 * 1000),
@@ -240,6 +249,22 @@ impl Audience {
             .expect(picture.due_ns - self.opens_ns, self.plan.recipients(from));
     }
 
+    /// Notes that the sender on `connection` has handed its pieces up to this one to its connection.
+    pub(super) fn leave(&mut self, connection: usize, piece: u64, now_ns: u64) {
+        let call = connection / self.plan.participants;
+        let sent = &mut self.sent[call * self.plan.senders + connection % self.plan.participants];
+        let Some(at) = sent.place_of(piece) else {
+            return;
+        };
+
+        let picture = &mut sent.recent[at];
+        if piece + 1 == picture.first_piece + u64::from(picture.pieces) {
+            picture.sent_ns = Some(now_ns);
+            let waited_ns = now_ns.saturating_sub(picture.due_ns);
+            self.seen.leave(picture.due_ns - self.opens_ns, waited_ns);
+        }
+    }
+
     /// Gives up on the oldest picture of a sender, at all its viewers.
     fn forget_oldest(&mut self, call: usize, from: usize) {
         let Plan {
@@ -274,8 +299,7 @@ impl Audience {
             return;
         }
         let sent = &self.sent[pair.call * self.plan.senders + from];
-        let pictures_begun = sent.recent.partition_point(|it| it.first_piece <= piece);
-        let (Some(at), Some(began_ns)) = (pictures_begun.checked_sub(1), sent.began_ns) else {
+        let (Some(at), Some(began_ns)) = (sent.place_of(piece), sent.began_ns) else {
             return;
         };
 

@@ -2,7 +2,7 @@
 
 use crate::base::adapt::{Algorithm, Video};
 use crate::base::error::Error;
-use crate::base::options::calls::PLAYOUT_MS;
+use crate::base::options::calls::{PLAYOUT_MS, REPORT_MS};
 use crate::base::options::{Latency, Options, Side};
 use crate::base::traffic::{
     BURST_BYTES_MAX, FRAME_BYTES_MAX, FRAMES_PER_S_MAX, KEY_FRAME, Pace, SPAN_S_MAX, Source, Traffic,
@@ -45,6 +45,8 @@ pub(crate) struct Plan {
     /// The size of a key frame, in pictures.
     pub(super) key_frame: usize,
     pub(super) adapt: Option<Algorithm>,
+    /// The time between two reports of a viewer, if the senders adapt.
+    pub(super) report_ms: usize,
     /// The second of the measurement at which each sender starts, call by call. It is empty without `--start`.
     pub(super) starts_s: &'static [f64],
     /// If it is set, only so many participants at the end of each call are on a bad link.
@@ -124,6 +126,7 @@ impl Plan {
                             voice: args.call.voice(),
                             key_frame: args.call.key_frame.unwrap_or(KEY_FRAME),
                             adapt: args.call.adapt,
+                            report_ms: args.call.report_ms.unwrap_or(REPORT_MS),
                             starts_s,
                             only,
                             size_bytes,
@@ -193,8 +196,9 @@ impl Plan {
         }
         match self.adapt {
             Some(algorithm) => self.check_adapting(algorithm),
-            None if self.starts_s.is_empty() => Ok(()),
-            None => Err("--start needs --adapt, which can be fixed".into()),
+            None if !self.starts_s.is_empty() => Err("--start needs --adapt, which can be fixed".into()),
+            None if self.report_ms != REPORT_MS => Err("--report-ms needs --adapt".into()),
+            None => Ok(()),
         }
     }
 
@@ -268,10 +272,10 @@ impl Plan {
         }
     }
 
-    /// The length of one frame of that track in ms, if it is audio.
+    /// The length of one frame of that track in ms, if it is known to be speech.
     pub(super) fn audio_frame_ms(&self) -> Option<f64> {
         match self.voice {
-            Some(voice) => Some(voice.frame_ms()),
+            Some(voice) => voice.frame_ms(),
             None => self.traffic.is_audio().then_some(1e3 / self.frames_per_s),
         }
     }
@@ -470,6 +474,9 @@ impl Plan {
         if let Some(algorithm) = self.adapt {
             settings.insert("adapt".into(), algorithm.name.into());
         }
+        if self.report_ms != REPORT_MS {
+            settings.insert("report_ms".into(), self.report_ms.into());
+        }
         if !self.starts_s.is_empty() {
             let starts = Vec::from_iter(self.starts_s.iter().map(f64::to_string));
             settings.insert("start_s".into(), starts.join("+").as_str().into());
@@ -523,6 +530,9 @@ impl Plan {
         }
         if let Some(algorithm) = self.adapt {
             more += &format!(", rate control {}", algorithm.name);
+        }
+        if self.report_ms != REPORT_MS {
+            more += &format!(" with reports every {} ms", self.report_ms);
         }
         if let Some(voice) = self.voice {
             more += &format!(", beside {}", voice.name());
@@ -598,6 +608,7 @@ mod tests {
             ),
             ("--traffic video --traffic voice --traffic voice", "twice"),
             ("--viewers 1 --start 1", "needs --adapt"),
+            ("--viewers 1 --report-ms 20", "needs --adapt"),
             (
                 "--adapt fixed --traffic video --calls 2 --senders 2 --start 0,1",
                 "have 4",

@@ -24,7 +24,7 @@ fn step(r_ref: f64, x_prev: f64, may_ramp_up: bool, x_curr: f64, r_recv: f64) ->
         rtt: 0.030,
         x_prev,
         t_last: Some(1.0),
-        ..Nada::new(VIDEO)
+        ..Nada::new(VIDEO, Duration::from_millis(100))
     };
     let signal = Signal {
         may_ramp_up,
@@ -66,7 +66,7 @@ fn the_shaping_buffer_slows_the_encoder_and_hastens_the_pacer_within_bounds() {
     ] {
         let nada = Nada {
             r_ref,
-            ..Nada::new(VIDEO)
+            ..Nada::new(VIDEO, Duration::from_millis(100))
         };
         let limits = nada.limits(&Sender {
             queued_bytes,

@@ -89,3 +89,24 @@ pub(super) fn mean_rates(flows: &[Flow], span_ns: Range<u64>) -> Option<[f64; 2]
     let delivered = 8e6 * sum.delivered_bytes as f64 / watched_ns;
     (sum.pictures > 0).then_some([target, delivered])
 }
+
+/// Jain's fairness index of the videos' delivered rates until `ends_ns`. It is 1 if all are equal, and 1/n if one of n gets
+/// everything. Only the time since the last start counts, because until then the others have had that video's share too.
+///
+/// `None` unless several videos have run together.
+pub(super) fn fairness(flows: &[Flow], ends_ns: u64) -> Option<f64> {
+    let last = flows.iter().max_by_key(|flow| flow.lasts_ns.start)?;
+    let from_ns = last.lasts_ns.start.next_multiple_of(slot_ns(last.lasts_ns.end));
+    if flows.len() < 2 || from_ns >= ends_ns {
+        return None;
+    }
+
+    let mut sum = 0.0;
+    let mut squares = 0.0;
+    for flow in flows {
+        let [_, delivered] = mean_rates(std::slice::from_ref(flow), from_ns..ends_ns)?;
+        sum += delivered;
+        squares += delivered * delivered;
+    }
+    (sum > 0.0).then(|| sum * sum / (flows.len() as f64 * squares))
+}

@@ -27,6 +27,8 @@ pub(super) struct Line {
     pub(super) bytes: u32,
     pub(super) is_key: bool,
     pub(super) due_ns: u64,
+    /// When its last piece left the sender's pacer for the connection.
+    pub(super) sent_ns: Option<u64>,
     /// When its last piece arrived.
     pub(super) arrived_ns: Option<u64>,
     pub(super) shown_ns: Option<u64>,
@@ -37,7 +39,7 @@ impl Line {
     fn write(&self, out: &mut impl Write) -> io::Result<()> {
         write!(out, "{},{},{},", self.call, self.sender, self.viewer)?;
         write!(out, "{},{},{}", self.picture, self.bytes, self.is_key)?;
-        for time_ns in [Some(self.due_ns), self.arrived_ns, self.shown_ns] {
+        for time_ns in [Some(self.due_ns), self.arrived_ns, self.shown_ns, self.sent_ns] {
             match time_ns.map(|ns| ns / 1000) {
                 Some(us) => write!(out, ",{}.{:03}", us / 1000, us % 1000)?,
                 None => write!(out, ",")?,

@@ -22,6 +22,17 @@ struct Slot {
     latency_max_ns: u64,
     /// The time within this stretch for which screens were frozen.
     frozen_ns: u64,
+    /// The pictures that have left their senders, each counted only once, and the sum of their waits until then.
+    #[serde(default)]
+    left: u64,
+    #[serde(default)]
+    waited_ns: u64,
+}
+
+/// The mean wait of the pictures of these slots at their senders. It is no number if none has left.
+fn mean_wait_ms(slots: &[Slot]) -> f64 {
+    let waited_ns: f64 = slots.iter().map(|slot| slot.waited_ns as f64).sum();
+    waited_ns / 1e6 / slots.iter().map(|slot| slot.left).sum::<u64>() as f64
 }
 
 /// The sums over some pairs of a viewer and a sender.
@@ -77,6 +88,8 @@ pub(in crate::scenario::media) struct Seen {
     /// The videos whose senders adapt.
     #[serde(default)]
     pub(in crate::scenario::media) flows: Vec<Flow>,
+    #[serde(skip)]
+    is_cut_short: bool,
 }
 
 impl Seen {
@@ -90,6 +103,7 @@ impl Seen {
             by_path: [Totals::new(), Totals::new()],
             worst_frozen_percent: 0.0,
             flows: Vec::new(),
+            is_cut_short: false,
         }
     }
 
@@ -104,6 +118,13 @@ impl Seen {
             self.slot(due_ns).expected += viewers as u64;
             self.by_path[path].expected += viewers as u64;
         }
+    }
+
+    /// Counts a picture whose last piece has left its sender.
+    pub(super) fn leave(&mut self, due_ns: u64, waited_ns: u64) {
+        let slot = self.slot(due_ns);
+        slot.left += 1;
+        slot.waited_ns += waited_ns;
     }
 
     /// Counts a picture that one viewer can show.
@@ -142,6 +163,8 @@ impl Seen {
             slot.expected += other.expected;
             slot.shown += other.shown;
             slot.frozen_ns += other.frozen_ns;
+            slot.left += other.left;
+            slot.waited_ns += other.waited_ns;
             slot.latency_max_ns = slot.latency_max_ns.max(other.latency_max_ns);
         }
         for (totals, other) in self.by_path.iter_mut().zip(&other.by_path) {
@@ -153,17 +176,27 @@ impl Seen {
         self
     }
 
+    /// Keeps only the whole slots before the run was cut short. The pictures that were still on their way cannot be told from
+    /// lost ones, so there is no score for what was shown or frozen.
+    pub(in crate::scenario::media) fn cut_short(&mut self, at_ns: u64) {
+        self.slots.truncate((at_ns / self.slot_ns) as usize);
+        self.length_ns = self.length_ns.min(self.slots.len() as u64 * self.slot_ns);
+        self.is_cut_short = true;
+    }
+
     fn all(&self) -> Totals {
         let mut all = self.by_path[Path::Good as usize].clone();
         all.add(&self.by_path[Path::Bad as usize]);
         all
     }
 
-    /// The run's figures. If no key frame was due in it, there is only the count of pictures, which is 0.
+    /// The run's figures. If no key frame was due in it, the count of pictures is 0, and they have no score.
     pub(in crate::scenario::media) fn figures(&self) -> Vec<(Figure, f64)> {
         let all = self.all();
         let mut figures = vec![(figure::PICTURES_EXPECTED, all.expected as f64)];
-        if all.expected == 0 {
+        figures.extend(self.rates(0..self.length_ns));
+        figures.extend(flows::fairness(&self.flows, self.length_ns).map(|index| (figure::JAIN_INDEX, index)));
+        if all.expected == 0 || self.is_cut_short {
             return figures;
         }
 
@@ -178,18 +211,20 @@ impl Seen {
         ]);
         figures.extend(picture_quantiles(&all.latencies));
 
-        figures.extend(self.rates(0..self.length_ns));
         if self.by_path[Path::Bad as usize].expected > 0 {
             figures.extend(self.figures_by_path());
         }
         figures
     }
 
-    /// The mean rates of the videos that adapt over whole slots, and those of each video if there are several.
+    /// The mean rates of the videos that adapt and their wait in the pacer, over whole slots. If there are several videos, each
+    /// gets its own rates too.
     fn rates(&self, span_ns: Range<u64>) -> Vec<(Figure, f64)> {
         let mut figures = Vec::new();
         if let Some([target, delivered]) = flows::mean_rates(&self.flows, span_ns.clone()) {
+            let slots = (span_ns.start / self.slot_ns) as usize..span_ns.end.div_ceil(self.slot_ns) as usize;
             figures.extend([
+                (figure::PACER_WAIT_MS, mean_wait_ms(&self.slots[slots])),
                 (figure::TARGET_KBIT_PER_S, target),
                 (figure::VIDEO_KBIT_PER_S, delivered),
             ]);
@@ -243,21 +278,19 @@ impl Seen {
                 continue;
             }
 
-            // Without any picture due, the share is no number, and is left out.
-            let mut figures = vec![
-                (
-                    figure::PICTURES_SHOWN_PERCENT,
-                    100.0 * slot.shown as f64 / slot.expected as f64,
-                ),
-                (
-                    figure::FROZEN_S,
-                    slot.frozen_ns as f64 / 1e9 / self.screens as f64,
-                ),
-            ];
+            let mut figures = rates;
+            if !self.is_cut_short {
+                // Without any picture due, the share is no number, and is left out.
+                let shown_percent = 100.0 * slot.shown as f64 / slot.expected as f64;
+                let frozen_s = slot.frozen_ns as f64 / 1e9 / self.screens as f64;
+                figures.extend([
+                    (figure::PICTURES_SHOWN_PERCENT, shown_percent),
+                    (figure::FROZEN_S, frozen_s),
+                ]);
+            }
             if slot.shown > 0 {
                 figures.push((figure::PICTURE_MAX_MS, slot.latency_max_ns as f64 / 1e6));
             }
-            figures.extend(rates);
 
             let mut sample = figure::by_key(figures);
             sample.insert("at_s".into(), (number * self.slot_ns) as f64 / 1e9);

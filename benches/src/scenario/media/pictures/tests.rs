@@ -46,6 +46,7 @@ fn play(pictures: u64, first_key: u64, mut extra_ms: impl FnMut(u64, u16) -> Opt
             pieces,
             bytes: 1000,
             is_key,
+            sent_ns: None,
         };
         audience.send(0, picture);
         for piece in 0..pieces {
@@ -136,6 +137,7 @@ fn timed(pictures_ms: &[(u64, u64)], length_ms: u64) -> Figures {
             pieces: 1,
             bytes: 1000,
             is_key: true,
+            sent_ns: None,
         };
         audience.send(0, picture);
         audience.arrive(
@@ -230,6 +232,7 @@ fn each_viewer_of_each_sender_counts_and_threads_add_up() {
         pieces: 1,
         bytes: 1000,
         is_key: true,
+        sent_ns: None,
     };
     for connection in [0, 1, 3, 4] {
         audience.send(connection, picture);
@@ -272,8 +275,10 @@ fn play_beside_a_bad_viewer(log: Option<Log>) -> Seen {
             pieces: 1,
             bytes: 1000,
             is_key: number == 0,
+            sent_ns: None,
         };
         audience.send(0, picture);
+        audience.leave(0, number, due_ns + 7 * MS);
         audience.arrive(1, 0, number, due_ns + PATH_MS * MS, PATH_MS * MS);
         if number == 13 {
             audience.arrive(2, 0, 0, (PATH_MS + 500) * MS, PATH_MS * MS);
@@ -317,10 +322,10 @@ fn each_picture_has_one_line_for_each_viewer() -> std::io::Result<()> {
 
     assert_eq!(text.lines().count(), 50);
     for line in [
-        "7,0,1,0,1000,true,0.000,300.000,300.000",
-        "7,0,2,1,1000,false,40.000,340.000,800.000",
-        "7,0,2,20,1000,false,800.000,,",
-        "7,0,2,21,1000,false,840.000,1140.000,",
+        "7,0,1,0,1000,true,0.000,300.000,300.000,7.000",
+        "7,0,2,1,1000,false,40.000,340.000,800.000,47.000",
+        "7,0,2,20,1000,false,800.000,,,807.000",
+        "7,0,2,21,1000,false,840.000,1140.000,,847.000",
     ] {
         assert!(
             text.lines().any(|written| written == line),

@@ -88,6 +88,7 @@ fn a_video_has_rates_from_its_start_on_and_does_not_lower_the_mean_before() {
     for key in ["video_kbit_per_s", "video_2_delivered_kbit_per_s"] {
         assert!((1400.0..1600.0).contains(&figures[key]), "{figures:?}");
     }
+    assert!(figures["jain_index"] > 0.99, "{figures:?}");
     for sample in samples {
         assert!(sample.contains_key("video_1_target_kbit_per_s"));
         assert_eq!(
@@ -95,6 +96,35 @@ fn a_video_has_rates_from_its_start_on_and_does_not_lower_the_mean_before() {
             sample["at_s"] > 6.05
         );
     }
+}
+
+#[test]
+fn the_fairness_of_two_videos_is_a_half_if_one_gets_nothing() {
+    let mut load = play(
+        &format!("--calls 1 --participants 2 {VIDEO} --adapt fixed --seconds 2"),
+        Gaps::AreLoss,
+        |_, to, _| (to == 0).then_some(MS),
+    );
+    let figures = figure::by_key(load.take_seen().expect("a score").figures());
+    assert_eq!(figures["jain_index"], 0.5);
+}
+
+#[test]
+fn a_run_that_is_cut_short_keeps_the_rates_until_then_and_has_no_score() {
+    let options = format!("{PAIR} {VIDEO} --adapt fixed --seconds 10");
+    let mut load = play(&options, Gaps::AreLoss, |_, _, now_ns| {
+        (now_ns < 4050 * MS).then_some(MS)
+    });
+    let mut seen = load.take_seen().expect("a score");
+    seen.cut_short(4050 * MS);
+
+    let figures = figure::by_key(seen.figures());
+    assert!(
+        (1400.0..1600.0).contains(&figures["video_kbit_per_s"]),
+        "{figures:?}"
+    );
+    assert!(!figures.contains_key("frozen_percent"));
+    assert_eq!(seen.into_pictures().samples.len(), 40);
 }
 
 #[test]
@@ -183,12 +213,22 @@ const FREE: Limits = Limits {
 
 /// Plays 10 s under these limits, on a path of 20 ms that loses what `is_lost` chooses at a time.
 fn spy(limits: Limits, gaps: Gaps, is_lost: impl Fn(Label, u64) -> bool) -> (Calls, Told) {
+    spy_with("", limits, gaps, is_lost)
+}
+
+/// As [`spy`], with further options.
+fn spy_with(
+    options: &str,
+    limits: Limits,
+    gaps: Gaps,
+    is_lost: impl Fn(Label, u64) -> bool,
+) -> (Calls, Told) {
     static REGISTERED: Once = Once::new();
     REGISTERED.call_once(|| register("spy", |_| Box::new(Spy)));
     LIMITS.set(limits);
 
     let load = play(
-        &format!("{PAIR} {VIDEO} --adapt spy --seconds 10"),
+        &format!("{PAIR} {VIDEO} --adapt spy --seconds 10 {options}"),
         gaps,
         |picture, _, now_ns| (!is_lost(picture.label, now_ns)).then_some(20 * MS),
     );
@@ -278,6 +318,42 @@ fn a_window_bounds_the_bytes_in_flight_and_opens_again_after_an_outage() {
             told.kbit_per_s(5..10)
         );
         assert_eq!(told.lost().is_empty(), kind == Kind::Report);
+    }
+}
+
+#[test]
+fn more_frequent_reports_let_more_through_a_window() {
+    let narrow = Limits {
+        window_bytes: Some(5000),
+        ..FREE
+    };
+    let (_, told) = spy_with("--report-ms 10", narrow, Gaps::AreLoss, |_, _| false);
+    assert!(
+        (990..1060).contains(&told.reports.len()),
+        "{}",
+        told.reports.len()
+    );
+    assert!(told.kbit_per_s(5..10) > 800, "{}", told.kbit_per_s(5..10));
+}
+
+#[test]
+fn the_wait_in_the_pacer_is_all_that_a_picture_takes_beyond_the_path() {
+    // A picture has about 4200 bytes in four pieces, of which the last leaves three intervals after the first.
+    for (pacing_bits_per_s, expected_ms) in [(None, 0.0..0.01), (Some(2000e3), 11.0..14.0)] {
+        let limits = Limits {
+            pacing_bits_per_s,
+            ..FREE
+        };
+        let (load, _) = spy(limits, Gaps::AreLoss, |_, _| false);
+        let (figures, samples) = results(load);
+        let wait_ms = figures["pacer_wait_ms"];
+        assert!(expected_ms.contains(&wait_ms), "{figures:?}");
+        assert!(
+            (figures["picture_p50_ms"] - 20.0 - wait_ms).abs() < 2.0,
+            "{figures:?}"
+        );
+        // Pictures count from the first key frame on.
+        assert!(expected_ms.contains(&mean(&samples, "pacer_wait_ms", 2.0..10.0)));
     }
 }
 
