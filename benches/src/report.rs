@@ -8,18 +8,18 @@
 //! | [`text`] | tables on standard output, plain or in Markdown |
 //! | [`layout`] | the figures that are shown for a row |
 //! | [`contest`] | who is ahead in what, if Drover was measured beside other servers |
-//! | [`origin`] | the command and the files with which a report can be repeated |
+//! | [`origin`] | the command, the files and the conditions with which a report can be repeated |
 //! | [`traces`] | the stretches of a bandwidth trace that the runs replayed |
 //! | [`csv`] | all values, for other programs |
 //! | [`labels`] | labels that distinguish rows, and sweeps |
-//! | [`answer`] | the result in a sentence |
+//! | [`answer`] | the result in a few sentences, and the remarks on it |
 //! | [`drift`] | remarks on runs that were not steady |
 //! | [`limits`] | remarks on windows and buffers that held a row back |
 //! | [`held`] | a remark on the frames that a busy relay held back |
-//! | [`calls`] | remarks on whose a call's loss is, and on video without a score |
+//! | [`calls`] | remarks on whose a call's loss is, and on video or voice without a score |
 //! | [`threads`] | each kind of thread's share of the CPU time |
 //! | [`html`] | the page of a measurement |
-//! | [`rates`] | its plots of videos that adapt |
+//! | [`rates`] | the table and the plots of videos that adapt |
 //! | [`page`] | the frame and tables of any page |
 //! | [`chart`] | plots |
 //! | [`tones`] | the colour of a row |
@@ -57,12 +57,13 @@ mod traces;
 pub(crate) mod xml;
 
 use crate::base::error::{Doing as _, Error};
+use crate::base::interruption;
 use crate::base::options::Options;
 use crate::base::options::outputs::{Outputs, is_standard_output};
+use crate::base::options::tools::RenderArgs;
 use crate::figure;
 use crate::figure::generator::Generator;
 use crate::server::measure::Row;
-use crate::server::operator::tenants;
 pub(crate) use document::{Document, RowDocument, Skipped};
 use kind::RowKind;
 use machine::Machine;
@@ -153,8 +154,9 @@ impl Report {
 
         // The report comes first, since the pictures may fill the disk.
         let published = publish(self.into_document(args), &args.outputs, out);
-        // A command that has measured nothing leaves an earlier file as it is.
-        if let Some(path) = args.call.pictures.as_ref().filter(|_| !pictures.is_empty()) {
+        // A command that was refused before it measured anything leaves an earlier file as it is.
+        let has_begun = !rows.is_empty() || interruption::check().is_err();
+        if let Some(path) = args.call.pictures.as_ref().filter(|_| has_begun) {
             csv::write_pictures(path, &rows, pictures).map_err(|source| Error::Output {
                 path: path.clone(),
                 source,
@@ -216,28 +218,17 @@ fn shard_loads(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
     })
 }
 
+/// `drover bench render`: [publishes](publish) a saved report again.
+pub(crate) fn render(args: &RenderArgs, kinds: &[RowKind], out: &mut dyn Write) -> Result<(), Error> {
+    let document = Document::load(&args.report, kinds)?;
+    args.outputs.check_apart_from(&args.report)?;
+    args.outputs.check()?;
+    publish(document, &args.outputs, out)
+}
+
 /// Prints the tables to `out` and writes the requested files. The files are written even if `out` is closed.
 pub(crate) fn publish(mut document: Document, outputs: &Outputs, out: &mut dyn Write) -> Result<(), Error> {
-    document.answer = answer::sentence(&document);
-    let rows = &document.rows;
-    for remark in [
-        traces::remarks(rows),
-        limits::remarks(rows),
-        drift::remarks(rows),
-        held::remarks(rows),
-        repeats::remarks(rows),
-        calls::remarks(rows),
-    ]
-    .concat()
-    {
-        document.answer += &format!(" {remark}");
-    }
-    if document.conditions.contains_key(tenants::NOTE) && !document.rows.is_empty() {
-        document.answer += " The server's CPU time includes other tenants' traffic.";
-    }
-    if !document.failures.is_empty() {
-        document.answer += &format!(" Ended early: {}.", document.failures.join("; "));
-    }
+    document.answer = answer::Summary::of(&document).text();
 
     let tables = if document.rows.is_empty() {
         String::new()
@@ -397,7 +388,6 @@ pub(crate) mod tests {
     #[test]
     fn people_get_a_verdict_only_on_what_was_compared_in_the_same_run() {
         let mut document = document();
-        document.answer = answer::sentence(&document);
         assert!(document.must_reach.iter().any(|judged| !judged.met));
         assert!(document.to_json().contains("durable SENDs per second"));
         for shown in [text::plain(&document), html::page(&document)] {
@@ -426,7 +416,7 @@ pub(crate) mod tests {
             page.contains("Missed") && !page.contains("durable SENDs per second"),
             "{page}"
         );
-        let answer = answer::sentence(&document);
+        let answer = answer::Summary::of(&document).text();
         assert!(answer.contains(" 0 of 1 targets are reached."), "{answer}");
     }
 }

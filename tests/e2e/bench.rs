@@ -94,9 +94,16 @@ fn spawned_relays_over_ws_and_wss_their_files_and_their_comparison() {
         "two rows, two baselines"
     );
     let page = std::fs::read_to_string(&html).unwrap();
-    assert!(page.starts_with("<!DOCTYPE html>") && page.matches("<svg").count() >= 3);
+    assert!(page.starts_with("<!DOCTYPE html>") && page.contains("<svg"));
     let printed = String::from_utf8_lossy(&done.stdout);
     assert!(printed.contains("| wss | 2 | 3 | 10 | 160 |"), "{printed}");
+
+    let again = files.shown("again.html");
+    let rendered = bench(&format!("render {json} --html {again} --markdown"), 0);
+    assert_eq!(String::from_utf8_lossy(&rendered.stdout), printed);
+    assert_eq!(std::fs::read_to_string(again).unwrap(), page);
+    bench(&format!("render {json} --html {json}"), 64);
+    bench(&format!("render {html}"), 64);
 
     bench(&format!("compare {json} {json} --tolerance 0"), 0);
     let mut worse = document.clone();

@@ -175,12 +175,8 @@ fn a_videos_report_leads_with_its_pictures() {
         "{text}"
     );
     let page = std::fs::read_to_string(html).unwrap();
-    assert!(
-        page.split("<h2>")
-            .nth(1)
-            .unwrap()
-            .starts_with("Pictures over time")
-    );
+    let (_, first_plot) = page.split_once("aria-label=\"").unwrap();
+    assert!(first_plot.starts_with("Pictures over time"));
 }
 
 /// The relay reports its own settings, so the report shows which threshold it really had.

@@ -186,7 +186,10 @@ fn a_clip_with_one_key_frame_in_minutes_and_a_voice_from_a_file_are_both_scored(
     let row = rows(&report, "media")[0];
     assert_eq!(figure(row, "pictures_expected"), 10.0, "{row}");
     assert_eq!(figure(row, "pictures_shown_percent"), 100.0, "{row}");
-    assert!(figure(row, "mos") >= 1.0, "{row}");
+    assert!(
+        figure(row, "mos") >= 1.0 && figure(row, "frame_ms") == 20.0,
+        "{row}"
+    );
 }
 
 #[test]
@@ -202,6 +205,13 @@ fn videos_start_at_their_own_times_and_each_has_a_line_in_the_plot() {
 
     let plot = fs::read_to_string(files.path("plots/delivered-rates-over-time-kbit-s.svg")).unwrap();
     assert!(plot.contains("video 1") && plot.contains("video 2"));
+
+    let rendered = crate::bench::bench(&format!("render {}", files.shown("a.json")), 0);
+    let text = String::from_utf8_lossy(&rendered.stdout);
+    assert!(
+        text.contains(", video 2 ") && text.contains("Jain's index"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -278,4 +288,22 @@ fn with_each_every_client_has_the_whole_rate() {
         .into_iter()
         .map(|row| figure(row, "down_capacity_kbit_per_s").round());
     assert_eq!(Vec::from_iter(capacities), [400.0, 1200.0]);
+}
+
+#[test]
+#[ignore = "needs the emulated link"]
+fn with_only_the_links_retransmissions_are_those_of_the_bad_viewer() {
+    let load =
+        "--spawn --runs 1 --viewers 8 --size 500 --key-frame 1 --seconds 3 --transports wss,quic-mixed";
+    let report = report(
+        &Files::new(),
+        &format!("media {load} --link delay=5,down.loss=15,only=1"),
+    );
+    for row in rows(&report, "media") {
+        let lost = figure(row, "down_lost_percent");
+        assert!(
+            lost > 0.0 && figure(row, "down_retransmitted_percent") > lost / 2.0,
+            "{row}"
+        );
+    }
 }

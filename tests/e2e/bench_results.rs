@@ -141,8 +141,13 @@ fn a_phone_gets_back_into_a_full_call_after_a_handover() {
 
 /// Starts a long run, calls `disturb` with the bench's process after its first second, and returns the exit code and report.
 fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
+    disturbed_at(&format!("{line} --seconds 600"), "of 600 s", disturb)
+}
+
+/// As [`disturbed`], once a line of the bench's progress contains `progress`.
+fn disturbed_at(line: &str, progress: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
     let files = Files::new();
-    let mut command = command(&format!("{line} --seconds 600 --json {}", files.shown("a.json")));
+    let mut command = command(&format!("{line} --json {}", files.shown("a.json")));
     let mut bench = Process(
         command
             .stdout(Stdio::null())
@@ -151,7 +156,7 @@ fn disturbed(line: &str, disturb: impl FnOnce(Pid)) -> (Option<i32>, Value) {
             .unwrap(),
     );
     let mut lines = BufReader::new(bench.0.stderr.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("of 600 s")));
+    assert!(lines.any(|line| line.unwrap().contains(progress)));
     disturb(Pid::from_child(&bench.0));
     (bench.0.wait().unwrap().code(), read(&files.path("a.json")))
 }
@@ -176,6 +181,29 @@ fn an_interrupted_bench_reports_what_it_has_measured() {
     assert_kept(&report, "media");
     assert!(rows(&report, "media")[0]["median"]["lost_percent"].is_null());
     assert!(report["answer"].as_str().unwrap().contains("signal"));
+}
+
+#[test]
+fn an_interrupted_video_keeps_its_rates_and_replaces_the_file_of_pictures() {
+    let files = Files::new();
+    let pictures = files.shown("pictures.csv");
+    std::fs::write(&pictures, "earlier").unwrap();
+    let video = "media --spawn --transports ws --viewers 1 --size 2400 --frames 10 --adapt nada";
+    // A sample covers a hundredth of the run, and pictures count from the first key frame, which is due within 2 s.
+    let line = format!("{video} --pictures {pictures} --seconds 50");
+    let (_, report) = disturbed_at(&line, " 3 of 50 s", |bench| {
+        kill_process(bench, Signal::INT).unwrap()
+    });
+
+    assert_kept(&report, "media");
+    let row = rows(&report, "media")[0];
+    assert!(figure(row, "target_kbit_per_s") >= 150.0 && row["median"]["frozen_percent"].is_null());
+    assert!(
+        row["picture_series"][0][0]["video_kbit_per_s"].is_f64(),
+        "{row:#}"
+    );
+    let lines = std::fs::read_to_string(pictures).unwrap();
+    assert!(lines.contains(",shown_ms,sent_ms\nmedia,"), "{lines}");
 }
 
 #[test]

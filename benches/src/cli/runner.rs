@@ -44,6 +44,7 @@ pub fn run(command: &BenchCommand, out: &mut dyn Write) -> Result<(), Error> {
     match (&command.tool, &command.options()) {
         (Some(Tool::Compare(args)), _) => compare::run(args, &table::row_kinds(), out),
         (Some(Tool::Merge(args)), _) => crate::report::merge::run(args, &table::row_kinds(), out),
+        (Some(Tool::Render(args)), _) => crate::report::render(args, &table::row_kinds(), out),
         (Some(Tool::Generator(args)), _) => crate::scenario::serve_as_generator(args, out),
         (Some(Tool::RawForwarder(args)), _) => baseline::forward::run(args, out),
         (None, Some(args)) => measure(args, out),

@@ -1,17 +1,20 @@
-//! Sums up a measurement in the sentence that its report gives as the answer, and chooses the figure that the sentence
-//! is about. It uses the values of an invalid row only if no row is valid, and then says so.
+//! Sums up a measurement in the few sentences that its report gives as the answer, and chooses the figure that they
+//! are about. It uses the values of an invalid row only if no row is valid, and then says so.
 
-use super::bounds;
 use super::contest::Contest;
 use super::document::{Document, RowDocument};
-use super::labels::{self, Sweep};
-use super::layout::{PLOTTED, is_video, question};
+use super::labels::{self, Sweep, listed};
+use super::layout::{PLOTTED, adapts, is_video, question};
 use super::text::number;
+use super::{bounds, calls, drift, held, limits, rates, repeats, threads, traces};
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::Direction;
 use crate::figure::settings::Saturation;
+use crate::server::operator::tenants;
 
+/// The most sentences with which a report leads.
+const LEAD_MAX: usize = 3;
 /// The summary mentions the drops at the emulated link's bottleneck if they reach this percentage of the packets.
 const DROPS_PERCENT: f64 = 1.0;
 /// The most rows, or lines of a sweep, that the summary names one by one.
@@ -31,6 +34,47 @@ impl Figure {
             "1/s" => format!("{number}/s"),
             unit => format!("{number} {unit}"),
         }
+    }
+}
+
+/// What a report says in words. Each element is one sentence.
+pub(super) struct Summary {
+    /// The result. It has at least one sentence, and at most [`LEAD_MAX`].
+    pub(super) lead: Vec<String>,
+    /// The rest of the result, and what could mislead the reader of the tables.
+    pub(super) remarks: Vec<String>,
+}
+
+impl Summary {
+    pub(super) fn of(document: &Document) -> Self {
+        let rows = &document.rows;
+        let mut lead = sentences(document);
+        if !document.failures.is_empty() {
+            let failures = format!("Ended early: {}.", document.failures.join("; "));
+            lead.insert(lead.len().min(LEAD_MAX - 1), failures);
+        }
+
+        let mut remarks = lead.split_off(lead.len().min(LEAD_MAX));
+        remarks.extend(Contest::of(document).and_then(|contest| contest.remark()));
+        for remarks_on in [
+            traces::remarks,
+            limits::remarks,
+            drift::remarks,
+            held::remarks,
+            repeats::remarks,
+            calls::remarks,
+        ] {
+            remarks.extend(remarks_on(rows));
+        }
+        if document.conditions.contains_key(tenants::NOTE) && !rows.is_empty() {
+            remarks.push("The server's CPU time includes other tenants' traffic.".into());
+        }
+        Self { lead, remarks }
+    }
+
+    /// All sentences in one paragraph.
+    pub(super) fn text(&self) -> String {
+        [&self.lead[..], &self.remarks].concat().join(" ")
     }
 }
 
@@ -86,18 +130,18 @@ pub(super) fn lead(document: &Document) -> Option<&'static Figure> {
     PLOTTED.iter().find(|figure| *figure == main)
 }
 
-/// The sentence that sums up the report.
-pub(super) fn sentence(document: &Document) -> String {
+/// The sentences that sum up the report, the most important first. There is at least one.
+fn sentences(document: &Document) -> Vec<String> {
     let results = results(document);
     let Some(first) = leading(&results) else {
-        return "Nothing was measured.".to_owned();
+        return vec!["Nothing was measured.".to_owned()];
     };
 
-    if let Some(of_shards) = super::threads::sentence(document) {
+    if let Some(of_shards) = threads::sentences(document) {
         return of_shards;
     }
     if let Some(contest) = Contest::of(document) {
-        return contest.summary();
+        return contest.sentences();
     }
 
     // Only the rows with the first one's name are compared, because the others measure something else.
@@ -109,15 +153,13 @@ pub(super) fn sentence(document: &Document) -> String {
     let has_other_kinds = alike.len() < results.len();
     // Each label names all the settings in which its row differs from the others.
     let no_omitted_setting = "";
-    let labelled = alike
-        .iter()
-        .copied()
-        .zip(labels::apart(&alike, no_omitted_setting));
-    let valid: Vec<(&RowDocument, String)> = labelled.filter(|(row, _)| row.valid).collect();
+    let labels = labels::apart(&alike, no_omitted_setting);
+    let labelled = Vec::from_iter(alike.iter().copied().zip(labels));
+    let valid = Vec::from_iter(labelled.iter().filter(|(row, _)| row.valid).cloned());
 
     let main_figure = lead(document);
     let mut answer = match (&valid[..], main_figure) {
-        ([], _) => return invalid_result(first),
+        ([], _) => return invalid_result(document, &labelled),
         _ if first.saturation.is_some() => {
             let each = valid.iter().filter_map(|(row, label)| {
                 let found = capacity(row, row.saturation.as_ref()?)?;
@@ -135,33 +177,21 @@ pub(super) fn sentence(document: &Document) -> String {
                     let found = capacity(row, row.saturation.as_ref()?)?;
                     Some(format!("{}: {found}", label.replacen("-saturated", "", 1)))
                 });
-            Vec::from_iter(each.chain(others)).join(" ")
+            each.chain(others).collect()
         }
-        ([_, _, ..], Some(figure)) if *figure == figure::GAP_MS => gaps(&valid),
-        ([_, _, ..], Some(figure)) => {
-            let compared = |figure| {
-                let swept = Sweep::of(document).and_then(|sweep| swept(&sweep, &first.name, figure));
-                swept.or_else(|| extremes(&valid, figure))
-            };
-            let mut said = compared(figure).unwrap_or_else(|| single(valid[0].0));
-            // A stream that repairs its losses shows every picture, however late. Only its freezes tell, and the rate
-            // at which a sender that adapts has avoided them.
-            if *figure == figure::PICTURES_SHOWN_PERCENT {
-                for figure in [
-                    &figure::FROZEN_PERCENT,
-                    &figure::GOOD_FROZEN_PERCENT,
-                    &figure::VIDEO_KBIT_PER_S,
-                ] {
-                    said.extend(compared(figure).map(|sentence| format!(" {sentence}")));
-                }
-            }
-            if has_other_kinds {
-                said = format!("{}: {said}", first.name);
-            }
-            said
+        _ if is_video(first) || adapts(first) => video(document, &valid),
+        ([_, _, ..], Some(figure)) if *figure == figure::GAP_MS => vec![gaps(&valid)],
+        ([(row, _), _, ..], Some(figure)) => {
+            let said = swept(document, &first.name, figure).or_else(|| extremes(&valid, figure));
+            vec![said.unwrap_or_else(|| single(row))]
         }
-        ([(row, _), ..], _) => single(row),
+        ([(row, _), ..], _) => vec![single(row)],
     };
+    if answer.is_empty() {
+        answer.push(single(first));
+    } else if has_other_kinds && valid.len() > 1 && first.saturation.is_none() {
+        answer[0] = format!("{}: {}", first.name, answer[0]);
+    }
 
     answer.extend(share_of_link_sentence(document, &valid));
     answer.extend(queue_drops_sentence(document, &valid));
@@ -169,27 +199,129 @@ pub(super) fn sentence(document: &Document) -> String {
     let comparisons = bounds::comparisons(document);
     if has_other_kinds && !comparisons.is_empty() {
         let met = comparisons.iter().filter(|judged| judged.met).count();
-        answer += &format!(" {met} of {} targets are reached.", comparisons.len());
+        answer.push(format!("{met} of {} targets are reached.", comparisons.len()));
     }
     if valid.len() < alike.len() || !results[0].valid {
-        answer += " Invalid rows are left out.";
+        answer.push("Invalid rows are left out of the summary.".into());
     }
     answer
 }
 
-/// Sums up a report without a valid result by its first row, and says why that is not to be trusted. One late moment
-/// makes a run of minutes invalid, and its reader still wants to see what came out.
-fn invalid_result(row: &RowDocument) -> String {
+/// Sums up a report without a valid result by its first row or by its videos, and says why that is not to be trusted.
+/// One late moment makes a run of minutes invalid, and its reader still wants to see what came out.
+fn invalid_result(document: &Document, rows: &[(&RowDocument, String)]) -> Vec<String> {
+    let (row, _) = rows[0];
     let why = row.invalid_reason.as_deref().unwrap_or_default();
-    let result = match &row.saturation {
-        Some(saturation) => capacity(row, saturation),
-        None if row.median(figure::OPS) == Some(0.0) => None,
-        None => Some(single(row)),
+    let mut result = match &row.saturation {
+        Some(saturation) => Vec::from_iter(capacity(row, saturation)),
+        None if row.median(figure::OPS) == Some(0.0) => Vec::new(),
+        None if is_video(row) || adapts(row) => video(document, rows),
+        None => vec![single(row)],
     };
-    match result {
-        Some(result) => format!("{result} This result is invalid, because {why}."),
-        None => format!("No valid result for {}, because {why}.", row.name),
+    if result.is_empty() {
+        return vec![format!("No valid result for {}, because {why}.", row.name)];
     }
+
+    result.insert(1, format!("This result is invalid, because {why}."));
+    result
+}
+
+/// Sums up rows of video by a sentence on each of three figures.
+fn video(document: &Document, rows: &[(&RowDocument, String)]) -> Vec<String> {
+    let has = |figure: Figure| rows.iter().any(|(row, _)| row.median(figure).is_some());
+
+    // A stream that repairs its losses shows every picture, however late. Only its freezes tell, and the rate at which a
+    // sender that adapts has avoided them.
+    let mut figures = if has(figure::GOOD_FROZEN_PERCENT) {
+        vec![figure::GOOD_FROZEN_PERCENT, figure::BAD_FROZEN_PERCENT]
+    } else {
+        vec![figure::FROZEN_PERCENT]
+    };
+    if has(figure::VIDEO_KBIT_PER_S) {
+        figures.insert(0, figure::VIDEO_KBIT_PER_S);
+    } else {
+        figures.push(figure::PICTURES_SHOWN_PERCENT);
+    }
+    figures.push(figure::PICTURE_AGE_MS);
+
+    let said = figures.iter().take(LEAD_MAX).filter_map(|figure| {
+        let (first, label) = rows.first()?;
+        match rows.len() {
+            // The label of a report's only row is its name. Any other tells which of several rows is the valid one.
+            1 if *label == first.name => Some(format!("{} is {}.", figure.noun(), detailed(first, figure)?)),
+            1 => Some(format!(
+                "{} is {} with {label}.",
+                figure.noun(),
+                detailed(first, figure)?
+            )),
+            count => swept(document, &first.name, figure)
+                .or_else(|| each(rows, figure).filter(|_| count <= LISTED_MAX))
+                .or_else(|| extremes(rows, figure)),
+        }
+    });
+    said.collect()
+}
+
+/// A row's value of a figure of video, with what that value alone would hide: the rates of several videos, or the share of
+/// the pacer in a picture's age.
+fn detailed(row: &RowDocument, figure: &Figure) -> Option<String> {
+    let value = figure.text(row.median(figure)?);
+    if *figure == figure::PICTURE_AGE_MS
+        && let Some(wait_ms) = row.median(figure::PACER_WAIT_MS)
+    {
+        return Some(format!("{value} ({} in the pacer)", figure.text(wait_ms)));
+    }
+    if *figure != figure::VIDEO_KBIT_PER_S {
+        return Some(value);
+    }
+
+    let rate = |video| row.median(figure::VIDEO_N_DELIVERED_KBIT_PER_S.of(video));
+    let rates = Vec::from_iter(rates::videos(row).into_iter().filter_map(rate));
+    let mut said = match &rates[..] {
+        [] => value,
+        few if few.len() <= LISTED_MAX => {
+            let each = Vec::from_iter(few.iter().map(|rate| number(*rate, 0)));
+            format!("{} kbit/s", listed(&each))
+        }
+        many => {
+            let [least, most] = [f64::min, f64::max].map(|pick| many.iter().copied().fold(many[0], pick));
+            format!("{} to {}", number(least, 0), figure.text(most))
+        }
+    };
+    if !rates.is_empty() {
+        said += &format!(" for {} videos", rates.len());
+    }
+    if let Some(index) = row.median(figure::JAIN_INDEX) {
+        said += &format!(" (Jain's index {index:.2})");
+    }
+    Some(said)
+}
+
+/// Gives each row's value of a figure of video. `None` if they are all the same.
+fn each(rows: &[(&RowDocument, String)], figure: &Figure) -> Option<String> {
+    let values = Vec::from_iter(
+        rows.iter()
+            .filter_map(|(row, label)| Some((detailed(row, figure)?, label))),
+    );
+    if values.iter().all(|(value, _)| *value == values[0].0) {
+        return None;
+    }
+
+    let is_like_all =
+        |row: &RowDocument| row.has_repeats() && rows.iter().all(|(other, _)| !row.differs(other, figure));
+    let is_noise = rows.iter().all(|(row, _)| is_like_all(row));
+    let doubt = if is_noise {
+        ", which is within the spread of the runs"
+    } else {
+        ""
+    };
+
+    let each = Vec::from_iter(
+        values
+            .iter()
+            .map(|(value, label)| format!("{value} with {label}")),
+    );
+    Some(format!("{} is {}{doubt}.", figure.noun(), each.join(", and ")))
 }
 
 /// Says how long a handover has silenced the call in each row. A gap is a count of frames that follows from the link's
@@ -271,21 +403,23 @@ fn capacity(row: &RowDocument, saturation: &Saturation) -> Option<String> {
 
     let load = number(load, 0);
     let bound = saturation.until_p99_ms;
-    let mut found = format!("{at_least}{load} {what} at a p99 of {bound} ms; {end}.");
-    if let Some(value) = row.median(per_core) {
-        found += &format!(
-            " That is {} {} of the server's CPU time.",
+    let cost = row.median(per_core).map_or_else(String::new, |value| {
+        format!(
+            " ({} {} of the server's CPU time)",
             per_core.text(value),
             per_core.words
-        );
-    }
-    Some(found)
+        )
+    });
+    Some(format!(
+        "{at_least}{load} {what} at a p99 of {bound} ms; {end}{cost}."
+    ))
 }
 
 /// Says how `figure` changes from the lowest to the highest value of the swept setting, for each combination of the
-/// other settings. Returns `None` if there are more than [`LISTED_MAX`] combinations, if they cover different ranges
+/// other settings. Returns `None` without a sweep, if there are more than [`LISTED_MAX`] combinations, if they cover different ranges
 /// of the setting, or if one has fewer than two valid values.
-fn swept(sweep: &Sweep<'_>, name: &str, figure: &Figure) -> Option<String> {
+fn swept(document: &Document, name: &str, figure: &Figure) -> Option<String> {
+    let sweep = Sweep::of(document)?;
     // Lines whose rows have another name, such as baselines, measure something else and are left out.
     let lines: Vec<_> = sweep
         .lines
@@ -400,11 +534,11 @@ fn share_of_link_sentence(document: &Document, rows: &[(&RowDocument, String)]) 
     let each = Vec::from_iter(each).join("; ");
     let way = way.title.to_lowercase();
     Some(format!(
-        " Beside the competing traffic, the share of the {way} was {each}."
+        "Beside the competing traffic, the share of the {way} was {each}."
     ))
 }
 
-/// Says in a sentence how many packets the emulated link's queue dropped, if that is at least [`DROPS_PERCENT`]. The
+/// Says in a sentence how many packets the emulated link's bottleneck dropped, if that is at least [`DROPS_PERCENT`]. The
 /// summary mentions it because a throughput alone does not show what it cost the network.
 fn queue_drops_sentence(document: &Document, rows: &[(&RowDocument, String)]) -> Option<String> {
     let all = Direction::busy(&document.rows).flat_map(|way| {
@@ -424,27 +558,19 @@ fn queue_drops_sentence(document: &Document, rows: &[(&RowDocument, String)]) ->
 
     let way = way.title.to_lowercase();
     Some(format!(
-        " The {way}'s queue dropped up to {percent:.0}% of the packets{with}."
+        "The {way}'s bottleneck dropped up to {percent:.0}% of the packets{with}."
     ))
 }
 
 /// Lists the main figures of one row in a sentence.
 fn single(row: &RowDocument) -> String {
-    let listed = |figures: &[Figure]| {
+    if let Some(figures) = question(row) {
         let parts = figures.iter().filter_map(|figure| {
             let noun = figure.noun();
             let words = noun.trim_start_matches("The ");
             Some(format!("{words} {}", figure.text(row.median(figure)?)))
         });
-        Vec::from_iter(parts).join(", ")
-    };
-    if let Some(figures) = question(row) {
-        return format!("{}: {}.", row.what, listed(figures));
-    }
-    if is_video(row) {
-        let of_paths = [figure::GOOD_FROZEN_PERCENT, figure::BAD_FROZEN_PERCENT];
-        let figures = [figure::VIDEO, &of_paths, figure::MEETING, figure::PAYLOAD].concat();
-        return format!("{}: {}.", row.what, listed(&figures));
+        return format!("{}: {}.", row.what, Vec::from_iter(parts).join(", "));
     }
 
     let parts = [
@@ -468,6 +594,59 @@ mod tests {
     use super::*;
     use crate::report::tests::{document, media, run};
     use crate::report::{Report, Targets};
+
+    fn sentence(document: &Document) -> String {
+        Summary::of(document).text()
+    }
+
+    /// A row of video whose only viewer is on a bad link, with these further figures.
+    fn adapting(transport: &str, more: &[(Figure, f64)]) -> crate::server::measure::Row {
+        let mut row = media("epoll", transport, 1, &[1.0]);
+        let frozen = [
+            figure::FROZEN_PERCENT,
+            figure::WORST_FROZEN_PERCENT,
+            figure::BAD_FROZEN_PERCENT,
+        ];
+        row.runs[0].extra.extend(frozen.map(|figure| (figure, 7.0)));
+        row.runs[0].extra.extend([
+            (figure::PICTURES_SHOWN_PERCENT, 99.0),
+            (figure::PICTURE_AGE_MS, 140.0),
+            (figure::VIDEO_KBIT_PER_S, 1014.0),
+        ]);
+        row.runs[0].extra.extend(more);
+        row
+    }
+
+    #[test]
+    fn a_video_is_summed_up_by_each_rate_one_share_and_the_wait_in_its_pacer() {
+        let rates = (1..).zip([1206.0, 1164.0, 537.0]);
+        let mut more =
+            Vec::from_iter(rates.map(|(video, kbit)| (figure::VIDEO_N_DELIVERED_KBIT_PER_S.of(video), kbit)));
+        more.extend([(figure::JAIN_INDEX, 0.91), (figure::PACER_WAIT_MS, 50.0)]);
+        assert_eq!(
+            said([adapting("ws", &more)]),
+            "The delivered rate is 1 206, 1 164 and 537 kbit/s for 3 videos (Jain's index 0.91). \
+             The share of time frozen is 7.0 %. The picture age is 140.0 ms (50.0 ms in the pacer)."
+        );
+    }
+
+    #[test]
+    fn the_lead_has_three_sentences_and_says_that_the_command_has_failed() {
+        let rows =
+            [("ws", 10.0), ("wss", 50.0)].map(|(name, ms)| adapting(name, &[(figure::PACER_WAIT_MS, ms)]));
+        let summary = Summary::of(&Document {
+            rows: rows.iter().map(RowDocument::new).collect(),
+            failures: vec!["media quic: it broke".into()],
+            ..document()
+        });
+        assert_eq!(summary.lead[2..], ["Ended early: media quic: it broke."]);
+        assert_eq!(
+            summary.remarks,
+            [
+                "The picture age is 140.0 ms (10.0 ms in the pacer) with ws, and 140.0 ms (50.0 ms in the pacer) with wss."
+            ]
+        );
+    }
 
     #[test]
     fn a_search_says_what_it_found_and_what_ended_it() {
@@ -600,6 +779,9 @@ mod tests {
 
         let answer = said([late, valid]);
         assert!(answer.starts_with("SEND: 700 a second"), "{answer}");
-        assert!(answer.ends_with("Invalid rows are left out."), "{answer}");
+        assert!(
+            answer.ends_with("Invalid rows are left out of the summary."),
+            "{answer}"
+        );
     }
 }

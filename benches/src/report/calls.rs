@@ -1,7 +1,8 @@
-//! Remarks on calls whose figures could mislead: loss that was not the server's, and video without a score.
+//! Remarks on calls whose figures could mislead: loss that was not the server's, and video or voice without a score.
 
 use super::document::RowDocument;
 use super::labels;
+use super::layout::is_heard;
 use super::text::number;
 use crate::figure;
 use crate::figure::Figure;
@@ -36,7 +37,24 @@ pub(super) fn remarks(rows: &[RowDocument]) -> Vec<String> {
     if runs.any(|run| run.get(figure::PICTURES_EXPECTED.key) == Some(&0.0)) {
         remarks.push("A run without a key frame has no score for its pictures: raise --seconds.".into());
     }
+    remarks.extend(labels::distinct(rows.iter().filter_map(why_no_mos)));
     remarks
+}
+
+/// A sentence that says why the file that a row has replayed gets no MOS. The built-in kinds of speech always get one.
+fn why_no_mos(row: &RowDocument) -> Option<String> {
+    if !is_heard(row) || row.median(figure::MOS).is_some() {
+        return None;
+    }
+    Some(match row.setting("voice") {
+        Some(file) => format!(
+            "{file} gets no MOS, because none of its frames follows another within 120 ms, as in speech."
+        ),
+        None => format!(
+            "{} gets no MOS, because a file counts as speech only if a second --traffic sends a video beside it.",
+            row.setting("traffic")?
+        ),
+    })
 }
 
 /// A sentence that says who has dropped a row's lost frames, if that was not the server alone.
@@ -118,6 +136,23 @@ mod tests {
             remarks_on(&[(figure::LOST, 0.0), (figure::SERVER_SOCKET_DROPS, 0.0)]),
             ""
         );
+    }
+
+    #[test]
+    fn a_file_without_a_mos_says_why() {
+        for (setting, has_mos, why) in [
+            ("voice", false, Some("within 120 ms")),
+            ("traffic", false, Some("a video beside it")),
+            ("voice", true, None),
+        ] {
+            let mut row = Row::new("media", String::new(), vec![run(1, 1, 1.0)]);
+            row.settings.insert(setting.into(), "opus.txt".into());
+            row.runs[0].extra.push((figure::JITTER_MS, 1.0));
+            row.runs[0].extra.extend(has_mos.then_some((figure::MOS, 4.0)));
+
+            let said = remarks(&[RowDocument::new(&row)]).concat();
+            assert!(why.map_or(said.is_empty(), |why| said.contains(why)), "{said}");
+        }
     }
 
     #[test]

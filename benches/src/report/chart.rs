@@ -1,7 +1,7 @@
 //! Draws plots as inline SVG: bars and points with their spread, and lines.
 //!
-//! Each is drawn twice, for a wide window and for a phone, because text that is scaled down with a plot cannot be read.
-//! The page's style shows one of the two. The wide one is also kept as a file of its own.
+//! Each is drawn twice, wide and narrow, because text that is scaled down with a plot cannot be read. The page's style shows
+//! the narrow one on a phone, and where several stand side by side. The wide one is also kept as a file of its own.
 
 use super::text::{number, wrap};
 use super::tones::Tone;
@@ -20,6 +20,7 @@ const CHAR_WIDTH: f64 = 7.6;
 const LINE_HEIGHT: f64 = 16.0;
 const BAR_HEIGHT: f64 = 14.0;
 const PLOT_HEIGHT: f64 = 260.0;
+const NARROW_PLOT_HEIGHT: f64 = 170.0;
 /// The dash pattern of an unbroken line.
 const SOLID: &str = "none";
 const GRID: (&str, &str) = ("#8885", SOLID);
@@ -27,6 +28,24 @@ const GRID: (&str, &str) = ("#8885", SOLID);
 const DASHES: [&str; 6] = [SOLID, "7 4", "2 3", "9 3 2 3", "14 4", "2 7"];
 /// The numbers of corners of the marks that tell apart points of the same colour. The first mark is a dot.
 const CORNERS: [u8; 5] = [0, 3, 4, 5, 6];
+
+/// A finished plot.
+pub(super) struct Plot {
+    pub(super) title: String,
+    /// Both drawings, for a page.
+    pub(super) inline: Xml,
+    /// The text of a stand-alone SVG file.
+    pub(super) file: String,
+}
+
+/// The plots that have been drawn, in their order.
+#[derive(Default)]
+pub(super) struct Plots {
+    pub(super) all: Vec<Plot>,
+    /// Whether plots that add nothing to the tables are drawn too. A page leaves them out, but a script that reads the files
+    /// of `--svg` needs its file whatever the values are.
+    pub(super) keeps_dull: bool,
+}
 
 /// One bar.
 pub(crate) struct Bar {
@@ -186,13 +205,15 @@ impl Axis {
 /// Draws a horizontal bar chart whose axis begins at 0. Each bar stands below its label, and shows its median and the
 /// range of its runs.
 pub(crate) fn bars(xml: &mut Xml, title: &str, digits: usize, bars: &[Bar]) {
-    grouped_bars(xml, title, digits, &[Group { heading: "", bars }]);
+    let mut plots = Plots::default();
+    grouped_bars(&mut plots, title, digits, &[Group { heading: "", bars }]);
+    xml.append(&plots.all[0].inline);
 }
 
 /// Draws [`bars`] in groups, on one axis.
-pub(super) fn grouped_bars(xml: &mut Xml, title: &str, digits: usize, groups: &[Group<'_>]) {
+pub(super) fn grouped_bars(plots: &mut Plots, title: &str, digits: usize, groups: &[Group<'_>]) {
     let bars = Vec::from_iter(groups.iter().flat_map(|group| group.bars));
-    plot(xml, title, |xml, width| {
+    plot(plots, title, |xml, width| {
         let text = |bar: &Bar| match [bar.value, bar.spread.0, bar.spread.1].map(|it| number(it, digits)) {
             [median, low, high] if low != high => format!("{median} ({low} to {high})"),
             [median, ..] => median,
@@ -286,33 +307,31 @@ pub(super) fn vary(values: impl Iterator<Item = f64>) -> bool {
     most - least > 0.01 * least.abs()
 }
 
-/// Writes a heading and plots `series` below it, with at most [`LINES_MAX`] lines in each plot. A page gets nothing unless
-/// their values [`vary`].
-pub(super) fn section(xml: &mut Xml, title: &str, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
+/// Plots `series`, with at most [`LINES_MAX`] lines in each plot. A page gets nothing unless their values [`vary`].
+pub(super) fn section(plots: &mut Plots, titles: [&str; 2], axes: [Axis; 2], series: &[Series]) {
     let heights = series.iter().flat_map(|one| &one.points).map(|(_, y)| *y);
     // Series of single points, as in a scatter plot, also differ by where they stand.
     let dots = series.iter().filter(|one| one.points.len() == 1);
     let is_dull = !vary(heights) && !vary(dots.map(|one| one.points[0].0));
-    if series.is_empty() || (is_dull && !xml.keeps_dull_plots) {
+    if series.is_empty() || (is_dull && !plots.keeps_dull) {
         return;
     }
 
-    xml.words("h2", &[], title);
     for part in series.chunks(LINES_MAX) {
-        lines(xml, titles, axes, part, None);
+        lines(plots, titles, axes, part, None);
     }
 }
 
 /// Draws a line chart of `series` with a legend, and a dashed horizontal line at `bound` if there is one.
 pub(super) fn lines(
-    xml: &mut Xml,
+    plots: &mut Plots,
     [x_title, y_title]: [&str; 2],
     [x_axis, y_axis]: [Axis; 2],
     series: &[Series],
     bound: Option<f64>,
 ) {
     let all = || series.iter().flat_map(|one| one.points.iter().chain(&one.failed));
-    plot(xml, y_title, |xml, width| {
+    plot(plots, y_title, |xml, width| {
         let x_ends = series
             .iter()
             .flat_map(|one| &one.x_spreads)
@@ -332,7 +351,12 @@ pub(super) fn lines(
         let left = widest(&ys) + 10.0;
         let right = width - widest(&xs) / 2.0 - 4.0;
         let top = paragraph(xml, (1.0, 0.0), width, y_title) + 14.0;
-        let bottom = top + PLOT_HEIGHT;
+        let bottom = top
+            + if width > NARROW_WIDTH_MAX {
+                PLOT_HEIGHT
+            } else {
+                NARROW_PLOT_HEIGHT
+            };
         let x = |value| scaled(x_axis, &xs, value, left, right);
         let y = |value| scaled(y_axis, &ys, value, bottom, top);
 
@@ -388,13 +412,16 @@ pub(super) fn lines(
             below = paragraph(xml, (34.0, below), width, &one.label) + 2.0;
         }
 
-        if series.iter().any(|one| !one.failed.is_empty()) {
-            let crosses = match bound {
-                Some(_) => "Crosses mark runs that exceeded the dashed bound, lost frames or were invalid.",
-                None => "Crosses mark invalid rows.",
-            };
-            below = paragraph(xml, (1.0, below), width, crosses);
-        }
+        let has_crosses = series.iter().any(|one| !one.failed.is_empty());
+        let note = match bound {
+            Some(_) if has_crosses => {
+                "Crosses mark runs that exceeded the dashed bound, lost frames or were invalid."
+            }
+            Some(_) => "The dashed line is the bound.",
+            None if has_crosses => "Crosses mark invalid rows.",
+            None => return below + 4.0,
+        };
+        below = paragraph(xml, (1.0, below), width, note);
         below + 4.0
     });
 }
@@ -467,8 +494,10 @@ fn text_width(text: &str) -> f64 {
     text.chars().count() as f64 * CHAR_WIDTH
 }
 
-/// Appends the wide and the narrow drawing of a plot. `draw` gets the width and returns the height.
-fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
+/// Adds a plot. `draw` gets the width of each drawing and returns its height.
+fn plot(plots: &mut Plots, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
+    let mut inline = Xml::default();
+    let mut file = Xml::default();
     for (class, width) in SIZES {
         let mut shapes = Xml::default();
         let height = draw(&mut shapes, width);
@@ -485,7 +514,6 @@ fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
                 ("font-size", &12),
                 ("color", &"#000"),
             ];
-            let mut file = Xml::default();
             file.element("svg", &attributes, |file| {
                 file.words("title", &[], title);
                 file.leaf(
@@ -494,12 +522,6 @@ fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
                 );
                 file.append(&shapes);
             });
-            // Some converters to PDF cannot read a colour with transparency, so the grid is opaque in the stand-alone
-            // file.
-            xml.plots.push((
-                title.to_owned(),
-                file.finish().replace("stroke=\"#8885\"", "stroke=\"#ddd\""),
-            ));
         }
 
         let attributes: [super::xml::Attribute<'_>; 4] = [
@@ -508,8 +530,13 @@ fn plot(xml: &mut Xml, title: &str, draw: impl Fn(&mut Xml, f64) -> f64) {
             ("role", &"img"),
             ("aria-label", &title),
         ];
-        xml.element("svg", &attributes, |xml| xml.append(&shapes));
+        inline.element("svg", &attributes, |xml| xml.append(&shapes));
     }
+
+    // Some converters to PDF cannot read a colour with transparency, so the grid is opaque in the stand-alone file.
+    let file = file.finish().replace("stroke=\"#8885\"", "stroke=\"#ddd\"");
+    let title = title.to_owned();
+    plots.all.push(Plot { title, inline, file });
 }
 
 /// Draws text from this top left corner, wrapped at the plot's right edge. Returns the y coordinate below it.
@@ -562,6 +589,13 @@ mod tests {
             .collect()
     }
 
+    /// Both drawings of one line.
+    fn drawn(axes: [Axis; 2], series: Series, bound: Option<f64>) -> String {
+        let mut plots = Plots::default();
+        lines(&mut plots, ["x", "y"], axes, &[series], bound);
+        plots.all.remove(0).inline.finish()
+    }
+
     #[test]
     fn bars_are_as_long_as_their_values() {
         let bar = |value| Bar {
@@ -595,10 +629,7 @@ mod tests {
             spreads: vec![(0.9, (0.5, 2.0))],
             x_spreads: vec![(10.0, (0.9, 1.0))],
         };
-        let mut xml = Xml::default();
-        let axes = [Axis::Nines { last: 0.99 }, Axis::Log];
-        lines(&mut xml, ["x", "y"], axes, &[series], Some(5.0));
-        let text = xml.finish();
+        let text = drawn([Axis::Nines { last: 0.99 }, Axis::Log], series, Some(5.0));
         let xs = values(&text, "circle", "cx");
         let ys = values(&text, "circle", "cy");
         assert!(xs.windows(2).all(|pair| pair[0] < pair[1]), "{xs:?}");
@@ -619,10 +650,7 @@ mod tests {
             failed: vec![(4.0, 9.0), (2.0, 5.0)],
             ..Series::new("a".into(), Tone::Result(0), vec![(1.0, 1.0), (3.0, 2.0)])
         };
-        let mut xml = Xml::default();
-        lines(&mut xml, ["x", "y"], [Axis::Linear; 2], &[series], bound);
-
-        let text = xml.finish();
+        let text = drawn([Axis::Linear; 2], series, bound);
         assert_eq!(values(&text, "circle", "cx").len(), 2, "failed points get no dot");
         let line = text.lines().find(|line| line.contains("stroke-width=\"1.8\""));
         let points = line.expect("a line").split('"').nth(1).expect("its points");
@@ -650,10 +678,8 @@ mod tests {
             vec![(0.0, 0.0)],
             vec![(1e-9, 1e-9), (1e30, 1e30)],
         ] {
-            let mut xml = Xml::default();
             let one = Series::new(String::new(), Tone::Baseline, points);
-            lines(&mut xml, ["x", "y"], [Axis::Linear, Axis::Log], &[one], None);
-            assert!(!xml.finish().contains("NaN"));
+            assert!(!drawn([Axis::Linear, Axis::Log], one, None).contains("NaN"));
         }
     }
 }

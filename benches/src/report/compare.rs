@@ -319,7 +319,6 @@ impl Comparison {
 
         page::frame(&self.answer(), |xml| {
             let title = "The largest changes, after / before";
-            xml.words("h2", &[], title);
             chart::bars(xml, title, BAR_DECIMALS, &Vec::from_iter(bars));
             let legend =
                 "Red is worse, blue is better, and grey is within the tolerance or the spread of the runs.";

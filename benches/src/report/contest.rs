@@ -3,7 +3,7 @@
 
 mod verdict;
 
-use super::chart::{Axis, Series, section};
+use super::chart::{Axis, Plots, Series, section};
 use super::document::{Document, RowDocument};
 
 use super::labels::{self, distinct, labelling, listed};
@@ -63,13 +63,21 @@ impl<'a> Contest<'a> {
         Some(contest)
     }
 
-    /// The heading and the verdicts, as the report's answer.
-    pub(super) fn summary(&self) -> String {
-        format!("{} {}", self.heading(), self.verdicts().join(" "))
+    /// The heading and a verdict on each peer, as the report's result.
+    pub(super) fn sentences(&self) -> Vec<String> {
+        let mut sentences = vec![self.heading()];
+        sentences.extend(self.peers().iter().map(|peer| verdict::beside(peer, &self.rows)));
+        sentences
+    }
+
+    /// What the reader has to know of those verdicts.
+    pub(super) fn remark(&self) -> Option<String> {
+        let has_repeats = self.rows.iter().all(|row| row.has_repeats());
+        (!has_repeats).then(|| verdict::WITHOUT_REPEATS.to_owned())
     }
 
     /// Names the servers, the load and the link.
-    pub(super) fn heading(&self) -> String {
+    fn heading(&self) -> String {
         let works = distinct(self.rows.iter().map(|row| self.work(row).to_owned()));
         let load = match self.calls() {
             Some(calls) if works.len() == 1 => calls,
@@ -78,29 +86,21 @@ impl<'a> Contest<'a> {
 
         let mut link = match self.document.conditions.get("Link") {
             // The controller of TCP follows a semicolon.
-            Some(link) => format!("Link: {}", link.split(';').next().unwrap_or_default()),
-            None => "The link is not impaired".to_owned(),
+            Some(link) => format!("link: {}", link.split(';').next().unwrap_or_default()),
+            None => "the link is not impaired".to_owned(),
         };
         let varied = self.values("setting");
         if !varied.is_empty() {
             link += &format!(", with {varied}");
         }
-        format!("Drover beside {}: {load}. {link}.", listed(&self.peers()))
+        format!("Drover beside {}: {load}; {link}.", listed(&self.peers()))
     }
 
-    /// Writes what stands between the heading and the rest of the page.
+    /// Writes what stands between the lead and the rest of the page.
     pub(super) fn add_to_page(&self, xml: &mut Xml) {
-        for verdict in self.verdicts() {
-            xml.words("p", &[], verdict);
-        }
         self.table(xml);
-        self.freezes(xml);
 
         xml.words("h2", &[], "Details");
-        let remarks = self.document.answer.strip_prefix(&self.summary());
-        if let Some(remarks) = remarks.filter(|remarks| !remarks.is_empty()) {
-            xml.words("p", &[], remarks.trim());
-        }
         let own = self.rows.iter().filter(|row| row.server.role == Role::Drover);
         let names = distinct(own.map(|row| row.name.clone()));
         xml.words(
@@ -108,14 +108,6 @@ impl<'a> Contest<'a> {
             &[],
             format!("Below, the rows named {} are Drover's.", listed(&names)),
         );
-    }
-
-    fn verdicts(&self) -> Vec<String> {
-        let mut verdicts = Vec::from_iter(self.peers().iter().map(|peer| verdict::beside(peer, &self.rows)));
-        if !self.rows.iter().all(|row| row.has_repeats()) {
-            verdicts.push(verdict::WITHOUT_REPEATS.to_owned());
-        }
-        verdicts
     }
 
     fn peers(&self) -> Vec<String> {
@@ -227,7 +219,7 @@ impl<'a> Contest<'a> {
     }
 
     /// Plots how the frozen time adds up. Each freeze is a step, so that the lines do not hide each other.
-    fn freezes(&self, xml: &mut Xml) {
+    pub(super) fn freezes(&self, plots: &mut Plots) {
         let mut lines = Vec::new();
         for (position, row) in self.rows.iter().enumerate().filter(|(_, row)| is_video(row)) {
             let tone = tones::of(self.document, row, position);
@@ -238,7 +230,7 @@ impl<'a> Contest<'a> {
             ));
         }
         let titles = ["time, s, run after run", "Time frozen so far, s for each viewer"];
-        section(xml, "Freezes over time", titles, [Axis::Linear; 2], &lines);
+        section(plots, titles, [Axis::Linear; 2], &lines);
     }
 }
 
@@ -247,12 +239,13 @@ fn frozen_so_far(row: &RowDocument) -> Vec<(f64, f64)> {
     let mut points = vec![(0.0, 0.0)];
     let mut began_s = 0.0;
     let mut frozen_s = 0.0;
+    let at_s = |sample: &figure::Figures| sample.get("at_s").copied().unwrap_or(0.0);
     for run in &row.picture_series {
         for sample in run {
             frozen_s += sample.get(figure::FROZEN_S.key).unwrap_or(&0.0);
-            points.push((began_s + sample["at_s"], frozen_s));
+            points.push((began_s + at_s(sample), frozen_s));
         }
-        began_s += run.last().map_or(0.0, |sample| sample["at_s"]);
+        began_s += run.last().map_or(0.0, at_s);
     }
     points
 }
@@ -260,8 +253,8 @@ fn frozen_so_far(row: &RowDocument) -> Vec<(f64, f64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::html;
     use crate::report::tests::{document, media};
-    use crate::report::{answer, html};
     use crate::server::table::{COTURN, DROVER_LIKE_MOQ, Identity, MOQ_RELAY};
 
     /// A row of video with one run.
@@ -297,22 +290,21 @@ mod tests {
             row(DROVER_LIKE_MOQ.doing(""), Some("quic-streams"), 7.0, 4.0),
             row(MOQ_RELAY.doing(""), None, 3.0, 9.0),
         ];
-        document.answer = answer::sentence(&document);
 
         let page = html::page(&document);
         let mut rest = &*page;
         for part in [
             "<h1>Drover beside coturn and moq-relay: 1 call",
             "Beside coturn, Drover over wss is ahead in frozen time (20.0 % against 90.0 %), and level in CPU time",
-            "Only Drover encrypts",
+            "only Drover encrypts",
             "Beside moq-relay, Drover over quic-streams is ahead in CPU time (4.00 µs against 9.00 µs), and behind in frozen",
+            "Time frozen so far",
             ">Drover over quic-streams (threads and MTU of moq-relay)</th>",
-            "<h2>Freezes over time",
             "<h2>Results",
         ] {
             rest = rest
                 .split_once(part)
-                .unwrap_or_else(|| panic!("{part}: {}", document.answer))
+                .unwrap_or_else(|| panic!("{part}: {page}"))
                 .1;
         }
     }

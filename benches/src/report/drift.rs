@@ -3,7 +3,6 @@
 use super::document::RowDocument;
 use super::labels;
 use super::text::number;
-use crate::figure;
 use crate::figure::series::{FIRST_TENTH, LAST_TENTH};
 
 /// A rate drifts if that of one tenth is more than this many times that of the other.
@@ -18,7 +17,7 @@ pub(super) fn remarks(rows: &[RowDocument]) -> Vec<String> {
     let mut remarks = Vec::new();
     for (row, label) in rows.iter().zip(labels::short(rows)) {
         // A sender that adapts is meant to change its rate.
-        if row.median(figure::TARGET_KBIT_PER_S).is_some() {
+        if super::layout::adapts(row) {
             continue;
         }
 

@@ -1,9 +1,9 @@
-//! The HTML page of a measurement: the summary sentence, the plot of its main figure, the table of results, and then
-//! everything else.
+//! The HTML page of a measurement. It leads with the result in a few sentences and one plot. The tables follow, and then the
+//! further plots that show what the tables cannot.
 
-use super::answer::lead;
+use super::answer::{Summary, lead};
 use super::bounds;
-use super::chart::{self, Axis, Bar, Group, LINES_MAX, Series, section};
+use super::chart::{self, Axis, Bar, Group, LINES_MAX, Plots, Series, section};
 use super::contest::Contest;
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::labels::{self, Sweep, marked};
@@ -12,6 +12,7 @@ use super::page::{self, Line};
 use super::text::{Column, LISTENER_LEGEND, PATH_LEGEND, columns, listener_columns, number, path_columns};
 use super::tones::Tone;
 use super::xml::Xml;
+use super::{origin, rates, threads};
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::Direction;
@@ -20,6 +21,10 @@ use crate::figure::settings::Step;
 
 /// The most columns of figures that fit beside a row's label. Further columns continue in another table.
 const COLUMNS_MAX: usize = 11;
+/// The most plots that follow the tables. The reader can unfold the others.
+const PLOTS_MAX: usize = 9;
+/// The fewest values of a swept setting that make a curve. With fewer, a plot only repeats the table.
+const CURVE_POINTS_MIN: usize = 3;
 
 /// The rows of a document, with their short labels.
 pub(super) struct Shown<'a> {
@@ -30,20 +35,60 @@ pub(super) struct Shown<'a> {
 
 /// The whole HTML page of a measurement.
 pub(super) fn page(document: &Document) -> String {
-    let heading = Contest::of(document).map_or_else(|| document.answer.clone(), |contest| contest.heading());
-    page::frame(&heading, |xml| body(xml, document))
+    let shown = Shown::new(document);
+    let summary = Summary::of(document);
+    let mut plots = Plots::default();
+    shown.plots(&mut plots);
+    let (first_plot, further_plots) = plots.all.split_at(plots.all.len().min(1));
+    let (open_plots, folded_plots) = further_plots.split_at(further_plots.len().min(PLOTS_MAX));
+
+    page::frame(&summary.lead[0], |xml| {
+        if summary.lead.len() > 1 {
+            xml.words("p", &[("class", &"lead")], summary.lead[1..].join(" "));
+        }
+        if let [plot] = first_plot {
+            xml.append(&plot.inline);
+        }
+        shown.warnings(xml);
+        if !summary.remarks.is_empty() {
+            xml.element("ul", &[], |xml| {
+                summary
+                    .remarks
+                    .iter()
+                    .for_each(|remark| xml.words("li", &[], remark));
+            });
+        }
+
+        shown.all_tables(xml);
+        ratio_table(xml, document);
+        target_table(xml, document);
+
+        if !open_plots.is_empty() {
+            xml.words("h2", &[], "Plots");
+            page::side_by_side(xml, open_plots);
+        }
+        if !folded_plots.is_empty() {
+            xml.element("details", &[], |xml| {
+                xml.words("summary", &[], "More plots");
+                page::side_by_side(xml, folded_plots);
+            });
+        }
+        method(xml, document);
+    })
 }
 
 /// The page's plots and those that it leaves out, as SVG files, each with a name made of its title.
 pub(super) fn plots(document: &Document) -> Vec<(String, String)> {
-    let mut xml = Xml::default();
-    xml.keeps_dull_plots = true;
-    body(&mut xml, document);
+    let mut plots = Plots {
+        keeps_dull: true,
+        ..Plots::default()
+    };
+    Shown::new(document).plots(&mut plots);
 
     let mut counts = std::collections::HashMap::new();
     let mut files = Vec::new();
-    for (title, drawing) in xml.plots {
-        let title = title.to_lowercase().replace('µ', "u");
+    for plot in plots.all {
+        let title = plot.title.to_lowercase().replace('µ', "u");
         let words = title.split(|c: char| !c.is_ascii_alphanumeric());
         let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
 
@@ -54,110 +99,148 @@ pub(super) fn plots(document: &Document) -> Vec<(String, String)> {
         } else {
             format!("{name}-{count}.svg")
         };
-        files.push((file, drawing));
+        files.push((file, plot.file));
     }
     files
 }
 
-fn body(xml: &mut Xml, document: &Document) {
-    let shown = Shown {
-        document,
-        labels: labels::short(&document.rows),
-        sweep: Sweep::of(document),
-    };
-    let has_search = document.rows.iter().any(|row| row.saturation.is_some());
-    // The plot of a search for the highest load takes the place of the main figure's plot.
-    let lead = if has_search { None } else { lead(document) };
-
-    if let Some(contest) = Contest::of(document) {
-        contest.add_to_page(xml);
-    }
-    shown.warnings(xml);
-    shown.searches(xml);
-    // A handover's page begins with the frames played over time, in which its gap can be seen.
-    let is_handover = lead.is_some_and(|figure| *figure == figure::GAP_MS);
-    let (first_over_time, other_over_time) = CALLS_OVER_TIME.split_at(usize::from(is_handover));
-    shown.calls_over_time(xml, first_over_time);
-    // The page of a sender that adapts begins with its rates, above the delay that they answer. The delay also leads if
-    // no picture is missing.
-    let rows = || document.rows.iter();
-    let adapts = rows().any(|row| row.median(figure::TARGET_KBIT_PER_S).is_some());
-    let mut shown_percents = rows().filter_map(|row| row.median(figure::PICTURES_SHOWN_PERCENT));
-    let [mut first_of_pictures, mut other_of_pictures] = PICTURES_OVER_TIME.each_ref();
-    if adapts {
-        shown.rates_over_time(xml);
-    }
-    if adapts || shown_percents.all(|percent| percent == 100.0) {
-        std::mem::swap(&mut first_of_pictures, &mut other_of_pictures);
-    }
-    shown.pictures_over_time(xml, first_of_pictures);
-    if let Some(figure) = lead
-        && (xml.keeps_dull_plots || shown.differs(figure))
-    {
-        shown.plot(xml, figure, &figure.title());
-    }
-
-    let mut all = columns(&document.rows);
-    // `question` returns the figures that are specific to a kind of row. They get columns beside the general ones.
-    for column in document
-        .rows
-        .iter()
-        .filter_map(question)
-        .flatten()
-        .map(Column::of)
-    {
-        if column.is_in(&document.rows) && all.iter().all(|known| known.figure != column.figure) {
-            all.push(column);
+impl<'a> Shown<'a> {
+    fn new(document: &'a Document) -> Self {
+        Self {
+            document,
+            labels: labels::short(&document.rows),
+            sweep: Sweep::of(document),
         }
     }
-    let headline = layout::headline();
-    all.sort_by_key(|column| {
-        let position = headline.iter().position(|first| *first == column.figure);
-        position.unwrap_or(headline.len())
-    });
-    shown.tables(xml, "Results", all);
-    super::threads::add_to_page(xml, &document.rows);
 
-    let by_path = path_columns(&document.rows);
-    if !by_path.is_empty() {
-        shown.tables(xml, "Good and bad links", by_path);
-        xml.words("p", &[("class", &"note")], PATH_LEGEND);
-        shown.frozen_by_path(xml);
+    /// Draws the plots, the most telling first.
+    fn plots(&self, plots: &mut Plots) {
+        let rows = &self.document.rows;
+        let has_video = rows.iter().any(|row| is_video(row) || layout::adapts(row));
+        // The plot of a search for the highest load takes the place of the main figure's plot.
+        let has_search = rows.iter().any(|row| row.saturation.is_some());
+        let lead = if has_search { None } else { lead(self.document) };
+
+        if let Some(contest) = Contest::of(self.document) {
+            contest.freezes(plots);
+        }
+        self.searches(plots);
+        // A handover's page begins with the frames played over time, in which its gap can be seen.
+        let is_handover = lead.is_some_and(|figure| *figure == figure::GAP_MS);
+        let (first_over_time, other_over_time) = CALLS_OVER_TIME.split_at(usize::from(is_handover));
+        self.calls_over_time(plots, first_over_time);
+        self.videos(plots);
+
+        // The main figure gets its plot on the page only if no other plot leads.
+        if let Some(figure) = lead {
+            if plots.keeps_dull || (plots.all.is_empty() && self.differs(figure)) {
+                self.plot(plots, figure, &figure.title());
+            } else {
+                self.further_plot(plots, figure, &figure.title());
+            }
+        }
+        if plots.keeps_dull {
+            self.frozen_by_path(plots);
+        }
+
+        // Without a voice, a video's frames are the pieces of its pictures, which have been plotted already.
+        let shows_listeners = plots.keeps_dull || !has_video || rows.iter().any(layout::is_heard);
+        let of_video = figure::VIDEO.iter().chain(figure::PAYLOAD).filter(|_| has_video);
+        for figure in of_video.chain(&PLOTTED).filter(|figure| lead != Some(*figure)) {
+            if shows_listeners || !figure::LISTENERS.contains(figure) {
+                self.further_plot(plots, figure, &figure.title());
+            }
+        }
+        if shows_listeners {
+            self.calls_over_time(plots, other_over_time);
+        }
+
+        for way in Direction::busy(rows) {
+            self.link(plots, way);
+        }
+        self.latencies(plots);
+        self.time_series(plots);
+        for way in Direction::busy(rows) {
+            self.link_over_time(plots, way, &way.details_over_time());
+        }
     }
 
-    let call_quality = listener_columns(&document.rows);
-    if !call_quality.is_empty() {
-        shown.tables(xml, "What listeners feel", call_quality);
-        xml.words("p", &[("class", &"note")], LISTENER_LEGEND);
+    /// Plots the videos over time. Senders that adapt begin with their rates, and the delay that they answer follows. Otherwise
+    /// the delay leads only if no picture is missing.
+    fn videos(&self, plots: &mut Plots) {
+        let rows = &self.document.rows;
+        let adapts = rows.iter().any(layout::adapts);
+        if rows.len() == 1 {
+            self.rates_over_time(plots);
+        } else {
+            self.rates_of_all_rows(plots);
+        }
+
+        let mut figures = PICTURES_OVER_TIME;
+        let mut shown_percents = rows
+            .iter()
+            .filter_map(|row| row.median(figure::PICTURES_SHOWN_PERCENT));
+        if adapts || shown_percents.all(|percent| percent == 100.0) {
+            figures.rotate_left(1);
+        }
+        for figure in &figures {
+            self.pictures_over_time(plots, figure);
+        }
+        if rows.len() > 1 {
+            self.rates_over_time(plots);
+        }
     }
 
-    let has_video = document.rows.iter().any(is_video);
-    let of_video = figure::VIDEO.iter().chain(figure::PAYLOAD).filter(|_| has_video);
-    for figure in of_video
-        .chain(&PLOTTED)
-        .filter(|figure| lead.is_none_or(|lead| lead.key != figure.key))
-        .filter(|figure| shown.differs(figure))
-    {
-        shown.plot(xml, figure, &figure.title());
+    /// Writes the tables of the rows' figures.
+    fn all_tables(&self, xml: &mut Xml) {
+        let rows = &self.document.rows;
+        let legend = |xml: &mut Xml, text: &str| xml.words("p", &[("class", &"note")], text);
+        if let Some(contest) = Contest::of(self.document) {
+            contest.add_to_page(xml);
+        }
+
+        let mut all = columns(rows);
+        // `question` returns the figures that are specific to a kind of row. They get columns beside the general ones.
+        for column in rows.iter().filter_map(question).flatten().map(Column::of) {
+            if column.is_in(rows) && all.iter().all(|known| known.figure != column.figure) {
+                all.push(column);
+            }
+        }
+        let headline = layout::headline();
+        all.sort_by_key(|column| {
+            let position = headline.iter().position(|first| *first == column.figure);
+            position.unwrap_or(headline.len())
+        });
+        self.tables(xml, "Results", all);
+
+        for (cells, text) in [
+            (rates::table(rows), rates::LEGEND),
+            (threads::table(rows), threads::LEGEND),
+        ] {
+            if let Some(cells) = cells {
+                page::titled_table(xml, &cells);
+                legend(xml, text);
+            }
+        }
+        for (title, columns, text) in [
+            ("Good and bad links", path_columns(rows), PATH_LEGEND),
+            ("What listeners feel", listener_columns(rows), LISTENER_LEGEND),
+        ] {
+            if !columns.is_empty() {
+                self.tables(xml, title, columns);
+                legend(xml, text);
+            }
+        }
+        for way in Direction::busy(rows) {
+            let columns = way.figures().map(Column::of).into_iter();
+            self.tables(
+                xml,
+                way.title,
+                columns.filter(|column| column.is_in(rows)).collect(),
+            );
+        }
     }
 
-    shown.pictures_over_time(xml, other_of_pictures);
-    // Without a voice, a video's frames are the pieces of its pictures, which have just been plotted.
-    if xml.keeps_dull_plots || !has_video || rows().any(|row| row.setting("voice").is_some()) {
-        shown.calls_over_time(xml, other_over_time);
-    }
-    for way in Direction::busy(&document.rows) {
-        shown.link(xml, way);
-    }
-    shown.latencies(xml);
-    shown.time_series(xml);
-
-    ratio_table(xml, document);
-    target_table(xml, document);
-    method(xml, document);
-}
-
-impl Shown<'_> {
     pub(super) fn rows(&self) -> impl Iterator<Item = (&RowDocument, &String)> {
         self.document.rows.iter().zip(&self.labels)
     }
@@ -188,13 +271,23 @@ impl Shown<'_> {
     }
 
     /// Whether the rows' medians of `figure` [vary](chart::vary).
-    pub(super) fn differs(&self, figure: &Figure) -> bool {
+    fn differs(&self, figure: &Figure) -> bool {
         chart::vary(self.document.rows.iter().filter_map(|row| row.median(figure)))
+    }
+
+    /// [Plots](Self::plot) a figure in which the rows differ. A page gets it only as the curves of a sweep, since bars would
+    /// repeat its tables.
+    pub(super) fn further_plot(&self, plots: &mut Plots, figure: &Figure, title: &str) {
+        let mut lines = self.sweep.iter().flat_map(|sweep| &sweep.lines);
+        let has_curves = lines.any(|line| line.points.len() >= CURVE_POINTS_MIN);
+        if self.differs(figure) && (plots.keeps_dull || has_curves) {
+            self.plot(plots, figure, title);
+        }
     }
 
     /// Plots one figure: as lines if the rows form a sweep over a numeric setting, and otherwise as one bar for each
     /// row.
-    pub(super) fn plot(&self, xml: &mut Xml, figure: &Figure, title: &str) {
+    fn plot(&self, plots: &mut Plots, figure: &Figure, title: &str) {
         let swept = self
             .sweep
             .iter()
@@ -223,7 +316,6 @@ impl Shown<'_> {
         if let Some(sweep) = &self.sweep
             && !series.is_empty()
         {
-            xml.words("h2", &[], format!("{}, by {}", figure.noun(), sweep.title));
             let points = || series.iter().flat_map(|one| one.points.iter().chain(&one.failed));
             let axes = [
                 axis(points().map(|point| point.0)),
@@ -231,23 +323,22 @@ impl Shown<'_> {
             ];
             let no_bound = None;
             for part in series.chunks(LINES_MAX) {
-                chart::lines(xml, [&sweep.title, title], axes, part, no_bound);
+                chart::lines(plots, [&sweep.title, title], axes, part, no_bound);
             }
             return;
         }
 
-        xml.words("h2", &[], title);
         let bar = |(row, label): (&RowDocument, String)| self.bar(row, &label, figure);
         let workloads = labels::by_workload(self.document).into_iter();
         let bars = Vec::from_iter(
             workloads.map(|(name, rows)| (name, Vec::from_iter(rows.into_iter().filter_map(bar)))),
         );
         let groups = Vec::from_iter(bars.iter().map(|(heading, bars)| Group { heading, bars }));
-        chart::grouped_bars(xml, title, figure.digits, &groups);
+        chart::grouped_bars(plots, title, figure.digits, &groups);
     }
 
     /// Plots the frozen time of the viewers on good links above that of those on bad ones.
-    fn frozen_by_path(&self, xml: &mut Xml) {
+    fn frozen_by_path(&self, plots: &mut Plots) {
         let bars = |figure: Figure| {
             let bars = self
                 .rows()
@@ -255,16 +346,14 @@ impl Shown<'_> {
             Vec::from_iter(bars)
         };
         let [good, bad] = [figure::GOOD_FROZEN_PERCENT, figure::BAD_FROZEN_PERCENT].map(bars);
-        let is_dull = !chart::vary(good.iter().chain(&bad).map(|bar| bar.value));
-        if bad.is_empty() || (is_dull && !xml.keeps_dull_plots) {
+        if bad.is_empty() {
             return;
         }
 
         let title = "Time frozen on good and bad links, %";
         let groups =
             [("Good links", &good), ("Bad links", &bad)].map(|(heading, bars)| Group { heading, bars });
-        xml.words("h2", &[], title);
-        chart::grouped_bars(xml, title, figure::FROZEN_PERCENT.digits, &groups);
+        chart::grouped_bars(plots, title, figure::FROZEN_PERCENT.digits, &groups);
     }
 
     /// A row's bar, if it has the figure.
@@ -279,7 +368,7 @@ impl Shown<'_> {
 
     /// Writes tables of the headline figures and of the columns in which the rows differ. The other columns follow in a
     /// sentence.
-    pub(super) fn tables(&self, xml: &mut Xml, title: &str, columns: Vec<Column>) {
+    fn tables(&self, xml: &mut Xml, title: &str, columns: Vec<Column>) {
         xml.words("h2", &[], title);
         let headline = layout::headline();
 
@@ -327,7 +416,7 @@ impl Shown<'_> {
     }
 
     /// Plots latency by quantile. Round trips are plotted separately.
-    fn latencies(&self, xml: &mut Xml) {
+    fn latencies(&self, plots: &mut Plots) {
         let is_round_trip = |row: &RowDocument| row.median(figure::ROUND_TRIP_P99_MS).is_some();
         for (title, round_trip) in [("Latency by quantile", false), ("Round trips by quantile", true)] {
             let series: Vec<Series> = self
@@ -340,8 +429,7 @@ impl Shown<'_> {
                 .flat_map(|one| one.points.iter().map(|point| point.0));
             let last = quantiles.filter(|&quantile| quantile < 1.0).fold(0.0, f64::max);
             section(
-                xml,
-                title,
+                plots,
                 ["quantile", &format!("{title}, ms")],
                 [Axis::Nines { last }, Axis::Log],
                 &series,
@@ -350,8 +438,8 @@ impl Shown<'_> {
     }
 
     /// Plots the p99 and the rate over time, with the runs of each row one after the other.
-    fn time_series(&self, xml: &mut Xml) {
-        let mut draw = |title, unit, axis, value: fn(&Sample) -> Option<f64>| {
+    fn time_series(&self, plots: &mut Plots) {
+        let mut draw = |title, axis, value: fn(&Sample) -> Option<f64>| {
             // One or two samples show no course over time, so a row needs a run with more.
             let long = self
                 .rows()
@@ -368,26 +456,18 @@ impl Shown<'_> {
                 }
                 (!points.is_empty()).then(|| self.series(row, label, points))
             });
-            let titles = ["time, s, run after run", unit];
-            section(xml, title, titles, [Axis::Linear, axis], &Vec::from_iter(series));
+            let titles = ["time, s, run after run", title];
+            section(plots, titles, [Axis::Linear, axis], &Vec::from_iter(series));
         };
 
-        draw(
-            "p99 over time",
-            "p99 latency over time, ms",
-            Axis::Log,
-            |sample| sample.p99_ms,
-        );
-        draw(
-            "Rate over time",
-            "Operations per second over time",
-            Axis::Linear,
-            |sample| Some(sample.rate_per_s),
-        );
+        draw("p99 latency over time, ms", Axis::Log, |sample| sample.p99_ms);
+        draw("Operations per second over time", Axis::Linear, |sample| {
+            Some(sample.rate_per_s)
+        });
     }
 
     /// Plots the searches for the highest load.
-    fn searches(&self, xml: &mut Xml) {
+    fn searches(&self, plots: &mut Plots) {
         let mut bound = None;
         let mut unit = "calls";
         let mut series = Vec::new();
@@ -418,16 +498,15 @@ impl Shown<'_> {
             });
         }
 
-        let is_drawn = |one: &Series| xml.keeps_dull_plots || one.points.len() + one.failed.len() > 1;
+        let is_drawn = |one: &Series| plots.keeps_dull || one.points.len() + one.failed.len() > 1;
         if series.iter().any(is_drawn) {
             chart::lines(
-                xml,
+                plots,
                 [unit, "p99 latency, ms"],
                 [Axis::Linear, Axis::Log],
                 &series,
                 bound,
             );
-            xml.words("p", &[("class", &"note")], "The dashed line is the bound.");
         }
     }
 }
@@ -485,8 +564,8 @@ fn method(xml: &mut Xml, document: &Document) {
         document.seconds,
     );
     xml.words("p", &[], text);
-    for (name, value) in &document.conditions {
-        xml.words("p", &[], format!("{name}: {value}"));
+    for (name, value) in origin::shown_conditions(document) {
+        xml.words("p", &[("class", &"note")], format!("{name}: {value}"));
     }
     xml.element("ul", &[("class", &"note")], |xml| {
         for row in &document.rows {

@@ -53,10 +53,10 @@ pub(super) fn headline() -> Vec<Figure> {
         figure::CPU_MS_PER_1000,
         figure::GENERATOR_CPU_MS_PER_1000,
     ];
-    [&load, figure::VIDEO, &results].concat()
+    [&load, figure::VIDEO, figure::MEETING, &results].concat()
 }
 
-/// The figures that can get a plot. Each gets one only if its value varies between rows.
+/// The figures that can get a plot which compares the rows. Each gets one only if its value varies between them.
 pub(super) static PLOTTED: [Figure; 12] = [
     figure::MOS.titled("Voice quality, MOS"),
     figure::P99_ABOVE_MIN_MS.titled("p99 latency above the minimum, ms"),
@@ -85,9 +85,10 @@ pub(super) static PLOTTED: [Figure; 12] = [
 ];
 
 /// The figures in a video's time series.
-pub(super) static PICTURES_OVER_TIME: [Figure; 2] = [
+pub(super) const PICTURES_OVER_TIME: [Figure; 3] = [
     figure::PICTURES_SHOWN_PERCENT.worded("shown", 0),
     figure::PICTURE_MAX_MS,
+    figure::PACER_WAIT_MS,
 ];
 
 /// The figures of calls in the emulated link's time series.
@@ -96,6 +97,24 @@ pub(super) static CALLS_OVER_TIME: [Figure; 2] = [figure::PLAYED_PERCENT, figure
 /// Whether a row has scored pictures.
 pub(super) fn is_video(row: &RowDocument) -> bool {
     row.median(figure::PICTURES_SHOWN_PERCENT).is_some()
+}
+
+/// Whether a row's senders adapt their rates. A run that was cut short has those rates, but no scored pictures.
+pub(super) fn adapts(row: &RowDocument) -> bool {
+    row.median(figure::TARGET_KBIT_PER_S).is_some()
+}
+
+/// Whether a row has figures of call quality that are worth showing. Those of a video without a voice count the pieces of
+/// its pictures against a playout buffer, which no viewer has.
+pub(super) fn is_heard(row: &RowDocument) -> bool {
+    let is_mute_video = row.median(figure::PICTURES_EXPECTED).is_some() && row.setting("voice").is_none();
+    row.median(figure::JITTER_MS).is_some() && !is_mute_video
+}
+
+/// Whether a row has participants on good links besides those on bad ones. Otherwise the latter's figures are those of all.
+pub(super) fn has_good_links(row: &RowDocument) -> bool {
+    let good = [figure::GOOD_SHOWN_PERCENT, figure::GOOD_UNPLAYED_PERCENT];
+    good.iter().any(|figure| row.median(figure).is_some())
 }
 
 /// Returns the figures that are specific to this kind of row, with its main result first. `None` means that the general
@@ -152,10 +171,9 @@ impl Direction {
         ]
     }
 
-    /// The figures besides throughput that are worth a plot over time.
-    pub(super) fn plotted_over_time(&self) -> [&Figure; 6] {
+    /// The figures besides the throughput and the queue's delay that are worth a plot over time.
+    pub(super) fn details_over_time(&self) -> [&Figure; 5] {
         [
-            &self.queue,
             &self.dropped,
             &self.marked,
             &self.retransmitted,

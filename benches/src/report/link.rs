@@ -1,12 +1,9 @@
-//! The part of a page that shows the emulated link, and calls over time.
+//! The plots of the emulated link, and of calls over time.
 
-use super::chart::{self, Axis, LINES_MAX, Series, section};
+use super::chart::{self, Axis, LINES_MAX, Plots, Series, section};
 use super::document::RowDocument;
 use super::html::{Shown, axis};
-use super::page;
-use super::text::Column;
 use super::tones::Tone;
-use super::xml::Xml;
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::Figures;
@@ -17,22 +14,30 @@ pub(super) const TIME_TITLE: &str = "time in the first run, s (the measurement b
 
 impl Shown<'_> {
     /// Plots what became of the frames of calls, by the time at which they were spoken.
-    pub(super) fn calls_over_time(&self, xml: &mut Xml, figures: &[Figure]) {
+    pub(super) fn calls_over_time(&self, plots: &mut Plots, figures: &[Figure]) {
         for figure in figures {
             let title = format!("Calls over time: {}", figure.title());
-            plot_with_handovers(xml, &title, &self.lines_over_time(figure), &self.handovers_s());
+            plot_with_handovers(plots, &title, &self.lines_over_time(figure), &self.handovers_s());
         }
     }
 
     /// Plots a figure of the pictures of videos, by the time at which they were due.
-    pub(super) fn pictures_over_time(&self, xml: &mut Xml, figure: &Figure) {
+    pub(super) fn pictures_over_time(&self, plots: &mut Plots, figure: &Figure) {
+        let title = format!("Pictures over time: {}", figure.title());
+        plot_with_handovers(
+            plots,
+            &title,
+            &self.lines_of_pictures(figure),
+            &self.handovers_s(),
+        );
+    }
+
+    /// A line for each row whose pictures have this figure over time.
+    pub(super) fn lines_of_pictures(&self, figure: &Figure) -> Vec<Series> {
         let lines = self
             .rows()
             .map(|(row, label)| self.series(row, label, first_run(&row.picture_series, figure.key)));
-        let lines = Vec::from_iter(lines.filter(|line| line.points.len() > 1));
-
-        let title = format!("Pictures over time: {}", figure.title());
-        plot_with_handovers(xml, &title, &lines, &self.handovers_s());
+        lines.filter(|line| line.points.len() > 1).collect()
     }
 
     /// The times of the rows' handovers.
@@ -44,32 +49,40 @@ impl Shown<'_> {
         handovers_s
     }
 
-    /// The table and the plots of one direction.
-    pub(super) fn link(&self, xml: &mut Xml, way: &Direction) {
-        let columns = way.figures().map(Column::of).into_iter();
-        let columns = columns.filter(|column| column.is_in(&self.document.rows));
-        self.tables(xml, way.title, columns.collect());
-
-        self.throughput_against_delay(xml, way);
-        for figure in way.plotted().into_iter().filter(|figure| self.differs(figure)) {
-            self.plot(xml, figure, &format!("{} {}", way.title, figure.title()));
+    /// The main plots of one direction.
+    pub(super) fn link(&self, plots: &mut Plots, way: &Direction) {
+        // Two points show no more than the table does.
+        if plots.keeps_dull || self.document.rows.len() > 2 {
+            self.throughput_against_delay(plots, way);
+        }
+        for figure in way.plotted() {
+            self.further_plot(plots, figure, &format!("{} {}", way.title, figure.title()));
         }
 
-        self.throughput_over_time(xml, way);
-        let over_time = |xml: &mut Xml, figure: &Figure| {
+        self.throughput_over_time(plots, way);
+        self.link_over_time(plots, way, &[&way.queue]);
+    }
+
+    /// Plots these figures of one direction over time.
+    pub(super) fn link_over_time(&self, plots: &mut Plots, way: &Direction, figures: &[&Figure]) {
+        for figure in figures {
             let title = format!("{} over time: {}", way.title, figure.title());
-            plot_over_time(xml, &title, &self.lines_over_time(figure));
-        };
-        let [queue, others @ ..] = way.plotted_over_time();
-        over_time(xml, queue);
-        let summary = format!("More plots of the {}", way.title.to_lowercase());
-        page::folded_plots(xml, &summary, |xml| {
-            others.into_iter().for_each(|figure| over_time(xml, figure));
-        });
+            plot_over_time(plots, &title, &self.lines_over_time(figure));
+        }
+    }
+
+    /// Whether one line can stand for the capacities of all rows in a direction. The plots show each row's first run, and
+    /// their mean capacities have to be within 5 % of the first row's.
+    pub(super) fn has_one_capacity(&self, way: &Direction) -> bool {
+        let first_runs = self.document.rows.iter().filter_map(|row| row.runs.first());
+        let means = Vec::from_iter(first_runs.filter_map(|run| run.get(way.capacity.key)));
+        means
+            .iter()
+            .all(|mean| (*mean - means[0]).abs() <= 0.05 * means[0])
     }
 
     /// Plots a point for each row, with the range of its runs on both axes.
-    fn throughput_against_delay(&self, xml: &mut Xml, way: &Direction) {
+    fn throughput_against_delay(&self, plots: &mut Plots, way: &Direction) {
         let points = self.rows().filter_map(|(row, label)| {
             let delay = row.median(way.median_queue)?;
             let throughput = row.median(way.throughput)?;
@@ -82,15 +95,15 @@ impl Shown<'_> {
         let title = format!("{} throughput against queueing delay", way.title);
         let x_title = "median queueing delay, ms (up and to the left is better)";
         let titles = [x_title, &format!("{title}, kbit/s")];
-        section(xml, &title, titles, [Axis::Linear; 2], &Vec::from_iter(points));
+        section(plots, titles, [Axis::Linear; 2], &Vec::from_iter(points));
     }
 
     /// Plots throughput over time. One plot compares the measured connections of all rows, and each row with competing
     /// flows gets a further plot that shows those flows beside its own connections.
-    fn throughput_over_time(&self, xml: &mut Xml, way: &Direction) {
+    fn throughput_over_time(&self, plots: &mut Plots, way: &Direction) {
         let title = format!("{} over time: {}", way.title, way.throughput.title());
         if let [row] = &self.document.rows[..] {
-            plot_over_time(xml, &title, &flows(row, way));
+            plot_over_time(plots, &title, &flows(row, way));
             return;
         }
 
@@ -100,25 +113,18 @@ impl Shown<'_> {
             line.tone = Tone::Baseline;
         }
 
-        // The plot shows each row's first run. If their mean capacities are within 5 % of the first row's, the lines
-        // are taken to be the same, and one stands for all.
-        let first_runs = self.document.rows.iter().filter_map(|row| row.runs.first());
-        let means = Vec::from_iter(first_runs.filter_map(|run| run.get(way.capacity.key)));
-        let are_alike = means
-            .iter()
-            .all(|mean| (*mean - means[0]).abs() <= 0.05 * means[0]);
-        if are_alike && !capacities.is_empty() {
+        if self.has_one_capacity(way) && !capacities.is_empty() {
             capacities.truncate(1);
             capacities[0].label = "capacity".to_owned();
         }
 
         let mut lines = self.lines_over_time(&way.throughput);
         lines.extend(capacities);
-        plot_over_time(xml, &title, &lines);
+        plot_over_time(plots, &title, &lines);
 
         for (row, label) in self.rows().filter(|(row, _)| row.median(way.competing).is_some()) {
             let title = format!("{} flows with {label}, kbit/s", way.title);
-            plot_over_time(xml, &title, &flows(row, way));
+            plot_over_time(plots, &title, &flows(row, way));
         }
     }
 
@@ -160,17 +166,17 @@ pub(super) fn first_run(runs: &[Vec<Figures>], figure: &str) -> Vec<(f64, f64)> 
     points.collect()
 }
 
-fn plot_over_time(xml: &mut Xml, title: &str, lines: &[Series]) {
-    plot_with_handovers(xml, title, lines, &[]);
+fn plot_over_time(plots: &mut Plots, title: &str, lines: &[Series]) {
+    plot_with_handovers(plots, title, lines, &[]);
 }
 
 /// Plots `lines` over time, with an upright line at each handover.
-fn plot_with_handovers(xml: &mut Xml, title: &str, lines: &[Series], handovers_s: &[f64]) {
+fn plot_with_handovers(plots: &mut Plots, title: &str, lines: &[Series], handovers_s: &[f64]) {
     // `axis` chooses a logarithmic scale if the values span a wide range. The delay of an empty queue is recorded as a
     // fraction of a microsecond, so the values are rounded first to keep it from widening the range.
     let points = lines.iter().flat_map(|line| &line.points);
     let values = points.map(|point| (point.1 * 100.0).round() / 100.0);
-    if lines.is_empty() || !(xml.keeps_dull_plots || chart::vary(values.clone())) {
+    if lines.is_empty() || !(plots.keeps_dull || chart::vary(values.clone())) {
         return;
     }
     let axes = [Axis::Linear, axis(values.clone())];
@@ -185,8 +191,7 @@ fn plot_with_handovers(xml: &mut Xml, title: &str, lines: &[Series], handovers_s
         Series::new(label, Tone::Baseline, vec![(at_s, bottom), (at_s, top)])
     }));
 
-    xml.words("h2", &[], title);
     for part in lines.chunks(LINES_MAX) {
-        chart::lines(xml, [TIME_TITLE, title], axes, &[part, &marks].concat(), None);
+        chart::lines(plots, [TIME_TITLE, title], axes, &[part, &marks].concat(), None);
     }
 }

@@ -1,5 +1,6 @@
-//! What a reader needs to repeat a measurement: its command, and the files that it read.
+//! What a reader needs to repeat a measurement: its command, the files that it read, and its conditions.
 
+use super::document::Document;
 use crate::base::columns;
 use crate::base::options::Options;
 use crate::base::options::network::inherited_quic_settings;
@@ -20,6 +21,27 @@ pub(super) fn inputs(args: &Options) -> impl Iterator<Item = (String, String)> {
         let hash = columns::sha256_of(path)?;
         Some((format!("Input {}", path.display()), format!("SHA-256 {hash}")))
     })
+}
+
+/// The report's conditions, for a reader. Each variant of a sweep has a QUIC profile with dozens of settings, so only the first
+/// profile is whole, and the others say how they differ from it.
+pub(super) fn shown_conditions(document: &Document) -> Vec<(&str, String)> {
+    let mut first_profile: Option<Vec<&str>> = None;
+    let mut shown = Vec::new();
+    for (title, text) in &document.conditions {
+        let mut text_shown = text.clone();
+        if title.starts_with("QUIC profile") {
+            if let Some(first) = &first_profile {
+                let changed = Vec::from_iter(text.split(", ").filter(|setting| !first.contains(setting)));
+                let but = if changed.is_empty() { "" } else { ", but " };
+                text_shown = format!("as the first{but}{}", changed.join(", "));
+            } else {
+                first_profile = Some(text.split(", ").collect());
+            }
+        }
+        shown.push((title.as_str(), text_shown));
+    }
+    shown
 }
 
 /// Joins the words of a command line, without its secrets.
@@ -47,6 +69,28 @@ fn without_secrets(words: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_further_quic_profile_names_only_its_differences() {
+        let mut document = crate::report::tests::document();
+        let profiles = [("a", "bbr"), ("b", "cubic"), ("c", "bbr")];
+        document.conditions = profiles
+            .map(|(name, it)| {
+                (
+                    format!("QUIC profile {name}"),
+                    format!("congestion {it}, mtu 1452"),
+                )
+            })
+            .into();
+        assert_eq!(
+            Vec::from_iter(shown_conditions(&document).into_iter().map(|(_, text)| text)),
+            [
+                "congestion bbr, mtu 1452",
+                "as the first, but congestion cubic",
+                "as the first"
+            ]
+        );
+    }
 
     #[test]
     fn a_shell_reads_the_same_words_back() {

@@ -1,5 +1,6 @@
 //! The frame and the tables of an HTML page: no script, nothing fetched from anywhere. It is well-formed XML too.
 
+use super::chart::Plot;
 use super::xml::Xml;
 
 /// The style sheet. It has no `<`, `>`, `&` or double quotes, so that HTML and XML read it alike. In a narrow window each
@@ -7,7 +8,8 @@ use super::xml::Xml;
 const STYLE: &str = "
 :root { color-scheme: light dark; }
 body { font: 15px/1.45 system-ui, sans-serif; max-width: 1180px; margin: 1.5em auto; padding: 0 1em; overflow-wrap: anywhere; }
-h1 { font-size: 1.6em; line-height: 1.25; }
+h1 { font-size: 1.35em; line-height: 1.25; margin-bottom: 0.3em; }
+.lead { font-size: 1.15em; margin-top: 0; }
 h2 { font-size: 1.1em; margin: 1.6em 0 0.4em; }
 table { border-collapse: collapse; margin: 0.6em 0; }
 th, td { padding: 4px 9px; border-bottom: 1px solid #8886; text-align: right; }
@@ -17,13 +19,17 @@ tbody th { text-align: left; font-weight: normal; min-width: 9em; }
 .bad { color: #d43d2a; font-weight: bold; }
 tbody .bad { display: block; font-size: 0.85em; }
 summary { margin-top: 1em; cursor: pointer; }
-.note { font-size: 0.9em; opacity: 0.8; }
+.note { font-size: 0.9em; opacity: 0.8; margin: 0.4em 0; }
 svg { display: block; width: 100%; font: 12px system-ui, sans-serif; }
 svg text { fill: currentColor; }
 svg.wide { max-width: 860px; }
 svg.narrow { display: none; max-width: 440px; }
+.plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(340px, 100%), 1fr)); gap: 1.2em 2em; }
+.plots svg.wide { display: none; }
+.plots svg.narrow { display: block; }
 @media (max-width: 720px) {
-  h1 { font-size: 1.25em; }
+  h1 { font-size: 1.2em; }
+  .lead { font-size: 1em; }
   svg.wide { display: none; }
   svg.narrow { display: block; }
 }
@@ -68,20 +74,28 @@ pub(crate) fn frame(answer: &str, body: impl FnOnce(&mut Xml)) -> String {
     xml.finish()
 }
 
-/// Puts the plots that `draw` writes behind a line that the reader can unfold. Writes nothing if there are none.
-pub(super) fn folded_plots(xml: &mut Xml, summary: &str, draw: impl FnOnce(&mut Xml)) {
-    let mut folded = Xml::default();
-    folded.keeps_dull_plots = xml.keeps_dull_plots;
-    draw(&mut folded);
-    if folded.plots.is_empty() {
-        return;
-    }
-
-    xml.element("details", &[], |xml| {
-        xml.words("summary", &[], summary);
-        xml.append(&folded);
+/// Puts plots side by side, as many as the window has room for.
+pub(super) fn side_by_side(xml: &mut Xml, plots: &[Plot]) {
+    xml.element("div", &[("class", &"plots")], |xml| {
+        for plot in plots {
+            xml.append(&plot.inline);
+        }
     });
-    xml.plots.extend(folded.plots);
+}
+
+/// A heading and a table from the cells of a table of text, whose header begins with the heading.
+pub(super) fn titled_table(xml: &mut Xml, cells: &[Vec<String>]) {
+    let lines = cells[1..].iter().map(|line| Line {
+        label: line[0].clone(),
+        warning: None,
+        cells: line[1..].to_vec(),
+    });
+    xml.words("h2", &[], &cells[0][0]);
+    table(
+        xml,
+        &Vec::from_iter(cells[0][1..].iter().map(String::as_str)),
+        lines,
+    );
 }
 
 /// A table with a column for the labels and one for each title.

@@ -1,20 +1,67 @@
-//! The plots of videos whose senders adapt: their rates over time, beside the capacity that each has.
+//! The rates of videos whose senders adapt: a table with each video, and plots over time beside the capacity that each has.
 
-use super::chart::{self, Axis, Series};
+use super::chart::{self, Axis, LINES_MAX, Plots, Series};
 use super::document::RowDocument;
 use super::html::Shown;
+use super::labels;
 use super::link::{TIME_TITLE, first_run};
+use super::text::Column;
 use super::tones::Tone;
-use super::xml::Xml;
 use crate::figure;
 use crate::figure::Figure;
+use crate::figure::link::DIRECTIONS;
 use std::collections::BTreeSet;
 
+pub(super) const LEGEND: &str = "A video's rates count from its own start. Jain's index, which is 1 if all videos get the \
+    same, counts only the time in which all of them run.";
+
+/// The numbers of the row's videos that have figures of their own.
+pub(super) fn videos(row: &RowDocument) -> BTreeSet<usize> {
+    let number = |key: &String| figure::VIDEO_N_DELIVERED_KBIT_PER_S.member(key)?.parse().ok();
+    row.median.keys().filter_map(number).collect()
+}
+
+/// The cells of a table with a line for each of those videos, beginning with its header. `None` if no row has several.
+pub(super) fn table(rows: &[RowDocument]) -> Option<Vec<Vec<String>>> {
+    let figures = [
+        figure::VIDEO_N_TARGET_KBIT_PER_S,
+        figure::VIDEO_N_DELIVERED_KBIT_PER_S,
+    ];
+    let mut lines = vec![vec!["Each video".to_owned()]];
+    lines[0].extend(figures.map(|figure| figure.title()));
+
+    for (row, label) in rows.iter().zip(labels::short(rows)) {
+        for number in videos(row) {
+            let mut line = vec![format!("{}, video {number}", labels::marked(row, &label))];
+            line.extend(figures.map(|figure| Column::of(&figure.of(number)).cell(row)));
+            lines.push(line);
+        }
+    }
+    (lines.len() > 1).then_some(lines)
+}
+
 impl Shown<'_> {
+    /// Plots the delivered rates of all rows together.
+    pub(super) fn rates_of_all_rows(&self, plots: &mut Plots) {
+        let lines = self.lines_of_pictures(&figure::VIDEO_KBIT_PER_S);
+
+        // The first row's capacity stands for all, unless a sweep has changed it.
+        let are_alike = DIRECTIONS.iter().all(|way| self.has_one_capacity(way));
+        let with_capacity = self.document.rows.first().filter(|_| are_alike);
+        for part in lines.chunks(LINES_MAX) {
+            plot(
+                plots,
+                with_capacity,
+                "Delivered rate over time, kbit/s",
+                part.to_vec(),
+            );
+        }
+    }
+
     /// Plots the rates of each row whose senders adapt. A single video has one plot. Several have one for what is delivered and
     /// one for their targets, with a line for each video. If there are too many for that, their mean is shown.
-    pub(super) fn rates_over_time(&self, xml: &mut Xml) {
-        for (row, label) in self.rows() {
+    pub(super) fn rates_over_time(&self, plots: &mut Plots) {
+        for (row, label) in self.rows().filter(|(row, _)| super::layout::adapts(row)) {
             let title = |rates: &str| match self.document.rows.len() {
                 1 => format!("{rates} over time, kbit/s"),
                 _ => format!("{rates} over time with {label}, kbit/s"),
@@ -27,11 +74,11 @@ impl Shown<'_> {
                     let points = first_run(&row.picture_series, mean.key);
                     Series::new(mean.words.to_owned(), Tone::Result(tone), points)
                 });
-                plot(xml, row, &title("Rates"), lines.collect());
+                plot(plots, Some(row), &title("Rates"), lines.collect());
             } else {
-                plot(xml, row, &title("Delivered rates"), delivered);
+                plot(plots, Some(row), &title("Delivered rates"), delivered);
                 let targets = each_video(row, figure::VIDEO_N_TARGET_KBIT_PER_S);
-                plot(xml, row, &title("Target rates"), targets);
+                plot(plots, Some(row), &title("Target rates"), targets);
             }
         }
     }
@@ -39,24 +86,21 @@ impl Shown<'_> {
 
 /// A line for each video that has this figure in the row's first run.
 fn each_video(row: &RowDocument, figure: Figure) -> Vec<Series> {
-    let keys = row.runs.first().into_iter().flat_map(|run| run.keys());
-    let numbers = BTreeSet::from_iter(keys.filter_map(|key| figure.member(key)?.parse::<usize>().ok()));
-    let lines = numbers.into_iter().enumerate().map(|(tone, number)| {
+    let lines = videos(row).into_iter().enumerate().map(|(tone, number)| {
         let points = first_run(&row.picture_series, figure.of(number).key);
         Series::new(format!("video {number}"), Tone::Result(tone), points)
     });
     lines.collect()
 }
 
-/// Plots `lines` beside the row's capacity, unless they show nothing.
-fn plot(xml: &mut Xml, row: &RowDocument, title: &str, mut lines: Vec<Series>) {
+/// Plots `lines` beside the capacity of a row, unless they show nothing.
+fn plot(plots: &mut Plots, row: Option<&RowDocument>, title: &str, mut lines: Vec<Series>) {
     let capacity = figure::VIDEO_CAPACITY_KBIT_PER_S;
-    let points = first_run(&row.link_series, capacity.key);
+    let points = row.map_or_else(Vec::new, |row| first_run(&row.link_series, capacity.key));
     lines.push(Series::new(capacity.words.to_owned(), Tone::Baseline, points));
     lines.retain(|line| line.points.len() > 1);
 
     if !lines.is_empty() {
-        xml.words("h2", &[], title);
-        chart::lines(xml, [TIME_TITLE, title], [Axis::Linear; 2], &lines, None);
+        chart::lines(plots, [TIME_TITLE, title], [Axis::Linear; 2], &lines, None);
     }
 }

@@ -1,9 +1,10 @@
 //! Tables as text: on a terminal, and in Markdown.
 
+use super::answer::Summary;
 use super::bounds;
 use super::document::{Document, Multiple, RowDocument};
 use super::layout;
-use super::{labels, threads};
+use super::{labels, origin, rates, threads};
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::Direction;
@@ -32,7 +33,8 @@ pub(super) const PATH_LEGEND: &str =
 /// The columns of the good and the bad links, if any of these rows has both kinds.
 pub(super) fn path_columns(rows: &[RowDocument]) -> Vec<Column> {
     let all = figure::BY_PATH.iter().map(Column::of);
-    all.filter(|column| column.is_in(rows)).collect()
+    let has_both = rows.iter().any(layout::has_good_links);
+    all.filter(|column| has_both && column.is_in(rows)).collect()
 }
 
 /// The columns of the table of all results for which at least one of these rows has a figure.
@@ -47,8 +49,9 @@ pub(super) fn columns(rows: &[RowDocument]) -> Vec<Column> {
 /// As [`columns`], for the quality of calls.
 pub(super) fn listener_columns(rows: &[RowDocument]) -> Vec<Column> {
     let all = figure::LISTENERS.iter().chain(figure::WORST_LISTENER).copied();
+    let is_any_heard = rows.iter().any(layout::is_heard);
     all.filter_map(Column::narrow)
-        .filter(|column| column.is_in(rows))
+        .filter(|column| is_any_heard && column.is_in(rows))
         .collect()
 }
 
@@ -157,13 +160,11 @@ pub(super) fn plain(document: &Document) -> String {
         &layout::is_video,
         wide(&[figure::VIDEO, figure::PAYLOAD].concat()),
     );
-    let has_any = |figures: &'static [Figure]| {
-        move |row: &RowDocument| figures.iter().any(|figure| row.median(figure).is_some())
-    };
-    table("meeting", &has_any(figure::MEETING), wide(figure::MEETING));
+    let is_meeting = |row: &RowDocument| figure::MEETING.iter().any(|figure| row.median(figure).is_some());
+    table("meeting", &is_meeting, wide(figure::MEETING));
     table(
         "good and bad links",
-        &has_any(figure::BY_PATH),
+        &layout::has_good_links,
         wide(figure::BY_PATH),
     );
     for figures in figure_lists {
@@ -180,12 +181,12 @@ pub(super) fn plain(document: &Document) -> String {
     );
     table(
         "what listeners feel",
-        &has(figure::JITTER_MS),
+        &layout::is_heard,
         narrow(figure::LISTENERS),
     );
     table(
         "the worst participant",
-        &has(figure::JITTER_MS),
+        &layout::is_heard,
         narrow(figure::WORST_LISTENER),
     );
 
@@ -205,6 +206,9 @@ pub(super) fn plain(document: &Document) -> String {
         );
     }
 
+    if let Some(lines) = rates::table(rows) {
+        aligned(&mut out, &lines);
+    }
     if let Some(lines) = threads::table(rows) {
         aligned(&mut out, &lines);
         let _ = writeln!(out, "\n{}", threads::LEGEND);
@@ -219,7 +223,7 @@ pub(super) fn plain(document: &Document) -> String {
     plain_multiples(&mut out, document);
     conditions(&mut out, document);
     plain_targets(&mut out, document);
-    let _ = writeln!(out, "\n{}", document.answer);
+    summary(&mut out, document);
     fit(&out)
 }
 
@@ -442,6 +446,9 @@ pub(super) fn markdown(document: &Document) -> String {
         let columns = way.figures().map(Column::of);
         markdown_table(&mut out, cells(way.title, &document.rows, |_| true, &columns));
     }
+    if let Some(lines) = rates::table(&document.rows) {
+        markdown_table(&mut out, lines);
+    }
     if let Some(lines) = threads::table(&document.rows) {
         markdown_table(&mut out, lines);
         let _ = writeln!(out, "\n{}", threads::LEGEND);
@@ -474,7 +481,7 @@ pub(super) fn markdown(document: &Document) -> String {
             let _ = writeln!(out, "\nINVALID: {}: {why}", row.label());
         }
     }
-    let _ = writeln!(out, "\n{}", document.answer);
+    summary(&mut out, document);
     out
 }
 
@@ -489,8 +496,16 @@ fn markdown_table(out: &mut String, mut lines: Vec<Vec<String>>) {
 }
 
 fn conditions(out: &mut String, document: &Document) {
-    for (name, value) in &document.conditions {
+    for (name, value) in origin::shown_conditions(document) {
         let _ = writeln!(out, "\n{name}: {value}");
+    }
+}
+
+/// Appends the remarks and then the result, since a terminal shows the end of a report first.
+fn summary(out: &mut String, document: &Document) {
+    let Summary { lead, remarks } = Summary::of(document);
+    for paragraph in remarks.iter().chain([&lead.join(" ")]) {
+        let _ = writeln!(out, "\n{paragraph}");
     }
 }
 

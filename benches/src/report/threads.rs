@@ -2,8 +2,6 @@
 
 use super::document::{Document, RowDocument};
 use super::labels;
-use super::page::{self, Line};
-use super::xml::Xml;
 use crate::figure;
 use crate::figure::Figure;
 use std::collections::BTreeSet;
@@ -76,21 +74,6 @@ pub(super) fn table(rows: &[RowDocument]) -> Option<Vec<Vec<String>>> {
     Some(lines)
 }
 
-/// Adds [`table`] to an HTML page.
-pub(super) fn add_to_page(xml: &mut Xml, rows: &[RowDocument]) {
-    let Some(mut lines) = table(rows) else { return };
-    let head = lines.remove(0);
-    let lines = lines.into_iter().map(|mut cells| Line {
-        label: cells.remove(0),
-        warning: None,
-        cells,
-    });
-
-    xml.words("h2", &[], &head[0]);
-    page::table(xml, &Vec::from_iter(head[1..].iter().map(String::as_str)), lines);
-    xml.words("p", &[("class", &"note")], LEGEND);
-}
-
 /// Describes a row's measured rate, and the load of the pool that did the most work besides the shards.
 fn rate_and_load(row: &RowDocument) -> Option<String> {
     let mut said = format!("{:.0} a second", row.median(figure::RATE_PER_S)?);
@@ -105,22 +88,22 @@ fn rate_and_load(row: &RowDocument) -> Option<String> {
 }
 
 /// Sums up what was measured with the most shards. `None` if the rows have no number of shards.
-pub(super) fn sentence(document: &Document) -> Option<String> {
+pub(super) fn sentences(document: &Document) -> Option<Vec<String>> {
     let shards = |row: &RowDocument| row.setting("shards")?.parse::<usize>().ok();
     let most = document.rows.iter().filter_map(shards).max()?;
     let largest = Vec::from_iter(document.rows.iter().filter(|row| shards(row) == Some(most)));
 
     let labelled = largest.iter().zip(labels::apart(&largest, "shards"));
     let loads = labelled.filter_map(|(row, label)| Some(format!("{label} {}", rate_and_load(row)?)));
-    let mut said = format!(
-        "Measured with {most} shards: {}.",
-        Vec::from_iter(loads).join("; ")
-    );
+    let loads = Vec::from_iter(loads).join("; ");
+    let mut said = vec![format!("Measured with {most} shards: {loads}.")];
 
     let cores = document.machine.cores;
     if 2 * most > cores {
-        said += &format!(" The relay and the generator shared {cores} cores, which limit the rates.");
+        said.push(format!(
+            "The relay and the generator shared {cores} cores, which limit the rates."
+        ));
     }
-    said += " The bench cannot see locks, syncs or sorting, any of which may limit a larger server.";
+    said.push("The bench cannot see locks, syncs or sorting, any of which may limit a larger server.".into());
     Some(said)
 }

@@ -11,11 +11,6 @@ pub(crate) type Attribute<'a> = (&'static str, &'a dyn Display);
 #[derive(Default)]
 pub(crate) struct Xml {
     out: String,
-    /// The plots that were drawn into this document, each as its title and the text of a stand-alone SVG file.
-    pub(super) plots: Vec<(String, String)>,
-    /// Whether plots that show nothing are drawn too. A page leaves them out, but a script that reads the files of `--svg`
-    /// needs its file whatever the values are.
-    pub(super) keeps_dull_plots: bool,
 }
 
 impl Xml {
@@ -23,7 +18,6 @@ impl Xml {
     pub(super) fn html() -> Self {
         Self {
             out: "<!DOCTYPE html>\n".to_owned(),
-            ..Self::default()
         }
     }
 
@@ -57,7 +51,7 @@ impl Xml {
     }
 
     /// Appends the content of another document.
-    pub(super) fn append(&mut self, other: &Self) {
+    pub(crate) fn append(&mut self, other: &Self) {
         self.out.push_str(&other.out);
     }
 

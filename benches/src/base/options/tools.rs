@@ -11,6 +11,8 @@ pub(crate) enum Tool {
     Compare(CompareOptions),
     /// Join the --json reports of generators that loaded one relay at the same time
     Merge(MergeArgs),
+    /// Print a --json report again, or write it in another form, such as --html
+    Render(RenderArgs),
     /// Run a share of the calls for a bench on another machine, which names this one in --generators
     Generator(GeneratorArgs),
     /// The raw forwarder that `media` starts as its baseline
@@ -81,6 +83,16 @@ pub(crate) struct MergeArgs {
     /// One report of each generator
     #[arg(required = true, num_args = 2..)]
     pub(crate) reports: Vec<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) outputs: super::outputs::Outputs,
+}
+
+/// Options of `drover bench render`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RenderArgs {
+    /// The saved report
+    pub(crate) report: PathBuf,
 
     #[command(flatten)]
     pub(crate) outputs: super::outputs::Outputs,

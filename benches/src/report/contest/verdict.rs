@@ -112,16 +112,16 @@ pub(super) fn beside(peer: &str, rows: &[&RowDocument]) -> String {
         [only] => only.clone(),
         _ => "Drover, over its best transport for each load,".to_owned(),
     };
-    let mut sentence = format!("Beside {peer}, {drover} is {}.", clauses.join(", "));
+    let mut sentence = format!("Beside {peer}, {drover} is {}", clauses.join(", "));
     if !first.is_fair() {
         let encrypting = if first.other.server.is_encrypted {
             first.other
         } else {
             first.own
         };
-        sentence += &format!(" Only {} encrypts.", encrypting.server.name);
+        sentence += &format!("; only {} encrypts", encrypting.server.name);
     }
-    sentence
+    sentence + "."
 }
 
 /// Names a figure if Drover has this standing in it: with the values of a single pair, or else with a count.

@@ -12,6 +12,46 @@ fn parsed(page: &str) -> roxmltree::Document<'_> {
     roxmltree::Document::parse_with_options(page, options).expect("well-formed")
 }
 
+fn titles_on_page(document: &Document) -> Vec<String> {
+    let mut plots = Plots::default();
+    Shown::new(document).plots(&mut plots);
+    plots.all.into_iter().map(|plot| plot.title).collect()
+}
+
+#[test]
+fn two_rows_of_video_get_their_plots_over_time_but_no_bars_and_no_tables_of_voice() {
+    let mut document = document();
+    document.rows.truncate(2);
+    for (row, percent) in document.rows.iter_mut().zip([90.0, 80.0]) {
+        let figures = [
+            figure::PICTURES_EXPECTED,
+            figure::PICTURES_SHOWN_PERCENT,
+            figure::JITTER_MS,
+            figure::TOO_LATE_PERCENT,
+        ];
+        row.median
+            .extend(figure::by_key(figures.map(|figure| (figure, percent))));
+        row.runs = vec![row.median.clone()];
+        row.latency_curve_ms.clear();
+        let sample =
+            |at_s, percent| [("at_s".into(), at_s), ("pictures_shown_percent".into(), percent)].into();
+        row.picture_series = vec![vec![sample(1.0, 100.0), sample(2.0, percent)]];
+    }
+    assert_eq!(titles_on_page(&document), ["Pictures over time: shown, %"]);
+    assert!(
+        plots(&document)
+            .iter()
+            .any(|(name, _)| name == "pictures-shown.svg")
+    );
+
+    let forms = [page, crate::report::text::plain, crate::report::text::markdown];
+    assert!(forms.iter().all(|form| !form(&document).contains("too late")));
+    for row in &mut document.rows {
+        row.settings.insert("voice".into(), "steady".into());
+    }
+    assert!(forms.iter().all(|form| form(&document).contains("too late")));
+}
+
 #[test]
 fn it_is_well_formed_and_shows_every_row_and_plot() {
     let document = document();
@@ -30,8 +70,8 @@ fn it_is_well_formed_and_shows_every_row_and_plot() {
             row.label()
         );
     }
-    // A search, CPU, rate and p99, and the latencies, each in two widths.
-    assert_eq!(count("svg"), 10);
+    // A search and the latencies, each in two widths.
+    assert_eq!(count("svg"), 4);
     assert!(!all.contains("1970") && all.contains(" UTC"));
     assert!(all.contains("Skipped: driver tokio-uring: Operation not permitted <os error 1>"));
 }
@@ -90,6 +130,7 @@ fn a_sweep_is_drawn_as_lines_and_equal_columns_are_left_out() {
     let mut document = document();
     let rows = [
         ("ws", 20, 5.0),
+        ("ws", 40, 4.0),
         ("ws", 80, 3.0),
         ("wss", 20, 6.0),
         ("wss", 80, 4.0),
@@ -202,10 +243,7 @@ fn one_bar_one_point_and_a_level_line_are_left_off_the_page_but_get_their_files(
     };
     row.link_series = vec![vec![sample(1.0), sample(2.0)]];
 
-    let mut page = Xml::default();
-    body(&mut page, &document);
-    let titles = Vec::from_iter(page.plots.into_iter().map(|(title, _)| title));
-    assert_eq!(titles, ["Uplink over time: round trip, ms"]);
+    assert_eq!(titles_on_page(&document), ["Uplink over time: round trip, ms"]);
 
     let names = Vec::from_iter(plots(&document).into_iter().map(|(name, _)| name));
     for name in [
