@@ -87,7 +87,8 @@ impl Controller for Gradient {
     fn limits(&self, _sender: &Sender) -> Limits {
         Limits {
             encoder_bits_per_s: self.bits_per_s,
-            // The pacer has to be faster than the encoder, or a large picture would delay all later ones.
+            // The pacer has to be faster than the encoder, or a large picture would delay all later ones. NADA's is hardly
+            // faster, so its pictures wait longer at the sender, whatever the link does.
             pacing_bits_per_s: Some(1.5 * self.bits_per_s),
             window_bytes: None,
         }
