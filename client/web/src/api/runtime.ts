@@ -78,7 +78,7 @@ export class Runtime {
     const { device, progress, session } = this;
     // A connection may be dead if it has stalled, or if a jump of the clock suggests that the computer has slept. It is
     // then used only if no better one comes in time.
-    let wasReady = true;
+    let wasReady = true as boolean;
     const isReady = () => (wasReady = usable() !== undefined && !session.isStalled && !device.clock.hasJumped);
 
     // The connection can be gone again when the wait ends, as when a concurrent removal has just barred writing.
