@@ -5,7 +5,7 @@ import { readFile } from "node:fs/promises";
 import { test, type TestContext } from "node:test";
 import type { Page } from "playwright-core";
 import type { Room } from "../src/index.js";
-import { App, launchFor, microphoneWithTone, serve } from "./browser.js";
+import { App, HOLD_STORE, launchFor, microphoneWithTone, serve } from "./browser.js";
 import { reads, SLOW, texts, textsIn, until, World } from "./support.js";
 
 const ICON = await readFile(new URL("../app/icon-192.png", import.meta.url));
@@ -19,19 +19,6 @@ const COUNT_MICROPHONES = `{
     return open.call(this, wishes);
   };
 }`;
-
-/** Runs in the page, and holds up the saves of its store until `release` is called. */
-const HOLD_STORE = `(async () => {
-  const [{ name }] = await indexedDB.databases();
-  const opening = indexedDB.open(name);
-  await new Promise((resolve) => (opening.onsuccess = resolve));
-  const stores = [...opening.result.objectStoreNames];
-  const store = opening.result.transaction(stores, "readwrite").objectStore(stores[0]);
-  let isHeld = true;
-  window.release = () => (isHeld = false);
-  const keepBusy = () => isHeld ? (store.count().onsuccess = keepBusy) : opening.result.close();
-  keepBusy();
-})()`;
 
 /** Ana is the host, and runs in Node. Ben has a page. */
 async function start(t: TestContext) {
@@ -242,7 +229,7 @@ test("a new tab opens the last conversation, and so does the reload that brings 
   const again = await App.open(context, site);
   await again.shows("#status", "online");
   assert.equal(await again.page.locator("#conversations [aria-current]").innerText(), "Ana");
-  await again.page.keyboard.type("a secret\n");
+  await again.type("a secret\n");
   await reads(ana, direct, "a secret");
 
   // Release 0.12.0 saved the conversation only for its tab.

@@ -26,7 +26,7 @@ test("a reload opens the conversation that was open in that tab", SLOW, async (t
   await page.reload();
   await ben.shows("#status", "online");
   assert.equal(await page.locator("#conversations [aria-current]").innerText(), "Ana");
-  await page.keyboard.type("a secret\n");
+  await ben.type("a secret\n");
   await reads(ana, direct, "a secret");
   assert.deepEqual(texts(ana), []);
 

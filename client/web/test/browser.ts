@@ -106,6 +106,19 @@ export const HEARD = `{
   peak < -50 ? 0 : (decibels.indexOf(peak) * tap.context.sampleRate) / tap.fftSize;
 }`;
 
+/** Runs in the page, and holds up the saves of its store until `release` is called. */
+export const HOLD_STORE = `(async () => {
+  const [{ name }] = await indexedDB.databases();
+  const opening = indexedDB.open(name);
+  await new Promise((resolve) => (opening.onsuccess = resolve));
+  const stores = [...opening.result.objectStoreNames];
+  const store = opening.result.transaction(stores, "readwrite").objectStore(stores[0]);
+  let isHeld = true;
+  window.release = () => (isHeld = false);
+  const keepBusy = () => isHeld ? (store.count().onsuccess = keepBusy) : opening.result.close();
+  keepBusy();
+})()`;
+
 export class App {
   /** Uncaught errors and violations of the content security policy. */
   readonly errors: string[] = [];
@@ -166,6 +179,12 @@ export class App {
   async say(text: string): Promise<void> {
     await this.page.locator("#text").fill(text);
     await this.page.keyboard.press("Enter");
+  }
+
+  /** Types on the keyboard once the box for writing has the focus, which a new page gives it after a moment. */
+  async type(keys: string): Promise<void> {
+    await this.page.locator("#text:focus").waitFor();
+    await this.page.keyboard.type(keys);
   }
 
   async shows(selector: string, text: string | RegExp): Promise<void> {
