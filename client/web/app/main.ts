@@ -117,8 +117,9 @@ function showRoom(room: Room, id: string): void {
   // The focus goes with a line that was begun before the box was there, so that its rest is not sent either.
   void hasListened.then(() => {
     const caught = takeCaughtKeys();
+    const hasUserMovedOn = document.activeElement?.closest("header, #room");
     if (caught) keepUnsent(caught).focus();
-    else focusComposer();
+    else if (!hasUserMovedOn) focusComposer();
   });
 }
 
