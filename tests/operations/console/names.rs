@@ -62,3 +62,18 @@ async fn a_refusal_that_arrives_after_the_dialog_was_closed_is_shown() {
     page.until("$('#creation').open && $('#creation .error').textContent.includes('that name exists')")
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
+async fn a_tenant_is_created_although_the_search_for_its_like_is_refused() {
+    let relay = start();
+    let mut page = open_console(&relay).await;
+
+    // The relay refuses a parameter that it does not know, as an earlier release does with `like`.
+    page.until(
+        "(usual => window.fetch = (url, init) => usual(`${url}`.replace('?like=', '?unknown='), init))(fetch), true",
+    )
+    .await;
+    create(&mut page, "new.example").await;
+    page.until("$('#invite').checkVisibility()").await;
+}

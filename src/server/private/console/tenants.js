@@ -113,7 +113,9 @@ $('#new-name').oninput = () => ($('#lookalike').hidden = true);
 
 /** The name of a tenant that differs from a new `name` only in its Unicode form, if there is one. */
 async function lookalikeOf(name) {
-  const { workspaces } = await list('workspaces', { like: name });
+  // During a rolling upgrade, a node of 0.13.0 may get this request. It refuses `like`, but can create the tenant.
+  const noneIfRefused = (error) => (error.status === 400 ? { workspaces: [] } : Promise.reject(error));
+  const { workspaces } = await list('workspaces', { like: name }).catch(noneIfRefused);
   const names = workspaces.map((tenant) => tenant.name);
   return names.includes(name) ? undefined : names[0];
 }
