@@ -20,7 +20,7 @@ use crate::figure::series::Sample;
 use crate::figure::settings::Step;
 
 /// The most columns of figures that fit beside a row's label. Further columns continue in another table.
-const COLUMNS_MAX: usize = 11;
+const COLUMNS_MAX: usize = 10;
 /// The most plots that follow the tables. The reader can unfold the others.
 const PLOTS_MAX: usize = 9;
 /// The fewest values of a swept setting that make a curve. With fewer, a plot only repeats the table.
