@@ -32,7 +32,9 @@ pub(super) fn shown_conditions(document: &Document) -> Vec<(&str, String)> {
         let mut text_shown = text.clone();
         if title.starts_with("QUIC profile") {
             if let Some(first) = &first_profile {
-                let changed = Vec::from_iter(text.split(", ").filter(|setting| !first.contains(setting)));
+                // Each relay listens on a port of its own, which is no difference between variants.
+                let is_changed = |setting: &&str| !first.contains(setting) && !setting.starts_with("listen ");
+                let changed = Vec::from_iter(text.split(", ").filter(is_changed));
                 let but = if changed.is_empty() { "" } else { ", but " };
                 text_shown = format!("as the first{but}{}", changed.join(", "));
             } else {
@@ -78,14 +80,14 @@ mod tests {
             .map(|(name, it)| {
                 (
                     format!("QUIC profile {name}"),
-                    format!("congestion {it}, mtu 1452"),
+                    format!("congestion {it}, listen {name}"),
                 )
             })
             .into();
         assert_eq!(
             Vec::from_iter(shown_conditions(&document).into_iter().map(|(_, text)| text)),
             [
-                "congestion bbr, mtu 1452",
+                "congestion bbr, listen a",
                 "as the first, but congestion cubic",
                 "as the first"
             ]
