@@ -23,6 +23,8 @@ use crate::figure::settings::Step;
 const COLUMNS_MAX: usize = 10;
 /// The most plots that follow the tables. The reader can unfold the others.
 const PLOTS_MAX: usize = 9;
+/// The plots that stand side by side in a wide window.
+const PLOTS_ABREAST: usize = 3;
 /// The fewest values of a swept setting that make a curve. With fewer, a plot only repeats the table.
 const CURVE_POINTS_MIN: usize = 3;
 
@@ -40,7 +42,17 @@ pub(super) fn page(document: &Document) -> String {
     let mut plots = Plots::default();
     shown.plots(&mut plots);
     let (first_plot, further_plots) = plots.all.split_at(plots.all.len().min(1));
-    let (open_plots, folded_plots) = further_plots.split_at(further_plots.len().min(PLOTS_MAX));
+
+    // A meeting can have three further tables. Beyond the first, each takes the room of one line of plots.
+    let rows = &document.rows;
+    let has_tables = [
+        rates::table(rows).is_some(),
+        rows.iter().any(layout::has_good_links),
+        rows.iter().any(layout::is_heard),
+    ];
+    let tables = has_tables.into_iter().filter(|has| *has).count();
+    let open_max = PLOTS_MAX - PLOTS_ABREAST * tables.saturating_sub(1);
+    let (open_plots, folded_plots) = further_plots.split_at(further_plots.len().min(open_max));
 
     page::frame(&summary.lead[0], |xml| {
         if summary.lead.len() > 1 {
