@@ -66,7 +66,11 @@ export function watchDownloads(room: Room): () => void {
     const isBack = isOnline && !wasOnline;
     wasOnline = isOnline;
     if (!isBack) return;
-    for (const transfer of downloads.values()) if (transfer.isWorthRetrying) transfer.retry();
+    for (const transfer of downloads.values()) {
+      // After a restore of the relay, a device can seem removed until a host has connected.
+      transfer.permit();
+      if (transfer.isWorthRetrying) transfer.retry();
+    }
   };
 }
 

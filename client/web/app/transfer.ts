@@ -42,7 +42,7 @@ export class Transfer<Result = unknown> {
   readonly ended: Promise<Result | undefined>;
 
   private result: Result | undefined;
-  private readonly stopper = new AbortController();
+  private stopper = new AbortController();
   private readonly watchers = new Set<() => void>();
 
   /** Begins a transfer, as soon as it has its turn in `queue`. */
@@ -85,9 +85,7 @@ export class Transfer<Result = unknown> {
 
   /** Makes another attempt, if the last one has failed. */
   retry(): void {
-    if (!this.mayRetry) return;
-    this.enter({ name: "queued" });
-    this.queue.add(() => this.attempt());
+    if (this.mayRetry) this.enqueue();
   }
 
   /** Ends the transfer without a result, whatever its state. */
@@ -96,7 +94,7 @@ export class Transfer<Result = unknown> {
     this.end(undefined);
   }
 
-  /** Makes the transfer fail for good, with `reason` as its message. An upload that has been posted still succeeds. */
+  /** Makes the transfer fail until `permit` is called, with `reason` as its message. An upload that has been posted still succeeds. */
   forbid(reason: string): void {
     if (this.stopper.signal.aborted) return;
     const error = new RoomError("invalid", reason);
@@ -104,6 +102,18 @@ export class Transfer<Result = unknown> {
 
     // An attempt that is under way reports its own end.
     if (this.state.name === "queued" || this.state.name === "failed") this.enter({ name: "failed", error });
+  }
+
+  /** Makes another attempt, if `forbid` has made the transfer fail. */
+  permit(): void {
+    if (this.state.name !== "failed" || !this.stopper.signal.aborted) return;
+    this.stopper = new AbortController();
+    this.enqueue();
+  }
+
+  private enqueue(): void {
+    this.enter({ name: "queued" });
+    this.queue.add(() => this.attempt());
   }
 
   private async attempt(): Promise<void> {

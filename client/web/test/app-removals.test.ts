@@ -4,8 +4,9 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { test, type TestContext } from "node:test";
+import { NOT_ADMITTED, Tag } from "../src/relay/frames.js";
 import { App, launchFor, serve } from "./browser.js";
-import { FilePath } from "./file-path.js";
+import { errorFrame, FilePath } from "./file-path.js";
 import { reads, SLOW, until } from "./support.js";
 
 const ICON = await readFile(new URL("../app/icon-192.png", import.meta.url));
@@ -135,4 +136,23 @@ test("a full room explains a cancelled upload, in words and sizes for people", S
     assert.doesNotMatch(await page.locator("#problem").innerText(), /\w\/\w/);
   }
   assert.deepEqual(ben.errors, []);
+});
+
+test("a picture loads once a device is back that has seemed removed, as after a restore", SLOW, async (t) => {
+  const { world, path } = await FilePath.start(t);
+  const proxy = await world.proxy();
+  const ana = await world.found("Ana");
+  const site = await serve(world, { relay: proxy.url });
+  const ben = await App.join(await (await launchFor(world)).newContext(), site, ana, "Ben");
+  path.faultOf = (line) => (line.startsWith("GET") ? { status: 410 } : undefined);
+  await ana.sendFile(new File([ICON], "icon.png", { type: "image/png" }));
+  await ben.shows(".message", "icon.png");
+
+  proxy.toClient = (frame) => [frame.tag === Tag.AUTH_ACK ? errorFrame(NOT_ADMITTED, 0) : frame];
+  await ben.page.reload();
+  await ben.shows(".message", "This device is no longer in the room");
+
+  path.faultOf = () => undefined;
+  proxy.toClient = (frame) => [frame];
+  await ben.page.locator(".file img").waitFor();
 });
