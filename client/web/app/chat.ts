@@ -160,9 +160,9 @@ export function showChat(room: Room, savedId: string, firstId: string | undefine
     const all = [room, ...room.conversations];
     if (!all.includes(current)) {
       unread.markRead(current, [...unread.idsIn(current)]);
-      // The rest of a line that is being typed must not go to the whole room.
+      // What is typed next must not go to the whole room, unless the user has left on purpose and begun no line.
       const box = byId("text", HTMLTextAreaElement);
-      if (box.value) box.blur();
+      if (box.value || list.leaving !== current) box.blur();
       return open(room);
     }
     for (const conversation of all) if (!followed.has(conversation)) follow(conversation);

@@ -120,7 +120,7 @@ export class Composer {
       const conversation = [room, ...room.conversations].find((one) => one.id === id);
       const missing = conversation ? await missingFrom(room, conversation, lines) : [];
       forgetLines(savedId, lines);
-      if (id === undefined) keepUnsent(lines.map(({ text }) => text).join("\n"));
+      if (!conversation) keepUnsent(lines.map(({ text }) => text).join("\n"));
       if (!conversation || missing.length === 0) continue;
 
       const draft = loadDrafts(savedId)[conversation.id] ?? [];

@@ -11,6 +11,8 @@ function buttonIdOf({ id }: Conversation): string {
 }
 
 export class ConversationList {
+  /** The conversation that the user has last chosen to leave. */
+  leaving: Conversation | undefined;
   private shown = "";
 
   constructor(
@@ -29,8 +31,9 @@ export class ConversationList {
     const leave = byId("leave-conversation");
     leave.hidden = current.name === "";
     leave.onclick = () => {
-      if (confirm(`Leave “${titleOf(room, current)}” for good? You will no longer see its messages.`))
-        attempt(() => current.leave());
+      if (!confirm(`Leave “${titleOf(room, current)}” for good? You will no longer see its messages.`)) return;
+      this.leaving = current;
+      attempt(() => current.leave());
     };
     byId("new-conversation").hidden = room.members.length === 0 || room.status === "removed";
 

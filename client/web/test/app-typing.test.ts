@@ -90,6 +90,21 @@ test("a line for a conversation that was still being started is set aside, acros
   assert.deepEqual([await allSent(), await page.locator("#unsent").isVisible()], [[], false]);
 });
 
+test("a line whose conversation has gone by the next page is set aside", SLOW, async (t) => {
+  const { ben, page, holds, allSent } = await start(t);
+  await page.evaluate(HOLD_STORE);
+  await ben.type("a secret\n");
+  await page.evaluate(`{
+    const key = Object.keys(localStorage).find((key) => key.startsWith("drover-drafts-"));
+    const drafts = JSON.parse(localStorage[key]);
+    const lines = JSON.parse(drafts.entered).map((line) => ({ ...line, conversationId: "gone" }));
+    localStorage[key] = JSON.stringify({ ...drafts, entered: JSON.stringify(lines) });
+  }`);
+  await page.reload();
+  await holds("#unsent-text", "a secret");
+  assert.deepEqual(await allSent(), []);
+});
+
 test("a line that is begun while the page or the room loads is kept whole, and is not sent", SLOW, async (t) => {
   const { site, ben, page, holds, allSent } = await start(t);
   const typeAcross = async (finishLoading: () => unknown) => {
