@@ -6,6 +6,7 @@
 //! | [`kind`] | the figures and the performance targets that a scenario declares for its rows |
 //! | [`bounds`] | the verdicts on those targets, and ratios to the raw baselines |
 //! | [`text`] | tables on standard output, plain or in Markdown |
+//! | [`cells`] | the columns and numbers of any table |
 //! | [`layout`] | the figures that are shown for a row |
 //! | [`contest`] | who is ahead in what, if Drover was measured beside other servers |
 //! | [`origin`] | the command, the files and the conditions with which a report can be repeated |
@@ -19,7 +20,7 @@
 //! | [`calls`] | remarks on whose a call's loss is, and on video or voice without a score |
 //! | [`threads`] | each kind of thread's share of the CPU time |
 //! | [`html`] | the page of a measurement |
-//! | [`rates`] | the table and the plots of videos that adapt |
+//! | [`videos`], [`rates`] | the table and the plots of videos that adapt |
 //! | [`page`] | the frame and tables of any page |
 //! | [`chart`] | plots |
 //! | [`tones`] | the colour of a row |
@@ -31,6 +32,7 @@
 mod answer;
 mod bounds;
 mod calls;
+mod cells;
 pub(crate) mod chart;
 pub(crate) mod compare;
 mod contest;
@@ -54,6 +56,7 @@ pub(crate) mod text;
 mod threads;
 pub(crate) mod tones;
 mod traces;
+mod videos;
 pub(crate) mod xml;
 
 use crate::base::error::{Doing as _, Error};
@@ -212,7 +215,7 @@ fn shard_loads(rows: &[RowDocument]) -> impl Iterator<Item = (String, String)> {
 
         let mut text = format!("busy for {} of the time", loads.join(", "));
         if let Some(mib) = row.median(figure::MEMORY_MIB) {
-            text += &format!("; the relay had {} MiB of memory", text::number(mib, 0));
+            text += &format!("; the relay had {} MiB of memory", cells::number(mib, 0));
         }
         Some((format!("Shards of {label}"), text))
     })

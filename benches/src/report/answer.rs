@@ -1,12 +1,12 @@
 //! Sums up a measurement in the few sentences that its report gives as the answer, and chooses the figure that they
 //! are about. It uses the values of an invalid row only if no row is valid, and then says so.
 
+use super::cells::number;
 use super::contest::Contest;
 use super::document::{Document, RowDocument};
 use super::labels::{self, Sweep, listed};
 use super::layout::{PLOTTED, adapts, is_video, question};
-use super::text::number;
-use super::{bounds, calls, drift, held, limits, rates, repeats, threads, traces};
+use super::{bounds, calls, drift, held, limits, repeats, threads, traces, videos};
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::Direction;
@@ -276,7 +276,7 @@ fn detailed(row: &RowDocument, figure: &Figure) -> Option<String> {
     }
 
     let rate = |video| row.median(figure::VIDEO_N_DELIVERED_KBIT_PER_S.of(video));
-    let rates = Vec::from_iter(rates::videos(row).into_iter().filter_map(rate));
+    let rates = Vec::from_iter(videos::numbers(row).into_iter().filter_map(rate));
     let mut said = match &rates[..] {
         [] => value,
         few if few.len() <= LISTED_MAX => {

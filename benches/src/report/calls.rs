@@ -1,9 +1,9 @@
 //! Remarks on calls whose figures could mislead: loss that was not the server's, and video or voice without a score.
 
+use super::cells::number;
 use super::document::RowDocument;
 use super::labels;
 use super::layout::is_heard;
-use super::text::number;
 use crate::figure;
 use crate::figure::Figure;
 

@@ -3,7 +3,7 @@
 //! Each is drawn twice, wide and narrow, because text that is scaled down with a plot cannot be read. The page's style shows
 //! the narrow one on a phone, and where several stand side by side. The wide one is also kept as a file of its own.
 
-use super::text::{number, wrap};
+use super::cells::{number, wrap};
 use super::tones::Tone;
 use super::xml::Xml;
 

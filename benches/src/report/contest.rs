@@ -6,10 +6,10 @@ mod verdict;
 use super::chart::{Axis, Plots, Series, section};
 use super::document::{Document, RowDocument};
 
+use super::cells::Column;
 use super::labels::{self, distinct, labelling, listed};
 use super::layout::is_video;
 use super::page::{self, Line};
-use super::text::Column;
 use super::tones;
 use super::xml::Xml;
 use crate::figure;

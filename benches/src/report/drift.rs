@@ -1,8 +1,8 @@
 //! Says when the end of a run differs from its beginning, so that nobody takes the run's mean for a steady state.
 
+use super::cells::number;
 use super::document::RowDocument;
 use super::labels;
-use super::text::number;
 use crate::figure::series::{FIRST_TENTH, LAST_TENTH};
 
 /// A rate drifts if that of one tenth is more than this many times that of the other.

@@ -3,16 +3,16 @@
 
 use super::answer::{Summary, lead};
 use super::bounds;
+use super::cells::{Column, LISTENER_LEGEND, PATH_LEGEND, columns, listener_columns, number, path_columns};
 use super::chart::{self, Axis, Bar, Group, LINES_MAX, Plots, Series, section};
 use super::contest::Contest;
 use super::document::{Document, Multiple, RowDocument, SCHEMA};
 use super::labels::{self, Sweep, marked};
 use super::layout::{self, CALLS_OVER_TIME, PICTURES_OVER_TIME, PLOTTED, is_video, question};
 use super::page::{self, Line};
-use super::text::{Column, LISTENER_LEGEND, PATH_LEGEND, columns, listener_columns, number, path_columns};
 use super::tones::Tone;
 use super::xml::Xml;
-use super::{origin, rates, threads};
+use super::{origin, threads, videos};
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::Direction;
@@ -46,7 +46,7 @@ pub(super) fn page(document: &Document) -> String {
     // A meeting can have three further tables. Beyond the first, each takes the room of one line of plots.
     let rows = &document.rows;
     let has_tables = [
-        rates::table(rows).is_some(),
+        videos::table(rows).is_some(),
         rows.iter().any(layout::has_good_links),
         rows.iter().any(layout::is_heard),
     ];
@@ -226,7 +226,7 @@ impl<'a> Shown<'a> {
         self.tables(xml, "Results", all);
 
         for (cells, text) in [
-            (rates::table(rows), rates::LEGEND),
+            (videos::table(rows), videos::LEGEND),
             (threads::table(rows), threads::LEGEND),
         ] {
             if let Some(cells) = cells {

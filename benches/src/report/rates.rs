@@ -1,44 +1,14 @@
-//! The rates of videos whose senders adapt: a table with each video, and plots over time beside the capacity that each has.
+//! The rates of videos whose senders adapt, plotted over time beside the capacity that each has.
 
 use super::chart::{self, Axis, LINES_MAX, Plots, Series};
 use super::document::RowDocument;
 use super::html::Shown;
-use super::labels;
 use super::link::{TIME_TITLE, first_run};
-use super::text::Column;
 use super::tones::Tone;
+use super::videos;
 use crate::figure;
 use crate::figure::Figure;
 use crate::figure::link::DIRECTIONS;
-use std::collections::BTreeSet;
-
-pub(super) const LEGEND: &str = "A video's rates count from its own start. Jain's index, which is 1 if all videos get the \
-    same, counts only the time in which all of them run.";
-
-/// The numbers of the row's videos that have figures of their own.
-pub(super) fn videos(row: &RowDocument) -> BTreeSet<usize> {
-    let number = |key: &String| figure::VIDEO_N_DELIVERED_KBIT_PER_S.member(key)?.parse().ok();
-    row.median.keys().filter_map(number).collect()
-}
-
-/// The cells of a table with a line for each of those videos, beginning with its header. `None` if no row has several.
-pub(super) fn table(rows: &[RowDocument]) -> Option<Vec<Vec<String>>> {
-    let figures = [
-        figure::VIDEO_N_TARGET_KBIT_PER_S,
-        figure::VIDEO_N_DELIVERED_KBIT_PER_S,
-    ];
-    let mut lines = vec![vec!["Each video".to_owned()]];
-    lines[0].extend(figures.map(|figure| figure.title()));
-
-    for (row, label) in rows.iter().zip(labels::short(rows)) {
-        for number in videos(row) {
-            let mut line = vec![format!("{}, video {number}", labels::marked(row, &label))];
-            line.extend(figures.map(|figure| Column::of(&figure.of(number)).cell(row)));
-            lines.push(line);
-        }
-    }
-    (lines.len() > 1).then_some(lines)
-}
 
 impl Shown<'_> {
     /// Plots the delivered rates of all rows together.
@@ -86,10 +56,13 @@ impl Shown<'_> {
 
 /// A line for each video that has this figure in the row's first run.
 fn each_video(row: &RowDocument, figure: Figure) -> Vec<Series> {
-    let lines = videos(row).into_iter().enumerate().map(|(tone, number)| {
-        let points = first_run(&row.picture_series, figure.of(number).key);
-        Series::new(format!("video {number}"), Tone::Result(tone), points)
-    });
+    let lines = videos::numbers(row)
+        .into_iter()
+        .enumerate()
+        .map(|(tone, number)| {
+            let points = first_run(&row.picture_series, figure.of(number).key);
+            Series::new(format!("video {number}"), Tone::Result(tone), points)
+        });
     lines.collect()
 }
 
