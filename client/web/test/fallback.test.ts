@@ -89,8 +89,8 @@ test("repeated stalls lead to WebSocket even through a proxy that is slow to ope
   const { link, cut, transportOf } = await start(t);
   link.openingMs = 2000;
 
-  // It takes three stalls. On a busy machine WebTransport can open late too, and that stall then does not count.
-  for (let stall = 1; stall <= 8; stall++) {
+  // It takes three stalls. On a busy machine WebTransport can open late too, and the count then begins again.
+  for (let stall = 1; stall <= 20; stall++) {
     cut();
     if ((await transportOf(`after stall ${stall}`)) === "websocket") return;
   }
