@@ -2,14 +2,15 @@
 //! [`crate::Event::Call`] on their subscription. Needs protocol version 3; joining asks for 4.
 
 mod rejoin;
+#[cfg(test)]
+mod tests;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use drover_wire::id::{CallId, GroupId};
 use drover_wire::weald::frame::Frame;
 use futures_util::FutureExt as _;
-use tokio::time::Instant;
 
 use crate::error::{Error, Refusal};
 use crate::limits::{CALL_BODY_BYTES_MAX, MEDIA_BYTES_MAX};

@@ -46,8 +46,6 @@ pub struct State {
     /// The one invite code that is good.
     pub code: String,
     pub connects: u64,
-    /// For each CALL frame, the number of its connection and its kind. Connections count from 1.
-    pub call_signals: Vec<(u64, u8)>,
 }
 
 #[derive(Clone)]
@@ -75,7 +73,6 @@ impl FakeRelay {
             admitted: None,
             code: "000000000000".into(),
             connects: 0,
-            call_signals: Vec::new(),
         }));
         let relay = Self { state, url };
         let this = relay.clone();
@@ -269,11 +266,7 @@ impl Handshake {
                 (vec![(peer, out)], false)
             }
             Frame::Bye { .. } => (vec![], true),
-            Frame::Call { kind, .. } if self.ready => {
-                state.call_signals.push((peer, kind));
-                (vec![], false)
-            }
-            Frame::Media { .. } if self.ready => (vec![], false),
+            Frame::Call { .. } | Frame::Media { .. } if self.ready => (vec![], false),
             frame if self.ready => match state.services.answer(&frame) {
                 Some(answer) => (vec![(peer, answer)], false),
                 None => (state.model.frame(peer, message), false),
