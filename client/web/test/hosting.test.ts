@@ -5,6 +5,7 @@ import { test } from "node:test";
 import { utf8 } from "../src/bytes.js";
 import { asBytes } from "../src/relay/cbor.js";
 import { refusal, Tag } from "../src/relay/frames.js";
+import { errorFrame } from "./file-path.js";
 import { agree, deviceOf, flush, names, reads, SLOW, texts, until, watchKnocks, World, type Proxy } from "./support.js";
 
 /** The library pauses for this long after a lasting refusal, so whatever is quicker has not waited for that. */
@@ -121,6 +122,24 @@ test("a row of guests costs one ACCESS frame each", SLOW, async (t) => {
   const tags = recordTags(proxy);
   for (const name of ["Carol", "Dave", "Erin"]) await world.add(alice, name);
   assert.equal(tags.filter((tag) => tag === Tag.ACCESS).length, 3);
+});
+
+test("an invite waits out the relay's limit on requests, but not a suspension", SLOW, async (t) => {
+  const world = await World.start(t);
+  const proxy = await world.proxy();
+  const alice = await world.found("Alice", { relay: proxy.url });
+  await world.add(alice, "Bob");
+
+  const waitsS = [1, 1];
+  proxy.toClient = (frame) => {
+    const waitS = frame.tag === Tag.INVITE ? waitsS.shift() : undefined;
+    return [waitS ? errorFrame("quota/rate_limited", waitS) : frame];
+  };
+  const { id } = await alice.invite();
+  assert.deepEqual([waitsS, alice.invites.map((invite) => invite.id)], [[], [id]]);
+
+  waitsS.push(300);
+  await assert.rejects(alice.invite(), { code: "refused", retryAfterMs: 300_000 });
 });
 
 test("a host that wrongly takes its own access set for the newest undoes no other host's change", SLOW, async (t) => {

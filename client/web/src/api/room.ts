@@ -7,7 +7,7 @@ import type { TransferOptions } from "../device/meter.js";
 import type { FileExpiry } from "../device/orders.js";
 import type { Session } from "../device/session.js";
 import { Diagnostics, type Diagnostic } from "../diagnostics.js";
-import { RoomError } from "../error.js";
+import { isRefusal, RoomError } from "../error.js";
 import type { Attachment, Data, Entry, Message } from "../format/entries.js";
 import { originOf, parseLink } from "../format/invite.js";
 import type { Call, CallFrame } from "../live/call.js";
@@ -15,6 +15,7 @@ import type { Channel } from "../log/channel.js";
 import { codeOf } from "../membership/rejoin.js";
 import { NAME_LENGTH_MAX } from "../mls/leaf.js";
 import { Connection } from "../relay/connection.js";
+import { RATE_LIMIT_PAUSE_MS_MAX, RATE_LIMITED } from "../relay/frames.js";
 import { formatCode, parseCode } from "../relay/records.js";
 import type { ConnectOptions, Transport } from "../relay/transport.js";
 import { failedStoresReleased } from "../store/lease.js";
@@ -322,12 +323,10 @@ export class Room extends Conversation {
   /**
    * Makes an invite for one device, valid for a week. The guest gets in while any host is online. Needs a connection.
    * Rejects with `refused` and the `relayCode` `quota/seats_exhausted` if the room has reached its limit on devices.
+   * A relay takes 30 invites a minute, so a further one waits for the next minute.
    */
   async invite({ host = false }: { host?: boolean } = {}): Promise<Invite> {
-    const { invites } = this.self.membership;
-    const connection = await this.runtime.writableConnection();
-    this.requireHost();
-    const invite = await this.progress.during("the relay to store an invite", invites.issue(connection, host));
+    const invite = await this.issueInvite(host);
     await this.progress.until("the relay to pass an invite on to the other hosts", () => this.hasSentNotes);
     return invite;
   }
@@ -525,6 +524,23 @@ export class Room extends Conversation {
     await turns.release();
     clearTimeout(abandonTimer);
     await this.runtime.lease.release();
+  }
+
+  /** Has the relay store a new invite, and waits out its limit on requests. */
+  private async issueInvite(makesHost: boolean): Promise<Invite> {
+    const { invites } = this.self.membership;
+    for (;;) {
+      const connection = await this.runtime.writableConnection();
+      this.requireHost();
+      try {
+        return await this.progress.during("the relay to store an invite", invites.issue(connection, makesHost));
+      } catch (error) {
+        // A suspension has the same code, but a longer wait.
+        const timeoutMs = isRefusal(error, RATE_LIMITED) ? (error as RoomError).retryAfterMs : 0;
+        if (timeoutMs === 0 || timeoutMs > RATE_LIMIT_PAUSE_MS_MAX) throw error;
+        await this.progress.until("the relay to take more invites", () => false, { timeoutMs });
+      }
+    }
   }
 
   /** Whether the relay has stored all of this device's notes, which are control payloads such as a shared invite. */

@@ -12,7 +12,7 @@ import { DELETION_DELAY_MS, recordOf, type Subject } from "../format/order.js";
 import { askBlob, beginChain, DOES_NOT_FIT, lastSequence, storeManifest, unlist } from "../log/retention.js";
 import { encode, type Value } from "../relay/cbor.js";
 import type { Connection } from "../relay/connection.js";
-import { GROUP_UNKNOWN, NOT_ADMITTED } from "../relay/frames.js";
+import { GROUP_UNKNOWN, NOT_ADMITTED, RATE_LIMITED } from "../relay/frames.js";
 import type { ConnectOptions } from "../relay/transport.js";
 import type { Device } from "./device.js";
 import { OrderSteps } from "./order-steps.js";
@@ -267,7 +267,7 @@ export class OrderKeeper {
       return true;
     } catch (error) {
       const code = error instanceof RoomError ? error.relayCode : undefined;
-      if (code === undefined || code === "quota/rate_limited" || code.startsWith("retry/")) throw error;
+      if (code === undefined || code === RATE_LIMITED || code.startsWith("retry/")) throw error;
       this.device.room.diagnose("the relay has refused a request for an order on files", error);
       return false;
     }

@@ -4,10 +4,9 @@
 import { throwIfAborted, unlessAborted } from "../abort.js";
 import { isRefusal, type RoomError } from "../error.js";
 import type { Connection } from "../relay/connection.js";
+import { RATE_LIMITED } from "../relay/frames.js";
 import type { Turns } from "../store/turns.js";
 import type { Session } from "./session.js";
-
-const RATE_LIMITED = "quota/rate_limited";
 
 /** The refusal of a relay that is stopping, or that hands the workspace to another node. */
 const FAILOVER = "retry/failover";

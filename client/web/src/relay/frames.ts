@@ -36,6 +36,7 @@ export const ENC_MLS = 1;
 
 export const NOT_ADMITTED = "denied/writer_not_in_access_set";
 export const GROUP_UNKNOWN = "denied/group_unknown";
+export const RATE_LIMITED = "quota/rate_limited";
 /** The relay's one answer to a JOIN that it refuses, whatever the cause. */
 export const JOIN_REFUSED = "quota/seats_exhausted";
 /** The same code as an answer to a new invite, where it means that the workspace has all the devices that it may. */
