@@ -317,7 +317,10 @@ async fn an_upload_passes_a_firewall_that_refuses_content_range() {
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
     let firewall = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let public_url = format!("http://{}", firewall.local_addr().unwrap());
-    let mut site = Site::new(&[("DROVER_PUBLIC_URL", &public_url)]).await;
+    let mut site = Site::new(&[]).await;
+    site.relay.set("DROVER_PUBLIC_URL", &public_url);
+    site.restart().await;
+    let (note_refusal, refusals) = channel();
     let relay = site.relay.address();
     tokio::spawn(async move {
         loop {
@@ -327,6 +330,7 @@ async fn an_upload_passes_a_firewall_that_refuses_content_range() {
 
             if head.contains("content-range") {
                 let refusal = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n";
+                note_refusal.send(()).unwrap();
                 client.write_all(refusal).await.unwrap();
             } else {
                 let mut relay = tokio::net::TcpStream::connect(&relay).await.unwrap();
@@ -340,5 +344,6 @@ async fn an_upload_passes_a_firewall_that_refuses_content_range() {
     let content = vec![7; 1 << 20];
     site.member.transfer = site.member.transfer.retries(0);
     let hash = site.member.upload(&content).await.unwrap();
+    assert_eq!(refusals.try_iter().count(), 1);
     assert_eq!(site.member.download(hash).await, Some(content));
 }
