@@ -6,6 +6,7 @@
 //! | [`spawn`] | a relay of this binary on a temporary directory |
 //! | [`operator`] | a running relay, through its private listener |
 //! | [`metrics`] | the relay's page `/metrics` |
+//! | [`drops`] | the frames that the relay has dropped, by their reason |
 //! | [`peers`] | equivalent workloads on Redis, NATS, coturn and moq-relay |
 //! | [`baseline`] | the same work without a relay: echo, fan-out, append, stream, forwarding |
 //! | [`competitor`] | bulk transfers that compete for the link |
@@ -19,6 +20,7 @@
 pub(crate) mod baseline;
 pub(crate) mod competitor;
 pub(crate) mod cores;
+pub(crate) mod drops;
 pub(crate) mod keyspace;
 pub(crate) mod measure;
 pub(crate) mod metrics;

@@ -5,6 +5,7 @@
 mod share;
 mod videos;
 
+use crate::drops::{Drops, Reason};
 use crate::frame::VideoPiece;
 use crate::limits::{LANE_AGE_MS_MAX, LANE_FRAMES_MAX};
 use bytes::Bytes;
@@ -83,27 +84,28 @@ impl Lane {
         }
     }
 
-    /// Queues one frame. Returns the number of frames shed: the expired ones, those that made room for it, and those that
+    /// Queues one frame. Returns the frames shed: the expired ones, those that made room for it, and those that
     /// a key frame has made needless. With [`LaneLimit::Lab`], the frame must have its WebSocket header.
-    pub fn push(&mut self, mono_ms: u64, frame: Bytes) -> usize {
+    pub fn push(&mut self, mono_ms: u64, frame: Bytes) -> Drops {
         let piece = self.limit.video_in(ws::payload(&frame));
         let frame = QueuedFrame {
             queued_ms: mono_ms,
             bytes: frame,
         };
 
-        let mut shed = self.expire_unmarked(mono_ms);
+        let mut shed = Drops::of(Reason::TooOld, self.expire_unmarked(mono_ms));
         if let Some(piece) = piece {
-            shed += self.videos.skip_if_behind(piece, mono_ms);
+            shed.count(Reason::SkippedGroup, self.videos.skip_if_behind(piece, mono_ms));
             if self.videos.is_skipping(piece, mono_ms) {
-                return shed + 1;
+                shed.count(Reason::SkippedGroup, 1);
+                return shed;
             }
         }
-        shed += self.make_room_for(&frame, mono_ms);
+        shed.count(Reason::QueueFull, self.make_room_for(&frame, mono_ms));
 
         match piece {
             // Making room may have given up this very video.
-            Some(piece) if self.videos.is_skipping(piece, mono_ms) => shed += 1,
+            Some(piece) if self.videos.is_skipping(piece, mono_ms) => shed.count(Reason::SkippedGroup, 1),
             Some(piece) if self.videos.has_place_for(piece) => self.videos.push(piece, frame),
             _ => {
                 self.cost += frame.cost();
@@ -136,10 +138,10 @@ impl Lane {
         }
     }
 
-    /// Sheds the frames that are too old at this time, and returns their number. The limit is [`LANE_AGE_MS_MAX`], but
-    /// seconds for video.
-    pub fn expire(&mut self, mono_ms: u64) -> usize {
-        self.expire_unmarked(mono_ms) + self.videos.expire(mono_ms)
+    /// Sheds the frames that are too old at this time. The limit is [`LANE_AGE_MS_MAX`], but seconds for video.
+    pub fn expire(&mut self, mono_ms: u64) -> Drops {
+        let frames = self.expire_unmarked(mono_ms) + self.videos.expire(mono_ms);
+        Drops::of(Reason::TooOld, frames)
     }
 
     /// How long the oldest frame of marked video has waited, or 0 if none waits.
@@ -160,11 +162,11 @@ impl Lane {
         old
     }
 
-    /// Lets the connection's other output go first, until [`Self::share_path`]. Unmarked frames are shed for that, and
-    /// their number is returned. Video only waits, since dropping any of it would spoil a whole group of pictures.
-    pub fn give_way(&mut self) -> usize {
+    /// Lets the connection's other output go first, until [`Self::share_path`]. Unmarked frames are shed for that.
+    /// Video only waits, since dropping any of it would spoil a whole group of pictures.
+    pub fn give_way(&mut self) -> Drops {
         self.share.hold_video();
-        self.expire_unmarked(u64::MAX)
+        Drops::of(Reason::GaveWay, self.expire_unmarked(u64::MAX))
     }
 
     /// Holds video back or lets it go on, so that it leaves half of the path to stored messages. Call it after each write,
@@ -246,10 +248,10 @@ impl Lane {
         }
     }
 
-    /// Drops all video that is not partly written, and returns the number of its frames.
-    pub fn drop_video(&mut self) -> usize {
+    /// Drops all video that is not partly written, because the connection is closing.
+    pub fn drop_video(&mut self) -> Drops {
         self.share = Share::default();
-        std::mem::take(&mut self.videos).len()
+        Drops::of(Reason::Undeliverable, std::mem::take(&mut self.videos).len())
     }
 
     /// Chooses what bounds the queue.
@@ -325,13 +327,13 @@ mod tests {
     fn a_full_lane_drops_the_oldest() {
         let mut lane = Lane::default();
         for n in 0..64 {
-            assert_eq!(lane.push(0, frame(n)), 0);
+            assert_eq!(lane.push(0, frame(n)), Drops::NONE);
         }
-        assert_eq!(lane.push(0, frame(64)), 1);
+        assert_eq!(lane.push(0, frame(64)), Drops::of(Reason::QueueFull, 1));
         assert_eq!(waiting(&lane), (1..=64).collect::<Vec<_>>());
         // A partly written frame is kept.
         assert_eq!(lane.advance(4), 0);
-        assert_eq!(lane.push(0, frame(65)), 1);
+        assert_eq!(lane.push(0, frame(65)).total(), 1);
         assert_eq!(lane.pieces().next().unwrap().len(), 6);
         let rest: Vec<u8> = [1].into_iter().chain(3..=65).collect();
         assert_eq!(waiting(&lane), rest);
@@ -344,7 +346,7 @@ mod tests {
     /// Queues pieces of a picture until one is shed, and returns how many the lane held before that.
     fn fill(lane: &mut Lane, mono_ms: u64) -> usize {
         let piece = Bytes::from(vec![0; 1100]);
-        while lane.push(mono_ms, piece.clone()) == 0 {}
+        while lane.push(mono_ms, piece.clone()) == Drops::NONE {}
         lane.len()
     }
 
@@ -355,7 +357,7 @@ mod tests {
         assert!((LANE_BYTES_MAX / 1200..LANE_BYTES_MAX / 1100).contains(&pieces));
 
         // A frame of three pieces' size displaces about three.
-        let shed = lane.push(0, Bytes::from(vec![9; 3300]));
+        let shed = lane.push(0, Bytes::from(vec![9; 3300])).total();
         assert!((2..=3).contains(&shed), "{shed}");
         assert_eq!(waiting(&lane).last(), Some(&9));
     }
@@ -363,7 +365,7 @@ mod tests {
     #[test]
     fn empty_frames_do_not_make_a_lane_for_video_grow_without_end() {
         let mut lane = for_video();
-        let shed: usize = (0..200_000).map(|_| lane.push(0, Bytes::new())).sum();
+        let shed: usize = (0..200_000).map(|_| lane.push(0, Bytes::new()).total()).sum();
         assert!(shed > 0);
     }
 
@@ -393,10 +395,14 @@ mod tests {
         lane.push(100, frame(1));
         lane.push(101, frame(2));
         lane.push(102, frame(3));
-        assert_eq!(lane.expire(300), 0);
-        assert_eq!(lane.expire(301), 1);
+        assert_eq!(lane.expire(300), Drops::NONE);
+        assert_eq!(lane.expire(301), Drops::of(Reason::TooOld, 1));
         lane.advance(1);
-        assert_eq!(lane.push(400, frame(4)), 1, "3 goes, 2 is begun");
+        assert_eq!(
+            lane.push(400, frame(4)),
+            Drops::of(Reason::TooOld, 1),
+            "3 goes, 2 is begun"
+        );
         assert_eq!(waiting(&lane), [2, 4]);
         assert_eq!(lane.advance(9 + 10 + 7), 7);
         assert!(lane.is_empty() && !lane.is_begun());
@@ -412,12 +418,12 @@ mod tests {
         lane.put_first(frame(101));
         assert_eq!(waiting(&lane), [1, 100, 101, 2]);
 
-        let shed: usize = (3..=66).map(|n| lane.push(0, frame(n))).sum();
-        assert_eq!((shed, lane.expire(1000)), (1, 64));
+        let shed: usize = (3..=66).map(|n| lane.push(0, frame(n)).total()).sum();
+        assert_eq!((shed, lane.expire(1000).total()), (1, 64));
         assert_eq!(lane.first_bytes(), 26);
         lane.advance(26);
         lane.push(1000, frame(3));
-        assert_eq!((lane.first_bytes(), lane.expire(2000)), (0, 1));
+        assert_eq!((lane.first_bytes(), lane.expire(2000).total()), (0, 1));
     }
 
     #[test]

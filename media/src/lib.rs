@@ -41,6 +41,7 @@
 //! | `activity` | when a call was last active |
 //! | `sources` | the addresses from which participants are connected |
 //! | [`lane`] | one recipient's MEDIA queue, bounded in size and age, with a queue for each video |
+//! | [`drops`] | why a frame waits or is dropped |
 //! | `unconfirmed` | how much of a call may be on its way to a peer that has not confirmed it |
 //! | [`limits`] | the fixed limits of docs/protocol/calls.md |
 
@@ -51,6 +52,7 @@
 mod activity;
 pub mod budget;
 pub mod calls;
+pub mod drops;
 pub mod frame;
 pub mod lane;
 pub mod limits;
@@ -60,6 +62,7 @@ mod unconfirmed;
 
 pub use budget::Sender;
 pub use calls::{Calls, JoinRefused, Participant, check_room};
+pub use drops::{Drops, Reason};
 pub use frame::{MediaFrame, VideoPiece};
 pub use lane::{Lane, LaneLimit};
 pub use table::CallTable;

@@ -246,7 +246,7 @@ impl World {
         person.accepted_total += 1;
         for recipient in to {
             let recipient = &mut self.people[recipient];
-            recipient.shed += recipient.lane.push(now_ms, bytes.clone()) as u64;
+            recipient.shed += recipient.lane.push(now_ms, bytes.clone()).total() as u64;
             recipient.queued += 1;
             assert!(recipient.lane.len() <= LANE_FRAMES_MAX);
         }
@@ -293,7 +293,7 @@ impl World {
                 continue;
             }
             let person = &mut self.people[who];
-            person.shed += person.lane.expire(now_ms) as u64;
+            person.shed += person.lane.expire(now_ms).total() as u64;
             let begun = person.lane.is_begun();
             let whole: Vec<Vec<u8>> = person.lane.pieces().map(<[u8]>::to_vec).collect();
             let is_full = self.kinds[who] == Kind::Slow && !begun && self.random.one_in(3);

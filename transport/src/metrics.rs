@@ -15,6 +15,7 @@ use drover_engine::Cause;
 use drover_engine::core::Counter;
 use drover_engine::core::effects::CloseReason;
 use drover_engine::core::refusal_log::{FIXED, RefusalLog};
+use drover_media::{Drops, Reason};
 use std::sync::Arc;
 
 /// The buckets of [`Metrics::turn_us`]: recorded in microseconds, reported in seconds.
@@ -54,7 +55,7 @@ pub(crate) struct Metrics {
     pub(crate) bytes_out: Counter,
     pub(crate) messages_in: Counter,
     pub(crate) messages_out: Counter,
-    pub(crate) media_shed: Counter,
+    media_shed: [Counter; Reason::ALL.len()],
     pub(crate) media_held: Counter,
     pub(crate) copied_bytes: Counter,
     pub(crate) migrated: Counter,
@@ -121,6 +122,14 @@ impl Metrics {
         self.refusals
             .refused(now_ms, "tasks", "TasksMax=, pids.max or ulimit -u");
         Cause::OutOfTasks
+    }
+
+    /// Counts MEDIA frames that were dropped for a recipient.
+    #[inline]
+    pub(crate) fn count_drops(&self, drops: &Drops) {
+        for (reason, frames) in drops.iter() {
+            self.media_shed[reason as usize].add(frames as u64);
+        }
     }
 
     /// Copies the statistics of the driver's receive pool.
@@ -201,8 +210,10 @@ pub struct Snapshot {
     pub messages_in: u64,
     /// Messages the engine queued.
     pub messages_out: u64,
-    /// MEDIA frames that were dropped for a recipient, because its media queue was full or they were too old.
+    /// MEDIA frames that were dropped for a recipient.
     pub media_shed: u64,
+    /// The same frames by their reason, in the order of [`Reason::ALL`].
+    pub media_shed_by_reason: [u64; Reason::ALL.len()],
     /// Bytes of queued messages that were copied on their way to a socket instead of being written in place.
     pub copied_bytes: u64,
     /// Connections moved to another shard.
@@ -300,7 +311,6 @@ impl Snapshot {
             (&mut self.bytes_out, bytes_out),
             (&mut self.messages_in, messages_in),
             (&mut self.messages_out, messages_out),
-            (&mut self.media_shed, media_shed),
             (&mut self.copied_bytes, copied_bytes),
             (&mut self.migrated, migrated),
             (&mut self.peer_lost, peer_lost),
@@ -322,5 +332,9 @@ impl Snapshot {
         for (sum, counter) in self.closed.iter_mut().zip(closed) {
             *sum += counter.get();
         }
+        for (sum, counter) in self.media_shed_by_reason.iter_mut().zip(media_shed) {
+            *sum += counter.get();
+        }
+        self.media_shed = self.media_shed_by_reason.iter().sum();
     }
 }

@@ -236,6 +236,7 @@ catalogue! {
         REPLAYER_P99_MS = Figure::new("replayer_p99_ms", "p99 at the replaying participant", "ms", 1, Less, Largest);
         REPLAYED_MB = Figure::new("replayed_mb", "replayed", "MB", 1, Neither, Sum);
         OLDER_THAN_500_MS = Figure::new("older_than_500_ms", "frames older than 500 ms", "", 0, Less, Sum);
+        SHED_FOR_REASON = Figure::new("shed_for_*", "dropped by the relay for a reason", "", 0, Neither, Shared);
         HELD = Figure::new("held", "held by the relay", "", 0, Neither, Shared);
         REPEATED_PERCENT = Figure::new("repeated_percent", "packets that the relay sent twice", "%", 1, Neither, Shared);
         SENDER_REPEATED_PERCENT = Figure::new("sender_repeated_percent", "packets that the senders sent twice", "%", 1, Neither, Mean(&DUE));

@@ -6,6 +6,7 @@ use super::labels;
 use super::layout::is_heard;
 use crate::figure;
 use crate::figure::Figure;
+use std::collections::BTreeMap;
 
 /// The figures that count drops outside the server, each with the words before and after its value.
 const DROPS: [(Figure, &str, &str); 3] = [
@@ -30,6 +31,7 @@ pub(super) fn remarks(rows: &[RowDocument]) -> Vec<String> {
     let mut remarks = Vec::new();
     for (row, label) in rows.iter().zip(labels::short(rows)) {
         remarks.extend(whose_loss(row, &label));
+        remarks.extend(why_dropped(row, &label));
         remarks.extend(socket_drops(row, &label));
     }
 
@@ -73,6 +75,31 @@ fn whose_loss(row: &RowDocument, label: &str) -> Option<String> {
     let shed = row.median(figure::SHED);
     parts.extend(shed.map(|shed| format!("the relay dropped {}", number(shed, 0))));
     Some(format!("{label} lost {lost} frames: {}.", parts.join("; ")))
+}
+
+/// A sentence on the reasons for which the relay has dropped frames in any run, the commonest first.
+fn why_dropped(row: &RowDocument, label: &str) -> Option<String> {
+    let mut by_reason = BTreeMap::<&str, f64>::new();
+    for (key, frames) in row.runs.iter().flatten() {
+        if let Some(reason) = figure::SHED_FOR_REASON.member(key)
+            && *frames > 0.0
+        {
+            *by_reason.entry(reason).or_default() += frames;
+        }
+    }
+    if by_reason.is_empty() {
+        return None;
+    }
+
+    let mut counts = Vec::from_iter(by_reason);
+    counts.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    let parts = counts
+        .iter()
+        .map(|(reason, frames)| format!("{reason} {}", number(*frames, 0)));
+    let parts = Vec::from_iter(parts).join(", ");
+    Some(format!(
+        "{label}: frames that the relay dropped in all runs, by reason: {parts}."
+    ))
 }
 
 /// A sentence on the packets that the relay has dropped itself in any run. They cost time even if a stream repairs them.
@@ -124,6 +151,16 @@ mod tests {
             ""
         );
         assert_eq!(remarks_on(&[(figure::LOST, 9.0), (figure::SHED, 9.0)]), "");
+    }
+
+    #[test]
+    fn the_reasons_of_drops_are_named_only_if_there_are_any() {
+        let shed = |reason, frames| (figure::SHED_FOR_REASON.of(reason), frames);
+        assert_eq!(
+            remarks_on(&[shed("outage", 2.0), shed("too_old", 0.0), shed("window", 30.0)]),
+            "media: frames that the relay dropped in all runs, by reason: window 30, outage 2."
+        );
+        assert_eq!(remarks_on(&[shed("window", 0.0)]), "");
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::figure;
 use crate::figure::inflight::{Latencies, latencies, record};
 use crate::link;
 use crate::server::competitor;
+use crate::server::drops::DropCounts;
 use crate::server::measure::{MeasuredRun, Row, Window};
 use proxy::Proxy;
 use std::ops::Range;
@@ -170,6 +171,8 @@ struct Course<'a> {
     spoken: u64,
     ages: Latencies,
     window: Option<Window<'a>>,
+    /// What the relay had dropped before the first frame that counts.
+    earlier_drops: DropCounts,
 }
 
 impl<'a> Course<'a> {
@@ -183,6 +186,7 @@ impl<'a> Course<'a> {
             spoken: 0,
             ages: latencies(),
             window: None,
+            earlier_drops: DropCounts::default(),
         }
     }
 
@@ -211,9 +215,15 @@ impl<'a> Course<'a> {
             link::reshape(&Vec::from_iter(pairs(self.path.link).chain(pairs(changes))))?;
         }
         if seq == self.counted.start {
+            self.earlier_drops = self.drops();
             self.window = Some(Window::open(self.bench.server.as_ref())?);
         }
         Ok(())
+    }
+
+    fn drops(&self) -> DropCounts {
+        let page = self.bench.metrics();
+        page.as_ref().map(DropCounts::of).unwrap_or_default()
     }
 
     fn hear(&mut self, seq: u64, speaker: u8) {
@@ -225,6 +235,7 @@ impl<'a> Course<'a> {
 
     fn finish(self) -> Result<MeasuredRun, Error> {
         let heard = self.ages.len();
+        let drops = self.drops();
         let window = self.window.expect("the call has passed its first counted frame");
         let mut run = window.close(heard, self.ages)?;
         let lost = self.spoken.saturating_sub(heard);
@@ -232,6 +243,7 @@ impl<'a> Course<'a> {
             figure::LOST_PERCENT,
             100.0 * lost as f64 / self.spoken.max(1) as f64,
         ));
+        run.extra.extend(drops.since(&self.earlier_drops));
         Ok(run)
     }
 }

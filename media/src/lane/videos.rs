@@ -193,6 +193,7 @@ impl Videos {
 mod tests {
     use super::super::{LANE_BYTES_MAX, Lane, LaneLimit};
     use super::*;
+    use crate::drops::{Drops, Reason};
     use bytes::Bytes;
     use drover_wire::id::CallId;
     use drover_wire::weald::frame::Frame;
@@ -238,11 +239,15 @@ mod tests {
         lane.messages().map(number_of).collect()
     }
 
+    fn skipped(frames: usize) -> Drops {
+        Drops::of(Reason::SkippedGroup, frames)
+    }
+
     /// A lane of the lab in which these frames have waited since the time 0.
     fn lab(frames: impl IntoIterator<Item = Bytes>) -> Lane {
         let mut lane = Lane::new(LaneLimit::Lab);
         for frame in frames {
-            assert_eq!(lane.push(0, frame), 0);
+            assert_eq!(lane.push(0, frame), Drops::NONE);
         }
         lane
     }
@@ -272,16 +277,17 @@ mod tests {
             lane.push(0, frame);
         }
         assert_eq!(waiting(&lane), [10, 1]);
-        assert_eq!(lane.expire(201), 2);
+        assert_eq!(lane.expire(201), Drops::of(Reason::TooOld, 2));
     }
 
     #[test]
     fn only_a_video_that_is_behind_skips_and_only_to_a_key_frame() {
         let mut lane = lab([key(1, 10), key(2, 20)]);
-        assert_eq!(lane.push(BEHIND_MS - 1, key(1, 11)), 0);
-        assert_eq!(lane.push(5000, piece(1, 12)) + lane.expire(5000), 0);
+        assert_eq!(lane.push(BEHIND_MS - 1, key(1, 11)), Drops::NONE);
+        assert_eq!(lane.push(5000, piece(1, 12)), Drops::NONE);
+        assert_eq!(lane.expire(5000), Drops::NONE);
 
-        assert_eq!(lane.push(5000, key(1, 13)), 3);
+        assert_eq!(lane.push(5000, key(1, 13)), skipped(3));
         assert_eq!(waiting(&lane), [20, 13]);
     }
 
@@ -290,19 +296,19 @@ mod tests {
         let mut lane = lab([key(1, 10), piece(1, 11)]);
         lane.advance(5);
         lane.push(1000, voice(1));
-        assert_eq!(lane.push(1000, key(1, 12)), 1);
+        assert_eq!(lane.push(1000, key(1, 12)), skipped(1));
 
         assert_eq!(waiting(&lane), [10, 1, 12]);
         assert_eq!(lane.pieces().next(), Some(&key(1, 10)[5..]));
 
-        assert_eq!(lane.drop_video(), 1);
+        assert_eq!(lane.drop_video(), Drops::of(Reason::Undeliverable, 1));
         assert_eq!(waiting(&lane), [10, 1]);
     }
 
     #[test]
     fn video_gives_way_without_a_loss() {
         let mut lane = lab([key(1, 10), voice(1)]);
-        assert_eq!(lane.give_way(), 1);
+        assert_eq!(lane.give_way(), Drops::of(Reason::GaveWay, 1));
         assert!(lane.is_empty());
         assert_eq!(lane.advance(7), 7);
 
@@ -314,18 +320,21 @@ mod tests {
     fn a_video_without_key_frames_is_given_up_and_later_goes_on() {
         let mut lane = lab([key(1, 10)]);
         let given_up_ms = KEY_FRAME_WAIT_MS + 1;
-        assert_eq!(lane.expire(given_up_ms), 1);
-        assert_eq!(lane.push(given_up_ms, piece(1, 11)), 1);
+        assert_eq!(lane.expire(given_up_ms), Drops::of(Reason::TooOld, 1));
+        assert_eq!(lane.push(given_up_ms, piece(1, 11)), skipped(1));
 
-        assert_eq!(lane.push(given_up_ms + KEY_FRAME_WAIT_MS, piece(1, 12)), 0);
+        assert_eq!(
+            lane.push(given_up_ms + KEY_FRAME_WAIT_MS, piece(1, 12)),
+            Drops::NONE
+        );
         assert_eq!(waiting(&lane), [12]);
     }
 
     #[test]
     fn a_full_lane_gives_up_its_longest_video_until_the_next_key_frame() {
         let mut lane = lab([voice(1), key(2, 20), key(1, 10)]);
-        while lane.push(0, piece(1, 11)) == 0 {}
-        assert_eq!(lane.push(0, piece(1, 12)), 1);
+        while lane.push(0, piece(1, 11)) == Drops::NONE {}
+        assert_eq!(lane.push(0, piece(1, 12)), skipped(1));
         assert_eq!(waiting(&lane), [1, 20]);
 
         lane.push(0, key(1, 13));
@@ -336,13 +345,13 @@ mod tests {
     #[test]
     fn a_piece_that_is_skipped_evicts_no_other_video() {
         let mut lane = lab([key(1, 10)]);
-        while lane.push(0, piece(1, 11)) == 0 {}
+        while lane.push(0, piece(1, 11)) == Drops::NONE {}
 
         let fitting = LANE_BYTES_MAX / (size_of::<QueuedFrame>() + key(2, 20).len());
         for _ in 0..fitting {
-            assert_eq!(lane.push(0, key(2, 20)), 0);
+            assert_eq!(lane.push(0, key(2, 20)), Drops::NONE);
         }
-        assert_eq!(lane.push(0, piece(1, 12)), 1);
+        assert_eq!(lane.push(0, piece(1, 12)), skipped(1));
         assert_eq!(lane.len(), fitting);
     }
 

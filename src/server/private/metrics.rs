@@ -14,6 +14,7 @@ use drover_common::prometheus::{Page, Samples, by, counter, gauge, histogram};
 use drover_engine::Cause;
 use drover_engine::core::invariant;
 use drover_engine::weald::metrics::{Counter, FRAME_NAMES, Limit, Metrics as EngineMetrics};
+use drover_media::Reason;
 use drover_transport::{CLOSE_REASON_LABELS, Relay};
 use drover_wire::weald::error::Code;
 use std::sync::Arc;
@@ -260,6 +261,8 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
         ("shed", shed),
         ("denied", denied),
     ];
+    let reasons = Reason::ALL.map(Reason::label);
+    let dropped = reasons.into_iter().zip(counters.transport.media_shed_by_reason);
 
     #[rustfmt::skip]
     page.add([
@@ -268,6 +271,7 @@ fn calls(page: &mut Page, running: &Running, counters: &Counters) {
         counter("weald_relay_call_media_shed_total", shed, "MEDIA frames dropped because the recipient's queue was full or they were too old."),
         counter("weald_relay_call_media_denied_total", denied, "MEDIA frames refused because the sender is not in the call."),
         counter("weald_relay_media_frames_total", by("result", frames), "MEDIA frames, by result: queued for a recipient (forwarded), dropped from that queue (shed), or sent from outside the call (denied)."),
+        counter("drover_media_frames_dropped_total", by("reason", dropped), "MEDIA frames dropped for a recipient, by reason. A frame that grew too old counts for what it waited for, such as `window`."),
         counter("weald_relay_media_forwarded_bytes_total", sum(engines, |e| &e.media_forwarded_bytes), "Bytes of MEDIA frames queued for recipients."),
         counter("weald_relay_copied_bytes_total", copied_bytes, "Bytes of outbound messages copied before being written to a socket."),
     ]);

@@ -152,7 +152,7 @@ impl Outside {
             return false;
         }
 
-        self.media_shed += conn.outbox.expire_media(mono_ms);
+        self.media_shed += conn.outbox.expire_media(mono_ms).total();
         let moved = conn.flush();
         if conn.watched && (moved || conn.outbox.is_empty()) && conn.outbox.room().is_quarter() {
             conn.watched = false;
@@ -259,7 +259,7 @@ impl Effects for View<'_> {
         if let Some((_, conn)) = self.open(id) {
             conn.dirty = true;
             let shed = conn.outbox.push_media(mono_ms, message.clone());
-            self.out.media_shed += shed;
+            self.out.media_shed += shed.total();
         }
     }
 

@@ -23,6 +23,7 @@ use drover_engine::Cause;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
+use drover_media::Drops;
 use drover_storage::cluster::Slot;
 use std::any::Any;
 use std::io;
@@ -90,7 +91,7 @@ pub(crate) struct Flushed {
     /// Bytes that the channel took.
     pub(crate) bytes: usize,
     /// Media frames dropped because they were too old.
-    pub(crate) media_shed: usize,
+    pub(crate) media_shed: Drops,
     /// The size of what is still queued for the channel's extra outbound streams, in outbox cost: payload bytes plus a
     /// fixed amount per message.
     pub(crate) queued_on_streams: usize,
@@ -101,9 +102,9 @@ pub(crate) struct Flushed {
 /// How [`Streams::media`] has taken a frame. `shed` counts the frames that were dropped for lack of room or time.
 pub(crate) enum TakenMedia {
     /// The frame is on its way, as in a datagram.
-    Sent { shed: usize },
+    Sent { shed: Drops },
     /// The frame waits in the queue of a stream until the next [`Channels::flush`].
-    Queued { shed: usize },
+    Queued { shed: Drops },
 }
 
 /// One shard's part of a front end that reads and writes its connections itself, instead of leaving that to the shard
@@ -254,9 +255,9 @@ pub(crate) trait Streams {
     /// channel should from now on buffer little unsent data, because media would have to wait behind it.
     fn media(&mut self, channel: ChannelId, message: &Bytes, now_ms: u64) -> Option<TakenMedia>;
 
-    /// Tells that the connection's outbox has dropped so many MEDIA frames when it took one that [`Self::media`] had
-    /// left to it.
-    fn media_shed(&mut self, _channel: ChannelId, _frames: usize, _now_ms: u64) {}
+    /// Tells that the connection's outbox has dropped MEDIA frames when it took one that [`Self::media`] had left to it.
+    /// The multiplexer may [blame](Drops::blame) them on a wait of its own.
+    fn media_shed(&mut self, _channel: ChannelId, _shed: &mut Drops, _now_ms: u64) {}
 }
 
 /// The requests of this node to the node that has a guest's socket. A *guest* is a connection that was forwarded here.

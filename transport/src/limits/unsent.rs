@@ -10,7 +10,7 @@
 
 use drover_engine::core::outbox::{Outbox, Room};
 use drover_media::limits::LANE_AGE_MS_MAX;
-use drover_media::{Lane, Unconfirmed};
+use drover_media::{Drops, Lane, Reason, Unconfirmed};
 use std::mem;
 
 /// The time that one portion (the bytes handed to the kernel or QUIC at a time) should take to reach the network.
@@ -56,6 +56,8 @@ struct Transfer {
 /// they are measured to leave. Times are monotonic milliseconds.
 pub(crate) struct UnsentLimit {
     pub(crate) unconfirmed: Unconfirmed,
+    /// What has held the output back since the last attempt to send it, if anything has.
+    pub(crate) waits_for: Option<Reason>,
     portion_bytes: u64,
     /// How long bytes that are handed over now will probably wait before they reach the network.
     wait_ms: u64,
@@ -78,6 +80,7 @@ impl UnsentLimit {
     pub(crate) fn new(now_ms: u64) -> Self {
         Self {
             unconfirmed: Unconfirmed::default(),
+            waits_for: None,
             portion_bytes: PORTION_BYTES_USUAL,
             wait_ms: 0,
             bytes_per_s: 0,
@@ -156,18 +159,27 @@ impl UnsentLimit {
         now_ms + self.wait_ms
     }
 
-    /// Drops the frames of `lane` that would be too old when they reach the network, and returns their number.
-    pub(crate) fn expire(&mut self, lane: &mut Lane, now_ms: u64) -> usize {
-        let shed = lane.expire(self.departure_ms(now_ms));
-        self.unconfirmed.note_shed(shed, now_ms);
+    /// Notes frames that a queue has dropped, and blames those that grew too old on what they [waited for](Self::waits_for).
+    #[inline]
+    pub(crate) fn note_shed(&mut self, shed: &mut Drops, now_ms: u64) {
+        self.unconfirmed.note_shed(shed.total(), now_ms);
+        if let Some(wait) = self.waits_for {
+            shed.blame(wait);
+        }
+    }
+
+    /// Drops the frames of `lane` that would be too old when they reach the network.
+    pub(crate) fn expire(&mut self, lane: &mut Lane, now_ms: u64) -> Drops {
+        let mut shed = lane.expire(self.departure_ms(now_ms));
+        self.note_shed(&mut shed, now_ms);
         self.unconfirmed
             .note_video_wait(lane.video_wait_ms(now_ms), now_ms);
         shed
     }
 
     /// [Expires](Self::expire) the outbox's MEDIA frames, or has them give way if durable messages have waited too long.
-    /// Returns the number of frames dropped.
-    pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> usize {
+    /// Returns the frames that were dropped.
+    pub(crate) fn before_write(&mut self, outbox: &mut Outbox, now_ms: u64) -> Drops {
         self.sent(0, self.blocked_since_ms.is_some(), now_ms);
         if outbox.has_media() || outbox.has_video() {
             self.unconfirmed.note_media(now_ms);
@@ -183,7 +195,9 @@ impl UnsentLimit {
         if waited_ms >= DURABLE_WAIT_MS && outbox.room() == self.room {
             return outbox.give_way();
         }
-        outbox.lane().map_or(0, |lane| self.expire(lane, now_ms))
+        outbox
+            .lane()
+            .map_or(Drops::NONE, |lane| self.expire(lane, now_ms))
     }
 
     /// Whether the outbox held durable messages at [`Self::before_write`].
@@ -347,7 +361,7 @@ mod tests {
         outbox.push(framed(&[2; 10]));
         outbox.push(framed(&[3; 1000]));
         let mut order_at = |now_ms| {
-            assert_eq!(limit.before_write(&mut outbox, now_ms), 0);
+            assert_eq!(limit.before_write(&mut outbox, now_ms), Drops::NONE);
             limit.after_write(&outbox, now_ms);
             Vec::from_iter(outbox.pieces().map(|piece| piece[5]))
         };

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use drover_engine::core::RefusedRequest;
 use drover_engine::core::outbox::Outbox;
 use drover_engine::{Cause, ConnId};
+use drover_media::Drops;
 
 impl<D: Driver> Turn<D> {
     /// Handles this turn's input of every multiplexer.
@@ -117,9 +118,9 @@ impl<D: Driver> ShardIo<D> {
         Some(result)
     }
 
-    /// Sends media as a datagram or on a stream of its own. Returns how many frames were shed, or `None` if it has to go
+    /// Sends media as a datagram or on a stream of its own. Returns the frames that were shed, or `None` if it has to go
     /// through the connection's outbox.
-    pub(crate) fn channel_media(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<usize> {
+    pub(crate) fn channel_media(&mut self, channel: Channel, id: ConnId, message: &Bytes) -> Option<Drops> {
         let now_ms = self.now.mono_ms;
         let taken = self.sockets.of(channel).media(channel.id, message, now_ms)?;
         self.metrics.messages_out.add(1);
@@ -154,7 +155,7 @@ impl<D: Driver> ShardIo<D> {
 
         conn.usage.on_streams = flushed.queued_on_streams as u32;
         conn.blocked = conn.has_output();
-        self.metrics.media_shed.add(flushed.media_shed as u64);
+        self.metrics.count_drops(&flushed.media_shed);
         self.metrics.bytes_out.add(flushed.bytes as u64);
         self.meters.sent(id, flushed.bytes, now_ms);
 

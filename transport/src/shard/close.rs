@@ -178,7 +178,7 @@ impl<D: Driver> ShardIo<D> {
 
         // Seconds of video may wait, and the last answers must arrive before the deadline.
         if let Some(lane) = conn.outbox.lane() {
-            self.metrics.media_shed.add(lane.drop_video() as u64);
+            self.metrics.count_drops(&lane.drop_video());
         }
         if conn.unsent_limit.take().is_some() {
             // Lift the limit on unsent bytes that MEDIA needed, so that the socket does not refuse the last frames and

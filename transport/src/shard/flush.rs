@@ -9,6 +9,7 @@ use super::sockets::Socket;
 use super::write::{self, Flush};
 use crate::driver::Driver;
 use drover_engine::ConnId;
+use drover_media::Reason;
 use std::mem;
 
 impl<D: Driver> ShardIo<D> {
@@ -77,7 +78,7 @@ impl<D: Driver> ShardIo<D> {
             Some(limit) => limit.before_write(&mut conn.outbox, self.now.mono_ms),
             None => conn.outbox.expire_media(self.now.mono_ms),
         };
-        self.metrics.media_shed.add(shed as u64);
+        self.metrics.count_drops(&shed);
         conn.ask_for_confirmation(self.now.mono_ms);
         Some(Flush::of(id))
     }
@@ -115,8 +116,12 @@ impl<D: Driver> ShardIo<D> {
         if let Some(limit) = &mut conn.unsent_limit {
             // The path limits the output if the socket is full, or if output is held back until a pong confirms that
             // earlier output has arrived.
-            let is_waiting = conn.blocked || limit.unconfirmed.is_holding();
-            limit.sent(bytes, is_waiting, self.now.mono_ms);
+            limit.waits_for = if limit.unconfirmed.is_holding() {
+                Some(Reason::Unconfirmed)
+            } else {
+                conn.blocked.then_some(Reason::Window)
+            };
+            limit.sent(bytes, limit.waits_for.is_some(), self.now.mono_ms);
             if limit.had_durable() {
                 limit.wrote_durable(bytes, self.now.mono_ms);
             }

@@ -13,6 +13,7 @@ use crate::limits::unsent::UnsentLimit;
 use crate::prefetch::prefetch;
 use bytes::Bytes;
 use drover_engine::ConnId;
+use drover_media::Drops;
 
 impl<D: Driver> ShardIo<D> {
     /// Sends a MEDIA frame to an open connection. Under load the frame may be held back briefly to share a write with
@@ -76,10 +77,10 @@ impl<D: Driver> ShardIo<D> {
     fn queue_media(&mut self, id: ConnId, mut message: Bytes) {
         self.unflushed_media += 1;
         if let Some(channel) = self.channel(id)
-            && let Some(dropped_frames) = self.channel_media(channel, id, &message)
+            && let Some(shed) = self.channel_media(channel, id, &message)
         {
             // The multiplexer has taken the frame, and `channel_media` has counted it in `messages_out`.
-            self.metrics.media_shed.add(dropped_frames as u64);
+            self.metrics.count_drops(&shed);
             return;
         }
 
@@ -112,21 +113,21 @@ impl<D: Driver> ShardIo<D> {
                 Bytes::copy_from_slice(&message)
             });
         }
-        let shed = conn.outbox.push_media(self.now.mono_ms, message);
+        let mut shed = conn.outbox.push_media(self.now.mono_ms, message);
         if let Some(limit) = &mut conn.unsent_limit {
-            limit.unconfirmed.note_shed(shed, self.now.mono_ms);
-        } else if shed > 0
+            limit.note_shed(&mut shed, self.now.mono_ms);
+        } else if shed != Drops::NONE
             && let Socket::Channel(channel) = conn.socket
         {
             self.sockets
                 .of(channel)
-                .media_shed(channel.id, shed, self.now.mono_ms);
+                .media_shed(channel.id, &mut shed, self.now.mono_ms);
         }
         if let Some(tls) = &conn.tls {
             tls.prefetch();
         }
         self.mark_dirty(id);
-        self.metrics.media_shed.add(shed as u64);
+        self.metrics.count_drops(&shed);
         self.metrics.messages_out.add(1);
     }
 }

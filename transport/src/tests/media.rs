@@ -1,6 +1,7 @@
 //! MEDIA frames in the loop. The shard counts as loaded from the start. A recipient's first frame is never held.
 
 use super::*;
+use drover_media::Reason;
 use tungstenite::protocol::frame::FrameSocket;
 use tungstenite::protocol::frame::coding::{Control, OpCode};
 
@@ -132,7 +133,7 @@ fn frames_are_dropped_while_pings_are_overdue_and_flow_again_after_a_pong() {
     let speech = format!("media {}", "b".repeat(1000));
     Wait::USUAL.every_ms(5).until(|| {
         say(&mut client, &speech);
-        served.relay().metrics().media_shed > 0
+        served.relay().metrics().media_shed_by_reason[Reason::Unconfirmed as usize] > 0
     });
 
     Wait::USUAL.every_ms(5).until(|| {

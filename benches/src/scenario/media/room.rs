@@ -24,6 +24,7 @@ use crate::link;
 use crate::scenario::{Bench, TICK, joined};
 use crate::server::baseline::forward::{self, Forwarder};
 use crate::server::cores::Split;
+use crate::server::drops::DropCounts;
 use crate::server::measure::MeasuredRun;
 use crate::server::metrics::Metrics;
 use crate::server::operator::limits::Needs;
@@ -488,6 +489,7 @@ pub(super) fn forwarded_crew(
 /// Media counters from the relay's /metrics.
 struct Counters {
     shed: f64,
+    shed_by_reason: DropCounts,
     /// The frames that the relay has held back to share a write, if it reports them.
     held: Option<f64>,
     /// The bytes that the relay has copied, if it reports them.
@@ -512,6 +514,7 @@ impl Counters {
             packets: page.sum("drover_quic_packets_sent_total"),
             repeats: page.sum("drover_quic_packets_repeated_total"),
             shed: page.value("weald_relay_media_frames_total{result=\"shed\"}")?,
+            shed_by_reason: DropCounts::of(page),
             held: page.value("drover_media_frames_held_total"),
             copied: page.value("weald_relay_copied_bytes_total"),
             forwarded: page.value("weald_relay_media_forwarded_bytes_total"),
@@ -547,6 +550,7 @@ impl Counters {
         ]
         .into_iter()
         .flatten()
+        .chain(self.shed_by_reason.since(&before.shed_by_reason))
         .collect()
     }
 }

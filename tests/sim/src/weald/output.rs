@@ -115,7 +115,8 @@ impl Environment<'_> {
             let (mono_ms, lane_ms) = self.lane_clock();
             let shed = self.host.net.conns[line]
                 .outbox
-                .push_media(lane_ms, message.clone());
+                .push_media(lane_ms, message.clone())
+                .total();
             self.model.calls.queues(line, mono_ms, message, Some(shed));
             self.host.net.mark_dirty(line);
             self.host.note("queued for connection", line, payload);
@@ -127,7 +128,7 @@ impl Environment<'_> {
         let conn = &self.host.net.conns[line];
         if conn.outbox.carries_media() && !conn.is_gone() {
             let (mono_ms, lane_ms) = self.lane_clock();
-            let shed = self.host.net.conns[line].outbox.expire_media(lane_ms);
+            let shed = self.host.net.conns[line].outbox.expire_media(lane_ms).total();
             self.model.calls.expires(line, mono_ms, shed);
         }
     }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, Protocol};
-use drover_media::LaneLimit;
+use drover_media::{Drops, LaneLimit, Reason};
 use drover_storage::cluster::Slot;
 use drover_wire::quic::Features;
 use hashbrown::HashMap;
@@ -451,7 +451,7 @@ impl Streams for Owning {
         let frames = Frames(message);
         let is_dropped = self.put_unreliable(channel, Record::Media { frames }, message, now_ms)?;
         Some(TakenMedia::Sent {
-            shed: is_dropped.into(),
+            shed: Drops::of(Reason::NodeLink, is_dropped.into()),
         })
     }
 }

@@ -28,10 +28,11 @@ use allowances::Allowances;
 use bytes::Bytes;
 use datagrams::Datagrams;
 use drover_engine::core::outbox::Outbox;
-use drover_media::{Lane, Unconfirmed};
+use drover_media::{Drops, Lane, Reason, Unconfirmed};
 use quinn_proto::{Connection, PathStats, Transmit};
 use silence::Silence;
 use slow_path::SlowPath;
+use std::mem;
 use std::time::Instant;
 use video::Video;
 
@@ -40,6 +41,8 @@ use video::Video;
 pub(super) struct Gate {
     limit: UnsentLimit,
     datagrams: Datagrams,
+    /// The datagrams that were dropped since the last [`Self::push`].
+    shed_datagrams: Drops,
     allowances: Allowances,
     silence: Silence,
     slow_path: SlowPath,
@@ -58,6 +61,7 @@ impl Gate {
         Box::new(Self {
             limit: UnsentLimit::new(now_ms),
             datagrams: Datagrams::new(quic.datagrams().send_buffer_space()),
+            shed_datagrams: Drops::NONE,
             allowances: Allowances::unlimited(),
             silence: Silence::new(&stats),
             slow_path: SlowPath::default(),
@@ -136,6 +140,23 @@ impl Gate {
         self.is_blocked || self.silence.is_silent() || self.limit.unconfirmed.is_holding()
     }
 
+    /// Why the gate [is shut](Self::is_shut), if it is. `is_capped` says whether the cap for slow paths applies.
+    fn wait(&self, is_capped: bool) -> Option<Reason> {
+        if self.silence.is_silent() {
+            Some(Reason::Outage)
+        } else if self.limit.unconfirmed.is_holding() {
+            Some(Reason::Unconfirmed)
+        } else if self.is_blocked {
+            Some(if is_capped {
+                Reason::SlowPath
+            } else {
+                Reason::Window
+            })
+        } else {
+            None
+        }
+    }
+
     /// When the frames that a pause holds back must leave, even if no further frame comes.
     pub(super) fn pause_due_ms(&self) -> Option<u64> {
         self.limit.unconfirmed.pause_due_ms()
@@ -161,24 +182,33 @@ impl Gate {
         self.limit.unconfirmed.note_media(now_ms);
     }
 
-    /// Notes that so many MEDIA frames were dropped because they had waited too long.
-    pub(super) fn note_shed(&mut self, frames: usize, now_ms: u64) {
-        self.limit.unconfirmed.note_shed(frames, now_ms);
+    /// [Notes](UnsentLimit::note_shed) MEDIA frames that a queue has dropped.
+    pub(super) fn note_shed(&mut self, shed: &mut Drops, now_ms: u64) {
+        self.limit.note_shed(shed, now_ms);
     }
 
-    /// Queues a datagram. Returns how many were dropped since the last call, because they were too many or too old.
-    pub(super) fn push(&mut self, datagram: Bytes, now_ms: u64) -> usize {
-        let expired = self.datagrams.expire(now_ms);
-        let displaced = self.datagrams.push(datagram, now_ms);
-        self.note_shed(expired + displaced, now_ms);
+    /// Notes that the shard puts off the connection's packets. An earlier wait keeps the blame, since it would go on anyway.
+    pub(super) fn note_overload(&mut self) {
+        self.limit.waits_for.get_or_insert(Reason::Overload);
+    }
+
+    /// Queues a datagram. Returns those that were dropped since the last call, because they were too many or too old.
+    pub(super) fn push(&mut self, datagram: Bytes, now_ms: u64) -> Drops {
         self.expire_datagrams(now_ms);
-        self.datagrams.take_shed()
+        let displaced = self.datagrams.push(datagram, now_ms);
+        self.note_shed_datagrams(Drops::of(Reason::QueueFull, displaced), now_ms);
+        mem::take(&mut self.shed_datagrams)
     }
 
     /// Drops the datagrams that would be too old when they reach the network.
     fn expire_datagrams(&mut self, now_ms: u64) {
-        let shed = self.datagrams.expire(self.limit.departure_ms(now_ms));
-        self.note_shed(shed, now_ms);
+        let expired = self.datagrams.expire(self.limit.departure_ms(now_ms));
+        self.note_shed_datagrams(Drops::of(Reason::TooOld, expired), now_ms);
+    }
+
+    fn note_shed_datagrams(&mut self, mut shed: Drops, now_ms: u64) {
+        self.limit.note_shed(&mut shed, now_ms);
+        self.shed_datagrams += shed;
     }
 
     /// Passes about one packet's worth of waiting datagrams to quinn-proto. Returns whether any left the queue.
@@ -191,7 +221,10 @@ impl Gate {
         }
 
         let mut has_handed_over = false;
-        while let Some(bytes) = self.datagrams.hand_over_one(quic, portion_bytes) {
+        while let Some(bytes) = self
+            .datagrams
+            .hand_over_one(quic, portion_bytes, &mut self.shed_datagrams)
+        {
             self.allowances.note_unconfirmed(Class::Media, bytes, unconfirmed);
             has_handed_over = true;
         }
@@ -199,14 +232,14 @@ impl Gate {
     }
 
     /// Prepares a write to the streams. Drops the MEDIA frames of `outbox` and of the media stream's `queue` that would be
-    /// too old when they reach the network, and returns their number.
+    /// too old when they reach the network.
     pub(super) fn before_write(
         &mut self,
         quic: &mut Connection,
         outbox: &mut Outbox,
         queue: Option<&mut Lane>,
         now_ms: u64,
-    ) -> usize {
+    ) -> Drops {
         let mut shed = self.limit.before_write(outbox, now_ms);
         if let Some(queue) = queue
             && (!queue.is_empty() || queue.has_video())
@@ -302,6 +335,7 @@ impl Gate {
             let bytes = transmit.as_ref().map_or(0, |transmit| transmit.size);
             // `limit` measures the path's rate and how long output is blocked, so it is told even if nothing was sent.
             self.limit.sent(bytes, self.is_shut(), now_ms);
+            self.limit.waits_for = self.wait(window_max < u64::MAX);
 
             if transmit.is_some() {
                 self.note_packets(quic, bytes, seen.has_asked_window, now_ms);

@@ -20,7 +20,7 @@ use crate::front_end::multiplexer::TakenMedia;
 use bytes::{Buf as _, Bytes};
 use drover_engine::core::outbox::Outbox;
 use drover_engine::core::streams::StreamNumber;
-use drover_media::{Lane, LaneLimit};
+use drover_media::{Drops, Lane, LaneLimit};
 use drover_wire::quic::{ALPN, Features, StreamHeader};
 use hashbrown::HashMap;
 use quinn_proto::{Connection, StreamId};
@@ -184,7 +184,7 @@ impl Output {
         }
     }
 
-    /// Queues a message as a datagram. Returns how many datagrams were dropped since the previous call, or `None` if
+    /// Queues a message as a datagram. Returns the datagrams that were dropped since the previous call, or `None` if
     /// the message is too large or the negotiated features do not allow it in a datagram.
     pub(super) fn datagram(
         &mut self,
@@ -192,7 +192,7 @@ impl Output {
         message: &Bytes,
         copies: &mut SharedCopies,
         now_ms: u64,
-    ) -> Option<usize> {
+    ) -> Option<Drops> {
         let frame = payload(message);
         if !self.features.is_datagram(frame) {
             return None;
@@ -255,15 +255,22 @@ impl Output {
             self.carry_media(quic, now_ms);
             return None;
         };
-        let shed = queue.push(now_ms, copies.verbatim(message));
-        self.note_shed(shed, now_ms);
+        let mut shed = queue.push(now_ms, copies.verbatim(message));
+        self.note_shed(&mut shed, now_ms);
         Some(TakenMedia::Queued { shed })
     }
 
-    /// Notes that so many MEDIA frames were dropped when another was queued for a stream.
-    pub(super) fn note_shed(&mut self, frames: usize, now_ms: u64) {
+    /// [Notes](Gate::note_shed) the MEDIA frames that were dropped when another was queued for a stream.
+    pub(super) fn note_shed(&mut self, shed: &mut Drops, now_ms: u64) {
         if let Some(gate) = &mut self.gate {
-            gate.note_shed(frames, now_ms);
+            gate.note_shed(shed, now_ms);
+        }
+    }
+
+    /// Notes that the shard puts off this connection's packets, for lack of time or of room in its socket.
+    pub(super) fn note_overload(&mut self) {
+        if let Some(gate) = &mut self.gate {
+            gate.note_overload();
         }
     }
 
@@ -288,8 +295,8 @@ impl Output {
         copies: &mut SharedCopies,
         now_ms: u64,
         is_memory_short: bool,
-    ) -> (usize, usize) {
-        let mut shed = 0;
+    ) -> (usize, Drops) {
+        let mut shed = Drops::NONE;
         if let Some(gate) = &mut self.gate {
             let queue = self.media.as_mut().map(|media| &mut media.queue);
             shed = gate.before_write(quic, outbox, queue, now_ms);

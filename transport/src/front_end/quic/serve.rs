@@ -23,6 +23,7 @@ use drover_engine::Cause;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, StreamNumber};
 use drover_engine::core::{CloseHow, CloseReason, ConnId, ConnPhase};
+use drover_media::Drops;
 use drover_media::LaneLimit;
 use drover_wire::quic::CloseCode;
 use std::any::Any;
@@ -134,10 +135,10 @@ impl Quic {
     }
 
     /// Counts a datagram that was queued, and the earlier ones that were dropped.
-    fn count_datagram(&self, channel: ChannelId, shed: usize) {
+    fn count_datagram(&self, channel: ChannelId, shed: &Drops) {
         let stats = self.stats(channel.into());
         stats[Count::DatagramsSent].add(1);
-        stats[Count::DatagramsShed].add(shed as u64);
+        stats[Count::DatagramsShed].add(shed.total() as u64);
     }
 
     fn with<R>(&mut self, channel: ChannelId, work: impl FnOnce(&mut QuicConnection) -> R) -> Option<R> {
@@ -543,7 +544,7 @@ impl Streams for Quic {
             return false;
         };
 
-        self.count_datagram(channel, shed);
+        self.count_datagram(channel, &shed);
         if !is_media(payload(message)) {
             self.work += DATAGRAM_WEIGHT;
         }
@@ -557,13 +558,13 @@ impl Streams for Quic {
             output.media(quic, message, &mut self.copies, now_ms)
         })??;
 
-        if let TakenMedia::Sent { shed } = taken {
+        if let TakenMedia::Sent { shed } = &taken {
             self.count_datagram(channel, shed);
         }
         Some(taken)
     }
 
-    fn media_shed(&mut self, channel: ChannelId, frames: usize, now_ms: u64) {
-        self.with(channel, |connection| connection.output.note_shed(frames, now_ms));
+    fn media_shed(&mut self, channel: ChannelId, shed: &mut Drops, now_ms: u64) {
+        self.with(channel, |connection| connection.output.note_shed(shed, now_ms));
     }
 }

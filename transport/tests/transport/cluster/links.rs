@@ -1,6 +1,7 @@
 //! Who gets a link, and how links end.
 
 use crate::cluster::nodes::{LEASE, Node, SECRET, TIMEOUT, WAIT, form, map, pair};
+use drover_media::Reason;
 use drover_test_features::runs::usual_or_long;
 use std::collections::HashSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -110,7 +111,7 @@ fn media_does_not_wait_for_a_link_that_is_behind() {
         // The orders are short enough to pass.
         path.lost_from_bytes.store(500, Relaxed);
         let mut sent_bytes = 0;
-        while owner.relay.metrics().media_shed == 0 {
+        while owner.relay.metrics().media_shed_by_reason[Reason::NodeLink as usize] == 0 {
             assert!(sent_bytes < 1_500_000, "frames of {size} bytes pile up");
             client.send(format!("media 5 {size}"));
             sent_bytes += 5 * size;

@@ -11,6 +11,7 @@ use crate::front_end::multiplexer::Flushed;
 use bytes::Bytes;
 use drover_engine::core::outbox::{Outbound, Outbox, Room};
 use drover_engine::core::streams::{Lane, SHARED_COST_MAX, StreamNumber, StreamQueue};
+use drover_media::Drops;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 
@@ -147,7 +148,7 @@ impl Outgoing {
         // Also report what `Self::room` has sent since the last flush, which the shard loop has not counted yet.
         Flushed {
             bytes: bytes + std::mem::take(&mut self.sent_to_make_room),
-            media_shed: 0,
+            media_shed: Drops::NONE,
             queued_on_streams: self.totals.queued,
             has_backlog: self.has_backlog(outbox),
         }

@@ -157,6 +157,7 @@ impl Connections {
                     self.queue.push_back(id);
                 }
             } else if entry.connection.output.is_small() && now >= until {
+                entry.connection.output.note_overload();
                 self.postponed.push_back(id);
             } else {
                 self.transmit_or_fail(id, now, sender.as_deref_mut());
@@ -255,8 +256,11 @@ impl Connections {
 
         // A connection that was stopped may have more packets. It goes on when the socket has room, or in the next turn.
         let is_blocked = port.is_blocked();
-        if is_blocked && !mem::replace(&mut entry.is_stalled, true) {
-            port.stalled.push(id, entry.is_bulk);
+        if is_blocked {
+            connection.output.note_overload();
+            if !mem::replace(&mut entry.is_stalled, true) {
+                port.stalled.push(id, entry.is_bulk);
+            }
         }
         entry.dirty = !is_blocked && sent.sends == SENDS_MAX;
         if entry.dirty {

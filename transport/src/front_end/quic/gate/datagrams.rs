@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use drover_media::limits::LANE_AGE_MS_MAX;
+use drover_media::{Drops, Reason};
 use quinn_proto::Connection;
 use std::collections::VecDeque;
-use std::mem;
 
 /// The most bytes of datagrams that quinn-proto holds at a time. It is more than one packet, so that packets can be
 /// filled. It fits in the two probe packets that QUIC sends after a probe timeout, so that none stays behind to grow
@@ -31,8 +31,6 @@ pub(super) struct Datagrams {
     cost: usize,
     /// The free space in quinn-proto's datagram buffer when that buffer is empty. It is also the limit on `cost`.
     buffer_bytes: usize,
-    /// The number of datagrams that were dropped since the last [`Self::take_shed`].
-    shed: usize,
 }
 
 impl Datagrams {
@@ -41,7 +39,6 @@ impl Datagrams {
             waiting: VecDeque::new(),
             cost: 0,
             buffer_bytes,
-            shed: 0,
         }
     }
 
@@ -64,7 +61,6 @@ impl Datagrams {
 
         self.cost += newest.cost();
         self.waiting.push_back(newest);
-        self.shed += shed;
         shed
     }
 
@@ -76,13 +72,17 @@ impl Datagrams {
             self.pop();
             shed += 1;
         }
-        self.shed += shed;
         shed
     }
 
     /// Hands the oldest datagram over, unless quinn-proto would then hold several with more than `portion_bytes` or
-    /// [`HANDED_BYTES_MAX`]. Returns its length.
-    pub(super) fn hand_over_one(&mut self, quic: &mut Connection, portion_bytes: usize) -> Option<usize> {
+    /// [`HANDED_BYTES_MAX`]. Returns its length. If it has to be dropped instead, it is added to `shed`.
+    pub(super) fn hand_over_one(
+        &mut self,
+        quic: &mut Connection,
+        portion_bytes: usize,
+        shed: &mut Drops,
+    ) -> Option<usize> {
         let bytes = self.waiting.front()?.datagram.len();
         let held = self
             .buffer_bytes
@@ -93,14 +93,9 @@ impl Datagrams {
 
         // Sending fails if the path's MTU has shrunk since the datagram was queued.
         if quic.datagrams().send(self.pop()?, true).is_err() {
-            self.shed += 1;
+            shed.count(Reason::Undeliverable, 1);
         }
         Some(bytes)
-    }
-
-    /// How many datagrams were dropped since the last call.
-    pub(super) fn take_shed(&mut self) -> usize {
-        mem::take(&mut self.shed)
     }
 }
 
@@ -117,7 +112,6 @@ mod tests {
         assert_eq!(datagrams.expire(1 + LANE_AGE_MS_MAX), 0);
         assert_eq!(datagrams.expire(2 + LANE_AGE_MS_MAX), 1);
         assert_eq!(datagrams.pop().unwrap()[0], 2);
-        assert_eq!((datagrams.take_shed(), datagrams.take_shed()), (2, 0));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use camera::Camera;
 use drover_engine::Inbound;
 use drover_engine::core::outbox::{Outbound, Outbox, cost};
 use drover_engine::core::streams::{Lane, StreamNumber};
-use drover_media::LaneLimit;
+use drover_media::{Drops, LaneLimit, Reason};
 use drover_test_features::runs::usual_or_long;
 use drover_wire::quic::{self, Features};
 use drover_wire::weald::frame::Frame;
@@ -106,6 +106,8 @@ struct Outcome {
     /// The packets that the relay has sent a second time.
     copies: u64,
     window: u64,
+    /// The frames that the relay has dropped.
+    shed: Drops,
 }
 
 impl Outcome {
@@ -201,9 +203,14 @@ impl World {
             let frame = framed(&message).bytes;
             let taken = output.media(quic, &frame, &mut Default::default(), now_ms);
             is_dirty |= !matches!(taken, Some(TakenMedia::Sent { .. }));
-            if taken.is_none() {
-                self.outbox.push_media(now_ms, frame);
-            }
+            self.outcome.shed += match taken {
+                Some(TakenMedia::Sent { shed } | TakenMedia::Queued { shed }) => shed,
+                None => {
+                    let mut shed = self.outbox.push_media(now_ms, frame);
+                    output.note_shed(&mut shed, now_ms);
+                    shed
+                }
+            };
         }
         if setup
             .envelope_gap_ms
@@ -220,7 +227,7 @@ impl World {
         loop {
             let QuicConnection { output, quic, .. } = &mut *self.pair.connection;
             if is_dirty {
-                output.flush(
+                let (_, shed) = output.flush(
                     quic,
                     &mut self.outbox,
                     &mut self.framed,
@@ -228,6 +235,7 @@ impl World {
                     now_ms,
                     false,
                 );
+                self.outcome.shed += shed;
             }
             self.transmit(ms);
             is_dirty = self.pair.connection.has_made_room();
@@ -395,6 +403,30 @@ fn a_path_with_three_quarters_of_a_calls_rate_is_full_of_young_frames() {
             assert!(found.0 <= 500 && found.1 <= 1500 && found.2 >= 80);
         }
     }
+}
+
+#[test]
+fn a_dropped_frame_counts_for_what_it_waited_for() {
+    let commonest = |setup| {
+        let shed = run(12, setup).shed;
+        shed.iter()
+            .max_by_key(|(_, frames)| *frames)
+            .map(|(reason, _)| reason)
+    };
+    let narrow = |features, queue_ms| Setup {
+        queue_ms,
+        ..call(features, 160, 5)
+    };
+    let outage = Setup {
+        outage_ms: 1000..5000,
+        ..call(Features::ALL, 10_000, 20)
+    };
+
+    assert_eq!(commonest(call(Features::ALL, 10_000, 20)), None);
+    assert_eq!(commonest(narrow(Features::ALL, 100)), Some(Reason::Window));
+    assert_eq!(commonest(narrow(STREAMS, 100)), Some(Reason::SlowPath));
+    assert_eq!(commonest(narrow(Features::ALL, 2000)), Some(Reason::Unconfirmed));
+    assert_eq!(commonest(outage), Some(Reason::Outage));
 }
 
 /// The share of a call's frames that arrive within 400 ms, on a slow path that is too narrow for the call.
